@@ -9,7 +9,8 @@ use futures_lite::future::block_on;
 use tracing::Level;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::{LevelFilter, Targets, filter_fn};
-use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::layer::{Layer, SubscriberExt};
+use tracing_subscriber::registry::Registry;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use super::failure::{CommandResult, Failure};
@@ -232,8 +233,10 @@ fn start_log(config: &LogConfig) -> Result<WorkerGuard, Failure> {
     let out = File::from(std::io::stderr().as_fd().try_clone_to_owned().map_err(Failure::failed)?);
     let (writer, guard) =
         NonBlockingBuilder::default().lossy(true).buffered_lines_limit(LOG_LINES_MAX).finish(out);
+    // Told to the formatter as well, since the highest of both decides whether sled prepares its many records.
+    let level = Layer::<Registry>::max_level_hint(&filter).unwrap_or(LevelFilter::TRACE);
     let log = tracing_subscriber::fmt()
-        .with_max_level(LevelFilter::TRACE)
+        .with_max_level(level)
         .with_writer(writer)
         .with_ansi(output::shows_colours(&std::io::stderr()));
     // At the trace level sled logs keys and values, which are users' data.
