@@ -104,6 +104,9 @@ pub(crate) enum Planted {
     RefusedByOlderStates,
     ContextOfLaterStates,
     RegistersBeginWithoutMarks,
+    /// Not in the catalog: the tests of the storage engine find it. Elsewhere the sums of the slots show what is missing
+    /// before it does harm.
+    FlushForgetsReplaced,
     /// Not in the catalog: the tests of records find it.
     ClosedSubtotalsReturn,
     /// Not in the catalog: the tests of `consensus` find it.

@@ -15,6 +15,8 @@ use super::op::Lsn;
 use super::store::{Replacement, StoredValue};
 use super::sums::Sums;
 use crate::protocol::causality::{KeyState, Record, RecordHash};
+#[cfg(test)]
+use crate::protocol::planted::{self, Planted};
 use crate::protocol::ring::slot::Slot;
 
 /// Records up to this size in bytes are also kept decoded; of larger ones only the bytes are.
@@ -136,6 +138,8 @@ impl Memtable {
             MapEntry::Occupied(mut place) => {
                 let flush = self.flush.as_ref().filter(|flush| place.get().newest.lsn <= flush.end);
                 let is_taken = flush.is_some_and(|flush| flush.taken.as_ref() >= Some(place.key()));
+                #[cfg(test)]
+                let is_taken = is_taken || planted::is(Planted::FlushForgetsReplaced);
                 let key_bytes = place.key().1.clone();
                 let entry = place.get_mut();
                 let before = std::mem::replace(&mut entry.newest, new);

@@ -1,6 +1,8 @@
 //! Random requests, feeds, checkpoints and crashes: after each step the engine holds what a simple model of its log
 //! holds.
 
+use std::panic::catch_unwind;
+
 use super::super::super::op::KeyRange;
 use super::*;
 
@@ -359,18 +361,26 @@ impl World {
     }
 }
 
+fn run(seed: u64) {
+    let mut world = World::new(seed);
+    for _ in 0..300 {
+        world.step();
+    }
+    world.crash();
+    world.drain();
+}
+
 /// Synced entries survive with their state and the right sums; an unsynced group is there as a whole or not at all;
 /// reaped records do not come back.
 #[test]
 fn synced_entries_survive_every_crash() {
-    for seed in 0..400 {
-        let mut world = World::new(seed);
-        for _ in 0..300 {
-            world.step();
-        }
-        world.crash();
-        world.drain();
-    }
+    (0..400).for_each(run);
+}
+
+#[test]
+fn flush_that_forgets_what_newer_entries_replace_loses_synced_ones() {
+    let _planted = planted::plant(Some(Planted::FlushForgetsReplaced));
+    assert!((0..400).any(|seed| catch_unwind(|| run(seed)).is_err()));
 }
 
 #[test]
