@@ -1,5 +1,6 @@
 //! The generator: workers that send their next operation when the last one was answered.
 
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
@@ -8,14 +9,26 @@ use crate::Error;
 use crate::stores::Connection;
 
 /// What the workers do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Work {
     /// Write every key once.
+    #[value(skip)]
     Preload,
     Put,
     Get,
     /// As many puts as gets.
     Half,
+}
+
+impl fmt::Display for Work {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Work::Preload => "preload",
+            Work::Put => "put",
+            Work::Get => "get",
+            Work::Half => "half and half",
+        })
+    }
 }
 
 /// The load, which is the same for all stores.
@@ -27,14 +40,23 @@ pub(crate) struct Load {
     pub(crate) window: Duration,
 }
 
-/// What was measured in one window.
+/// What was measured in one window, or in several.
 #[derive(Debug)]
 pub(crate) struct Window {
     pub(crate) seconds: f64,
     /// In microseconds.
     pub(crate) latencies: Histogram<u64>,
-    /// CPU time of the servers.
-    pub(crate) cpu: Duration,
+}
+
+impl Window {
+    pub(crate) fn empty() -> Result<Window, Error> {
+        Ok(Window { seconds: 0.0, latencies: Histogram::new(3)? })
+    }
+
+    pub(crate) fn add(&mut self, other: Window) -> Result<(), Error> {
+        self.seconds += other.seconds;
+        Ok(self.latencies.add(other.latencies)?)
+    }
 }
 
 impl Load {
@@ -50,7 +72,7 @@ impl Load {
             connections.push(connection);
             latencies.add(measured)?;
         }
-        Ok(Window { seconds: begun.elapsed().as_secs_f64(), latencies, cpu: Duration::ZERO })
+        Ok(Window { seconds: begun.elapsed().as_secs_f64(), latencies })
     }
 
     fn work(

@@ -15,6 +15,8 @@ use clap::Parser;
 
 use load::{Load, Window, Work};
 use servers::{Cluster, Program};
+use stores::Connection;
+use table::Row;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
@@ -30,7 +32,13 @@ struct Arguments {
     /// The program of Starling, such as that of an earlier version [default: built from this directory]
     #[arg(long, value_name = "FILE")]
     starling: Option<PathBuf>,
-    /// Each store runs each kind of work this often, in turns with the others; the table has the medians
+    /// Another program of Starling to measure beside it; the table calls it by the name of its file
+    #[arg(long, value_name = "FILE")]
+    beside: Vec<PathBuf>,
+    /// The kinds of work
+    #[arg(long, value_delimiter = ',', default_value = "put,get,half")]
+    work: Vec<Work>,
+    /// Each store runs each kind of work this often, in turns with the others
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// How long each of these windows is
@@ -56,34 +64,59 @@ async fn main() -> Result<(), Error> {
         value_size: arguments.value_size,
         window: Duration::from_secs(arguments.seconds),
     };
-    let mut clusters = Vec::new();
+    let mut programs = Vec::new();
     for program in arguments.stores {
         let given = arguments.starling.clone().filter(|_| program == Program::Starling);
-        let Some(path) = given.map_or_else(|| program.find(), |path| Ok(Some(path.canonicalize()?)))? else {
-            eprintln!("{program} is left out: there is no program {}", program.name());
-            continue;
-        };
-        eprintln!("{program}: starting three nodes, writing {} keys", load.keys);
+        match given.map_or_else(|| program.find(), |path| Ok(Some(path.canonicalize()?)))? {
+            Some(path) => programs.push((program.to_string(), program, path)),
+            None => eprintln!("{program} is left out: there is no program {}", program.name()),
+        }
+    }
+    for path in arguments.beside {
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let path = path.canonicalize().map_err(|error| format!("{}: {error}", path.display()))?;
+        programs.push((name, Program::Starling, path));
+    }
+    let mut stores = Vec::new();
+    for (name, program, path) in programs {
+        eprintln!("{name}: starting three nodes, writing {} keys", load.keys);
         let cluster = Cluster::start(program, &path).await?;
         let mut connections = cluster.connect(load.in_flight).await?;
         load.run(Work::Preload, &mut connections).await?;
-        clusters.push((cluster, connections));
+        stores.push(Store { name, cluster, connections });
     }
-    let mut windows: Vec<(Work, Program, Window)> = Vec::new();
-    for round in 0..arguments.rounds {
-        eprintln!("round {} of {}", round + 1, arguments.rounds);
-        for work in [Work::Put, Work::Get, Work::Half] {
-            for (cluster, connections) in &mut clusters {
-                let cpu = cluster.cpu_time()?;
-                let mut window = load.run(work, connections).await?;
-                window.cpu = cluster.cpu_time()? - cpu;
-                windows.push((work, cluster.program(), window));
-            }
-            // Another one comes first next time.
-            let first = clusters.len().min(1);
-            clusters.rotate_left(first);
+    let mut results = Vec::new();
+    for work in arguments.work {
+        results.push((work, measure(&mut stores, load, work, arguments.rounds).await?));
+    }
+    println!("{}", table::text(&results));
+    Ok(())
+}
+
+/// A running store, with the connections of all workers.
+struct Store {
+    name: String,
+    cluster: Cluster,
+    connections: Vec<Connection>,
+}
+
+/// Gives the stores one kind of work in turns. All windows count, and so does the CPU time between them: stores put off
+/// work such as checkpoints, which a median would leave out.
+async fn measure(stores: &mut [Store], load: Load, work: Work, rounds: u32) -> Result<Vec<Row>, Error> {
+    let mut rows = Vec::new();
+    for Store { name, cluster, .. } in stores.iter() {
+        rows.push(Row { name: name.clone(), window: Window::empty()?, cpu: cluster.cpu_time()? });
+    }
+    for round in 0..rounds as usize {
+        eprintln!("{work}: round {} of {rounds}", round + 1);
+        for turn in 0..stores.len() {
+            // Another one comes first in each round.
+            let next = (round + turn) % stores.len();
+            rows[next].window.add(load.run(work, &mut stores[next].connections).await?)?;
         }
     }
-    println!("{}", table::text(&windows));
-    Ok(())
+    for (row, store) in rows.iter_mut().zip(stores) {
+        row.cpu = store.cluster.cpu_time()? - row.cpu;
+    }
+    Ok(rows)
 }

@@ -122,10 +122,6 @@ impl Cluster {
         Ok(connections)
     }
 
-    pub(crate) fn program(&self) -> Program {
-        self.program
-    }
-
     /// CPU time of all nodes since they started, of user and system.
     pub(crate) fn cpu_time(&self) -> Result<Duration, Error> {
         let mut ticks = 0;
