@@ -89,7 +89,9 @@ impl Operations {
 
     /// Whether all marks of `other` are here.
     pub(super) fn contains_all(&self, other: &Operations) -> bool {
-        self.0 == other.0 || other.0.iter().all(|mark| self.0.binary_search(mark).is_ok())
+        // Both are sorted, so one pass finds them.
+        let mut own = self.0.iter();
+        other.0.len() <= self.0.len() && other.0.iter().all(|mark| own.any(|own| own == mark))
     }
 
     /// The marks by operation, oldest operation first; each group is the known attempts of one.

@@ -286,19 +286,19 @@ impl Record {
     /// All changes of records go through this function, on the real disk and on the simulated one.
     #[must_use]
     pub fn apply(change: &Change, stored: Option<&Record>) -> Applied {
-        let empty = Record::default();
-        let current = stored.unwrap_or(&empty);
+        let current = || stored.cloned().unwrap_or_default();
         match change {
             Change::Put(put) => Record::apply_put(put, stored),
             Change::Merge { record, own, age } => {
                 if age.predates_reap(stored) {
                     return Applied::Refused(Refusal::Reaped);
                 }
+                let current = current();
                 let amnesia = current.has_lost_writes_of(*own, record);
                 let mut merged = match stored {
                     // Late records must not meet the promise of a ballot that knows nothing of them.
                     None if record.has_ballots() => Record::empty_since(age.committed),
-                    _ => current.clone(),
+                    _ => current,
                 };
                 if merged.merge(record) {
                     Applied::Changed { record: merged, amnesia }
@@ -307,7 +307,7 @@ impl Record {
                 }
             }
             Change::Compact(round) => {
-                let mut compacted = current.clone();
+                let mut compacted = current();
                 if compacted.compact(round) {
                     Applied::Changed { record: compacted, amnesia: false }
                 } else {
@@ -323,11 +323,9 @@ impl Record {
         if predates_reap {
             return Applied::Refused(Refusal::Reaped);
         }
-        let absent = Record::empty_since(put.age.committed);
-        let stored = stored.unwrap_or(&absent);
-        let mut record = stored.clone();
+        let mut record = stored.cloned().unwrap_or_else(|| Record::empty_since(put.age.committed));
+        let amnesia = put.base.as_ref().is_some_and(|base| record.has_lost_writes_of(put.dot.actor, base));
         let changed = put.base.as_ref().is_some_and(|base| record.merge(base));
-        let amnesia = put.base.as_ref().is_some_and(|base| stored.has_lost_writes_of(put.dot.actor, base));
         let is_register = record.is_register();
         #[cfg(test)]
         let is_register = is_register && !planted::is(Planted::PlainWritesOfRegisters);
@@ -422,6 +420,17 @@ impl Record {
         }
         if self.includes_without_merging(other) {
             return false;
+        }
+        // The usual case where an owner gets a write: it needs no copy.
+        let is_replaced = other.includes_without_merging(self);
+        #[cfg(test)]
+        let is_replaced = is_replaced
+            && ![Planted::EqualDotsDropped, Planted::ExpiriesNotMerged, Planted::LaterClockWins]
+                .into_iter()
+                .any(planted::is);
+        if is_replaced {
+            self.parts = Arc::clone(&other.parts);
+            return true;
         }
         // Marks outside the window are dropped again and are no change, so the final marks are compared.
         let marks = self.parts.operations.clone();

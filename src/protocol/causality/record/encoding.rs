@@ -117,21 +117,19 @@ struct DecodedSibling {
 impl From<DecodedParts> for Parts {
     fn from(decoded: DecodedParts) -> Parts {
         let DecodedParts { epoch, context, siblings: elements, operations } = decoded;
-        let mut register = None;
-        let sibling = |element| match element {
-            Element::Sibling(sibling) => Some(sibling),
-            Element::Register(found) => {
-                register = Some(found);
-                None
+        let siblings = Vec::with_capacity(elements.len());
+        let mut parts = Parts { epoch, context, siblings, operations, ..Parts::default() };
+        for element in elements {
+            match element {
+                Element::Register(register) => parts.register = Some(register),
+                Element::Sibling(DecodedSibling { sibling, expires, is_subtotal }) => {
+                    parts.expiries.extend(expires.map(|at| Expiry { dot: sibling.dot, at }));
+                    parts.subtotals.extend(is_subtotal.then_some(sibling.dot));
+                    parts.siblings.push(sibling);
+                }
             }
-        };
-        let siblings: Vec<DecodedSibling> = elements.into_iter().filter_map(sibling).collect();
-        let expiry = |known: &DecodedSibling| Some(Expiry { dot: known.sibling.dot, at: known.expires? });
-        let expiries = siblings.iter().filter_map(expiry).collect();
-        let subtotals = siblings.iter().filter(|known| known.is_subtotal);
-        let subtotals = subtotals.map(|known| known.sibling.dot).collect();
-        let siblings = siblings.into_iter().map(|known| known.sibling).collect();
-        Parts { epoch, context, siblings, operations, expiries, subtotals, register }
+        }
+        parts
     }
 }
 
