@@ -16,17 +16,15 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::OpenError;
+use super::segment_file::{FILL_BYTES, SegmentFile};
 use crate::protocol::storage::log::{Group, LogId, Scan, Scanner, SegmentName};
 use crate::protocol::storage::op::Lsn;
-
-/// Step in which zeros are written, in bytes.
-const FILL_BYTES: u64 = 1 << 20;
 
 /// Zeros that the idle writer keeps ready ahead of the log's end, in bytes.
 const FILL_AHEAD_BYTES: u64 = 4 << 20;
 
-/// Files kept for recycling, at most. One is enough: checkpoints are more frequent than full segments.
-const SPARES_MAX: usize = 1;
+/// Files that a log without load keeps for recycling.
+const IDLE_SPARES: usize = 1;
 
 /// The log of one data directory. Owned by the writer thread.
 ///
@@ -46,12 +44,7 @@ pub(super) struct SegmentedLog {
 struct Segment {
     generation: u64,
     path: PathBuf,
-    file: File,
-    /// Offset in the file at which the next group is written.
-    position: u64,
-    /// Up to this offset the file contains zeros or earlier data, so that writes allocate nothing.
-    filled: u64,
-    capacity: u64,
+    file: SegmentFile,
     /// The last entry in the segment.
     last: Lsn,
     /// Whether the file's name and length may not be durable yet.
@@ -129,11 +122,9 @@ impl FoundLog {
         }
         let spare = self.spares.pop();
         let current = Segment::create(&self.folder, self.generation + 1, segment_bytes, spare, self.end)?;
-        for spare in self.spares.drain(SPARES_MAX.min(self.spares.len())..) {
-            fs::remove_file(spare)?;
-        }
         let FoundLog { folder, log, closed, spares, .. } = self;
         let mut log = SegmentedLog { folder, log, segment_bytes, current, closed, spares };
+        log.release_spares()?;
         log.append(Group::seal_at(self.end))?;
         // The log's directory itself may be new.
         log.folder.parent().map_or(Ok(()), sync_folder)?;
@@ -145,57 +136,56 @@ impl SegmentedLog {
     /// Writes and syncs a group. When this returns, the group survives a power failure.
     pub(super) fn append(&mut self, group: Group) -> io::Result<()> {
         let length = group.len() as u64;
-        if self.current.position + length > self.current.capacity {
+        if length > self.current.file.room() {
             self.roll(length)?;
         }
         let through = group.through();
         let bytes = group.seal(SegmentName { log: self.log, generation: self.current.generation });
         let segment = &mut self.current;
-        segment.fill(segment.position + length)?;
-        segment.file.write_all_at(&bytes, segment.position)?;
-        segment.position += length;
+        segment.file.append(&bytes)?;
         segment.last = through;
         if segment.is_new {
-            segment.file.sync_all()?;
+            segment.file.file().sync_all()?;
             sync_folder(&self.folder)?;
             segment.is_new = false;
         } else {
-            segment.file.sync_data()?;
+            segment.file.file().sync_data()?;
         }
         Ok(())
     }
 
     /// Writes one step of zeros ahead if too few are left. Returns whether there was anything to do.
     pub(super) fn fill_ahead(&mut self) -> io::Result<bool> {
-        let segment = &mut self.current;
-        let target = segment.capacity.min(segment.position + FILL_AHEAD_BYTES);
-        if segment.filled >= target {
-            return Ok(false);
-        }
-        match segment.fill(target.min(segment.filled + 1)) {
+        let segment = &mut self.current.file;
+        match segment.fill_ahead(FILL_AHEAD_BYTES) {
+            Ok(true) => segment.file().sync_data().map(|()| true),
             // No error: nothing is lost. If the disk stays full, writing a group will fail.
-            Err(error) if is_out_of_space(&error) => return Ok(false),
-            filled => filled?,
+            Err(error) if is_out_of_space(&error) => Ok(false),
+            other => other,
         }
-        segment.file.sync_data()?;
-        Ok(true)
     }
 
-    /// Frees the segments that contain no entry after the low-water mark.
+    /// Frees the segments that contain no entry after the low-water mark. As many files are kept for recycling: the
+    /// same load needs them again before the next checkpoint.
     pub(super) fn free(&mut self, low_water: Lsn) -> io::Result<()> {
         // Segments are freed from the oldest on and without gaps, so that a crash leaves no hole in the log.
         let done = self.closed.iter().take_while(|closed| closed.last <= low_water).count();
         for closed in self.closed.drain(..done) {
-            if self.spares.len() < SPARES_MAX {
-                let spare = closed.path.with_extension("spare");
-                fs::rename(&closed.path, &spare)?;
-                self.spares.push(spare);
-            } else {
-                fs::remove_file(&closed.path)?;
-            }
+            let spare = closed.path.with_extension("spare");
+            fs::rename(&closed.path, &spare)?;
+            self.spares.push(spare);
             sync_folder(&self.folder)?;
         }
-        Ok(())
+        self.keep_spares(done.max(IDLE_SPARES))
+    }
+
+    /// Gives back the space that was kept for a load which has ended.
+    pub(super) fn release_spares(&mut self) -> io::Result<()> {
+        self.keep_spares(IDLE_SPARES)
+    }
+
+    fn keep_spares(&mut self, count: usize) -> io::Result<()> {
+        self.spares.drain(count.min(self.spares.len())..).try_for_each(fs::remove_file)
     }
 
     fn roll(&mut self, needed: u64) -> io::Result<()> {
@@ -229,21 +219,7 @@ impl Segment {
             }
             None => OpenOptions::new().write(true).create_new(true).open(&path)?,
         };
-        let filled = file.metadata()?.len();
-        // A recycled file may be longer than needed. All of it is used, which saves writing zeros.
-        let capacity = capacity.max(filled);
-        Ok(Segment { generation, path, file, position: 0, filled, capacity, last, is_new: true })
-    }
-
-    /// Writes zeros up to at least `target`, in whole steps.
-    fn fill(&mut self, target: u64) -> io::Result<()> {
-        static ZEROS: [u8; FILL_BYTES as usize] = [0; FILL_BYTES as usize];
-        while self.filled < target {
-            let step = FILL_BYTES.min(self.capacity - self.filled);
-            self.file.write_all_at(&ZEROS[..step as usize], self.filled)?;
-            self.filled += step;
-        }
-        Ok(())
+        Ok(Segment { generation, path, file: SegmentFile::new(file, capacity)?, last, is_new: true })
     }
 }
 

@@ -24,6 +24,7 @@ mod log;
 mod opening;
 mod options;
 mod scrub;
+mod segment_file;
 mod sled;
 mod sled_files;
 mod space;

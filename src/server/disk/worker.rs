@@ -7,8 +7,9 @@
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
 use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
 
 use super::compaction::CompactionEvent;
 use super::feeder::Comparison;
@@ -17,6 +18,9 @@ use super::sled::panic_message;
 use crate::protocol::storage::engine::Feed;
 use crate::protocol::storage::log::Group;
 use crate::protocol::storage::op::Lsn;
+
+/// A log that was not written for this long gives back its spare files.
+const LOG_IDLE_AFTER: Duration = Duration::from_secs(30);
 
 /// A job of the writer.
 pub(super) enum WriterJob {
@@ -122,9 +126,13 @@ pub(super) fn writer(mut log: SegmentedLog, reporter: Reporter) -> io::Result<Wo
                     if log.fill_ahead().map_err(log_failed)? {
                         continue;
                     }
-                    match jobs.recv() {
+                    match jobs.recv_timeout(LOG_IDLE_AFTER) {
                         Ok(job) => job,
-                        Err(_) => return Ok(()),
+                        Err(RecvTimeoutError::Timeout) => {
+                            log.release_spares().map_err(log_failed)?;
+                            continue;
+                        }
+                        Err(RecvTimeoutError::Disconnected) => return Ok(()),
                     }
                 }
             };

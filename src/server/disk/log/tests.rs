@@ -58,7 +58,9 @@ fn freed_segments_are_recycled_and_what_they_held_never_comes_back() {
     log.free(Lsn(5)).unwrap();
     assert_eq!(log.files(), (3, 1), "entry 6 is still needed");
     log.free(Lsn(9)).unwrap();
-    assert_eq!(log.files(), (1, 1), "the second is not needed as a spare");
+    assert_eq!(log.files(), (1, 2), "as many spares as were freed at once");
+    log.release_spares().unwrap();
+    assert_eq!(log.files(), (1, 1));
     append(&mut log, 13, 300_000);
     assert_eq!(log.files(), (2, 0), "the spare was recycled");
     drop(log);
@@ -87,7 +89,7 @@ fn a_torn_tail_is_cut_and_the_log_goes_on_behind_it() {
     let folder = tempfile::tempdir().unwrap();
     let (mut log, _) = open(folder.path()).unwrap();
     append(&mut log, 1, 100);
-    let begin = log.current.position;
+    let begin = SEGMENT - log.current.file.room();
     append(&mut log, 2, 100);
     drop(log);
     let torn = OpenOptions::new().write(true).open(file(folder.path(), 1)).unwrap();
@@ -107,7 +109,7 @@ fn log_with_a_flipped_byte_or_missing_segment_is_untrusted() {
     let (mut log, _) = open(folder.path()).unwrap();
     append(&mut log, 1, 100);
     append(&mut log, 2, 100);
-    let position = log.current.position;
+    let position = SEGMENT - log.current.file.room();
     drop(log);
     let good = fs::read(file(folder.path(), 1)).unwrap();
     let flip = |at: u64| {

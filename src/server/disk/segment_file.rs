@@ -1,0 +1,139 @@
+//! The file of a log segment, written with direct I/O where the file system has it.
+//!
+//! Only a start reads the log, so the page cache would cost CPU at every sync and displace the store's pages. Direct writes
+//! are whole blocks from aligned memory: the last, partial block is written again with the next bytes, as the page cache
+//! would do it.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
+
+/// Offsets, lengths and addresses of writes are multiples of this.
+const BLOCK_BYTES: usize = 4 << 10;
+
+/// Step in which zeros are written, in bytes.
+pub(super) const FILL_BYTES: u64 = 1 << 20;
+
+/// A file that is written from its beginning on, whatever it held before.
+#[derive(Debug)]
+pub(super) struct SegmentFile {
+    file: File,
+    is_direct: bool,
+    /// The offset at which the next bytes are written.
+    position: u64,
+    /// Up to this offset the file contains zeros or earlier data, so that writes allocate nothing.
+    filled: u64,
+    capacity: u64,
+    /// The bytes of the block that `position` is in.
+    tail: Vec<u8>,
+    /// Memory of which an aligned part is written.
+    buffer: Vec<u8>,
+}
+
+impl SegmentFile {
+    pub(super) fn new(file: File, capacity: u64) -> io::Result<SegmentFile> {
+        let length = file.metadata()?.len();
+        let filled = length - length % BLOCK_BYTES as u64;
+        let is_direct = fcntl(&file, FcntlArg::F_SETFL(OFlag::O_DIRECT)).is_ok();
+        // A recycled file may be longer than needed. All of it is used, which saves writing zeros.
+        let capacity = capacity.next_multiple_of(BLOCK_BYTES as u64).max(filled);
+        Ok(SegmentFile {
+            file,
+            is_direct,
+            position: 0,
+            filled,
+            capacity,
+            tail: Vec::new(),
+            buffer: Vec::new(),
+        })
+    }
+
+    /// The file, to be synced.
+    pub(super) fn file(&self) -> &File {
+        &self.file
+    }
+
+    /// Bytes that can still be appended.
+    pub(super) fn room(&self) -> u64 {
+        self.capacity - self.position
+    }
+
+    /// Appends bytes for which there is [room](SegmentFile::room), without a sync.
+    pub(super) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        while self.fill_ahead(bytes.len() as u64)? {}
+        let (tail, length) = (self.tail.len(), self.tail.len() + bytes.len());
+        let blocks = aligned(&mut self.buffer, length.next_multiple_of(BLOCK_BYTES));
+        blocks[..tail].copy_from_slice(&self.tail);
+        blocks[tail..length].copy_from_slice(bytes);
+        blocks[length..].fill(0);
+        write(&self.file, &mut self.is_direct, blocks, self.position - tail as u64)?;
+        blocks[length - length % BLOCK_BYTES..length].clone_into(&mut self.tail);
+        self.position += bytes.len() as u64;
+        Ok(())
+    }
+
+    /// Writes one step of zeros, unless the next `bytes` are allocated already. Returns whether it wrote.
+    pub(super) fn fill_ahead(&mut self, bytes: u64) -> io::Result<bool> {
+        if self.filled >= self.capacity.min(self.position + bytes) {
+            return Ok(false);
+        }
+        let step = FILL_BYTES.min(self.capacity - self.filled);
+        let zeros = aligned(&mut self.buffer, step as usize);
+        zeros.fill(0);
+        write(&self.file, &mut self.is_direct, zeros, self.filled)?;
+        self.filled += step;
+        Ok(true)
+    }
+}
+
+/// `length` bytes of the buffer, at the address of a block.
+fn aligned(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
+    if buffer.len() < length + BLOCK_BYTES {
+        *buffer = vec![0; length + BLOCK_BYTES];
+    }
+    let skipped = buffer.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
+    &mut buffer[skipped..skipped + length]
+}
+
+fn write(file: &File, is_direct: &mut bool, blocks: &[u8], offset: u64) -> io::Result<()> {
+    match file.write_all_at(blocks, offset) {
+        // EINVAL: the device has larger blocks. The page cache takes any.
+        Err(error) if *is_direct && error.kind() == io::ErrorKind::InvalidInput => {
+            *is_direct = false;
+            fcntl(file, FcntlArg::F_SETFL(OFlag::empty()))?;
+            file.write_all_at(blocks, offset)
+        }
+        written => written,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::rng::Rng;
+
+    #[test]
+    fn pieces_of_any_length_follow_each_other_in_a_recycled_file() {
+        let (recycled, mut rng) = (tempfile::NamedTempFile::new().unwrap(), Rng::from_number(1));
+        std::fs::write(&recycled, [0xff; 10_001]).unwrap();
+        let mut file = SegmentFile::new(recycled.reopen().unwrap(), 300_001).unwrap();
+        let mut expected = Vec::new();
+        while file.room() > 0 {
+            let length = *rng.pick(&[1, 8, 4_095, 4_096, 9_000]).unwrap();
+            let piece: Vec<u8> = (0..file.room().min(length)).map(|_| rng.bits() as u8).collect();
+            file.append(&piece).unwrap();
+            expected.extend(piece);
+            assert!(std::fs::read(&recycled).unwrap().starts_with(&expected));
+        }
+    }
+
+    #[test]
+    fn write_that_the_device_takes_for_misaligned_goes_through_the_page_cache() {
+        let named = tempfile::NamedTempFile::new().unwrap();
+        let mut file = SegmentFile::new(named.reopen().unwrap(), 1).unwrap();
+        write(&file.file, &mut file.is_direct, b"odd", 1).unwrap();
+        assert_eq!(std::fs::read(&named).unwrap(), b"\0odd");
+    }
+}
