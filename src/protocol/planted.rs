@@ -107,6 +107,8 @@ pub(crate) enum Planted {
     /// Not in the catalog: the tests of the storage engine find it. Elsewhere the sums of the slots show what is missing
     /// before it does harm.
     FlushForgetsReplaced,
+    /// Not in the catalog: the tests of the storage engine find it.
+    CacheKeepsRemoved,
     /// Not in the catalog: the tests of records find it.
     ClosedSubtotalsReturn,
     /// Not in the catalog: the tests of `consensus` find it.

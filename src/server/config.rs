@@ -203,7 +203,7 @@ settings_table! {
         backlog_bytes_max: u64,
         /// Free bytes on the file system below which writes are refused.
         free_space_floor_bytes: u64,
-        /// Size of sled's cache in bytes.
+        /// Memory for memtable, record cache and sled's pages, in bytes.
         cache_bytes: u64,
         /// Size of the store, in percent of the live data, above which it is rewritten.
         compact_percent: u64,

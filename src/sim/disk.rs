@@ -29,6 +29,9 @@ use crate::protocol::storage::suspect_slots::SuspectSlots;
 /// The size at which a new segment begins. Small, so that checkpoints and recoveries meet several segments.
 const SEGMENT_BYTES: usize = 128 << 10;
 
+/// Memory for memtable and cache: so little that records are evicted.
+const MEMORY_BYTES: u64 = 16 << 10;
+
 /// Zero bytes behind the last write of a segment, since real segment files are preallocated and zeroed.
 const ZEROS: usize = 64;
 
@@ -139,8 +142,8 @@ impl Disk {
             Content::Closed(store) => std::mem::take(store),
             Content::Open(_) => return Err("the directory is in use".to_owned()),
         };
-        #[cfg_attr(not(test), expect(unused_mut, reason = "bugs are planted in tests only"))]
         let mut engine = Engine::recover(store, scan).map_err(|error| error.to_string())?;
+        engine.set_memory(MEMORY_BYTES);
         #[cfg(test)]
         self.sums.restore(&mut engine);
         if let Some(segment) = self.segments.last_mut() {
@@ -263,6 +266,7 @@ impl Disk {
     /// Fault: flips a bit of a record in the store.
     pub(super) fn damage(&mut self, slot: Slot, key: &Bytes) {
         let Content::Open(engine) = &mut self.content else { return };
+        engine.clear_cache();
         self.is_rotten = engine.store_mut().damage(slot, key);
     }
 
@@ -270,6 +274,7 @@ impl Disk {
     /// reports what it cannot read.
     pub(super) fn lose(&mut self, slot: Slot, key: &Bytes) {
         let Content::Open(engine) = &mut self.content else { return };
+        engine.clear_cache();
         let store = engine.store_mut();
         if let Ok(through) = store.through() {
             let gone = Replacement::new(slot, key.clone(), None);
@@ -505,6 +510,7 @@ impl Disk {
         for segment in &self.segments {
             scanner.segment(segment.generation, &segment.bytes).map_err(|error| error.to_string())?;
         }
+        scanner.coalesce();
         Ok(scanner.finish())
     }
 

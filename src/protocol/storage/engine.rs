@@ -2,12 +2,16 @@
 
 mod comparison;
 mod listing;
+mod lookup;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
+use self::lookup::Current;
+use super::cache::RecordCache;
 pub use super::feed::Feed;
+use super::key_filter::KeyFilter;
 use super::log::{Checkpoint, Entry, Group, Scan, Untrusted};
 use super::memtable::{Memtable, Version};
 use super::op::{DiskReply, DiskRequest, Lsn, MetaKey, Stored, Ticket};
@@ -50,6 +54,11 @@ pub struct Engine<S> {
     meta: BTreeMap<MetaKey, Bytes>,
     sums: Sums,
     memtable: Memtable,
+    /// Has no key that the memtable has.
+    cache: RecordCache,
+    /// Memory for memtable and cache together, in bytes. The cache gets what the memtable leaves.
+    memory_bytes: u64,
+    key_filter: KeyFilter,
     /// Groups that wait for the disk; the last one is still open.
     groups: VecDeque<Group>,
     /// The group that is being written: where it ends, and its size in bytes.
@@ -64,13 +73,6 @@ pub struct Engine<S> {
     refusing: Option<Refusal>,
 }
 
-/// The newest record of a key: from the memtable, else from the store.
-struct Current {
-    lsn: Lsn,
-    hash: RecordHash,
-    stored: Stored,
-}
-
 impl<S: Store> Engine<S> {
     /// The engine over a store and the log that was found in front of it; an empty scan for a new directory.
     ///
@@ -83,6 +85,9 @@ impl<S: Store> Engine<S> {
             meta: BTreeMap::new(),
             sums: Sums::default(),
             memtable: Memtable::default(),
+            cache: RecordCache::default(),
+            memory_bytes: 0,
+            key_filter: KeyFilter::default(),
             groups: VecDeque::new(),
             in_flight: None,
             is_feeding: false,
@@ -145,7 +150,7 @@ impl<S: Store> Engine<S> {
             self.sums.change(slot, old, version.hash());
         }
         if lsn > self.fed {
-            self.memtable.insert(slot, key, version, None);
+            self.memtable.insert(slot, key, version);
         }
     }
 
@@ -162,7 +167,7 @@ impl<S: Store> Engine<S> {
                 DiskReply::Applied { ticket, slot, lsn, applied }
             }
             DiskRequest::Read { slot, key } => {
-                let Current { lsn, stored, .. } = self.current(slot, &key)?;
+                let Current { lsn, stored, .. } = self.read(slot, &key)?;
                 DiskReply::Read { ticket, lsn, stored }
             }
             DiskRequest::Remove { slot, key, certified } => {
@@ -237,10 +242,8 @@ impl<S: Store> Engine<S> {
         let new_state = record.key_state();
         let state = (stored.map(Record::key_state) != Some(new_state)).then_some(new_state);
         let value = StoredValue::seal(&key, record);
-        let entry = Entry::Put { slot, key: key.clone(), old: current.hash, value: value.clone() };
-        let lsn = self.log(&entry);
-        let version = Version { lsn, old: current.hash, value: Some(value), state };
-        self.count_and_keep(slot, key, version, Some(record));
+        let lsn = self.log(&Entry::Put { slot, key: key.clone(), old: current.hash, value: value.clone() });
+        self.count_and_keep(slot, key, Version { lsn, old: current.hash, value: Some(value), state });
         Ok((lsn, applied))
     }
 
@@ -258,7 +261,7 @@ impl<S: Store> Engine<S> {
             return Ok(None);
         }
         let lsn = self.log(&Entry::Removed { slot, key: key.clone(), old: current.hash });
-        self.count_and_keep(slot, key, Version { lsn, old: current.hash, value: None, state: None }, None);
+        self.count_and_keep(slot, key, Version { lsn, old: current.hash, value: None, state: None });
         Ok(Some(lsn))
     }
 
@@ -291,22 +294,6 @@ impl<S: Store> Engine<S> {
         Ok((newest, is_equal))
     }
 
-    fn current(&self, slot: Slot, key: &Bytes) -> Result<Current, StoreError> {
-        let (lsn, opened) = match self.memtable.get(slot, key) {
-            Some((Version { lsn, value, .. }, record)) => {
-                let record = |value: &StoredValue| record.cloned().map_or_else(|| value.open(key), Ok);
-                (*lsn, value.as_ref().map(|value| (value.hash(), record(value))))
-            }
-            None => (Lsn(0), self.store.get(slot, key)?.map(|value| (value.hash(), value.open(key)))),
-        };
-        let (hash, stored) = match opened {
-            None => (RecordHash(0), Stored::Absent),
-            Some((hash, Ok(record))) => (hash, Stored::Present(record)),
-            Some((hash, Err(_))) => (hash, Stored::Lost),
-        };
-        Ok(Current { lsn, hash, stored })
-    }
-
     fn log(&mut self, entry: &Entry) -> Lsn {
         if self.groups.back().is_none_or(|group| group.len() >= GROUP_BYTES_MAX) {
             self.groups.push_back(Group::new(Lsn(self.last.0 + 1)));
@@ -317,9 +304,21 @@ impl<S: Store> Engine<S> {
         self.last
     }
 
-    fn count_and_keep(&mut self, slot: Slot, key: Bytes, version: Version, record: Option<&Record>) {
+    fn count_and_keep(&mut self, slot: Slot, key: Bytes, version: Version) {
         self.sums.change(slot, version.old, version.hash());
-        self.memtable.insert(slot, key, version, record);
+        match (version.old != RecordHash(0), version.value.is_some()) {
+            (false, true) => self.key_filter.add(slot, &key),
+            (true, false) => self.key_filter.remove(slot, &key),
+            _ => {}
+        }
+        let may_be_cached = version.old != RecordHash(0);
+        #[cfg(test)]
+        let may_be_cached = may_be_cached && !planted::is(Planted::CacheKeepsRemoved);
+        if may_be_cached {
+            self.cache.remove(slot, &key);
+        }
+        self.memtable.insert(slot, key, version);
+        self.cache.shrink_to(self.cache_bytes_max());
     }
 
     fn replace_meta(&mut self, entries: Vec<(MetaKey, Option<Bytes>)>) {
@@ -379,7 +378,9 @@ impl<S: Store> Engine<S> {
         assert!(self.is_feeding, "a feed was done that was not under way");
         self.is_feeding = false;
         self.fed = feed.through;
-        self.memtable.remove_fed(feed.batch, feed.is_last);
+        self.memtable
+            .remove_fed(feed.batch, feed.is_last, |slot, key, value| self.cache.insert(slot, key, value));
+        self.cache.shrink_to(self.cache_bytes_max());
         self.count_others_as_fed();
     }
 

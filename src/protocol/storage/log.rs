@@ -33,6 +33,8 @@
 //! The seed is random per data directory and never leaves it, so that no client can smuggle bytes into a value that
 //! would pass for a group when a torn tail is searched.
 
+mod coalescing;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -270,7 +272,7 @@ pub enum Tail {
 /// The contents of a whole log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scan {
-    /// All entries, in order, without a hole.
+    /// All entries, in order; without a hole unless they were [coalesced](Scanner::coalesce).
     pub entries: Vec<(Lsn, Entry)>,
     /// The position of the last entry; zero for an empty log.
     pub end: Lsn,

@@ -14,16 +14,16 @@ use bytes::Bytes;
 use super::op::Lsn;
 use super::store::{Replacement, StoredValue};
 use super::sums::Sums;
-use crate::protocol::causality::{KeyState, Record, RecordHash};
+use crate::protocol::causality::{KeyState, RecordHash};
 #[cfg(test)]
 use crate::protocol::planted::{self, Planted};
 use crate::protocol::ring::slot::Slot;
 
-/// Records up to this size in bytes are also kept decoded; of larger ones only the bytes are.
-const DECODED_BYTES_MAX: usize = 4 << 10;
+/// A feed takes no further record from this size on, in bytes, so that a flush frees memory as it goes.
+const FEED_BYTES_MAX: u64 = 8 << 20;
 
 /// Approximate memory of one entry in bytes, beside its key and value.
-const ENTRY_OVERHEAD: u64 = 200;
+const ENTRY_OVERHEAD: u64 = 300;
 
 /// See the [module](self).
 #[derive(Debug, Default)]
@@ -47,9 +47,6 @@ struct Flush {
 #[derive(Debug)]
 struct MemEntry {
     newest: Version,
-    /// The decoded value, if it is known and not [large](DECODED_BYTES_MAX): a written record is often read again
-    /// soon.
-    record: Option<Record>,
     /// What the present flush must write, if a newer version came since it began.
     for_flush: Option<Box<Version>>,
 }
@@ -79,10 +76,9 @@ impl Version {
         }
     }
 
-    fn bytes(&self, key: &Bytes) -> u64 {
+    fn bytes(&self, key_len: usize) -> u64 {
         let value = self.value.as_ref().map_or(0, |value| value.as_bytes().len());
-        let decoded = if value <= DECODED_BYTES_MAX { value } else { 0 };
-        (key.len() + value + decoded) as u64 + ENTRY_OVERHEAD
+        (key_len + value) as u64 + ENTRY_OVERHEAD
     }
 }
 
@@ -101,10 +97,9 @@ impl Memtable {
         self.flush.is_some()
     }
 
-    /// The newest version of a key, and its record if that is known.
-    pub(super) fn get(&self, slot: Slot, key: &Bytes) -> Option<(&Version, Option<&Record>)> {
-        let entry = self.entries.get(&(slot, key.clone()))?;
-        Some((&entry.newest, entry.record.as_ref()))
+    /// The newest version of a key.
+    pub(super) fn get(&self, slot: Slot, key: &Bytes) -> Option<&Version> {
+        self.entries.get(&(slot, key.clone())).map(|entry| &entry.newest)
     }
 
     /// The newest version of each key of a slot behind `after`, in order.
@@ -124,31 +119,28 @@ impl Memtable {
     }
 
     /// Adds a version that is newer than all others.
-    pub(super) fn insert(&mut self, slot: Slot, key: Bytes, new: Version, record: Option<&Record>) {
+    pub(super) fn insert(&mut self, slot: Slot, key: Bytes, new: Version) {
         if new.state.is_some() || new.value.is_none() {
             self.unindexed.insert(key.clone(), (new.lsn, new.state));
         }
-        self.bytes += new.bytes(&key);
-        let is_small = |value: &StoredValue| value.as_bytes().len() <= DECODED_BYTES_MAX;
-        let record = record.filter(|_| new.value.as_ref().is_some_and(is_small)).cloned();
+        self.bytes += new.bytes(key.len());
         match self.entries.entry((slot, key)) {
             MapEntry::Vacant(place) => {
-                place.insert(MemEntry { newest: new, record, for_flush: None });
+                place.insert(MemEntry { newest: new, for_flush: None });
             }
             MapEntry::Occupied(mut place) => {
                 let flush = self.flush.as_ref().filter(|flush| place.get().newest.lsn <= flush.end);
                 let is_taken = flush.is_some_and(|flush| flush.taken.as_ref() >= Some(place.key()));
                 #[cfg(test)]
                 let is_taken = is_taken || planted::is(Planted::FlushForgetsReplaced);
-                let key_bytes = place.key().1.clone();
+                let key_len = place.key().1.len();
                 let entry = place.get_mut();
                 let before = std::mem::replace(&mut entry.newest, new);
-                entry.record = record;
                 if flush.is_some() && !is_taken {
                     entry.for_flush = Some(Box::new(before));
                     return;
                 }
-                self.bytes -= before.bytes(&key_bytes);
+                self.bytes -= before.bytes(key_len);
                 if flush.is_none() {
                     entry.newest.in_place_of(&before);
                 }
@@ -173,17 +165,19 @@ impl Memtable {
         let entries = self.entries.range_mut((begin, Bound::Unbounded));
         let mut entries =
             entries.filter(|(_, entry)| entry.newest.lsn <= end || entry.for_flush.is_some()).peekable();
-        let mut batch = Vec::new();
+        let (mut batch, mut batch_bytes) = (Vec::new(), 0);
         while batch.len() < entries_max
+            && batch_bytes < FEED_BYTES_MAX
             && let Some(((slot, key), entry)) = entries.next()
         {
             let version = match entry.for_flush.take() {
                 Some(version) => {
-                    self.bytes -= version.bytes(key);
+                    self.bytes -= version.bytes(key.len());
                     *version
                 }
                 None => entry.newest.clone(),
             };
+            batch_bytes += version.bytes(key.len());
             flush.taken = Some((*slot, key.clone()));
             let Version { value, state, .. } = version;
             batch.push(Replacement { slot: *slot, key: key.clone(), value, state });
@@ -192,10 +186,15 @@ impl Memtable {
         (batch, is_last)
     }
 
-    /// The store has what was taken last.
-    pub(super) fn remove_fed(&mut self, batch: Vec<Replacement>, is_last: bool) {
+    /// The store has what was taken last. Calls `keep` for each value that leaves the memtable.
+    pub(super) fn remove_fed(
+        &mut self,
+        batch: Vec<Replacement>,
+        is_last: bool,
+        mut keep: impl FnMut(Slot, &[u8], &StoredValue),
+    ) {
         let Some(end) = self.flush.as_ref().map(|flush| flush.end) else { return };
-        for Replacement { slot, key, .. } in batch {
+        for Replacement { slot, key, value, .. } in batch {
             if self.unindexed.get(&key).is_some_and(|(lsn, _)| *lsn <= end) {
                 self.unindexed.remove(&key);
             }
@@ -203,7 +202,10 @@ impl Memtable {
                 && place.get().newest.lsn <= end
             {
                 let ((_, key), entry) = place.remove_entry();
-                self.bytes -= entry.newest.bytes(&key);
+                self.bytes -= entry.newest.bytes(key.len());
+                if let Some(value) = value {
+                    keep(slot, &key, &value);
+                }
             }
         }
         if is_last {

@@ -8,8 +8,10 @@
 //!                      └──────▶ DiskReply ◀────────────────────────┘        checkpoint ┘ moves the low-water mark
 //! ```
 
+mod cache;
 pub mod engine;
 mod feed;
+mod key_filter;
 pub mod log;
 mod memtable;
 pub mod op;

@@ -60,16 +60,19 @@ impl StoredValue {
     /// checked, or that lie under another checksum.
     #[must_use]
     pub fn hash(&self) -> RecordHash {
-        match self.0.get(1..PREFIX).and_then(|bytes| <[u8; 16]>::try_from(bytes).ok()) {
-            Some(bytes) => RecordHash(u128::from_le_bytes(bytes)),
-            None => RecordHash(0),
-        }
+        claimed_hash(&self.0)
+    }
+
+    /// Hash and record from the bytes of a value that was sealed or checked, and has been in memory since.
+    pub(super) fn open_trusted(bytes: &[u8]) -> (RecordHash, Result<Record, Damaged>) {
+        let record = bytes.get(PREFIX..).and_then(|bytes| codec::decode(bytes).ok());
+        (claimed_hash(bytes), record.ok_or(Damaged))
     }
 
     /// What the siblings of the record are. A record that cannot be read may have any.
     #[must_use]
     pub fn key_state(&self) -> KeyState {
-        let record = self.0.get(PREFIX..).and_then(|bytes| codec::decode::<Record>(bytes).ok());
+        let (_, record) = StoredValue::open_trusted(&self.0);
         record.map_or(KeyState::Mixed, |record| record.key_state())
     }
 
@@ -78,6 +81,11 @@ impl StoredValue {
     pub fn as_bytes(&self) -> &Bytes {
         &self.0
     }
+}
+
+fn claimed_hash(value: &[u8]) -> RecordHash {
+    let bytes = value.get(1..PREFIX).and_then(|bytes| <[u8; 16]>::try_from(bytes).ok());
+    RecordHash(bytes.map_or(0, u128::from_le_bytes))
 }
 
 impl From<Bytes> for StoredValue {

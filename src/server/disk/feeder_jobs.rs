@@ -9,7 +9,11 @@ use super::feeder::{FeederJob, WhichStore};
 
 /// Records per feed, at most. Small enough that a checkpoint or a comparison does not wait long.
 /// Tests use fewer, so that a flush takes several feeds.
-const FEED_RECORDS: usize = if cfg!(test) { 100 } else { 2_048 };
+const FEED_RECORDS: usize = if cfg!(test) { 100 } else { 512 };
+
+/// The flush of a full memtable ends with a checkpoint if this many bytes were logged since the last one. So the records
+/// that a start has to replay fit into memory.
+const FLUSH_CHECKPOINT_BYTES: u64 = 16 << 20;
 
 impl Disk {
     /// The next job of the idle feeder: feeding and maintenance in turn, and a checkpoint when the store has all that it
@@ -27,12 +31,13 @@ impl Disk {
         {
             return Some(job);
         }
+        let is_full = self.is_memtable_full();
         let engine = &mut self.engine;
         let is_feeding = self.checkpoints.wanted.is_some()
             || self.is_closing
             || engine.is_flushing()
             || !engine.is_replayed()
-            || engine.unfed_bytes() > self.options.memtable_bytes.min(self.options.backlog_bytes_max / 2);
+            || is_full;
         if is_feeding && let Some(feed) = engine.take_feed(FEED_RECORDS) {
             self.checkpoints.is_fed_since = true;
             return Some(FeederJob::Feed(feed));
@@ -40,11 +45,19 @@ impl Disk {
         self.maintenance_job()
     }
 
+    fn is_memtable_full(&self) -> bool {
+        self.engine.unfed_bytes()
+            > self.options.flush_bytes().min(self.space.deferred_bytes_max(&self.options))
+    }
+
     fn is_checkpoint_due(&self) -> bool {
         let checkpoints = &self.checkpoints;
         self.is_dirty()
             && checkpoints.unconfirmed_low_water.is_none()
-            && (checkpoints.logged_bytes >= self.options.checkpoint_bytes
+            && (checkpoints.wanted.is_some()
+                || checkpoints.logged_bytes >= self.options.checkpoint_bytes
+                || checkpoints.logged_bytes >= self.space.deferred_bytes_max(&self.options)
+                || checkpoints.logged_bytes >= FLUSH_CHECKPOINT_BYTES && self.is_memtable_full()
                 || checkpoints.last.elapsed() >= self.options.checkpoint_interval
                 || checkpoints.after_replay && self.engine.is_replayed())
     }

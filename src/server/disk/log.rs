@@ -97,6 +97,7 @@ impl FoundLog {
             let bytes = fs::read(path).map_err(|source| OpenError::io("read", path, source))?;
             if scanner.segment(*generation, &bytes)? {
                 closed.push(ClosedSegment { path: path.clone(), last: scanner.end() });
+                scanner.coalesce();
             } else {
                 spares.push(path.clone());
             }

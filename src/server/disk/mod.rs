@@ -123,7 +123,7 @@ impl Disk {
         let low_water = scan.checkpoint().1.low_water;
         let expected = Expected { low_water, end: scan.end, last_failure: directory.last_failure() };
         let OpenedStore { number, store, is_salvaged } =
-            opening::open(&stores, &expected, options.cache_bytes)?;
+            opening::open(&stores, &expected, options.page_cache_bytes())?;
         let must_replay = !scan.entries.is_empty();
         let mut engine = Engine::recover(store.handle(), scan)?;
         let mut suspect_slots = SuspectSlots::default();
@@ -137,6 +137,7 @@ impl Disk {
                 suspect_slots.mark(slot, why);
             }
         }
+        engine.set_memory(options.record_memory_bytes());
         directory.clear_failure();
         stores.remove_others(number);
         let log = found
@@ -147,7 +148,7 @@ impl Disk {
         let no_thread = |source| OpenError::io("start a thread for", path, source);
         let writer = worker::writer(log, reporter.clone()).map_err(no_thread)?;
         let store_size = Arc::new(StoreSize::default());
-        let (cache, idle) = (options.cache_bytes, options.checkpoint_interval);
+        let (cache, idle) = (options.page_cache_bytes(), options.checkpoint_interval);
         let feeder = feeder::start(stores, number, store, cache, Arc::clone(&store_size), idle, reporter);
         let feeder = feeder.map_err(no_thread)?;
         let now = Instant::now();
@@ -382,8 +383,9 @@ impl Disk {
 
     /// The metrics of the disk, as operators see them: sizes in bytes, and counts since the start of the process.
     #[must_use]
-    pub fn counts(&self) -> [(&'static str, u64); 9] {
+    pub fn counts(&self) -> [(&'static str, u64); 11] {
         [
+            ("cache_bytes", self.engine.cached_bytes()),
             ("disk_bytes", disk_usage(&self.directory.path).unwrap_or_default()),
             ("disk_compactions", self.compaction.count),
             ("disk_damaged_records", self.suspect_slots.damaged()),
@@ -393,6 +395,7 @@ impl Disk {
             ("disk_scrub_passes", self.scrub.passes),
             ("disk_scrubbed_bytes", self.scrub.bytes),
             ("live_bytes", self.store_size.live_bytes.load(Ordering::Relaxed)),
+            ("memtable_bytes", self.engine.unfed_bytes()),
         ]
     }
 

@@ -7,26 +7,25 @@ use std::time::Duration;
 pub struct DiskOptions {
     /// Size of a log segment in bytes. Default 64 MiB. A group larger than that gets a segment of its own.
     pub segment_bytes: u64,
-    /// Bytes of log after which a checkpoint is made. Default 48 MiB. Limits the time of a replay.
+    /// Bytes of log after which a checkpoint is made. Default 512 MiB. Limits the time of a replay.
     pub checkpoint_bytes: u64,
     /// Time after which a checkpoint is made if there are new entries. Default 30 s.
     pub checkpoint_interval: Duration,
     /// Memory of new records, in bytes, above which they are written to the store. Until then, or until a checkpoint is
-    /// due, a record that is replaced again costs the store nothing. At most half of `backlog_bytes_max` counts. Default
-    /// 32 MiB.
+    /// due, a record that is replaced again costs the store nothing. At most half of `backlog_bytes_max` and three
+    /// quarters of `cache_bytes` count. Default 160 MiB.
     pub memtable_bytes: u64,
     /// Memory of new records and log entries, in bytes, above which updates are refused as overloaded, since log or store
-    /// cannot keep up. Default 128 MiB.
+    /// cannot keep up. Default 320 MiB.
     pub backlog_bytes_max: u64,
     /// Free bytes on the file system below which updates are refused. Default 512 MiB.
     pub free_space_floor: u64,
     /// When a disk thread works on one job for longer than this, it counts as hung, and the disk as failed. Default 60
     /// s. sled is known to hang when another program uses up the disk's space.
     pub stall_limit: Duration,
-    /// Size of sled's cache in bytes, measured in sled's own format with a generous estimate. A node's memory use is
-    /// up to 1.4 times that, plus some 90 MB for everything else. Default 256 MiB. Reading or replacing a record that
-    /// is not in the cache costs several times as much, since its whole page is assembled from pieces all over the
-    /// file. During a compaction the size is doubled.
+    /// Memory for records, in bytes: three quarters for memtable and record cache, the rest for sled's pages. Default 256
+    /// MiB. Reading or replacing a record that is not in memory costs several times as much, since its whole page is
+    /// assembled from pieces all over the file.
     pub cache_bytes: u64,
     /// The store is compacted when its size on disk exceeds this percentage of the live data. Default 300; zero
     /// disables compaction.
@@ -39,14 +38,31 @@ pub struct DiskOptions {
     pub scrub_bytes_per_second: u64,
 }
 
+impl DiskOptions {
+    /// The part of `cache_bytes` for memtable and record cache.
+    pub(super) fn record_memory_bytes(&self) -> u64 {
+        self.cache_bytes / 4 * 3
+    }
+
+    /// The size of sled's cache. Half of its part, since sled takes more than it counts; and sled refuses a tiny one.
+    pub(super) fn page_cache_bytes(&self) -> u64 {
+        (self.cache_bytes / 8).max(1 << 20)
+    }
+
+    /// The size of the memtable, in bytes, from which on it is flushed.
+    pub(super) fn flush_bytes(&self) -> u64 {
+        self.memtable_bytes.min(self.backlog_bytes_max / 2).min(self.record_memory_bytes())
+    }
+}
+
 impl Default for DiskOptions {
     fn default() -> Self {
         DiskOptions {
             segment_bytes: 64 << 20,
-            checkpoint_bytes: 48 << 20,
+            checkpoint_bytes: 512 << 20,
             checkpoint_interval: Duration::from_secs(30),
-            memtable_bytes: 32 << 20,
-            backlog_bytes_max: 128 << 20,
+            memtable_bytes: 160 << 20,
+            backlog_bytes_max: 320 << 20,
             free_space_floor: 512 << 20,
             stall_limit: Duration::from_secs(60),
             cache_bytes: 256 << 20,

@@ -11,6 +11,12 @@ use crate::protocol::causality::Refusal;
 /// Minimum interval between two queries of the free space.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Free space that is kept for each byte that waits for the store.
+const FLUSH_SPACE_FACTOR: u64 = 8;
+
+/// This many bytes may always wait for the store: the space below the limit has room for them.
+const DEFERRED_BYTES_MIN: u64 = 16 << 20;
+
 /// The result of the last query.
 pub(super) struct FreeSpace {
     /// `u64::MAX` before the first successful query.
@@ -62,6 +68,13 @@ impl FreeSpace {
     /// Free space in bytes.
     pub(super) fn free_bytes(&self) -> u64 {
         self.free_bytes
+    }
+
+    /// How many bytes may wait for the store, in memtable or log. A flush takes several times its size on the disk, and must
+    /// fit also if writes have brought the free space down to its limit meanwhile.
+    pub(super) fn deferred_bytes_max(&self, options: &DiskOptions) -> u64 {
+        (self.free_bytes.saturating_sub(options.free_space_floor) / FLUSH_SPACE_FACTOR)
+            .max(DEFERRED_BYTES_MIN)
     }
 
     /// The refusal of writes while the free space is below the limit.

@@ -17,7 +17,7 @@ use crate::protocol::ring::slot::Slot;
 impl<S: Store> Engine<S> {
     /// Compares the records of a slot with its sum, once per start and slot, and returns what is wrong. To be called
     /// before the first reply about the slot: the store may have been opened without some of its keys, which would
-    /// pass for *absent*.
+    /// pass for *absent*. A slot that is whole gets its key filter.
     ///
     /// It can be called at any time, also during a feed or while recovered entries are not all in the store yet: what the
     /// store may lack is in the memtable, and that counts instead of what the store holds.
@@ -30,24 +30,32 @@ impl<S: Store> Engine<S> {
             return Ok(None);
         }
         let contents = self.contents(slot)?;
-        let mut sum = SlotSum::default();
-        for hash in contents.values() {
-            match hash {
-                Some(hash) => sum = sum.with(*hash),
-                None => return Ok(Some(DamageKind::Damaged)),
-            }
+        let damage =
+            match contents.values().try_fold(SlotSum::default(), |sum, hash| Some(sum.with((*hash)?))) {
+                Some(sum) => (sum != self.sums.get(slot)).then_some(DamageKind::Mismatch),
+                None => Some(DamageKind::Damaged),
+            };
+        match damage {
+            Some(_) => contents.keys().for_each(|key| self.cache.remove(slot, key)),
+            None => self.key_filter.set_slot(slot, contents.keys().map(|key| &key[..])),
         }
-        Ok((sum != self.sums.get(slot)).then_some(DamageKind::Mismatch))
+        Ok(damage)
     }
 
-    /// The hash of each record of a slot, from the memtable, else from the store; `None` for a damaged record.
-    fn contents(&self, slot: Slot) -> Result<BTreeMap<Bytes, Option<RecordHash>>, StoreError> {
-        let mut contents = BTreeMap::new();
+    /// The hash of each record of a slot, from the memtable, else from the store; `None` for a damaged record. Fills free
+    /// room in the cache with what it reads, so that a node is warm soon after a start.
+    fn contents(&mut self, slot: Slot) -> Result<BTreeMap<Bytes, Option<RecordHash>>, StoreError> {
+        let (mut contents, cache_bytes_max) = (BTreeMap::new(), self.cache_bytes_max());
         self.store.scan(slot, slot, &mut |_, key, value| {
-            contents.insert(Bytes::copy_from_slice(key), value.check(key).ok());
+            let hash = value.check(key).ok();
+            if hash.is_some() && self.cache.bytes() < cache_bytes_max {
+                self.cache.insert(slot, key, value);
+            }
+            contents.insert(Bytes::copy_from_slice(key), hash);
         })?;
         // The memtable's values came from requests or from the log, which has checksums of its own.
         for (key, newest) in self.memtable.page(slot, None) {
+            self.cache.remove(slot, key);
             match &newest.value {
                 Some(value) => contents.insert(key.clone(), Some(value.hash())),
                 None => contents.remove(key),
@@ -63,6 +71,9 @@ impl<S: Store> Engine<S> {
     /// records, so that the slot is found to be damaged again: a half mended slot never passes for a whole one.
     pub(super) fn mend(&mut self, slot: Slot) -> Result<(Lsn, u64), StoreError> {
         assert!(!self.is_feeding, "a slot is mended while no feed is under way");
+        // The new sum counts what the store has, and the cache may have records that the store has lost.
+        self.clear_cache();
+        self.key_filter.forget_slot(slot);
         let mut stored = BTreeMap::new();
         self.store.scan(slot, slot, &mut |_, key, value| {
             stored.insert(Bytes::copy_from_slice(key), value.check(key).ok());
@@ -77,7 +88,7 @@ impl<S: Store> Engine<S> {
             // An unreadable value was not counted above, whatever hash it claims to have.
             let old = RecordHash(0);
             let lsn = self.log(&Entry::Removed { slot, key: key.clone(), old });
-            self.count_and_keep(slot, key, Version { lsn, old, value: None, state: None }, None);
+            self.count_and_keep(slot, key, Version { lsn, old, value: None, state: None });
             dropped += 1;
         }
         if dropped > 0 || sum != self.sums.get(slot) {

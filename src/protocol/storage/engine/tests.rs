@@ -298,3 +298,29 @@ fn crash_during_mending_leaves_sum_mismatch() {
     // Nothing of the mending, one removal, both; then the sum, then the write behind it.
     assert_eq!((doubtful, whole), (3, 2));
 }
+
+#[test]
+fn cache_answers_for_the_store_until_the_slot_is_mended() {
+    let mut engine = fresh();
+    engine.set_memory(1 << 20);
+    update(&mut engine, b"k", put(1, Some(b"v")));
+    sync(&mut engine);
+    feed(&mut engine);
+    let lost = Replacement::new(slot(1), Bytes::from_static(b"k"), None);
+    engine.store_mut().replace(&[lost], Lsn(1)).unwrap();
+    assert!(matches!(read(&mut engine, b"k").1, Stored::Present(_)));
+    engine.mend(slot(1)).unwrap();
+    assert_eq!(read(&mut engine, b"k").1, Stored::Absent, "a refill must find the record missing");
+}
+
+#[test]
+fn absent_key_of_a_verified_slot_is_not_looked_for_in_the_store() {
+    let mut engine = fresh();
+    assert_eq!(engine.verify(slot(1)), Ok(None));
+    let value = StoredValue::seal(b"k", &record(1, b"v"));
+    let unlogged = Replacement::new(slot(1), Bytes::from_static(b"k"), Some(value));
+    engine.store_mut().replace(&[unlogged], Lsn(0)).unwrap();
+    assert_eq!(read(&mut engine, b"k").1, Stored::Absent);
+    engine.mend(slot(1)).unwrap();
+    assert!(matches!(read(&mut engine, b"k").1, Stored::Present(_)));
+}

@@ -9,6 +9,7 @@ fn corrupt(disk: &mut Disk, number: u64, is_lost: bool) -> Slot {
     let last = disk.engine.last();
     wait_until(disk, |disk| disk.engine.fed_through() == last && disk.feeder_busy_since.is_none());
     let (key, slot) = (key(number), Slot::of_key(&key(number)));
+    disk.engine.clear_cache();
     let store = disk.engine.store_mut();
     let mut bytes = store.get(slot, &key).unwrap().unwrap().as_bytes().to_vec();
     bytes[40] ^= 4;

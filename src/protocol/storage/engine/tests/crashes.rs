@@ -6,6 +6,9 @@ use std::panic::catch_unwind;
 use super::super::super::op::KeyRange;
 use super::*;
 
+/// Enough for all records of a run. Each start has a random part of it.
+const MEMORY_BYTES_MAX: u64 = 8_000;
+
 /// The model: every post-state that was ever logged.
 #[derive(Default)]
 struct Model {
@@ -75,6 +78,7 @@ impl World {
             rng: Rng::from_number(seed),
             number: 100,
         };
+        world.engine.set_memory(world.rng.below(MEMORY_BYTES_MAX));
         world.roll();
         world
     }
@@ -236,6 +240,7 @@ impl World {
         let mut scanner = Scanner::new(LOG);
         for (generation, bytes, _) in &self.segments {
             scanner.segment(*generation, bytes).unwrap();
+            scanner.coalesce();
         }
         scanner.finish()
     }
@@ -261,6 +266,7 @@ impl World {
         let share = *self.rng.pick(&[0, 200, 900, 1_000]).unwrap();
         store.crash(|| self.rng.chance(share));
         self.engine = Engine::recover(store, scan).unwrap();
+        self.engine.set_memory(self.rng.below(MEMORY_BYTES_MAX));
         self.segments.last_mut().unwrap().2 = end;
         self.roll();
         self.model.forget_after(end);
@@ -356,7 +362,7 @@ impl World {
                 assert_eq!(found, self.engine.sums_in_store(first, last));
             }
             95..97 => self.crash(),
-            _ => {}
+            _ => assert_eq!(self.engine.verify(self.keys[key].0), Ok(None)),
         }
     }
 }
@@ -381,6 +387,21 @@ fn synced_entries_survive_every_crash() {
 fn flush_that_forgets_what_newer_entries_replace_loses_synced_ones() {
     let _planted = planted::plant(Some(Planted::FlushForgetsReplaced));
     assert!((0..400).any(|seed| catch_unwind(|| run(seed)).is_err()));
+}
+
+#[test]
+fn cache_that_keeps_removed_records_brings_them_back() {
+    let _planted = planted::plant(Some(Planted::CacheKeepsRemoved));
+    assert!((0..400).any(|seed| catch_unwind(|| run(seed)).is_err()));
+}
+
+#[test]
+fn replay_of_a_busy_key_holds_its_last_entry_only() {
+    let mut world = World::new(1);
+    (1..=9).for_each(|number| world.submit(put(number, Some(b"v")), 0));
+    world.sync(usize::MAX);
+    assert!(world.scan().entries.iter().map(|(lsn, _)| lsn.0).eq([1, 9]));
+    world.crash();
 }
 
 #[test]

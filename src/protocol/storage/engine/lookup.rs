@@ -1,0 +1,90 @@
+//! Finds the newest record of a key: in the memtable, else in the cache, else in the store unless the key filter excludes it.
+
+use bytes::Bytes;
+
+use super::super::cache::RecordCache;
+use super::super::op::{Lsn, Stored};
+use super::super::store::{Damaged, Store, StoreError, StoredValue};
+use super::{Engine, Version};
+use crate::protocol::causality::{Record, RecordHash};
+use crate::protocol::ring::slot::Slot;
+
+/// The newest record of a key.
+pub(super) struct Current {
+    /// The log entry that wrote it; zero if the store has it.
+    pub(super) lsn: Lsn,
+    pub(super) hash: RecordHash,
+    pub(super) stored: Stored,
+}
+
+impl Current {
+    fn new(lsn: Lsn, opened: Option<(RecordHash, Result<Record, Damaged>)>) -> Current {
+        let (hash, stored) = match opened {
+            None => (RecordHash(0), Stored::Absent),
+            Some((hash, Ok(record))) => (hash, Stored::Present(record)),
+            Some((hash, Err(Damaged))) => (hash, Stored::Lost),
+        };
+        Current { lsn, hash, stored }
+    }
+
+    fn from_store(key: &[u8], value: Option<&StoredValue>) -> Current {
+        Current::new(Lsn(0), value.map(|value| (value.hash(), value.open(key))))
+    }
+}
+
+impl<S: Store> Engine<S> {
+    /// Sets the memory for memtable and cache together, in bytes. A new engine has no cache.
+    pub fn set_memory(&mut self, bytes: u64) {
+        self.memory_bytes = bytes;
+        self.cache.shrink_to(self.cache_bytes_max());
+    }
+
+    /// Approximate memory of the cache in bytes.
+    #[must_use]
+    pub fn cached_bytes(&self) -> u64 {
+        self.cache.bytes()
+    }
+
+    /// Empties the cache, so that reads see what the store really has.
+    pub fn clear_cache(&mut self) {
+        self.cache = RecordCache::default();
+    }
+
+    pub(super) fn cache_bytes_max(&self) -> u64 {
+        self.memory_bytes.saturating_sub(self.memtable.bytes())
+    }
+
+    /// Adds nothing to the cache: for a record that is about to change, or that a repair passes over.
+    pub(super) fn current(&self, slot: Slot, key: &Bytes) -> Result<Current, StoreError> {
+        match self.in_memory(slot, key) {
+            Some(current) => Ok(current),
+            None => Ok(Current::from_store(key, self.store.get(slot, key)?.as_ref())),
+        }
+    }
+
+    /// Like [`current`](Engine::current), and caches a record of the store.
+    pub(super) fn read(&mut self, slot: Slot, key: &Bytes) -> Result<Current, StoreError> {
+        if let Some(current) = self.in_memory(slot, key) {
+            return Ok(current);
+        }
+        let value = self.store.get(slot, key)?;
+        let current = Current::from_store(key, value.as_ref());
+        if let (Some(value), Stored::Present(_)) = (value, &current.stored) {
+            self.cache.insert(slot, key, &value);
+            self.cache.shrink_to(self.cache_bytes_max());
+        }
+        Ok(current)
+    }
+
+    /// `None` if only the store can tell.
+    fn in_memory(&self, slot: Slot, key: &Bytes) -> Option<Current> {
+        if let Some(Version { lsn, value, .. }) = self.memtable.get(slot, key) {
+            return Some(Current::new(
+                *lsn,
+                value.as_ref().map(|value| StoredValue::open_trusted(value.as_bytes())),
+            ));
+        }
+        let cached = self.cache.get(slot, key).map(StoredValue::open_trusted);
+        (cached.is_some() || self.key_filter.excludes(slot, key)).then(|| Current::new(Lsn(0), cached))
+    }
+}
