@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::admission::{Admission, STUCK_AFTER_RESENDS, work_of};
 use super::conditional_put::ConditionalPut;
 use super::env::{Origin, ReplicationEnv};
 use super::explain::Explain;
@@ -22,7 +23,7 @@ use crate::protocol::id::{NodeId, RequestId};
 #[cfg(test)]
 use crate::protocol::planted::{self, Planted};
 use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::view::{RingView, SlotDigest, SlotView};
+use crate::protocol::ring::view::{RingView, SlotDigest};
 use crate::protocol::rng::Rng;
 use crate::protocol::slots::table::SlotStatus;
 use crate::protocol::storage::op::KeyPage;
@@ -141,6 +142,7 @@ pub struct Coordinator {
     due: BTreeSet<(Moment, RequestId)>,
     receiver: IdempotentReceiver,
     turns: Turns,
+    admission: Admission,
 }
 
 #[derive(Debug)]
@@ -152,6 +154,10 @@ struct RunningOperation {
     digest: SlotDigest,
     /// The key, if the operation takes [turns](Turns) with others of the same key.
     turn: Option<Bytes>,
+    /// What it counts for [`Admission`].
+    work: u64,
+    /// When it stops counting.
+    stuck_at: Moment,
 }
 
 /// The digest of a slot, or of all slots together.
@@ -174,6 +180,7 @@ impl Coordinator {
             due: BTreeSet::new(),
             receiver: IdempotentReceiver::default(),
             turns: Turns::default(),
+            admission: Admission::default(),
         }
     }
 
@@ -209,11 +216,12 @@ impl Coordinator {
                 "the operation is said to start in the future; operation ids carry the time that nodes tell";
             return env.answer(origin, refusal(&operation, Problem::new(Code::BadRequest, message)));
         }
-        if let Err(problem) = self.check_load(env) {
+        let work = work_of(&operation);
+        if let Err(problem) = self.check_load(work, env) {
             return env.answer(origin, refusal(&operation, problem));
         }
         let view = env.node.slots.of_key(key);
-        let SlotView { slot, digest, .. } = view;
+        let slot = view.slot;
         let is_owner = view.is_owner(env.node.id);
         if is_owner && env.node.is_disk_behind() {
             let message =
@@ -267,7 +275,7 @@ impl Coordinator {
             let message = "the node that was asked does not own the key; the ring has changed, try again";
             return env.answer(origin, refusal(&operation, Problem::new(Code::RingChanged, message)));
         };
-        self.run(request, operation, Some(slot), digest, turn);
+        self.run(request, operation, Some(slot), turn, work, env);
     }
 
     /// Starts a listing of keys, or answers at once if that is impossible. Every node can coordinate one.
@@ -278,17 +286,19 @@ impl Coordinator {
         timeout: Duration,
         env: &mut ReplicationEnv<'_>,
     ) {
-        if let Err(problem) = self.check_load(env) {
+        if let Err(problem) = self.check_load(1, env) {
             return env.answer(origin, Answer::Refused(problem));
         }
         let deadline = env.node.now.monotonic + timeout.min(TIMEOUT_MAX);
         let request = self.next_request();
         let listing = boxed(Listing::start(request, origin, ask, deadline, env));
-        self.run(request, listing, None, env.node.slots.view.digest(), None);
+        self.run(request, listing, None, None, 1, env);
     }
 
-    fn check_load(&self, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
-        if self.running.len() < env.config.requests_max {
+    fn check_load(&mut self, work: u64, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
+        if self.running.len() < env.config.requests_max
+            && (work == 0 || self.admission.has_room(env.node.now.monotonic, env.config.resend_after))
+        {
             return Ok(());
         }
         let message = format!("{} requests are under way already; try again in a moment", self.running.len());
@@ -306,8 +316,9 @@ impl Coordinator {
         request: RequestId,
         operation: Option<Box<dyn Operation>>,
         slot: Option<Slot>,
-        digest: SlotDigest,
         turn: Option<Bytes>,
+        work: u64,
+        env: &ReplicationEnv<'_>,
     ) {
         if let Some(operation) = operation {
             let due = operation.due();
@@ -315,7 +326,12 @@ impl Coordinator {
             if let Some(key) = &turn {
                 self.turns.join(key, request);
             }
-            self.running.insert(request, RunningOperation { operation, due, slot, digest, turn });
+            self.admission.begin(work);
+            let digest = digest_of(slot, env.node.slots.view);
+            let stuck_at =
+                env.node.now.monotonic + env.config.resend_after.saturating_mul(STUCK_AFTER_RESENDS);
+            self.running
+                .insert(request, RunningOperation { operation, due, slot, digest, turn, work, stuck_at });
         }
     }
 
@@ -341,6 +357,9 @@ impl Coordinator {
         env: &mut ReplicationEnv<'_>,
     ) -> Option<(RequestId, Option<ChosenState>)> {
         let running = self.running.get_mut(&request)?;
+        if env.node.now.monotonic >= running.stuck_at {
+            self.admission.write_off(std::mem::take(&mut running.work));
+        }
         let mut progress = running.operation.handle(event, env);
         if progress == Progress::Replaced {
             match running.operation.replacement() {
@@ -352,6 +371,7 @@ impl Coordinator {
         if progress == Progress::Done {
             self.due.remove(&(running.due, request));
             let mut ended = self.running.remove(&request)?;
+            self.admission.finish(ended.work);
             return Some((self.turns.leave(&ended.turn?, request)?, ended.operation.chosen_state()));
         }
         if due != running.due {
@@ -391,6 +411,7 @@ impl Coordinator {
             running.digest = digest_of(running.slot, env.node.slots.view);
             let number = match running.operation.handle(Event::RingChanged { fresh }, env) {
                 Progress::Done => {
+                    self.admission.finish(running.work);
                     turns.extend(running.turn.map(|key| (key, request)));
                     continue;
                 }

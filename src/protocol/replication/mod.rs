@@ -13,6 +13,7 @@
 //! [`coordinator`] keeps those that are running.
 
 pub mod additions;
+mod admission;
 mod conditional_put;
 pub mod coordinator;
 pub mod dot_issuer;

@@ -28,6 +28,32 @@ fn requests_above_the_maximum_are_refused_as_overloaded() {
 }
 
 #[test]
+fn node_that_finishes_nothing_admits_few_large_values_until_they_end_or_are_stuck() {
+    let mut harness = Harness::new();
+    let value = Some(bytes::Bytes::from(vec![0; 1 << 20]));
+    let keys = (0_u32..).map(|number| bytes::Bytes::from(number.to_string()));
+    let mut keys = keys.filter(|other| Slot::of_key(other) == Slot::of_key(&key()));
+    let mut large = |number| {
+        Request::Write(Write {
+            key: keys.next().unwrap(),
+            operation: operation(number),
+            value: value.clone(),
+            ..put("")
+        })
+    };
+    // The first ones end at their deadline; the others wait for owners that never answer.
+    for (first, timeout_ms, running) in [(100, 10, 31), (200, 60_000, 31), (300, 60_000, 62)] {
+        for number in first..first + 31 {
+            harness.send_request_within(Duration::from_millis(timeout_ms), large(number));
+        }
+        assert_eq!(harness.coordinator.len(), running);
+        assert_eq!(outcome(&harness.send_request(large(1))), (Outcome::NotApplied, Some(Code::Overloaded)));
+        harness.run_disk();
+        harness.wait_for(Duration::from_secs(1));
+    }
+}
+
+#[test]
 fn requests_are_refused_while_the_disk_is_behind() {
     let mut harness = Harness::new();
     harness.config.requests_max = 1;
