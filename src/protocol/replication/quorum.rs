@@ -1,10 +1,15 @@
 //! Counts the acknowledgements of a slot's owners.
 
+use smallvec::SmallVec;
+
 use crate::protocol::id::NodeId;
 #[cfg(test)]
 use crate::protocol::planted::{self, Planted};
 use crate::protocol::ring::view::SlotView;
 use crate::protocol::wire::client::Level;
+
+/// Some owners of a slot; without an allocation for the usual numbers of replicas.
+pub(super) type Owners = SmallVec<[NodeId; 4]>;
 
 /// Whether enough owners have agreed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,16 +27,16 @@ pub enum QuorumStatus {
 /// operation needs its quorum in each of them.
 #[derive(Clone, Debug)]
 pub struct Quorum {
-    sets: Vec<OwnerSet>,
-    accepted: Vec<NodeId>,
-    declined: Vec<NodeId>,
+    sets: SmallVec<[OwnerSet; 1]>,
+    accepted: Owners,
+    declined: Owners,
     /// The owners that a fallback node keeps a hint for.
-    hinted: Vec<NodeId>,
+    hinted: Owners,
 }
 
 #[derive(Clone, Debug)]
 struct OwnerSet {
-    members: Vec<NodeId>,
+    members: Owners,
     required: usize,
 }
 
@@ -61,14 +66,17 @@ impl Quorum {
     pub fn over<'a>(sets: impl IntoIterator<Item = &'a [NodeId]>, level: Level) -> Quorum {
         let sets = sets
             .into_iter()
-            .map(|members| OwnerSet { members: members.to_vec(), required: level.of(members.len()) })
-            .collect::<Vec<_>>();
+            .map(|members| OwnerSet {
+                members: Owners::from_slice(members),
+                required: level.of(members.len()),
+            })
+            .collect::<SmallVec<[OwnerSet; 1]>>();
         #[cfg(test)]
         let sets = match sets.last() {
-            Some(newest) if planted::is(Planted::JointQuorumOfNewOwners) => vec![newest.clone()],
+            Some(newest) if planted::is(Planted::JointQuorumOfNewOwners) => SmallVec::from([newest.clone()]),
             _ => sets,
         };
-        Quorum { sets, accepted: Vec::new(), declined: Vec::new(), hinted: Vec::new() }
+        Quorum { sets, accepted: Owners::new(), declined: Owners::new(), hinted: Owners::new() }
     }
 
     /// An owner agrees. A second agreement, and one of a node outside of all sets, changes nothing.

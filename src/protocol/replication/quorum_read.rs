@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::coordinator::Event;
 use super::env::ReplicationEnv;
-use super::quorum::{Quorum, QuorumStatus};
+use super::quorum::{Owners, Quorum, QuorumStatus};
 use crate::protocol::causality::Record;
 use crate::protocol::disk_tracker::Reply;
 use crate::protocol::id::{NodeId, ReapEpoch, RequestId};
@@ -252,7 +252,7 @@ impl QuorumRead {
     /// Asks up to `count` more owners that can be reached, this node first.
     fn ask_more(&mut self, count: usize, env: &mut ReplicationEnv<'_>) {
         let is_next = |owner: &NodeId| !self.was_asked(*owner) && env.node.can_reach(*owner);
-        let mut owners: Vec<NodeId> = self.quorum.unanswered().filter(is_next).collect();
+        let mut owners: Owners = self.quorum.unanswered().filter(is_next).collect();
         owners.sort_by_key(|owner| *owner != env.node.id);
         for owner in owners.into_iter().take(count) {
             self.asked.push((owner, env.node.now.monotonic));

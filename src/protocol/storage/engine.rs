@@ -150,7 +150,7 @@ impl<S: Store> Engine<S> {
             self.sums.change(slot, old, version.hash());
         }
         if lsn > self.fed {
-            self.memtable.insert(slot, key, version);
+            self.memtable.insert(slot, &key, version);
         }
     }
 
@@ -317,7 +317,7 @@ impl<S: Store> Engine<S> {
         if may_be_cached {
             self.cache.remove(slot, &key);
         }
-        self.memtable.insert(slot, key, version);
+        self.memtable.insert(slot, &key, version);
         self.cache.shrink_to(self.cache_bytes_max());
     }
 

@@ -10,6 +10,7 @@ use std::collections::btree_map::Entry as MapEntry;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::op::Lsn;
 use super::store::{Replacement, StoredValue};
@@ -22,15 +23,18 @@ use crate::protocol::ring::slot::Slot;
 /// A feed takes no further record from this size on, in bytes, so that a flush frees memory as it goes.
 const FEED_BYTES_MAX: u64 = 8 << 20;
 
-/// Approximate memory of one entry in bytes, beside its key and value.
-const ENTRY_OVERHEAD: u64 = 300;
+/// Approximate memory of one entry in bytes, beside its value and the key in both maps.
+const ENTRY_OVERHEAD: u64 = 250;
+
+/// A key of usual length lies within the nodes of the tree, so that a search follows no pointer to compare it.
+type Key = SmallVec<[u8; 24]>;
 
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub(super) struct Memtable {
-    entries: BTreeMap<(Slot, Bytes), MemEntry>,
+    entries: BTreeMap<(Slot, Key), MemEntry>,
     /// What the key index of the store does not say yet: the newest state of each key, `None` if the key is removed.
-    unindexed: BTreeMap<Bytes, (Lsn, Option<KeyState>)>,
+    unindexed: BTreeMap<Key, (Lsn, Option<KeyState>)>,
     bytes: u64,
     flush: Option<Flush>,
 }
@@ -41,7 +45,7 @@ struct Flush {
     /// It writes what each key had at this position.
     end: Lsn,
     /// All keys up to this one were taken for a feed.
-    taken: Option<(Slot, Bytes)>,
+    taken: Option<(Slot, Key)>,
 }
 
 #[derive(Debug)]
@@ -78,7 +82,7 @@ impl Version {
 
     fn bytes(&self, key_len: usize) -> u64 {
         let value = self.value.as_ref().map_or(0, |value| value.as_bytes().len());
-        (key_len + value) as u64 + ENTRY_OVERHEAD
+        (2 * key_len + value) as u64 + ENTRY_OVERHEAD
     }
 }
 
@@ -99,27 +103,28 @@ impl Memtable {
 
     /// The newest version of a key.
     pub(super) fn get(&self, slot: Slot, key: &Bytes) -> Option<&Version> {
-        self.entries.get(&(slot, key.clone())).map(|entry| &entry.newest)
+        self.entries.get(&(slot, Key::from_slice(key))).map(|entry| &entry.newest)
     }
 
     /// The newest version of each key of a slot behind `after`, in order.
-    pub(super) fn page(&self, slot: Slot, after: Option<&Bytes>) -> impl Iterator<Item = (&Bytes, &Version)> {
+    pub(super) fn page(&self, slot: Slot, after: Option<&Bytes>) -> impl Iterator<Item = (&[u8], &Version)> {
         let begin = match after {
-            Some(after) => Bound::Excluded((slot, after.clone())),
-            None => Bound::Included((slot, Bytes::new())),
+            Some(after) => Bound::Excluded((slot, Key::from_slice(after))),
+            None => Bound::Included((slot, Key::new())),
         };
         let entries =
             self.entries.range((begin, Bound::Unbounded)).take_while(move |((of, _), _)| *of == slot);
-        entries.map(|((_, key), entry)| (key, &entry.newest))
+        entries.map(|((_, key), entry)| (&key[..], &entry.newest))
     }
 
     /// What the key index of the store does not say yet of the keys from `from` on, in order.
-    pub(super) fn unindexed(&self, from: &Bytes) -> impl Iterator<Item = (&Bytes, &(Lsn, Option<KeyState>))> {
-        self.unindexed.range(from.clone()..)
+    pub(super) fn unindexed(&self, from: &Bytes) -> impl Iterator<Item = (&[u8], &(Lsn, Option<KeyState>))> {
+        self.unindexed.range(Key::from_slice(from)..).map(|(key, state)| (&key[..], state))
     }
 
     /// Adds a version that is newer than all others.
-    pub(super) fn insert(&mut self, slot: Slot, key: Bytes, new: Version) {
+    pub(super) fn insert(&mut self, slot: Slot, key: &[u8], new: Version) {
+        let key = Key::from_slice(key);
         if new.state.is_some() || new.value.is_none() {
             self.unindexed.insert(key.clone(), (new.lsn, new.state));
         }
@@ -180,7 +185,7 @@ impl Memtable {
             batch_bytes += version.bytes(key.len());
             flush.taken = Some((*slot, key.clone()));
             let Version { value, state, .. } = version;
-            batch.push(Replacement { slot: *slot, key: key.clone(), value, state });
+            batch.push(Replacement { slot: *slot, key: Bytes::copy_from_slice(key), value, state });
         }
         let is_last = entries.peek().is_none();
         (batch, is_last)
@@ -195,6 +200,7 @@ impl Memtable {
     ) {
         let Some(end) = self.flush.as_ref().map(|flush| flush.end) else { return };
         for Replacement { slot, key, value, .. } in batch {
+            let key = Key::from_slice(&key);
             if self.unindexed.get(&key).is_some_and(|(lsn, _)| *lsn <= end) {
                 self.unindexed.remove(&key);
             }
@@ -215,7 +221,7 @@ impl Memtable {
 
     /// Takes what the store does not have yet out of the sums of all records. What is left are the sums of the store.
     pub(super) fn exclude_from(&self, sums: &mut Sums, first: Slot, last: Slot) {
-        let entries = self.entries.range((first, Bytes::new())..).take_while(|((slot, _), _)| *slot <= last);
+        let entries = self.entries.range((first, Key::new())..).take_while(|((slot, _), _)| *slot <= last);
         for ((slot, _), entry) in entries {
             for version in std::iter::once(&entry.newest).chain(entry.for_flush.as_deref()) {
                 sums.change(*slot, version.hash(), version.old);
@@ -225,10 +231,10 @@ impl Memtable {
 
     /// Corrects what is assumed of the store's records of one slot. `stored` has the hash of each readable one.
     pub(super) fn correct_old(&mut self, slot: Slot, stored: &BTreeMap<Bytes, Option<RecordHash>>) {
-        let entries = self.entries.range_mut((slot, Bytes::new())..);
+        let entries = self.entries.range_mut((slot, Key::new())..);
         for ((_, key), entry) in entries.take_while(|((of, _), _)| *of == slot) {
             let first = entry.for_flush.as_deref_mut().unwrap_or(&mut entry.newest);
-            first.old = stored.get(key).copied().flatten().unwrap_or_default();
+            first.old = stored.get(&key[..]).copied().flatten().unwrap_or_default();
         }
     }
 }

@@ -57,7 +57,7 @@ impl<S: Store> Engine<S> {
         for (key, newest) in self.memtable.page(slot, None) {
             self.cache.remove(slot, key);
             match &newest.value {
-                Some(value) => contents.insert(key.clone(), Some(value.hash())),
+                Some(value) => contents.insert(Bytes::copy_from_slice(key), Some(value.hash())),
                 None => contents.remove(key),
             };
         }

@@ -78,15 +78,16 @@ impl<S: Store> Engine<S> {
 /// there are more.
 fn lay_over<'a, T>(
     (mut found, stored_until): StoredPage<T>,
-    mut waiting: impl Iterator<Item = (&'a Bytes, Option<T>)>,
+    mut waiting: impl Iterator<Item = (&'a [u8], Option<T>)>,
     keys_max: usize,
 ) -> (Vec<(Bytes, T)>, Option<Bytes>) {
     let mut waiting_until = None;
     for (key, state) in waiting.by_ref().take(keys_max) {
+        let key = Bytes::copy_from_slice(key);
         waiting_until = Some(key.clone());
         match state {
-            Some(state) => found.insert(key.clone(), state),
-            None => found.remove(key),
+            Some(state) => found.insert(key, state),
+            None => found.remove(&key),
         };
     }
     // Behind the smaller of the two last keys, only one of the sources was read.
