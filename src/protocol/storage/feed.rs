@@ -10,6 +10,6 @@ pub struct Feed {
     pub batch: Vec<Replacement>,
     /// Once the batch is in the store, the store holds everything up to this position.
     pub through: Lsn,
-    /// Whether the flush ends with it.
-    pub(super) is_last: bool,
+    /// Whether the flush ends with it. Until then the states of its keys need not be in the key index of the store.
+    pub is_last: bool,
 }

@@ -201,9 +201,6 @@ impl Memtable {
         let Some(end) = self.flush.as_ref().map(|flush| flush.end) else { return };
         for Replacement { slot, key, value, .. } in batch {
             let key = Key::from_slice(&key);
-            if self.unindexed.get(&key).is_some_and(|(lsn, _)| *lsn <= end) {
-                self.unindexed.remove(&key);
-            }
             if let MapEntry::Occupied(place) = self.entries.entry((slot, key))
                 && place.get().newest.lsn <= end
             {
@@ -216,6 +213,9 @@ impl Memtable {
         }
         if is_last {
             self.flush = None;
+            // Few entries stay, so a new map is quicker than removing the others.
+            let unindexed = std::mem::take(&mut self.unindexed).into_iter();
+            self.unindexed = unindexed.filter(|(_, (lsn, _))| *lsn > end).collect();
         }
     }
 

@@ -8,11 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::compaction::{CompactionEvent, CompactionTask};
 use super::sled::SledStore;
 use super::stores::{StoreNumber, Stores};
 use super::worker::{Event, Reporter, Worker};
-use crate::protocol::causality::RecordHash;
+use crate::protocol::causality::{KeyState, RecordHash};
 use crate::protocol::ring::slot::{SLOTS, Slot};
 use crate::protocol::storage::engine::Feed;
 use crate::protocol::storage::op::Lsn;
@@ -96,6 +98,8 @@ struct Feeder {
     copy: Option<StoreCopy>,
     /// The previous store after a switch, until it is closed.
     retired: Option<(StoreNumber, SledStore)>,
+    /// The entries of the key index that the present flush has brought so far.
+    unindexed: Vec<(Bytes, KeyState)>,
     slot_sizes: SlotSizes,
     store_size: Arc<StoreSize>,
     cache_bytes: u64,
@@ -123,8 +127,17 @@ pub(super) fn start(
 ) -> io::Result<Worker<FeederJob>> {
     Worker::spawn("starling-store", reporter, move |jobs, reporter| {
         let slot_sizes = SlotSizes { slots: vec![0; usize::from(SLOTS)], total: 0 };
-        let mut feeder =
-            Feeder { stores, number, store, copy: None, retired: None, slot_sizes, store_size, cache_bytes };
+        let mut feeder = Feeder {
+            stores,
+            number,
+            store,
+            copy: None,
+            retired: None,
+            unindexed: Vec::new(),
+            slot_sizes,
+            store_size,
+            cache_bytes,
+        };
         feeder.publish_size();
         let outcome = feeder.run(jobs, idle, reporter).map_err(|error| error.to_string());
         if outcome.is_err() {
@@ -179,18 +192,34 @@ impl Feeder {
     }
 
     fn feed(&mut self, feed: &Feed) -> Result<(), StoreError> {
+        let mut batch = feed.batch.clone();
+        self.index(&mut batch, feed.is_last)?;
         let slot_sizes = &mut self.slot_sizes;
-        self.store.replace_reporting_sizes(&feed.batch, feed.through, &mut |slot, old, new| {
+        self.store.replace_reporting_sizes(&batch, feed.through, &mut |slot, old, new| {
             slot_sizes.change(slot, old, new);
         })?;
         self.store_size.live_bytes.store(self.slot_sizes.total, Ordering::Relaxed);
         if let Some(copy) = &mut self.copy {
             // Keys that are not copied yet will be copied with their new contents.
-            let copied = |new: &&Replacement| copy.includes(new);
-            let batch: Vec<Replacement> = feed.batch.iter().filter(copied).cloned().collect();
+            batch.retain(|new| copy.includes(new));
             copy.store.replace(&batch, feed.through)?;
         }
         Ok(())
+    }
+
+    /// Takes the entries of the key index out of a batch, and writes all of a flush at its end, in the order of keys. In the
+    /// order of slots, each would need another page.
+    fn index(&mut self, batch: &mut [Replacement], is_last: bool) -> Result<(), StoreError> {
+        self.unindexed.extend(
+            batch.iter_mut().filter_map(|new| new.state.take().map(|state| (new.key.clone(), state))),
+        );
+        if !is_last {
+            return Ok(());
+        }
+        let mut states = mem::take(&mut self.unindexed);
+        states.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+        self.store.index(&states)?;
+        self.copy.as_ref().map_or(Ok(()), |copy| copy.store.index(&states))
     }
 
     fn verify(

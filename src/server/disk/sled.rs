@@ -211,6 +211,15 @@ impl SledStore {
         })
     }
 
+    /// Writes entries of the key index.
+    pub(super) fn index(&self, states: &[(Bytes, KeyState)]) -> Result<(), StoreError> {
+        self.call(|db| {
+            states
+                .iter()
+                .try_for_each(|(key, state)| db.insert(index_key(key), &[u8::from(*state)]).map(drop))
+        })
+    }
+
     /// Adds the keys of these slots to the key index, if an earlier version of Starling wrote the store. To be called for
     /// all slots in order; the index is complete with the last one.
     pub(super) fn index_slots(&self, first: Slot, last: Slot) -> Result<(), StoreError> {
@@ -228,14 +237,9 @@ impl SledStore {
         }
         let mut states = Vec::new();
         self.scan(first, last, &mut |_, key, value| {
-            states.push((index_key(key), u8::from(value.key_state())))
+            states.push((Bytes::copy_from_slice(key), value.key_state()))
         })?;
-        self.call(|db| {
-            for (index_key, state) in states {
-                db.insert(index_key, &[state])?;
-            }
-            Ok(())
-        })?;
+        self.index(&states)?;
         if last.get() + 1 == SLOTS {
             let through = self.through()?;
             // After a crash, the position must not be there without the entries.

@@ -1,6 +1,7 @@
 //! Compaction of the store during normal use, with kills of the process, and with damaged contents.
 
 use super::*;
+use crate::protocol::storage::op::KeyRange;
 use crate::server::disk::compaction::CompactionTask;
 
 fn store_folders(path: &Path) -> Vec<String> {
@@ -280,4 +281,28 @@ fn nothing_durable_is_lost_to_kill_9_during_compactions() {
     }
     assert!(compactions > kills / 4, "{compactions} rewritings in {kills} rounds");
     println!("{kills} kills, {compactions} rewritings");
+}
+
+#[test]
+fn all_keys_are_listed_at_every_step_of_flushes_and_a_compaction() {
+    let listed = |disk: &mut Disk| {
+        let (range, mut replies) = (KeyRange { from: Bytes::new(), to: None }, Vec::new());
+        disk.submit(Ticket(3), DiskRequest::ListKeys { range, keys_max: 10_000 }, &mut replies).unwrap();
+        let Some(DiskReply::KeysListed { page: Some(page), .. }) = replies.pop() else { panic!("no page") };
+        page.keys.len() as u64
+    };
+    let folder = tempfile::tempdir().unwrap();
+    let (mut disk, mut count) = (open(folder.path()), 0);
+    compact(&mut disk, |disk| {
+        // The first flush takes several feeds.
+        for _ in 0..if count == 0 { 600 } else { 5 } {
+            count += 1;
+            update(disk, key(count), put(count, Some(b"v")));
+        }
+        assert_eq!(listed(disk), count);
+    });
+    disk.close().unwrap();
+    let mut disk = open(folder.path());
+    wait_until(&mut disk, Disk::is_verified);
+    assert_eq!(listed(&mut disk), count);
 }
