@@ -64,6 +64,9 @@ use crate::protocol::storage::store::StoreError;
 use crate::protocol::storage::sums::Sums;
 use crate::protocol::storage::suspect_slots::SuspectSlots;
 
+/// How long closing waits for the flush of the memtable. Service managers kill a process that takes much longer.
+const CLOSING_FLUSH_MAX: Duration = Duration::from_secs(8);
+
 /// The disk has failed, and the node must stop: entries that were not reported durable may or may not be on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("the disk of this node has failed: {0}")]
@@ -297,7 +300,8 @@ impl Disk {
     }
 
     /// Syncs the log, feeds all entries to the store, makes a last checkpoint and ends the threads. Replies to
-    /// requests that are still in progress are dropped.
+    /// requests that are still in progress are dropped. What the store has not got after [`CLOSING_FLUSH_MAX`] stays in
+    /// the log for the next start.
     pub fn close(mut self) -> Result<(), Poisoned> {
         // The next start compares the store with the log again, and deletes an incomplete copy of the store.
         self.scrub.stop();
@@ -309,7 +313,11 @@ impl Disk {
             let engine = &disk.engine;
             engine.synced_through() == engine.last() && engine.fed_through() == engine.last()
         };
+        let begun = Instant::now();
         while !is_drained(&self) || self.feeder_busy_since.is_some() || self.compaction.is_running() {
+            if begun.elapsed() > CLOSING_FLUSH_MAX && self.durable() == self.engine.last() {
+                return self.seal();
+            }
             self.compaction.abort(Instant::now());
             self.wait(step, &mut replies)?;
         }
@@ -319,10 +327,15 @@ impl Disk {
                 self.wait(step, &mut replies)?;
             }
         }
+        self.seal()
+    }
+
+    /// Ends a log that is synced.
+    fn seal(mut self) -> Result<(), Poisoned> {
         let seals_synced = self.seals_synced;
         self.writer.send(WriterJob::Seal(Group::seal_at(self.engine.synced_through())));
         while self.seals_synced == seals_synced {
-            self.wait(step, &mut replies)?;
+            self.wait(Duration::from_secs(1), &mut Vec::new())?;
         }
         Ok(())
     }
