@@ -55,7 +55,7 @@ use self::sled::{SledStore, disk_usage};
 use self::space::FreeSpace;
 use self::stores::Stores;
 use self::worker::{Event, Reporter, Worker, WriterJob};
-use crate::protocol::causality::{RecordHash, Refusal};
+use crate::protocol::causality::{Change, RecordHash, Refusal};
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::storage::engine::Engine;
 use crate::protocol::storage::log::Group;
@@ -199,9 +199,11 @@ impl Disk {
             self.check_space();
             self.check_stall()?;
         }
+        let is_new_write = matches!(request, DiskRequest::Update { change: Change::Put(_), .. });
         self.engine.refuse(match () {
             () if self.space.is_below_floor() => Some(self.space.refusal(&self.options)),
-            () if self.is_saturated() => Some(Refusal::Overloaded),
+            () if is_new_write && self.is_saturated() => Some(Refusal::Overloaded),
+            () if self.backlog_bytes() > self.options.backlog_bytes_max => Some(Refusal::Overloaded),
             () => None,
         });
         let found = self.suspect_slots.verify(&request, &mut self.engine);
@@ -364,11 +366,16 @@ impl Disk {
         self.engine.sums()
     }
 
-    /// Whether the entries that wait for the log and the records that wait for the store exceed their limit, so that updates
-    /// are refused as overloaded.
+    /// Whether new writes are refused as overloaded. Those that other owners have made already are taken for longer: refusing
+    /// them would leave the owners unequal.
     #[must_use]
     pub fn is_saturated(&self) -> bool {
-        self.engine.unfed_bytes() + self.engine.unsynced_bytes() > self.options.backlog_bytes_max
+        self.backlog_bytes() > self.options.backlog_bytes_max / 4 * 3
+    }
+
+    /// Memory of the entries that wait for the log and of the records that wait for the store.
+    fn backlog_bytes(&self) -> u64 {
+        self.engine.unfed_bytes() + self.engine.unsynced_bytes()
     }
 
     /// Slots whose contents in the store differ from the sums in the log, or include an unreadable record. Slots are

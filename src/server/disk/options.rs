@@ -16,7 +16,7 @@ pub struct DiskOptions {
     /// quarters of `cache_bytes` count. Default 160 MiB.
     pub memtable_bytes: u64,
     /// Memory of new records and log entries, in bytes, above which updates are refused as overloaded, since log or store
-    /// cannot keep up. Default 320 MiB.
+    /// cannot keep up; new writes from three quarters of it on. Default 320 MiB.
     pub backlog_bytes_max: u64,
     /// Free bytes on the file system below which updates are refused. Default 512 MiB.
     pub free_space_floor: u64,

@@ -3,7 +3,8 @@ use std::io::Write;
 use std::os::unix::fs::FileExt;
 
 use super::*;
-use crate::protocol::causality::{Applied, Change, Record};
+use crate::protocol::causality::{Applied, Change, Record, RecordAge};
+use crate::protocol::id::Actor;
 use crate::protocol::storage::log::Untrusted;
 use crate::protocol::storage::op::{Stored, Ticket};
 use crate::protocol::storage::store::contract::{put, record};
@@ -178,9 +179,15 @@ fn updates_are_refused_while_the_backlog_exceeds_its_limit() {
         let (_, applied) = update(&mut disk, key(*number), put(number + 1, Some(&value(1))));
         applied == Applied::Refused(Refusal::Overloaded)
     });
-    // Each of 1,000 bytes counts three times: for the log, for the store, and decoded.
+    // Each of 1,000 bytes counts twice: for the log and for the store.
     assert!((5..10).contains(&refused.unwrap()), "{refused:?}");
     assert!(disk.is_saturated());
+    let merged = (200..300).take_while(|number| {
+        let change =
+            Change::Merge { record: record(1, &value(1)), own: Actor(99), age: RecordAge::default() };
+        update(&mut disk, key(*number), change).1 != Applied::Refused(Refusal::Overloaded)
+    });
+    assert!((1..4).contains(&merged.count()), "writes of other owners are taken a little longer");
     wait_until(&mut disk, |disk| !disk.is_saturated());
     let (_, applied) = update(&mut disk, key(99), put(100, Some(b"v")));
     assert!(matches!(applied, Applied::Changed { .. }));
