@@ -50,6 +50,13 @@ const MTU_MAX: u16 = 6_500;
 /// needed.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 
+/// The other side is asked to acknowledge after more than this many packets. With QUIC's own rule, every second packet, a
+/// third of what a busy node sends are bare acknowledgements.
+const ACK_THRESHOLD: u32 = 9;
+
+/// Or after this time, which also bounds how long a small congestion window or a lost packet waits for them.
+const ACK_DELAY_MAX: Duration = Duration::from_millis(5);
+
 /// Received bytes that one stream buffers until they are read. A link between nodes has two streams, each with its own
 /// window, so that unread bytes of one do not block the other.
 const RECEIVE_WINDOW_BYTES: u32 = 2 << 20;
@@ -141,6 +148,8 @@ impl EndpointOptions {
         let mut transport = TransportConfig::default();
         let mut mtu = MtuDiscoveryConfig::default();
         mtu.upper_bound(MTU_MAX);
+        let mut acks = quinn::AckFrequencyConfig::default();
+        acks.ack_eliciting_threshold(ACK_THRESHOLD.into()).max_ack_delay(Some(ACK_DELAY_MAX));
         let streams = match side {
             LinkSide::Dialler => 0_u32,
             LinkSide::Acceptor => 1,
@@ -154,6 +163,7 @@ impl EndpointOptions {
             .send_window(SEND_WINDOW_BYTES)
             .datagram_receive_buffer_size(None)
             .initial_rtt(INITIAL_RTT)
+            .ack_frequency_config(Some(acks))
             .mtu_discovery_config(Some(mtu))
             .max_idle_timeout(Some(IdleTimeout::from(quic_millis(self.idle_timeout))))
             .keep_alive_interval(self.keep_alive_interval.filter(|_| side == LinkSide::Dialler));
