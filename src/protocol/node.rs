@@ -80,7 +80,7 @@ pub struct Node {
     run_state: RunState,
     started_at: Moment,
     incarnation: Incarnation,
-    /// What [`next_deadline`](Node::next_deadline) returns: computed once after every input.
+    /// What [`next_deadline`](Node::next_deadline) returns: computed once after every batch of inputs.
     next_deadline: Moment,
     pause_detector: PauseDetector,
     membership: Membership,
@@ -161,6 +161,13 @@ struct Counts {
 impl Node {
     /// Handles an input that arrived at `now`, and appends what is to be done to `out`.
     pub fn handle(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
+        self.handle_in_batch(now, input, out);
+        self.end_batch(now);
+    }
+
+    /// Like [`handle`](Node::handle), for one of several inputs with the same `now`. [`end_batch`](Node::end_batch) must
+    /// follow the last one.
+    pub fn handle_in_batch(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
         self.pause_detector.on_input(now.monotonic);
         match input {
             Input::Peer { from, message } => {
@@ -192,6 +199,12 @@ impl Node {
         {
             self.stop_with(Notice::Stopped, out);
         }
+    }
+
+    /// Finds the next deadline, for which every part of the node is asked.
+    pub fn end_batch(&mut self, now: Now) {
+        // A batch may be empty, and must not hide a pause from the inputs that follow.
+        self.pause_detector.on_input(now.monotonic);
         self.next_deadline = self.earliest_deadline();
         self.pause_detector.on_idle(now.monotonic, self.next_deadline);
     }

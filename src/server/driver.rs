@@ -101,7 +101,7 @@ impl Driver {
         let now = self.clock.now();
         let DriverState { node, outputs, .. } = &mut *state;
         for input in inputs {
-            node.handle(now, input, outputs);
+            node.handle_in_batch(now, input, outputs);
         }
         self.process_outputs(&mut state, now);
     }
@@ -281,6 +281,7 @@ impl Driver {
         if let Some(disk) = state.disk.as_mut() {
             disk.dispatch_jobs();
         }
+        state.node.end_batch(now);
         let deadline = state.node.next_deadline();
         if deadline < state.timer_deadline {
             state.timer_deadline = deadline;
@@ -396,7 +397,7 @@ impl Driver {
 fn handle_disk_replies(state: &mut DriverState, now: Now) {
     let DriverState { node, replies, outputs, .. } = state;
     for reply in replies.drain(..) {
-        node.handle(now, Input::Disk(reply), outputs);
+        node.handle_in_batch(now, Input::Disk(reply), outputs);
     }
 }
 
