@@ -173,7 +173,8 @@ impl Cluster {
             node,
             is_owner: owners.contains(&node),
             reachability: state.reachability(node, now),
-            is_connected: state.is_connected(node),
+            is_connected: state.connection(node).is_some(),
+            has_open_batch: state.connection(node).is_some_and(Connection::has_open_batch),
             attempts: attempted.iter().filter(|other| **other == node).count() as u32,
         };
         // Checking all members for each request would be slow in a large cluster. The owners are enough while one of
@@ -440,8 +441,11 @@ impl Drop for Cluster {
 }
 
 impl State {
-    fn is_connected(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_some_and(|entry| matches!(entry.connection, NodeConnection::Open(_)))
+    fn connection(&self, node: NodeId) -> Option<&Connection> {
+        match &self.nodes.get(&node)?.connection {
+            NodeConnection::Open(connection) => Some(connection),
+            NodeConnection::None | NodeConnection::Dialling { .. } => None,
+        }
     }
 
     fn reachability(&self, node: NodeId, now: Instant) -> Reachability {

@@ -30,6 +30,9 @@ const SILENCE_FORGIVEN_AFTER: Duration = Duration::from_secs(3);
 /// restart, and QUIC would repeat its probes at ever longer intervals.
 const STALE_AFTER: Duration = Duration::from_secs(1);
 
+/// A batch attracts further requests up to this size in bytes; beyond it, spreading the load gains more.
+const BATCH_BYTES_MAX: usize = 32 << 10;
+
 /// One connection to one node.
 pub(super) struct Connection {
     sender: LinkSender,
@@ -156,6 +159,11 @@ impl Connection {
     /// Forgets a request: its answer will be ignored.
     pub(super) fn forget(&self, id: u64) {
         self.state().pending.remove(&id);
+    }
+
+    /// Whether some requests are about to be sent, so that another one would share their datagrams.
+    pub(super) fn has_open_batch(&self) -> bool {
+        (1..BATCH_BYTES_MAX).contains(&self.sender.queued_bytes())
     }
 
     /// Whether requests can still be sent.

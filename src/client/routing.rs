@@ -23,6 +23,8 @@ pub(super) struct Candidate {
     pub(super) reachability: Reachability,
     /// Whether there is a connection to it.
     pub(super) is_connected: bool,
+    /// Whether other requests are about to be sent to it.
+    pub(super) has_open_batch: bool,
     /// How many attempts of this operation went to it.
     pub(super) attempts: u32,
 }
@@ -37,12 +39,15 @@ const DOWN_HANDICAP: u32 = 6;
 /// The node for the next attempt. The order is: fewest attempts (plus handicaps), then best reachability. Among equal
 /// owners the choice is random, which spreads the load, or the first one if `is_first_best`. Among equal other nodes those
 /// with a connection come first, so that a client does not end up with a connection to every node of a large cluster.
+///
+/// Requests that are made together follow the first of them: they share datagrams, wake-ups and syncs on every hop.
 pub(super) fn choose(candidates: &[Candidate], is_first_best: bool, rng: &mut Rng) -> Option<NodeId> {
     let rank = |candidate: &Candidate| {
         let non_owner = if candidate.is_owner { 0 } else { NON_OWNER_HANDICAP };
         let down = if candidate.reachability == Reachability::Down { DOWN_HANDICAP } else { 0 };
         let needs_connection = !candidate.is_owner && !candidate.is_connected;
-        (candidate.attempts + non_owner + down, candidate.reachability, needs_connection)
+        let travels_alone = !is_first_best && !candidate.has_open_batch;
+        (candidate.attempts + non_owner + down, candidate.reachability, needs_connection, travels_alone)
     };
     let best = candidates.iter().map(rank).min()?;
     let equals: Vec<NodeId> = candidates
@@ -61,7 +66,14 @@ mod tests {
     use super::*;
 
     fn candidate(node: u64, is_owner: bool, reachability: Reachability, attempts: u32) -> Candidate {
-        Candidate { node: NodeId(node), is_owner, reachability, is_connected: false, attempts }
+        Candidate {
+            node: NodeId(node),
+            is_owner,
+            reachability,
+            is_connected: false,
+            has_open_batch: false,
+            attempts,
+        }
     }
 
     /// All nodes that 200 choices among `candidates` hit.
@@ -113,6 +125,17 @@ mod tests {
         let all = [candidate(1, true, Doubtful, 0), candidate(2, true, Good, 0), candidate(3, true, Good, 0)];
         let mut rng = Rng::from_number(3);
         assert!((0..200).all(|_| choose(&all, true, &mut rng) == Some(NodeId(2))));
+    }
+
+    #[test]
+    fn request_joins_a_batch_unless_another_owner_is_better() {
+        let mut all =
+            [candidate(1, true, Good, 0), candidate(2, true, Good, 0), candidate(3, true, Doubtful, 0)];
+        all[2].has_open_batch = true;
+        assert_eq!(chosen(&all), [1, 2].into());
+        all[1].has_open_batch = true;
+        assert_eq!(chosen(&all), [2].into());
+        assert_eq!(choose(&all, true, &mut Rng::from_number(3)), Some(NodeId(1)));
     }
 
     #[test]
