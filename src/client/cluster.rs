@@ -21,6 +21,7 @@ use super::connection::{Attempt, Connection};
 use super::latency::ReadLatency;
 use super::options::ConnectOptions;
 use super::routing::{Candidate, Reachability};
+use super::throttle::Throttle;
 use crate::protocol::id::NodeId;
 use crate::protocol::rng::Rng;
 use crate::protocol::wire::client::{Code, Problem};
@@ -46,6 +47,9 @@ pub(super) struct Cluster {
     /// The node that `options.via` named when the client was connected. Used while the topology has no node of that
     /// name.
     pub(super) initial_via: Option<NodeId>,
+    pub(super) read_throttle: Throttle,
+    /// Apart from that of reads, which go on while disks refuse writes.
+    pub(super) write_throttle: Throttle,
     endpoint: Endpoint,
     /// Nodes as `HOST:PORT`, to be looked up when no known node answers.
     host_names: Mutex<Vec<String>>,
@@ -109,6 +113,8 @@ impl Cluster {
         Cluster {
             initial_via: options.via.as_ref().and_then(|name| view.node_named(name)),
             options,
+            read_throttle: Throttle::new(),
+            write_throttle: Throttle::new(),
             endpoint,
             host_names: Mutex::default(),
             state: Mutex::new(State { view: Arc::new(view), nodes: BTreeMap::new(), closed: false }),

@@ -13,6 +13,7 @@ use super::operation::{self, Interpretation, Operation, Target};
 use super::options::ReadOptions;
 use super::outcome::AttemptOutcome;
 use super::reading::Reading;
+use super::throttle::Throttle;
 use crate::protocol::id::NodeId;
 use crate::protocol::wire::client::{Answer, Code, Level, Problem, Read, ReadAnswer, Request};
 
@@ -94,6 +95,10 @@ struct ReadOperation<'a> {
 
 impl Operation for ReadOperation<'_> {
     type Output = ReadAnswer;
+
+    fn throttle<'a>(&self, cluster: &'a Cluster) -> Option<&'a Throttle> {
+        Some(&cluster.read_throttle)
+    }
 
     fn request(&self, _attempt: u32) -> Request {
         Request::Read(Read { key: self.key.clone(), r: self.options.r, atomic: self.options.atomic })

@@ -50,6 +50,7 @@ mod receipt;
 mod replies;
 mod retry;
 mod routing;
+mod throttle;
 mod topology_refresh;
 mod update;
 

@@ -25,6 +25,7 @@ use super::outcome::{AttemptOutcome, Attempts, OperationOutcome};
 use super::replies::{AttemptReply, Reply, ReplyReceiver};
 use super::retry;
 use super::routing::{self, Candidate, Reachability};
+use super::throttle::Throttle;
 use crate::protocol::id::NodeId;
 use crate::protocol::wire::client::{Answer, Code, Problem, Request};
 
@@ -47,6 +48,12 @@ pub(super) trait Operation {
     /// `patience` longer for the answer to an attempt that was sent, since its outcome would otherwise be unknown.
     fn is_write(&self) -> bool {
         false
+    }
+
+    /// What limits how many such operations are under way. Nothing by default: questions about the cluster are needed most
+    /// when it is overloaded.
+    fn throttle<'a>(&self, _cluster: &'a Cluster) -> Option<&'a Throttle> {
+        None
     }
 
     /// Whether only the node that may have executed an attempt can tell a further one from another operation.
@@ -112,6 +119,15 @@ pub(super) struct Failure {
     pub(super) attempts: u32,
 }
 
+impl Failure {
+    /// The [throttle](super::throttle) has refused the operation.
+    fn throttled() -> Failure {
+        let text = "the cluster is slower than this client's requests come; send fewer at once, or give them a longer deadline";
+        let problem = Problem::new(Code::Overloaded, text);
+        Failure { outcome: OperationOutcome::NotApplied, problem, unknown_because: None, attempts: 0 }
+    }
+}
+
 /// Runs an operation to its end. No attempt begins at or after `last_start`.
 pub(super) async fn run<O: Operation>(
     cluster: &Arc<Cluster>,
@@ -121,6 +137,12 @@ pub(super) async fn run<O: Operation>(
     mut operation: O,
 ) -> Result<Success<O::Output>, Failure> {
     let started = clock::now();
+    let throttle = operation.throttle(cluster);
+    let time = last_start.map_or(options.deadline, |last| options.deadline.min(last - started));
+    let permit = match throttle {
+        Some(throttle) => Some(throttle.admit(started, time).await.ok_or_else(Failure::throttled)?),
+        None => None,
+    };
     let mut run = Run {
         cluster,
         target,
@@ -160,7 +182,12 @@ pub(super) async fn run<O: Operation>(
         let Some(AttemptReply { attempt, reply }) = run.replies.next(until).await else { continue };
         let (outcome, problem) = match reply {
             Reply::Answer(answer) => match operation.interpret(answer) {
-                Interpretation::Success(value) => return Ok(run.succeeded(value, attempt)),
+                Interpretation::Success(value) => {
+                    if let Some(permit) = permit {
+                        permit.succeed();
+                    }
+                    return Ok(run.succeeded(value, attempt));
+                }
                 Interpretation::Failure(outcome, problem) => (outcome, problem),
             },
             Reply::Lost(problem) => (AttemptOutcome::Unknown, problem),
@@ -188,6 +215,13 @@ pub(super) async fn run<O: Operation>(
                 next_at =
                     next_at.map(|_| clock::now() + cluster.with_rng(|rng| retry::backoff(failures, rng)));
             }
+        }
+        // One overloaded node is no reason to slow down: the next attempt goes to another.
+        if problem.code == Code::Overloaded
+            && failures > 1
+            && let Some(throttle) = throttle
+        {
+            throttle.on_overload();
         }
         if matches!(problem.code, Code::RingChanged | Code::NotReady) {
             cluster.request_refresh();

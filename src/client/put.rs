@@ -16,6 +16,7 @@ use super::operation::{self, Failure, Interpretation, Operation, Success, Target
 use super::options::WriteOptions;
 use super::outcome::{AttemptOutcome, OperationOutcome};
 use super::receipt::Receipt;
+use super::throttle::Throttle;
 use crate::protocol::causality::{Condition, ContextToken, Dot, OPERATION_LIFETIME, OperationId};
 use crate::protocol::id::NodeId;
 use crate::protocol::time::WallTime;
@@ -329,6 +330,11 @@ struct WriteOperation<'a> {
 
 impl Operation for WriteOperation<'_> {
     type Output = Written;
+
+    /// None for conditional writes: the renewal of a lease must not wait behind other writes.
+    fn throttle<'a>(&self, cluster: &'a Cluster) -> Option<&'a Throttle> {
+        self.write.condition.is_none().then_some(&cluster.write_throttle)
+    }
 
     fn request(&self, attempt: u32) -> Request {
         Request::Write(Write { attempt, ..self.write.clone() })

@@ -270,3 +270,23 @@ fn oversized_value_is_refused_without_closing_the_connection() {
     assert!(cluster.seen().is_empty());
     block_on(client.put_blind("k", vec![0; 1 << 20]).into_future()).unwrap();
 }
+
+#[test]
+fn writes_beyond_what_a_slow_cluster_takes_are_never_sent_and_not_applied() {
+    let cluster = Cluster::start(3, |_, _| Reaction::Silence);
+    let client = cluster.client();
+    block_on(async {
+        let mut under_way = Vec::new();
+        for _ in 0..1_024 {
+            let mut put = client.put_blind("early", "v").deadline(Duration::from_secs(50)).into_future();
+            assert!(futures_lite::future::poll_once(&mut put).await.is_none());
+            under_way.push(put);
+        }
+        let error = client.put_blind("late", "v").deadline(SHORT).await.unwrap_err();
+        assert!(
+            matches!(&error, WriteError::NotApplied { problem } if problem.code == Code::Overloaded),
+            "{error}"
+        );
+    });
+    assert!(cluster.writes().iter().all(|(_, write)| write.key == "early"));
+}

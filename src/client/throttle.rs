@@ -1,0 +1,214 @@
+//! Limits the operations that a client has under way while the cluster is overloaded.
+//!
+//! A refused request costs a node some time, too, so retries alone would take the time that it needs for the others. The limit
+//! falls by a share when nodes refuse and rises in small steps with successes (AIMD). Operations beyond it wait in the order
+//! in which they came; when they are many and the first has waited long, further ones are refused.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::{Poll, Waker};
+use std::time::{Duration, Instant};
+
+use async_io::Timer;
+use futures_lite::future;
+
+use super::clock;
+
+/// The limit of an idle client, which keeps a large burst from flooding the nodes before their first answer.
+const LIMIT_INITIAL: usize = 1_024;
+
+const LIMIT_MIN: usize = 64;
+
+/// This many operations may always wait, so that a batch or a pool of workers outlasts a short stall.
+const QUEUE_MIN: usize = 1_024;
+
+/// The limit rises by one after this many successes; beyond the initial one only while operations wait.
+const SUCCESSES_PER_STEP: u32 = 64;
+
+/// The limit falls at most once in this time: the refusals of one burst arrive together.
+const DECREASE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A refusal takes this long, so that a caller who tries again in a loop leaves the thread to other tasks.
+const REFUSAL_PAUSE: Duration = Duration::from_millis(10);
+
+/// See the [module](self).
+#[derive(Debug)]
+pub(super) struct Throttle(Mutex<State>);
+
+#[derive(Debug)]
+struct State {
+    limit: usize,
+    running: usize,
+    /// Successes since the limit last rose.
+    successes: u32,
+    decreased_at: Option<Instant>,
+    last_number: u64,
+    /// By number: since when the operation waits, and what wakes it. Empty while fewer than `limit` are running.
+    waiting: BTreeMap<u64, (Instant, Waker)>,
+}
+
+/// The place of one operation, among the waiting or the running ones, until it is dropped.
+#[derive(Debug)]
+pub(super) struct Permit<'a> {
+    throttle: &'a Throttle,
+    number: u64,
+    has_succeeded: bool,
+}
+
+impl Throttle {
+    pub(super) fn new() -> Throttle {
+        let (limit, waiting) = (LIMIT_INITIAL, BTreeMap::new());
+        Throttle(Mutex::new(State {
+            limit,
+            running: 0,
+            successes: 0,
+            decreased_at: None,
+            last_number: 0,
+            waiting,
+        }))
+    }
+
+    /// Waits until an operation may begin that has `time` for all its attempts. `None` if many others have waited for a tenth of
+    /// that time already, or when too little of it is left for an attempt.
+    pub(super) async fn admit(&self, now: Instant, time: Duration) -> Option<Permit<'_>> {
+        let Some((permit, is_running)) = self.enter(now, time / 10) else {
+            Timer::after(REFUSAL_PAUSE.min(time)).await;
+            return None;
+        };
+        if is_running {
+            return Some(permit);
+        }
+        let admitted = poll_fn(|context| {
+            let mut state = self.state();
+            let Some((_, waker)) = state.waiting.get_mut(&permit.number) else { return Poll::Ready(true) };
+            waker.clone_from(context.waker());
+            Poll::Pending
+        });
+        let too_late = async {
+            Timer::at(now + time / 5 * 4).await;
+            false
+        };
+        future::or(admitted, too_late).await.then_some(permit)
+    }
+
+    /// A place, and whether it is among the running operations.
+    fn enter(&self, now: Instant, wait_max: Duration) -> Option<(Permit<'_>, bool)> {
+        let mut state = self.state();
+        if state.waiting.len() >= QUEUE_MIN
+            && state.waiting.values().next().is_some_and(|(since, _)| now > *since + wait_max)
+        {
+            return None;
+        }
+        state.last_number += 1;
+        let (number, is_running) = (state.last_number, state.running < state.limit);
+        if is_running {
+            state.running += 1;
+        } else {
+            state.waiting.insert(number, (now, Waker::noop().clone()));
+        }
+        Some((Permit { throttle: self, number, has_succeeded: false }, is_running))
+    }
+
+    /// Nodes have refused an operation as overloaded.
+    pub(super) fn on_overload(&self) {
+        let (mut state, now) = (self.state(), clock::now());
+        if state.decreased_at.is_none_or(|at| now >= at + DECREASE_INTERVAL) {
+            state.decreased_at = Some(now);
+            state.limit = (state.limit.min(state.running) * 3 / 4).max(LIMIT_MIN);
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        // Nothing in this file panics with the lock held.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Permit<'_> {
+    /// Ends an operation that has succeeded.
+    pub(super) fn succeed(mut self) {
+        self.has_succeeded = true;
+    }
+}
+
+impl Drop for Permit<'_> {
+    fn drop(&mut self) {
+        let mut state = self.throttle.state();
+        if state.waiting.remove(&self.number).is_some() {
+            return;
+        }
+        state.running -= 1;
+        if self.has_succeeded && (!state.waiting.is_empty() || state.limit < LIMIT_INITIAL) {
+            state.successes = (state.successes + 1) % SUCCESSES_PER_STEP;
+            state.limit += usize::from(state.successes == 0);
+        }
+        if state.running == 0 {
+            state.limit = LIMIT_INITIAL;
+        }
+        let mut admitted = Vec::new();
+        while state.running < state.limit
+            && let Some((_, (_, waker))) = state.waiting.pop_first()
+        {
+            state.running += 1;
+            admitted.push(waker);
+        }
+        drop(state);
+        admitted.into_iter().for_each(Waker::wake);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_lite::future::{block_on, poll_once};
+
+    use super::*;
+
+    const TIME: Duration = Duration::from_secs(600);
+
+    /// Takes all places that are free.
+    fn fill(throttle: &Throttle) -> Vec<Permit<'_>> {
+        std::iter::from_fn(|| block_on(poll_once(throttle.admit(clock::now(), TIME)))?).collect()
+    }
+
+    #[test]
+    fn limit_falls_with_overload_and_rises_with_successes() {
+        let throttle = Throttle::new();
+        let mut running = fill(&throttle);
+        running.truncate(256);
+        throttle.on_overload();
+        running.truncate(1);
+        assert_eq!(fill(&throttle).len(), 192 - 1);
+        fill(&throttle).into_iter().for_each(Permit::succeed);
+        assert_eq!(fill(&throttle).len(), 194 - 1);
+        drop(running);
+        assert_eq!(fill(&throttle).len(), LIMIT_INITIAL);
+    }
+
+    #[test]
+    fn operations_begin_in_order_and_cancelled_ones_pass_their_place_on() {
+        let throttle = Throttle::new();
+        let mut running = fill(&throttle);
+        let [first, mut second, mut third] = [(); 3].map(|()| {
+            let mut waiting = Box::pin(throttle.admit(clock::now(), TIME));
+            assert!(block_on(poll_once(&mut waiting)).is_none());
+            waiting
+        });
+        running.pop();
+        assert!(block_on(poll_once(&mut second)).is_none());
+        drop(first);
+        assert!(block_on(poll_once(&mut third)).is_none());
+        assert!(block_on(second).is_some());
+    }
+
+    #[test]
+    fn operation_is_refused_behind_a_slow_queue_or_when_its_time_is_nearly_over() {
+        let (throttle, now) = (Throttle::new(), clock::now());
+        let _running = fill(&throttle);
+        assert!(block_on(throttle.admit(now, Duration::from_millis(5))).is_none());
+        let _first = throttle.enter(now, TIME / 10);
+        let _others: Vec<_> =
+            (1..QUEUE_MIN).map(|_| throttle.enter(now + TIME / 9, TIME / 10).unwrap()).collect();
+        assert!(block_on(throttle.admit(now + TIME / 9, TIME)).is_none());
+    }
+}
