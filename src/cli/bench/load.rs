@@ -8,9 +8,12 @@ use bytes::Bytes;
 
 use super::keys::KeyPicker;
 use super::latencies::Latencies;
-use crate::client::{Client, Context};
+use crate::client::{Client, Context, WriteError};
 use crate::protocol::rng::Rng;
-use crate::protocol::wire::client::Level;
+use crate::protocol::wire::client::{Code, Level};
+
+/// Long enough to wait for a store that has fallen behind.
+const PRELOAD_DEADLINE: Duration = Duration::from_secs(60);
 
 /// What the operations do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -37,7 +40,7 @@ pub(super) enum Kind {
 pub(super) struct Load {
     pub(super) client: Client,
     pub(super) keys: KeyPicker,
-    pub(super) value_size: u32,
+    pub(super) values: Values,
     pub(super) mix: Mix,
     pub(super) r: Level,
     pub(super) w: Level,
@@ -132,8 +135,11 @@ impl Load {
                 Err(error) => return (Err(text(error)), begun.elapsed()),
             },
         };
-        let written = self.client.put_with(&context, value(self.value_size, seed)).w(self.w).await;
+        let written = self.client.put_with(&context, self.values.pick(seed)).w(self.w).await;
         let outcome = written.as_ref().map(|_| ()).map_err(text);
+        if matches!(&written, Err(WriteError::NotApplied { problem }) if problem.code == Code::Overloaded) {
+            return (outcome, unmeasured);
+        }
         let next = written.ok().filter(|receipt| receipt.siblings == 1).map(|receipt| receipt.context);
         *lock(&self.contexts[key as usize]) = next;
         (outcome, unmeasured)
@@ -142,7 +148,7 @@ impl Load {
     /// Reads a key, then replaces what it had.
     async fn update(&self, key: u32, seed: u64) -> Result<(), String> {
         let reading = self.client.get(key_name(key)).r(self.r).await.map_err(text)?;
-        let put = self.client.put_with(reading.context(), value(self.value_size, seed));
+        let put = self.client.put_with(reading.context(), self.values.pick(seed));
         put.w(self.w).await.map(|_| ()).map_err(text)
     }
 
@@ -153,9 +159,14 @@ impl Load {
             if number >= u64::from(self.keys.count()) {
                 return Ok(());
             }
-            let seen = self.client.get(key_name(number as u32)).await.map_err(text)?;
-            let receipt =
-                self.client.put_with(seen.context(), value(self.value_size, number)).await.map_err(text)?;
+            let seen =
+                self.client.get(key_name(number as u32)).deadline(PRELOAD_DEADLINE).await.map_err(text)?;
+            let receipt = self
+                .client
+                .put_with(seen.context(), self.values.pick(number))
+                .deadline(PRELOAD_DEADLINE)
+                .await
+                .map_err(text)?;
             if let Some(context) = self.contexts.get(number as usize) {
                 *lock(context) = (receipt.siblings == 1).then_some(receipt.context);
             }
@@ -180,15 +191,27 @@ fn key_name(number: u32) -> String {
     format!("bench:{number:08}")
 }
 
-/// Pseudorandom bytes: they differ from value to value and do not compress.
-fn value(size: u32, seed: u64) -> Bytes {
-    let mut rng = Rng::from_number(seed);
-    let mut bytes = Vec::with_capacity(size as usize + 8);
-    while bytes.len() < size as usize {
-        bytes.extend_from_slice(&rng.bits().to_le_bytes());
+/// Pseudorandom values that differ from each other. They are slices of one buffer, so that the generator leaves the CPU to
+/// the nodes.
+pub(super) struct Values {
+    pool: Bytes,
+    size: usize,
+}
+
+impl Values {
+    /// How many different ones there are.
+    const COUNT: usize = 1 << 20;
+
+    pub(super) fn new(size: u32) -> Values {
+        let (mut rng, size) = (Rng::from_number(1), size as usize);
+        let bytes = std::iter::repeat_with(|| rng.bits().to_le_bytes()).flatten();
+        Values { pool: bytes.take(Values::COUNT + size).collect(), size }
     }
-    bytes.truncate(size as usize);
-    bytes.into()
+
+    fn pick(&self, seed: u64) -> Bytes {
+        let begin = seed as usize % Values::COUNT;
+        self.pool.slice(begin..begin + self.size)
+    }
 }
 
 #[cfg(test)]
@@ -197,6 +220,7 @@ mod tests {
 
     #[test]
     fn values_have_their_size_and_differ() {
+        let value = |size, seed| Values::new(size).pick(seed);
         assert_eq!(value(0, 1).len(), 0);
         assert_eq!(value(1_021, 1).len(), 1_021);
         assert_ne!(value(16, 1), value(16, 2));

@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use self::keys::{Distribution, KeyPicker};
 use self::latencies::{Latencies, OperationStats, round, stats};
-use self::load::{Load, Mix};
+use self::load::{Load, Mix, Values};
 use super::answer::to_line;
 use super::connection::ConnectionArgs;
 use super::failure::{CommandResult, Failure};
@@ -24,6 +24,9 @@ use super::status;
 use crate::client::Client;
 use crate::protocol::wire::client::Level;
 use crate::units;
+
+/// Keys that are written at once before the measurement, whatever `--in-flight` is.
+const PRELOAD_WORKERS: usize = 256;
 
 /// Put load on a cluster and measure it
 #[derive(Debug, clap::Args)]
@@ -51,7 +54,7 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     rate: Option<u32>,
     /// Operations under way at once
-    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=4096))]
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..))]
     in_flight: u16,
     /// Bytes of a value
     #[arg(long, value_name = "BYTES", default_value_t = 1024, value_parser = units::size_within(0..=1_048_576))]
@@ -171,7 +174,7 @@ impl BenchArgs {
         Ok(Load {
             client: client.clone(),
             keys: KeyPicker::new(self.distribution, self.keys),
-            value_size: self.value_size,
+            values: Values::new(self.value_size),
             mix: self.mix,
             r: self.r,
             w: self.w,
@@ -193,7 +196,7 @@ impl BenchArgs {
             let load = Arc::clone(&load);
             spawn(async move { load.preload().await })
         };
-        let workers: Vec<_> = (0..self.in_flight).map(write).collect();
+        let workers: Vec<_> = (0..PRELOAD_WORKERS).map(write).collect();
         for worker in workers {
             block_on(worker).map_err(|error| Failure::Failed(format!("writing the keys first: {error}")))?;
         }
