@@ -63,7 +63,8 @@ impl StoredValue {
         claimed_hash(&self.0)
     }
 
-    /// Hash and record from the bytes of a value that was sealed or checked, and has been in memory since.
+    /// Hash and record from the bytes of a value, without a check: for one that was sealed or checked, and has been in
+    /// memory since, or where a wrong record does no harm.
     pub(super) fn open_trusted(bytes: &[u8]) -> (RecordHash, Result<Record, Damaged>) {
         let record = bytes.get(PREFIX..).and_then(|bytes| codec::decode(bytes).ok());
         (claimed_hash(bytes), record.ok_or(Damaged))
@@ -137,7 +138,8 @@ pub struct StoreError(pub String);
 /// * After a crash, each key holds what the last `checkpoint` covered or something that was put in later; `through`
 ///   is at least what it was at that checkpoint and at most what was ever handed to `replace`. That is little, and it
 ///   is enough: replay *replaces* every key that was touched since, in the order of the log. An entry of the index may
-///   fall back without the record, and the other way round.
+///   fall back without the record, and the other way round. A key that was replaced since may also hold a damaged
+///   value.
 /// * After any error the store is not used again.
 pub trait Store {
     /// What is stored under a key; `None` if the key is absent.

@@ -147,7 +147,7 @@ impl Compaction {
         self.phase = Phase::Requested;
     }
 
-    #[cfg(test)]
+    /// Whether the copy is being compared with the log's sums.
     pub(super) fn is_comparing(&self) -> bool {
         matches!(self.phase, Phase::Comparing(_))
     }

@@ -5,6 +5,7 @@
 //! DIR/format   the format version of the directory, and the identity of the log
 //! DIR/log/     the write-ahead log
 //! DIR/store/   the first store; compaction replaces it by `store-2` and so on (see `stores`)
+//! DIR/large/   large records, a file for each (see `large_records`)
 //! DIR/cluster  the name of the cluster that the data belongs to (`server::cluster_name`)
 //! DIR/failed   exists after a disk failure: files that the next start reads may never have been written
 //! DIR/reset    the secret for resetting connections to the previous process (`server::reset_secret`)
@@ -35,9 +36,10 @@ use crate::protocol::storage::store::StoreError;
 /// | 3 | commit 642e25d | values that expire |
 /// | 4 | commit cdc1ecd | counters |
 /// | 5 | commit 7e37c3f | registers |
+/// | 6 | | large records in files of their own |
 ///
 /// [`DiskRequest::format`]: crate::protocol::storage::op::DiskRequest::format
-const FORMAT: u32 = 5;
+const FORMAT: u32 = 6;
 
 /// How long a start waits for another process to release the directory.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -305,7 +307,7 @@ pub const LOST_FOLDER_PREFIX: &str = "lost-";
 /// Whether this is one of the files and folders that a node makes in its data directory.
 #[must_use]
 pub fn is_node_file(name: &str) -> bool {
-    let ours = ["lock", "format", "log", "store", "current", "cluster", "reset", "failed"];
+    let ours = ["lock", "format", "log", "large", "store", "current", "cluster", "reset", "failed"];
     ours.contains(&name.trim_end_matches(".new")) || name.starts_with("store-")
 }
 

@@ -11,6 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::compaction::{CompactionEvent, CompactionTask};
+use super::large_records::{LargeRecords, Stub, record_length};
+use super::options::DiskOptions;
 use super::sled::SledStore;
 use super::stores::{StoreNumber, Stores};
 use super::worker::{Event, Reporter, Worker};
@@ -23,6 +25,9 @@ use crate::protocol::storage::sums::Sums;
 
 /// The copy of a compaction is synced after this many bytes, so that little is left to sync before the switch.
 const COPY_SYNC_BYTES: u64 = 32 << 20;
+
+/// Entries of the key index that are collected before they are written. Bounds the time of a job.
+const INDEX_ENTRIES_MAX: usize = 1 << 16;
 
 /// A job of the feeder.
 pub(super) enum FeederJob {
@@ -61,8 +66,10 @@ pub(super) struct Comparison {
 /// Sizes of the store in bytes, shared with the driver's thread.
 #[derive(Debug, Default)]
 pub(super) struct StoreSize {
-    /// Size of the files, as of the last checkpoint.
+    /// Size of sled's files, as of the last checkpoint.
     pub(super) disk_bytes: AtomicU64,
+    /// Size of the files of large records.
+    pub(super) large_bytes: AtomicU64,
     /// Size of all keys and values. Too low until the first verification is complete.
     pub(super) live_bytes: AtomicU64,
 }
@@ -98,11 +105,12 @@ struct Feeder {
     copy: Option<StoreCopy>,
     /// The previous store after a switch, until it is closed.
     retired: Option<(StoreNumber, SledStore)>,
-    /// The entries of the key index that the present flush has brought so far.
-    unindexed: Vec<(Bytes, KeyState)>,
+    /// The entries of the key index that the present flush has brought, and that are not written yet.
+    index_entries: Vec<(Bytes, KeyState)>,
+    large_records: LargeRecords,
     slot_sizes: SlotSizes,
     store_size: Arc<StoreSize>,
-    cache_bytes: u64,
+    page_cache_bytes: u64,
 }
 
 /// The copy that a compaction fills.
@@ -114,17 +122,18 @@ struct StoreCopy {
     unsynced_bytes: u64,
 }
 
-/// Starts the thread. It reports [`Event::Idle`] when it had no job for `idle`, or for the time given by
+/// Starts the thread. It reports [`Event::Idle`] when it had no job for a checkpoint interval, or for the time given by
 /// [`FeederJob::Sleep`].
 pub(super) fn start(
     stores: Stores,
     number: StoreNumber,
     store: SledStore,
-    cache_bytes: u64,
+    large_records: LargeRecords,
+    options: &DiskOptions,
     store_size: Arc<StoreSize>,
-    idle: Duration,
     reporter: Reporter,
 ) -> io::Result<Worker<FeederJob>> {
+    let (page_cache_bytes, idle) = (options.page_cache_bytes(), options.checkpoint_interval);
     Worker::spawn("starling-store", reporter, move |jobs, reporter| {
         let slot_sizes = SlotSizes { slots: vec![0; usize::from(SLOTS)], total: 0 };
         let mut feeder = Feeder {
@@ -133,10 +142,11 @@ pub(super) fn start(
             store,
             copy: None,
             retired: None,
-            unindexed: Vec::new(),
+            large_records,
+            index_entries: Vec::new(),
             slot_sizes,
             store_size,
-            cache_bytes,
+            page_cache_bytes,
         };
         feeder.publish_size();
         let outcome = feeder.run(jobs, idle, reporter).map_err(|error| error.to_string());
@@ -194,29 +204,39 @@ impl Feeder {
     fn feed(&mut self, feed: &Feed) -> Result<(), StoreError> {
         let mut batch = feed.batch.clone();
         self.index(&mut batch, feed.is_last)?;
-        let slot_sizes = &mut self.slot_sizes;
-        self.store.replace_reporting_sizes(&batch, feed.through, &mut |slot, old, new| {
-            slot_sizes.change(slot, old, new);
+        self.large_records.write(&mut batch).map_err(large_record_failed)?;
+        let mut replaced_stubs = Vec::new();
+        self.store.replace_reporting(&batch, feed.through, |Replacement { slot, key, value, .. }, old| {
+            let new = value.as_ref().map(|value| &value.as_bytes()[..]);
+            let size =
+                |bytes: Option<&[u8]>| bytes.map_or(0, |bytes| key.len() as u64 + record_length(bytes));
+            self.slot_sizes.change(*slot, size(old), size(new));
+            // A replay may write the same stub again.
+            replaced_stubs.extend(old.and_then(Stub::parse).filter(|_| old != new).map(|stub| (*slot, stub)));
         })?;
-        self.store_size.live_bytes.store(self.slot_sizes.total, Ordering::Relaxed);
+        for (slot, stub) in replaced_stubs {
+            self.large_records.remove(slot, stub).map_err(large_record_failed)?;
+        }
+        self.publish_live_size();
         if let Some(copy) = &mut self.copy {
             // Keys that are not copied yet will be copied with their new contents.
-            batch.retain(|new| copy.includes(new));
+            // Their entries of the key index may be there already, so the copy gets all removals.
+            batch.retain(|new| new.value.is_none() || copy.includes(new));
             copy.store.replace(&batch, feed.through)?;
         }
         Ok(())
     }
 
-    /// Takes the entries of the key index out of a batch, and writes all of a flush at its end, in the order of keys. In the
-    /// order of slots, each would need another page.
+    /// Takes the entries of the key index out of a batch, and writes them in the order of keys when they are many or the
+    /// flush ends. In the order of slots, each would need another page.
     fn index(&mut self, batch: &mut [Replacement], is_last: bool) -> Result<(), StoreError> {
-        self.unindexed.extend(
+        self.index_entries.extend(
             batch.iter_mut().filter_map(|new| new.state.take().map(|state| (new.key.clone(), state))),
         );
-        if !is_last {
+        if !is_last && self.index_entries.len() < INDEX_ENTRIES_MAX {
             return Ok(());
         }
-        let mut states = mem::take(&mut self.unindexed);
+        let mut states = mem::take(&mut self.index_entries);
         states.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         self.store.index(&states)?;
         self.copy.as_ref().map_or(Ok(()), |copy| copy.store.index(&states))
@@ -236,7 +256,9 @@ impl Feeder {
         let slot_count = usize::from(last.get() - first.get()) + 1;
         let (mut found, mut damaged, mut slot_sizes) =
             (Sums::default(), vec![0; slot_count], vec![0; slot_count]);
+        let mut records = Vec::new();
         store.scan(first, last, &mut |slot, key, value| {
+            records.push((slot, value.hash()));
             let index = slot.index() - first.index();
             slot_sizes[index] += (key.len() + value.as_bytes().len()) as u64;
             match value.check(key) {
@@ -244,17 +266,22 @@ impl Feeder {
                 Err(_) => damaged[index] += 1,
             }
         })?;
+        let differing = expected.differing(&found);
         if which == WhichStore::Current {
+            records.sort_unstable();
+            let is_needed =
+                |slot, hash| differing.contains(&slot) || records.binary_search(&(slot, hash)).is_ok();
+            self.large_records.retain(first, last, is_needed).map_err(large_record_failed)?;
             self.store.index_slots(first, last)?;
             for (number, bytes) in (first.get()..).zip(&slot_sizes) {
                 if let Ok(slot) = Slot::new(number) {
                     self.slot_sizes.set(slot, *bytes);
                 }
             }
-            self.store_size.live_bytes.store(self.slot_sizes.total, Ordering::Relaxed);
+            self.publish_live_size();
         }
-        let differing = expected.differing(&found).into_iter();
-        let differing = differing.map(|slot| (slot, damaged[slot.index() - first.index()])).collect();
+        let differing =
+            differing.into_iter().map(|slot| (slot, damaged[slot.index() - first.index()])).collect();
         Ok(Comparison { which, last, bytes: slot_sizes.iter().sum(), differing })
     }
 
@@ -267,7 +294,7 @@ impl Feeder {
                     return Ok(CompactionEvent::Removed);
                 };
                 let folder = self.stores.folder(number);
-                let store = self.store.open_sharing_failure(&folder, self.cache_bytes)?;
+                let store = self.store.open_sharing_failure(&folder, self.page_cache_bytes)?;
                 self.copy = Some(StoreCopy { number, store, copied_through: None, unsynced_bytes: 0 });
                 crash_point("begun");
                 Ok(CompactionEvent::CopyCreated)
@@ -325,7 +352,13 @@ impl Feeder {
         Ok(())
     }
 
+    fn publish_live_size(&self) {
+        self.store_size.live_bytes.store(self.slot_sizes.total, Ordering::Relaxed);
+        self.store_size.large_bytes.store(self.large_records.disk_bytes(), Ordering::Relaxed);
+    }
+
     fn publish_size(&self) {
+        self.publish_live_size();
         match self.store.bytes_on_disk() {
             Ok(bytes) => self.store_size.disk_bytes.store(bytes, Ordering::Relaxed),
             Err(error) => tracing::warn!(%error, "cannot tell the size of the store"),
@@ -372,4 +405,8 @@ fn crash_point(_name: &str) {
 /// The error of a compaction that cannot continue.
 fn failed(error: impl std::fmt::Display) -> StoreError {
     StoreError(format!("it could not be rewritten: {error}"))
+}
+
+fn large_record_failed(error: io::Error) -> StoreError {
+    StoreError(format!("the file of a large record could not be written or removed: {error}"))
 }

@@ -5,7 +5,8 @@ use std::time::Instant;
 
 use super::Disk;
 use super::compaction::NextStep;
-use super::feeder::{FeederJob, WhichStore};
+use super::feeder::{FeederJob, StoreSize, WhichStore};
+use super::large_records::{self, is_large};
 
 /// Records per feed, at most. Small enough that a checkpoint or a comparison does not wait long.
 /// Tests use fewer, so that a flush takes several feeds.
@@ -78,8 +79,12 @@ impl Disk {
             let expected = self.engine.sums_in_store(first, last);
             Some(FeederJob::Verify { which, first, last, expected })
         };
+        let StoreSize { disk_bytes, large_bytes, live_bytes } = &*self.store_size;
+        let [disk, large, live] =
+            [disk_bytes, large_bytes, live_bytes].map(|bytes| bytes.load(Ordering::Relaxed));
         if self.scrub.is_verified() {
-            let live = self.store_size.live_bytes.load(Ordering::Relaxed);
+            // Large records are compared, but not copied.
+            let live = if self.compaction.is_comparing() { live } else { live.saturating_sub(large) };
             match self.compaction.next(self.engine.fed_through(), live, now, &self.options) {
                 Some(NextStep::Run(task)) => return Some(FeederJob::Compact(task)),
                 Some(NextStep::Compare(first, last)) => return compare(WhichStore::Copy, first, last),
@@ -91,13 +96,20 @@ impl Disk {
         }
         // During the first pass the live bytes are still being counted, so the size of the files is the better
         // estimate.
-        let store_bytes =
-            if self.scrub.is_verified() { &self.store_size.live_bytes } else { &self.store_size.disk_bytes };
-        let (first, last) = self.scrub.next_piece(store_bytes.load(Ordering::Relaxed))?;
+        let (first, last) =
+            self.scrub.next_piece(if self.scrub.is_verified() { live } else { disk + large })?;
         compare(WhichStore::Current, first, last)
     }
 
     pub(super) fn start_feeder_job(&mut self, job: FeederJob) {
+        if let FeederJob::Feed(feed) = &job
+            && feed.batch.iter().any(|new| is_large(new, self.options.large_record_bytes))
+            && let Err(error) = self.directory.raise_format(large_records::FORMAT)
+        {
+            // The next call of the disk returns the failure.
+            self.poison(error.to_string());
+            return;
+        }
         self.feeder_busy_since = Some(Instant::now());
         self.feeder_sleeps_until = None;
         self.feeder.send(job);

@@ -20,6 +20,7 @@ mod compaction;
 mod directory;
 mod feeder;
 mod feeder_jobs;
+mod large_records;
 mod log;
 mod opening;
 mod options;
@@ -47,6 +48,7 @@ use self::compaction::{Compaction, CompactionEvent};
 use self::directory::{Directory, Failure};
 pub use self::directory::{LOST_FOLDER_PREFIX, OpenError, is_node_file};
 use self::feeder::{Comparison, FeederJob, StoreSize, WhichStore};
+use self::large_records::LargeRecords;
 use self::log::FoundLog;
 use self::opening::{Expected, OpenedStore};
 pub use self::options::DiskOptions;
@@ -151,8 +153,9 @@ impl Disk {
         let no_thread = |source| OpenError::io("start a thread for", path, source);
         let writer = worker::writer(log, reporter.clone()).map_err(no_thread)?;
         let store_size = Arc::new(StoreSize::default());
-        let (cache, idle) = (options.page_cache_bytes(), options.checkpoint_interval);
-        let feeder = feeder::start(stores, number, store, cache, Arc::clone(&store_size), idle, reporter);
+        let large = LargeRecords::open(path, options.large_record_bytes)
+            .map_err(|source| OpenError::io("list the large records of", path, source))?;
+        let feeder = feeder::start(stores, number, store, large, &options, Arc::clone(&store_size), reporter);
         let feeder = feeder.map_err(no_thread)?;
         let now = Instant::now();
         let entry = if must_replay { Lsn(0) } else { engine.last() };
@@ -404,9 +407,10 @@ impl Disk {
     /// The metrics of the disk, as operators see them: sizes in bytes, and counts since the start of the process.
     #[must_use]
     pub fn counts(&self) -> [(&'static str, u64); 11] {
+        let large_bytes = self.store_size.large_bytes.load(Ordering::Relaxed);
         [
-            ("cache_bytes", self.engine.cached_bytes()),
-            ("disk_bytes", disk_usage(&self.directory.path).unwrap_or_default()),
+            ("cached_record_bytes", self.engine.cached_bytes()),
+            ("disk_bytes", disk_usage(&self.directory.path).unwrap_or_default() + large_bytes),
             ("disk_compactions", self.compaction.count),
             ("disk_damaged_records", self.suspect_slots.damaged()),
             ("disk_free_bytes", self.space.free_bytes()),
@@ -504,6 +508,8 @@ impl Disk {
             self.check_space();
             let load = |bytes: &std::sync::atomic::AtomicU64| bytes.load(Ordering::Relaxed);
             let (disk_bytes, live) = (load(&self.store_size.disk_bytes), load(&self.store_size.live_bytes));
+            // Large records are not in sled, and are not copied.
+            let live = live.saturating_sub(load(&self.store_size.large_bytes));
             self.compaction.start_if_needed(disk_bytes, live, self.space.free_bytes(), &self.options);
         }
     }

@@ -26,9 +26,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use sled::{Config, Db};
+use sled::{Config, Db, IVec};
 
 use super::OpenError;
+use super::large_records;
 use super::log::sync_folder;
 use crate::protocol::causality::KeyState;
 use crate::protocol::ring::slot::{SLOTS, Slot};
@@ -71,6 +72,8 @@ pub(super) struct SledStore {
     /// `None` only while the handle is being dropped.
     db: Option<Db>,
     folder: PathBuf,
+    /// The folder of [large records](large_records), which all stores of a data directory share.
+    large_folder: PathBuf,
     /// Whether the key index has every key.
     is_indexed: Arc<AtomicBool>,
     /// The first failure, after which sled must not be called, and whether it was caused by damaged data.
@@ -102,6 +105,7 @@ impl SledStore {
                     let store = SledStore {
                         db: Some(db),
                         folder: folder.to_owned(),
+                        large_folder: folder.with_file_name(large_records::FOLDER),
                         is_indexed: Arc::default(),
                         failure: Arc::default(),
                     };
@@ -142,6 +146,7 @@ impl SledStore {
         SledStore {
             db: self.db.clone(),
             folder: self.folder.clone(),
+            large_folder: self.large_folder.clone(),
             is_indexed: Arc::clone(&self.is_indexed),
             failure: Arc::clone(&self.failure),
         }
@@ -177,17 +182,16 @@ impl SledStore {
         store_key(slot, key)
     }
 
-    /// Like [`replace`](Store::replace). Calls `report_sizes` for each record with its slot, and its size in bytes
-    /// before and after.
-    pub(super) fn replace_reporting_sizes(
+    /// Like [`replace`](Store::replace). Calls `report` for each record with the bytes that sled had before.
+    pub(super) fn replace_reporting(
         &mut self,
         batch: &[Replacement],
         through: Lsn,
-        report_sizes: &mut dyn FnMut(Slot, u64, u64),
+        mut report: impl FnMut(&Replacement, Option<&[u8]>),
     ) -> Result<(), StoreError> {
         let is_indexed = self.is_indexed.load(Ordering::Relaxed);
         self.call(|db| {
-            for Replacement { slot, key, value, state } in batch {
+            for new @ Replacement { slot, key, value, state } in batch {
                 if let Some(state) = state {
                     db.insert(index_key(key), &[u8::from(*state)])?;
                 }
@@ -199,9 +203,7 @@ impl SledStore {
                         db.remove(store_key)?
                     }
                 };
-                let bytes = |value: usize| (key.len() + value) as u64;
-                let new = value.as_ref().map_or(0, |value| bytes(value.as_bytes().len()));
-                report_sizes(*slot, old.map_or(0, |old| bytes(old.len())), new);
+                report(new, old.as_deref());
             }
             if is_indexed {
                 db.insert(INDEXED_LSN_KEY, &through.0.to_be_bytes())?;
@@ -248,6 +250,10 @@ impl SledStore {
             self.is_indexed.store(true, Ordering::Relaxed);
         }
         Ok(())
+    }
+
+    fn resolve(&self, slot: Slot, value: IVec) -> sled::Result<StoredValue> {
+        Ok(large_records::resolve(&self.large_folder, slot, Bytes::from_owner(value))?)
     }
 
     /// Makes all changes so far durable.
@@ -341,12 +347,11 @@ impl SledStore {
 
 impl Store for SledStore {
     fn get(&self, slot: Slot, key: &[u8]) -> Result<Option<StoredValue>, StoreError> {
-        let found = self.call(|db| db.get(store_key(slot, key)))?;
-        Ok(found.map(|value| Bytes::from_owner(value).into()))
+        self.call(|db| db.get(store_key(slot, key))?.map(|value| self.resolve(slot, value)).transpose())
     }
 
     fn replace(&mut self, batch: &[Replacement], through: Lsn) -> Result<(), StoreError> {
-        self.replace_reporting_sizes(batch, through, &mut |_, _, _| {})
+        self.replace_reporting(batch, through, |_, _| {})
     }
 
     fn through(&self) -> Result<Lsn, StoreError> {
@@ -368,7 +373,7 @@ impl Store for SledStore {
                 if let Some((slot, key)) = store_key.split_first_chunk::<2>()
                     && let Ok(slot) = Slot::new(u16::from_be_bytes(*slot))
                 {
-                    visit(slot, key, &Bytes::from_owner(value).into());
+                    visit(slot, key, &self.resolve(slot, value)?);
                 }
             }
             Ok(())
@@ -390,7 +395,7 @@ impl Store for SledStore {
             for entry in db.range((begin, end)) {
                 let (store_key, value) = entry?;
                 if let Some((_, key)) = store_key.split_first_chunk::<2>()
-                    && !visit(key, &Bytes::from_owner(value).into())
+                    && !visit(key, &self.resolve(slot, value)?)
                 {
                     break;
                 }
@@ -437,12 +442,14 @@ fn index_key(key: &[u8]) -> Vec<u8> {
     [&INDEX_PREFIX[..], key].concat()
 }
 
-/// Size on disk of all files in a directory and its subdirectories, in bytes.
+/// Size on disk of all files in a directory and its subdirectories, in bytes. A subdirectory of large records is left
+/// out: it may have millions of files, and the feeder keeps count of them.
 pub(super) fn disk_usage(folder: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         bytes += match entry.metadata() {
+            Ok(_) if entry.file_name() == large_records::FOLDER => 0,
             Ok(file) if file.is_dir() => disk_usage(&entry.path())?,
             Ok(file) => file.blocks() * 512,
             // sled's threads may remove snapshots and separate files at any time.

@@ -11,6 +11,7 @@ use crate::protocol::storage::store::contract::{put, record};
 use crate::protocol::storage::store::{Replacement, Store};
 
 mod compaction;
+mod large_records;
 mod suspect_slots;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -417,7 +418,9 @@ fn child_process_writes_until_killed() {
     loop {
         for _ in 0..50 {
             version += 1;
-            let lsn = overwrite(&mut disk, key(version % 300), version, &version.to_le_bytes().repeat(60));
+            // Now and then a record gets a file of its own.
+            let value = version.to_le_bytes().repeat(if version.is_multiple_of(37) { 5_000 } else { 60 });
+            let lsn = overwrite(&mut disk, key(version % 300), version, &value);
             waiting.push_back((lsn, version));
         }
         disk.wait(TIMEOUT, &mut replies).unwrap();

@@ -9,7 +9,7 @@ fn store_folders(path: &Path) -> Vec<String> {
     names.filter(|name| name.starts_with("store")).collect()
 }
 
-fn compact(disk: &mut Disk, mut meanwhile: impl FnMut(&mut Disk)) {
+pub(super) fn compact(disk: &mut Disk, mut meanwhile: impl FnMut(&mut Disk)) {
     let before = disk.compaction.count;
     wait_until(disk, Disk::is_verified);
     disk.compaction.request();
@@ -111,7 +111,8 @@ fn oversized_store_is_compacted_automatically() {
 #[test]
 fn emptied_store_is_compacted_again_and_frees_its_space() {
     let folder = tempfile::tempdir().unwrap();
-    let mut disk = open(folder.path());
+    let all_in_sled = DiskOptions { large_record_bytes: 0, ..small_options() };
+    let mut disk = Disk::open(folder.path(), all_in_sled, || {}).unwrap();
     for number in 0..400 {
         update(&mut disk, key(number), put(number + 1, Some(&vec![number as u8; 100_000])));
         wait_until(&mut disk, |disk| !disk.is_saturated());
@@ -292,17 +293,23 @@ fn all_keys_are_listed_at_every_step_of_flushes_and_a_compaction() {
         page.keys.len() as u64
     };
     let folder = tempfile::tempdir().unwrap();
-    let (mut disk, mut count) = (open(folder.path()), 0);
+    let (mut disk, mut count, mut removed) = (open(folder.path()), 0, 0);
     compact(&mut disk, |disk| {
         // The first flush takes several feeds.
         for _ in 0..if count == 0 { 600 } else { 5 } {
             count += 1;
             update(disk, key(count), put(count, Some(b"v")));
         }
-        assert_eq!(listed(disk), count);
+        // Keys go again before and after the copy has passed them.
+        for _ in 0..3 {
+            removed += 1;
+            let gone = key(removed);
+            disk.remove(Slot::of_key(&gone), gone.clone(), record(removed, b"v").hash(&gone)).unwrap();
+        }
+        assert_eq!(listed(disk), count - removed);
     });
     disk.close().unwrap();
     let mut disk = open(folder.path());
     wait_until(&mut disk, Disk::is_verified);
-    assert_eq!(listed(&mut disk), count);
+    assert_eq!(listed(&mut disk), count - removed);
 }
