@@ -3,6 +3,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 
+mod growth;
 mod load;
 mod servers;
 mod stores;
@@ -30,7 +31,7 @@ struct Arguments {
     #[arg(long, value_delimiter = ',', default_value = "starling,etcd,redis")]
     stores: Vec<Program>,
     /// The program of Starling, such as that of an earlier version [default: built from this directory]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", global = true)]
     starling: Option<PathBuf>,
     /// Another program of Starling to measure beside it; the table calls it by the name of its file
     #[arg(long, value_name = "FILE")]
@@ -53,11 +54,23 @@ struct Arguments {
     /// Bytes of a value
     #[arg(long, default_value_t = 1024)]
     value_size: usize,
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Measures Starling alone as load, values, nodes and keys grow, and with faults
+    Growth(growth::Arguments),
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let arguments = Arguments::parse();
+    if let Some(Command::Growth(growth)) = arguments.command {
+        let program = arguments.starling.map_or_else(|| Program::Starling.find(), |path| Ok(Some(path)))?;
+        return growth.run(&program.ok_or("Starling is not built")?);
+    }
     let load = Load {
         in_flight: arguments.in_flight,
         keys: arguments.keys,

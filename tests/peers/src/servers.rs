@@ -73,12 +73,9 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts the nodes. Their data is below `target`, since a folder for temporary files may be in memory, and syncs
-    /// would cost nothing there.
+    /// Starts the nodes.
     pub(crate) async fn start(program: Program, path: &Path) -> Result<Cluster, Error> {
-        let below = Path::new(env!("CARGO_MANIFEST_DIR")).join("target");
-        fs::create_dir_all(&below)?;
-        let data = tempfile::tempdir_in(below)?;
+        let data = data_folder()?;
         let [a, b, c, d, e, f] = free_ports()?;
         let (ports, peer_ports) = ([a, b, c], [d, e, f]);
         let mut cluster = Cluster { program, nodes: Vec::new(), ports, _data: data };
@@ -145,6 +142,13 @@ impl Drop for Cluster {
             let _ = node.wait();
         }
     }
+}
+
+/// A new folder below `target`, since a folder for temporary files may be in memory, and syncs would cost nothing there.
+pub(crate) fn data_folder() -> Result<TempDir, Error> {
+    let below = Path::new(env!("CARGO_MANIFEST_DIR")).join("target");
+    fs::create_dir_all(&below)?;
+    Ok(tempfile::tempdir_in(below)?)
 }
 
 fn starling(command: &mut Command, node: usize, ports: &[u16; 3]) {

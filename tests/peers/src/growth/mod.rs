@@ -1,0 +1,182 @@
+//! Experiments that vary one thing each: by default three nodes, 50,000 keys of 1 KiB, and 64 operations under way.
+
+mod curve;
+mod lab;
+
+use std::fs::{self, File};
+use std::io::{BufWriter, Write};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::ValueEnum;
+
+use self::curve::Curve;
+use self::lab::{Figures, Lab};
+use crate::Error;
+
+const KEYS: u32 = 50_000;
+
+const PUTS_AND_GETS: &[&str] = &["puts", "gets"];
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// What to measure [default: all]
+    experiments: Vec<Experiment>,
+    /// How long each benchmark runs
+    #[arg(long, default_value_t = 5)]
+    seconds: u32,
+    /// The experiment `keys` goes up to this many; ten million need 25 GB of disk
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(100_000..=10_000_000))]
+    keys_max: u32,
+    /// Draw a picture of each experiment into this directory
+    #[arg(long, value_name = "DIR")]
+    pictures: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Experiment {
+    /// 1 to 1,024 operations under way
+    Concurrency,
+    /// Values of 100 bytes to 256 KiB
+    Values,
+    /// 3, 5 and 9 nodes
+    Nodes,
+    /// More and more imported keys of 100 bytes, and a restart with each number
+    Keys,
+    /// With a node down, and while one joins
+    Faults,
+    /// Puts at fixed rates, up to three times the capacity
+    Overload,
+}
+
+impl Arguments {
+    pub(crate) fn run(&self, program: &Path) -> Result<(), Error> {
+        for experiment in
+            if self.experiments.is_empty() { Experiment::value_variants() } else { &self.experiments }
+        {
+            let curve = match experiment {
+                Experiment::Concurrency => self.concurrency(program),
+                Experiment::Values => self.values(program),
+                Experiment::Nodes => self.nodes(program),
+                Experiment::Keys => self.keys(program),
+                Experiment::Faults => self.faults(program),
+                Experiment::Overload => self.overload(program),
+            }?;
+            if let Some(folder) = &self.pictures {
+                fs::create_dir_all(folder)?;
+                curve.draw(&folder.join(format!("{experiment:?}.svg").to_lowercase()))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn bench(&self, lab: &Lab, mix: &str, keys: u32, flags: &str) -> Result<Figures, Error> {
+        lab.bench(mix, &format!("--seconds {} --keys {keys} {flags}", self.seconds))
+    }
+
+    fn puts_and_gets(&self, lab: &Lab, keys: u32, flags: &str) -> Result<Vec<Figures>, Error> {
+        Ok(vec![
+            self.bench(lab, "put", keys, flags)?,
+            self.bench(lab, "get", keys, &format!("{flags} --no-preload"))?,
+        ])
+    }
+
+    fn concurrency(&self, program: &Path) -> Result<Curve, Error> {
+        let mut curve = Curve::begin("under way", PUTS_AND_GETS);
+        for in_flight in [1, 8, 64, 256, 1_024] {
+            let lab = Lab::start(program, 3)?;
+            curve.add(in_flight, self.puts_and_gets(&lab, KEYS, &format!("--in-flight {in_flight}"))?, "");
+        }
+        Ok(curve)
+    }
+
+    fn values(&self, program: &Path) -> Result<Curve, Error> {
+        let mut curve = Curve::begin("value", PUTS_AND_GETS);
+        for (name, bytes) in
+            [("100 B", 100), ("1 KiB", 1 << 10), ("16 KiB", 16 << 10), ("256 KiB", 256 << 10)]
+        {
+            let (lab, keys) = (Lab::start(program, 3)?, KEYS.min((512 << 20) / bytes));
+            let figures = self.puts_and_gets(&lab, keys, &format!("--value-size {bytes}"))?;
+            curve.add(name, figures, &format!("{keys} keys, {}", memory(&lab)?));
+        }
+        Ok(curve)
+    }
+
+    fn nodes(&self, program: &Path) -> Result<Curve, Error> {
+        let mut curve = Curve::begin("nodes", PUTS_AND_GETS);
+        for nodes in [3, 5, 9] {
+            curve.add(nodes, self.puts_and_gets(&Lab::start(program, nodes)?, KEYS, "")?, "");
+        }
+        Ok(curve)
+    }
+
+    fn keys(&self, program: &Path) -> Result<Curve, Error> {
+        let mut curve = Curve::begin("keys", &["updates", "gets"]);
+        for keys in (4..=self.keys_max.ilog10()).map(|power| 10_u32.pow(power)) {
+            let lab = Lab::start(program, 3)?;
+            let import = import(&lab, keys)?.as_secs_f64();
+            // A large import leaves work behind, which would count against what follows.
+            let begun = Instant::now();
+            while lab.count("memtable_bytes")? > 64 << 20 && begun.elapsed() < Duration::from_secs(120) {
+                std::thread::sleep(Duration::from_secs(1));
+            }
+            let bench = |mix| self.bench(&lab, mix, keys, "--value-size 100 --no-preload --warm-up 0");
+            let (gets, updates, memory) = (bench("get")?, bench("update")?, memory(&lab)?);
+            lab.command("restart all")?;
+            lab.command("wait")?;
+            let cold = bench("update")?.per_second / updates.per_second;
+            curve.add(
+                keys,
+                vec![updates, gets],
+                &format!("import {import:.1} s, {memory}, {cold:.2} of the updates after a restart"),
+            );
+        }
+        Ok(curve)
+    }
+
+    fn faults(&self, program: &Path) -> Result<Curve, Error> {
+        let mut curve = Curve::begin("five nodes", &["updates"]);
+        for (name, command) in [("all run", "status"), ("one is killed", "kill n5"), ("a sixth joins", "add")]
+        {
+            let lab = Lab::start(program, 5)?;
+            lab.bench("get", &format!("--seconds 1 --keys {KEYS}"))?;
+            lab.command(command)?;
+            curve.add(name, vec![self.bench(&lab, "update", KEYS, "--no-preload")?], "");
+        }
+        Ok(curve)
+    }
+
+    fn overload(&self, program: &Path) -> Result<Curve, Error> {
+        let capacity = self.bench(&Lab::start(program, 3)?, "put", KEYS, "--in-flight 512")?.per_second;
+        let mut curve = Curve::begin("offered, of the capacity", &["puts"]);
+        for percent in [50, 100, 200, 300] {
+            let (lab, rate) = (Lab::start(program, 3)?, capacity * f64::from(percent) / 100.0);
+            let figures =
+                self.bench(&lab, "put", KEYS, &format!("--rate {rate:.0} --in-flight 10000 --deadline 1s"))?;
+            let remark = format!(
+                "{:.0} % of the capacity, {} suspicions",
+                100.0 * figures.per_second / capacity,
+                lab.suspicions()?
+            );
+            curve.add(format!("{percent} %"), vec![figures], &remark);
+        }
+        Ok(curve)
+    }
+}
+
+fn memory(lab: &Lab) -> Result<String, Error> {
+    Ok(format!("{} MiB a node", lab.count("memory_bytes")? >> 20))
+}
+
+/// Imports the keys of `starling bench`, with values of 100 bytes. Returns how long it took.
+fn import(lab: &Lab, keys: u32) -> Result<Duration, Error> {
+    let mut file = BufWriter::new(File::create(lab.folder().join("records.tsv"))?);
+    for key in 0..keys {
+        let value: String = std::iter::repeat_with(fastrand::alphanumeric).take(100).collect();
+        writeln!(file, "bench:{key:08}\t{value}")?;
+    }
+    file.flush()?;
+    let begun = Instant::now();
+    lab.starling("import --lab lab records.tsv")?;
+    Ok(begun.elapsed())
+}
