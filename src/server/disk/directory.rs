@@ -36,7 +36,7 @@ use crate::protocol::storage::store::StoreError;
 /// | 3 | commit 642e25d | values that expire |
 /// | 4 | commit cdc1ecd | counters |
 /// | 5 | commit 7e37c3f | registers |
-/// | 6 | | large records in files of their own |
+/// | 6 | commit e181c8f | large records in files of their own |
 ///
 /// [`DiskRequest::format`]: crate::protocol::storage::op::DiskRequest::format
 const FORMAT: u32 = 6;

@@ -25,7 +25,7 @@ pub(crate) struct Arguments {
     /// How long each benchmark runs
     #[arg(long, default_value_t = 5)]
     seconds: u32,
-    /// The experiment `keys` goes up to this many; ten million need 25 GB of disk
+    /// The experiment `keys` goes up to this many
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(100_000..=10_000_000))]
     keys_max: u32,
     /// Draw a picture of each experiment into this directory
