@@ -136,8 +136,7 @@ impl Arguments {
 
     fn faults(&self, program: &Path) -> Result<Curve, Error> {
         let mut curve = Curve::begin("five nodes", &["updates"]);
-        for (name, command) in [("all run", "status"), ("one is killed", "kill n5"), ("a sixth joins", "add")]
-        {
+        for (name, command) in [("all run", "status"), ("one is killed", "kill n5"), ("one joins", "add")] {
             let lab = Lab::start(program, 5)?;
             lab.bench("get", &format!("--seconds 1 --keys {KEYS}"))?;
             lab.command(command)?;
