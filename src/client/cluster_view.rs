@@ -1,7 +1,7 @@
 //! The client's view of the cluster: members, ring and node time, from the topology that one node sent.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use super::clock::NodeTime;
@@ -9,6 +9,7 @@ use crate::protocol::id::NodeId;
 use crate::protocol::ring::Ring;
 use crate::protocol::ring::entry::{Name, Stage};
 use crate::protocol::ring::member::RingMember;
+use crate::protocol::ring::replicas::Replicas;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::time::WallTime;
 use crate::protocol::wire::client::{Health, MemberView, Topology};
@@ -43,7 +44,7 @@ impl ClusterView {
         });
         let ring = match same {
             Some(previous) => Arc::clone(&previous.ring),
-            None => Arc::new(Ring::build(&ring_members, topology.replicas)),
+            None => shared_ring(&ring_members, topology.replicas),
         };
         let reached = active().filter(|member| member.entry.id == topology.node || is_alive(member)).count();
         let source_is_isolated = 2 * reached < active().count();
@@ -108,6 +109,16 @@ impl ClusterView {
 
 fn is_alive(member: &MemberView) -> bool {
     member.reachable && member.health == Health::Alive
+}
+
+/// The ring of these members. The clients of one process share the latest: a lab has one or two for each node.
+fn shared_ring(members: &[RingMember], replicas: Replicas) -> Arc<Ring> {
+    static LATEST: Mutex<Weak<Ring>> = Mutex::new(Weak::new());
+    let latest = || LATEST.lock().unwrap_or_else(PoisonError::into_inner);
+    let same = latest().upgrade().filter(|ring| ring.replicas() == replicas && ring.is_of(members));
+    let ring = same.unwrap_or_else(|| Arc::new(Ring::build(members, replicas)));
+    *latest() = Arc::downgrade(&ring);
+    ring
 }
 
 fn ring_member(entry: &crate::protocol::ring::entry::Entry) -> RingMember {
