@@ -13,7 +13,8 @@ use super::{Client, bytes_of};
 use crate::protocol::id::NodeId;
 use crate::protocol::ring::entry::Name;
 use crate::protocol::wire::client::{
-    AdminAnswer, AdminRequest, Answer, Explanation, Request, RingAnswer, RingRequest, Status, Topology,
+    AdminAnswer, AdminRequest, Answer, Explanation, LocalRecord, ReadLocal, Request, RingAnswer, RingRequest,
+    Status, Topology,
 };
 
 impl Client {
@@ -77,6 +78,24 @@ impl Client {
             None => self.cluster.via().map_or(Target::Any, Target::Node),
         };
         self.ask(target, Request::Ring(request), extract).await
+    }
+
+    /// What the node of this name alone holds of a key. Asks once.
+    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only the lab shows it"))]
+    pub(crate) async fn local_record(&self, node: &Name, key: &[u8]) -> Result<LocalRecord, AskError> {
+        let target = Target::Node(self.node(node).await.ok_or_else(|| AskError::NoSuchNode(node.clone()))?);
+        let extract = |answer| match answer {
+            Answer::LocalRecord(local) => Some(local),
+            _ => None,
+        };
+        let query = Query {
+            request: Request::ReadLocal(ReadLocal { key: bytes_of(key) }),
+            extract,
+            patience: self.patience(),
+        };
+        let once = CommonOptions { attempts: 1, ..self.common() };
+        let result = operation::run(&self.cluster, target, once, None, query).await;
+        result.map(|success| success.value).map_err(AskError::new)
     }
 
     /// The status of the node of this name.

@@ -180,8 +180,9 @@ impl Node {
                     None => Answer::Refused(Problem::new(Code::NotReady, self.why_not_ready())),
                 }
             }
-            Request::Write(_) | Request::Read(_) | Request::Explain { .. } => {
+            Request::Write(_) | Request::Read(_) | Request::Explain { .. } | Request::ReadLocal(_) => {
                 match &request {
+                    Request::ReadLocal(_) => {}
                     Request::Write(_) => self.counts.writes += 1,
                     _ => self.counts.reads += 1,
                 }

@@ -13,6 +13,7 @@ use super::explain::Explain;
 use super::forward::{Forward, is_addition, key_of, refusal};
 use super::get::{Get, check_key};
 use super::listing::Listing;
+use super::local_read::LocalRead;
 use super::put::addition::forgotten;
 use super::put::{Put, uncommitted};
 use super::receiver::{self, IdempotentReceiver};
@@ -223,10 +224,17 @@ impl Coordinator {
         let view = env.node.slots.of_key(key);
         let slot = view.slot;
         let is_owner = view.is_owner(env.node.id);
-        if is_owner && env.node.is_disk_behind() {
+        let is_local = matches!(operation, Request::ReadLocal(_));
+        if (is_owner || is_local) && env.node.is_disk_behind() {
             let message =
                 format!("{} requests wait for the disk already; try again in a moment", env.node.disk.len());
             return env.answer(origin, refusal(&operation, Problem::new(Code::Overloaded, message)));
+        }
+        let deadline = env.node.now.monotonic + timeout.min(TIMEOUT_MAX);
+        if is_local {
+            let request = self.next_request();
+            let read = Box::new(LocalRead::start(request, origin, key, deadline, env));
+            return self.run(request, Some(read), Some(slot), None, work, env);
         }
         // What an owner writes before it has copied a slot would look older than the slot's last round of reaping, and the
         // other owners would refuse it.
@@ -247,7 +255,6 @@ impl Coordinator {
             let (outcome, problem) = forgotten();
             return env.answer(origin, Answer::Written(uncommitted(outcome, problem)));
         }
-        let deadline = env.node.now.monotonic + timeout.min(TIMEOUT_MAX);
         let request = self.next_request();
         let is_forwarded = is_closed || should_forward(&operation, env);
         let mut turn = None;
@@ -267,6 +274,7 @@ impl Coordinator {
                 | Request::Admin(_)
                 | Request::Programs
                 | Request::Ring(_)
+                | Request::ReadLocal(_)
                 | Request::ListKeys(_) => None,
             }
         } else if is_from_client {

@@ -18,7 +18,7 @@ use crate::protocol::wire::reap::{Reap, ReapWait};
 const REPLIES_WITHIN: Duration = Duration::from_millis(1_500);
 
 /// Bytes of records in one answer. The rest of a response is left to everything else in the answer.
-const RECORDS_BYTES_MAX: u64 = RESPONSE_BYTES_MAX as u64 - (64 << 10);
+pub(super) const RECORDS_BYTES_MAX: u64 = RESPONSE_BYTES_MAX as u64 - (64 << 10);
 
 /// Reads the record of every owner and changes nothing. If an owner holds a tombstone, the slot's reap
 /// driver, which is its first owner, is asked why the tombstone is not reaped yet.

@@ -255,6 +255,7 @@ pub(super) fn key_of(request: &Request) -> Option<&bytes::Bytes> {
         Request::Write(write) => Some(&write.key),
         Request::Read(read) => Some(&read.key),
         Request::Explain { key } => Some(key),
+        Request::ReadLocal(ask) => Some(&ask.key),
         Request::Topology
         | Request::Status
         | Request::Admin(_)

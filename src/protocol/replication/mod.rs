@@ -26,6 +26,7 @@ mod harness;
 pub mod key_pages;
 pub mod latency;
 mod listing;
+mod local_read;
 mod put;
 pub mod quorum;
 mod quorum_read;

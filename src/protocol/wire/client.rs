@@ -17,6 +17,7 @@ pub use super::client_frame::{AnswerFrame, ClientFrame};
 pub use super::explanation::{Explanation, Reaping, ReplicaView};
 pub use super::fault::{Direction, Fault, FaultRule, Injected};
 pub use super::keys::{ListKeys, ListedKeys};
+pub use super::local_record::{LocalRecord, ReadLocal};
 pub use super::program::{NodeProgram, Program, Programs};
 pub use super::reap::{Obstacle, ReapCause, ReapWait};
 pub use super::ring_request::{RingAnswer, RingRequest};
@@ -81,6 +82,9 @@ pub enum Request {
     /// Lists keys in order. Not on links of version 1.
     #[serde(skip)]
     ListKeys(ListKeys),
+    /// Asks for the node's own record of a key. Not on links of version 1.
+    #[serde(skip)]
+    ReadLocal(ReadLocal),
 }
 
 /// A put, a delete or an addition.
@@ -151,6 +155,9 @@ pub enum Answer {
     /// Answers `ListKeys`. Not on links of version 1.
     #[serde(skip)]
     Keys(ListedKeys),
+    /// Answers `ReadLocal`. Not on links of version 1.
+    #[serde(skip)]
+    LocalRecord(LocalRecord),
 }
 
 /// The outcome of a write.

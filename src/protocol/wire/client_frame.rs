@@ -53,7 +53,9 @@ impl ClientFrame {
     #[must_use]
     pub fn since(request: &Request) -> ProtocolVersion {
         match request {
-            Request::Programs | Request::Ring(_) | Request::ListKeys(_) => ProtocolVersion::V2,
+            Request::Programs | Request::Ring(_) | Request::ListKeys(_) | Request::ReadLocal(_) => {
+                ProtocolVersion::V2
+            }
             request if request.extension().is_some() => ProtocolVersion::V2,
             _ => ProtocolVersion::V1,
         }
@@ -64,6 +66,7 @@ impl ClientFrame {
         match &self.request {
             Request::Programs => envelope::encode_added(Kind::PROGRAMS, self.id, &AskPrograms {}, out),
             Request::Ring(request) => envelope::encode_added(Kind::RING_REQUEST, self.id, request, out),
+            Request::ReadLocal(ask) => envelope::encode_added(Kind::LOCAL_RECORD, self.id, ask, out),
             Request::ListKeys(ask) => {
                 let ask = Deadlined { deadline_ms: self.deadline_ms, request: ask };
                 envelope::encode_added(Kind::KEYS, self.id, &ask, out);
@@ -91,6 +94,9 @@ impl ClientFrame {
                 let request = Request::ListKeys(request);
                 Ok(ReceivedRequest::Known(ClientFrame { id, deadline_ms, request }))
             }
+            Frame::Added { kind: Kind::LOCAL_RECORD, number, body } => {
+                added(number, Request::ReadLocal(codec::decode_named(body)?))
+            }
             Frame::Added { kind, number: id, body } => match ClientFrame::decode_extended(kind, body) {
                 Some(frame) => frame.map(ReceivedRequest::Known),
                 None => Ok(ReceivedRequest::Unknown { id }),
@@ -105,6 +111,7 @@ impl AnswerFrame {
         match &self.answer {
             Answer::Programs(programs) => envelope::encode_added(Kind::PROGRAMS, self.id, programs, out),
             Answer::Ring(ring) => envelope::encode_added(Kind::RING_REQUEST, self.id, ring, out),
+            Answer::LocalRecord(local) => envelope::encode_added(Kind::LOCAL_RECORD, self.id, local, out),
             Answer::Keys(keys) => envelope::encode_added(Kind::KEYS, self.id, keys, out),
             _ => self.encode_extended(version, self.id, out),
         }
@@ -125,6 +132,9 @@ impl AnswerFrame {
             }
             Frame::Added { kind: Kind::KEYS, number: id, body } => {
                 Ok(Some(AnswerFrame { id, answer: Answer::Keys(codec::decode_named(body)?) }))
+            }
+            Frame::Added { kind: Kind::LOCAL_RECORD, number: id, body } => {
+                Ok(Some(AnswerFrame { id, answer: Answer::LocalRecord(codec::decode_named(body)?) }))
             }
             Frame::Added { kind, body, .. } => AnswerFrame::decode_extended(kind, body).transpose(),
         }

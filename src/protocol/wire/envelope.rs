@@ -64,6 +64,8 @@ impl Kind {
     pub const ADDING: Kind = Kind(8);
     /// A message of version 1 about a write on a condition, or an answer to one. As above.
     pub const CONDITIONAL: Kind = Kind(9);
+    /// [`ReadLocal`](super::local_record::ReadLocal), and its answer [`LocalRecord`](super::local_record::LocalRecord).
+    pub const LOCAL_RECORD: Kind = Kind(10);
 }
 
 /// The content of a frame.

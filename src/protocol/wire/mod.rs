@@ -12,6 +12,7 @@ pub mod fault;
 pub mod frame;
 pub mod gossip;
 pub mod keys;
+pub mod local_record;
 pub mod peer;
 pub mod program;
 pub mod reap;

@@ -1,0 +1,85 @@
+//! Shows what this node alone holds of a key. Unlike `explain` it sees hints, and waits for no other node.
+
+use bytes::Bytes;
+
+use super::coordinator::{Event, Operation, Progress};
+use super::env::{Origin, ReplicationEnv};
+use super::explain::RECORDS_BYTES_MAX;
+use crate::protocol::codec;
+use crate::protocol::id::RequestId;
+use crate::protocol::time::Moment;
+use crate::protocol::wire::client::{Answer, Code, LocalRecord, Problem};
+
+/// Reads the own disk, whether or not the node owns the key or votes for it. Sends nothing to other nodes.
+#[derive(Debug)]
+pub(super) struct LocalRead {
+    origin: Origin,
+    deadline: Moment,
+}
+
+impl LocalRead {
+    /// Asks the disk.
+    pub(super) fn start(
+        request: RequestId,
+        origin: Origin,
+        key: &Bytes,
+        deadline: Moment,
+        env: &mut ReplicationEnv<'_>,
+    ) -> LocalRead {
+        env.node.read_for_operation(request, key);
+        LocalRead { origin, deadline }
+    }
+}
+
+impl Operation for LocalRead {
+    fn handle(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> Progress {
+        let refused = |code, message: &str| Answer::Refused(Problem::new(code, message));
+        let answer = match event {
+            Event::Fetched { reply, .. } => {
+                match reply.record.map(|record| record.shown_at(env.node.node_time())) {
+                    Some(record) if record.encoded_len() > RECORDS_BYTES_MAX => {
+                        refused(Code::RecordTooLarge, "its record does not fit into an answer")
+                    }
+                    record => Answer::LocalRecord(LocalRecord {
+                        actor: env.dots.actor(),
+                        record: record.map(|record| codec::encode(&record).into()),
+                    }),
+                }
+            }
+            Event::Refused { .. } => refused(Code::RecordLost, "its record is damaged"),
+            Event::RingChanged { .. } => refused(Code::RingChanged, "the ring has changed"),
+            Event::Deadline if env.node.now.monotonic >= self.deadline => {
+                refused(Code::Timeout, "its disk did not answer in time")
+            }
+            _ => return Progress::Pending,
+        };
+        env.answer(self.origin, answer);
+        Progress::Done
+    }
+
+    fn due(&self) -> Moment {
+        self.deadline
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::harness::{B, C, Harness, OWN, key};
+    use super::*;
+    use crate::protocol::output::Output;
+    use crate::protocol::wire::client::{ReadLocal, Request};
+
+    #[test]
+    fn owners_and_others_answer_without_a_message_to_any_node() {
+        for members in [&[OWN, B, C][..], &[B, C]] {
+            let mut harness = Harness::with_members(members);
+            let mut outputs = harness.send_request(Request::ReadLocal(ReadLocal { key: key() }));
+            outputs.extend(harness.run_disk());
+            outputs.retain(|output| !matches!(output, Output::Disk { .. }));
+            let [Output::Respond { answer: Answer::LocalRecord(local), .. }] = &outputs[..] else {
+                panic!("{outputs:?}")
+            };
+            assert_eq!(local.record, None);
+        }
+    }
+}
