@@ -243,6 +243,12 @@ impl Node {
         self.incarnation
     }
 
+    /// The actor with which the node issues dots now.
+    #[must_use]
+    pub fn actor(&self) -> Actor {
+        self.dot_issuer.actor()
+    }
+
     /// The cluster of the node, once it is founded.
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {

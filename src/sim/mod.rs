@@ -36,6 +36,7 @@ mod observer;
 pub mod options;
 #[cfg(test)]
 mod planted;
+pub mod replay;
 pub mod report;
 #[cfg(test)]
 mod scenario_tests;

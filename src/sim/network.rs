@@ -164,6 +164,17 @@ impl Network {
         self.links[from * self.hosts + to].fault = fault;
     }
 
+    /// The fault of a link with its cuts and clogs, and without the conditions that all links share.
+    pub(super) fn fault(&self, from: usize, to: usize) -> Fault {
+        let link = &self.links[from * self.hosts + to];
+        let clogged_ms = link.clogs.iter().sum::<Duration>().as_millis() as u32;
+        Fault {
+            cut: link.fault.cut || link.cuts > 0,
+            delay_ms: link.fault.delay_ms + clogged_ms,
+            ..link.fault
+        }
+    }
+
     /// Adds a delay to a link.
     pub(super) fn clog(&mut self, (from, to): (usize, usize), delay: Duration) {
         self.links[from * self.hosts + to].clogs.push(delay);

@@ -14,6 +14,7 @@ mod messages;
 mod node_checks;
 mod processes;
 mod queued_event;
+pub(super) mod recorder;
 pub(super) mod scenario;
 mod schedule_run;
 mod service;
@@ -115,6 +116,8 @@ pub(super) struct World {
     schedules: u64,
     /// The requests of a scenario, if one runs.
     scenario_calls: Option<scenario::Calls>,
+    /// Takes snapshots, if the run is to be replayed.
+    recorder: Option<recorder::Recorder>,
     events_this_milli: (u64, u32),
     #[cfg(test)]
     planted: super::planted::BugInjector,
@@ -212,12 +215,18 @@ impl World {
             schedule_run: None,
             schedules: 0,
             scenario_calls: None,
+            recorder: None,
             events_this_milli: (0, 0),
         }
     }
 
     /// Runs both phases and the final checks.
     pub(super) fn run(mut self) -> Report {
+        self.run_phases();
+        self.report()
+    }
+
+    fn run_phases(&mut self) {
         for host in 0..self.hosts.len() {
             let at = self.now + Duration::from_millis(self.rng.between(0, 300));
             self.enqueue(at, Event::Start { host });
@@ -242,7 +251,7 @@ impl World {
         self.check_ring_changes_end();
         if self.swarm.changes_ring() && self.has_lost_votes_for_ever() {
             // The ring stays as it is, perhaps in the middle of a change, and some slots stay without a vote.
-            return self.report();
+            return;
         }
         self.run_until(self.now + SETTLING, |_| false);
         self.await_hints();
@@ -263,7 +272,6 @@ impl World {
             self.workload.history.hints = self.hints().collect();
         }
         self.run_final_checks();
-        self.report()
     }
 
     fn report(mut self) -> Report {
@@ -334,6 +342,7 @@ impl World {
             }
             let Some(Reverse(QueuedEvent { at, event, .. })) = self.heap.pop() else { return };
             self.now = at;
+            self.record_if_due();
             self.counts.events += 1;
             let millisecond = at.0 / 1_000;
             let (last, count) = self.events_this_milli;

@@ -113,7 +113,8 @@ fn apply(fault: &mut Fault, change: FaultChange) {
     }
 }
 
-fn words(fault: &Fault) -> String {
+/// A fault as text, such as `delay 50±0 ms loss 5.0%`.
+pub(crate) fn words(fault: &Fault) -> String {
     let mut words = Vec::new();
     if fault.cut {
         words.push("cut".to_owned());

@@ -30,6 +30,8 @@ const FINAL_READ_DEADLINE: Duration = Duration::from_secs(5);
 pub struct Outcome {
     /// The report, line by line.
     pub lines: Vec<String>,
+    /// The answers to requests and the errors of commands with their times, by the number of the step.
+    pub answers: BTreeMap<usize, (Duration, String)>,
     /// The number of expectations that were met.
     pub held: usize,
     /// Expectations that were not met, and steps that failed.
@@ -79,7 +81,7 @@ pub fn run_on(scenario: &Scenario, target: &mut dyn ScenarioTarget, write: &mut 
             break;
         }
     }
-    run.finish();
+    run.finish(scenario.steps.len());
     run.outcome
 }
 
@@ -135,6 +137,7 @@ impl ScenarioRun<'_> {
             while self.clients.is_busy(client) && self.receive_reply(None) {}
         }
         self.report_disk_changes();
+        self.target.before_step(number, self.clients.keys());
         let began = self.target.now();
         let mut report = StepReport {
             number,
@@ -159,6 +162,7 @@ impl ScenarioRun<'_> {
             }
         };
         if let Err(why) = &done {
+            self.outcome.answers.insert(number, (self.target.now(), format!("failed: {why}")));
             report.lines.push(report_text::detail("FAILED", why));
             self.outcome.failures.push(format!("line {}: {}: {why}", step.line, step.text));
         }
@@ -193,6 +197,7 @@ impl ScenarioRun<'_> {
         report.is_open = false;
         let answer = report_text::answer(result, reply.at.saturating_sub(report.began));
         report.lines.push(report_text::detail("->", &answer));
+        self.outcome.answers.insert(number, (reply.at, answer.clone()));
         for expectation in report.step.expectations.iter().filter(|expectation| expectation.is_for(kind)) {
             if expectation.holds(result) {
                 self.outcome.held += 1;
@@ -236,11 +241,12 @@ impl ScenarioRun<'_> {
     }
 
     /// Heals everything, reads every key from all owners, compares their records, and runs the checkers.
-    fn finish(&mut self) {
+    fn finish(&mut self, steps: usize) {
         self.receive_replies(None);
         let settled = self.target.now() + SETTLING;
         self.receive_replies(Some(settled));
         self.report_disk_changes();
+        self.target.before_step(steps, self.clients.keys());
         self.write_line("the end   everything heals, every key is read from all of its owners");
         if let Err(why) = self.target.recover() {
             self.write_line(&report_text::detail("FAILED", &why));

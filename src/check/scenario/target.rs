@@ -138,6 +138,10 @@ pub trait ScenarioTarget {
     /// What the disks of these nodes hold of a key; `None` if the target cannot look at disks.
     fn contents(&mut self, key: &[u8], owners: &[NodeId]) -> Option<Vec<ReplicaContent>>;
 
+    /// The step with this number is about to begin; the number after the last stands for the final checks. `keys` has
+    /// the names of the script with their keys.
+    fn before_step(&mut self, _number: usize, _keys: Vec<(String, Bytes)>) {}
+
     /// Ends all faults, starts or resumes all nodes, and waits until all see each other.
     fn recover(&mut self) -> Result<(), String>;
 }

@@ -7,6 +7,7 @@ use futures_lite::future::block_on;
 use serde::Serialize;
 
 use super::{health_name, natural_order};
+use crate::check::snapshot;
 use crate::cli::answer::to_line;
 use crate::cli::output::{Columns, coloured};
 use crate::client::Client;
@@ -42,7 +43,7 @@ pub(crate) fn render(views: &Views, json: bool) -> String {
             let member = topology.members.iter().find(|member| member.entry.name == *name);
             match member {
                 _ if name == observer => "-".into(),
-                Some(member) => coloured(belief_name(member), is_well(member)),
+                Some(member) => coloured(snapshot::belief(member), is_well(member)),
                 None => coloured("unknown", false),
             }
         };
@@ -53,13 +54,6 @@ pub(crate) fn render(views: &Views, json: bool) -> String {
 
 fn is_well(member: &MemberView) -> bool {
     member.health == Health::Alive && member.reachable
-}
-
-fn belief_name(member: &MemberView) -> &'static str {
-    match member.health {
-        Health::Alive if !member.reachable => "unreachable",
-        health => health_name(health),
-    }
 }
 
 /// What one node believes.

@@ -7,7 +7,7 @@ use crate::protocol::causality::Record;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::storage::engine::Engine;
 use crate::protocol::storage::op::{DiskReply, DiskRequest, Lsn, Stored, Ticket};
-use crate::protocol::storage::store::{MemoryStore, Store};
+use crate::protocol::storage::store::{MemoryStore, Store, StoredValue};
 
 /// The record of a key, and the position that it rests on.
 pub(super) fn read(engine: &mut Engine<MemoryStore>, key: Bytes) -> Option<(Bytes, Lsn, Record)> {
@@ -53,6 +53,12 @@ impl Disk {
             Some(DiskReply::Read { stored, .. }) => Some(stored),
             _ => None,
         }
+    }
+
+    /// Like [`look`](Disk::look), but neither decodes the record nor touches the cache.
+    pub(in super::super) fn peek(&self, key: &Bytes) -> Option<Option<StoredValue>> {
+        let Content::Open(engine) = &self.content else { return None };
+        engine.peek(Slot::of_key(key), key).ok()
     }
 
     /// The keys of all records, in the store or in the log.

@@ -1,12 +1,12 @@
 //! Runs scenarios on a simulated cluster, without random faults or clients.
 
+mod calls;
 mod members;
 #[cfg(test)]
 mod planted_bugs;
 #[cfg(test)]
 mod restarts;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use super::super::faults::FaultKind;
 use super::super::host::{self, Loss};
 use super::super::options::{Options, Recording};
 use super::super::trace::About;
+use super::recorder::Recorder;
 use super::{Event, FOUNDING_MAX, RECOVERY_MAX, World};
 use crate::check::scenario::command::{Command, WAIT_DEFAULT};
 use crate::check::scenario::link_faults::LinkFaults;
@@ -28,18 +29,9 @@ use crate::protocol::id::NodeId;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::storage::op::{KeyRange, Stored};
 use crate::protocol::time::{Moment, WallTime};
-use crate::protocol::wire::client::{
-    Answer, Code, Health, ListKeys, Outcome as Written, Problem, Read, Request, RingRequest, Write,
-    Written as WriteAnswer,
-};
+use crate::protocol::wire::client::{ListKeys, Read, Request, RingRequest, Write};
 use crate::protocol::wire::keys::KEYS_MAX;
-
-/// After this time without an answer an attempt is repeated, while the first one may still be answered; as in the
-/// client library.
-const RETRY_AFTER: Duration = Duration::from_millis(1_500);
-
-/// The first pause after a refusal, and the longest.
-const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
+pub(super) use calls::Calls;
 
 /// The extra time of a slow disk, in thousandths of the usual one.
 const SLOWNESS: u64 = 100_000;
@@ -57,6 +49,14 @@ pub(in crate::sim) fn simulate(
     SimTarget::new(scenario, &options(scenario, seed, recording)).run(scenario, say)
 }
 
+/// Runs a scenario as [`simulate`] does, and gives the recorder back with its frames.
+pub(in crate::sim) fn record(scenario: &Scenario, seed: u64, recorder: Recorder) -> (Outcome, Recorder) {
+    let mut target = SimTarget::new(scenario, &options(scenario, seed, Recording::Nothing));
+    target.world.recorder = Some(recorder);
+    let outcome = target.run(scenario, &mut |_| {});
+    (outcome, target.world.end_recording())
+}
+
 /// Options that leave nothing to the seed that the scenario may decide.
 fn options(scenario: &Scenario, seed: u64, recording: Recording) -> Options {
     let ring = scenario.changes_members().then_some(FaultKind::Ring);
@@ -68,186 +68,6 @@ fn options(scenario: &Scenario, seed: u64, recording: Recording) -> Options {
         recording,
         ..Options::new(seed)
     }
-}
-
-/// The open requests of a scenario.
-#[derive(Default)]
-pub(super) struct Calls {
-    open: BTreeMap<usize, Call>,
-    /// The links on which messages with records are delivered a second time, and how much later.
-    echoes: BTreeMap<(usize, usize), Duration>,
-    done: VecDeque<(usize, Answer, Moment, u32)>,
-    numbers: u64,
-}
-
-/// A request with all of its attempts.
-struct Call {
-    /// The hosts that get the attempts, in order and repeatedly.
-    hosts: Vec<usize>,
-    request: Request,
-    until: Moment,
-    attempts: u32,
-    failures: u32,
-    /// The numbers of the attempts without an answer.
-    awaited: BTreeSet<u64>,
-    /// Whether an attempt may have had an effect.
-    in_doubt: bool,
-    /// When the next attempt is made; [`Moment::NEVER`] if there is none.
-    next_at: Moment,
-    /// What failed attempts have told so far.
-    partial_answer: WriteAnswer,
-}
-
-impl World {
-    fn call(&mut self, number: usize, hosts: Vec<usize>, deadline: Duration, request: Request) {
-        let call = Call {
-            hosts,
-            request,
-            until: self.now + deadline,
-            attempts: 0,
-            failures: 0,
-            awaited: BTreeSet::new(),
-            in_doubt: false,
-            next_at: self.now,
-            partial_answer: WriteAnswer {
-                outcome: Written::Unknown,
-                context: None,
-                dot: None,
-                siblings: 0,
-                acks: Vec::new(),
-                hinted: Vec::new(),
-                problem: None,
-                found: None,
-            },
-        };
-        if let Some(calls) = &mut self.scenario_calls {
-            calls.open.insert(number, call);
-        }
-        self.call_wakes(number);
-    }
-
-    /// A timer of a request expired: makes the next attempt or ends the request.
-    pub(super) fn call_wakes(&mut self, number: usize) {
-        let (now, client_times): (Moment, Vec<WallTime>) =
-            (self.now, self.hosts.iter().map(|host| host.client_time(self.now)).collect());
-        let nonce = self.rng.bits();
-        let Some(calls) = &mut self.scenario_calls else { return };
-        let Some(call) = calls.open.get_mut(&number) else { return };
-        if now >= call.until {
-            return self.call_ends(number);
-        }
-        if now < call.next_at {
-            return;
-        }
-        let host = call.hosts[call.attempts as usize % call.hosts.len()];
-        call.attempts += 1;
-        call.next_at = now + RETRY_AFTER;
-        if let Request::Write(write) = &mut call.request {
-            write.attempt = call.attempts;
-            if call.attempts == 1 {
-                write.operation = OperationId { started: client_times[host], nonce };
-            }
-        }
-        calls.numbers += 1;
-        let (id, request) = (calls.numbers, call.request.clone());
-        call.awaited.insert(id);
-        let wait = call.until.since(now).as_millis();
-        let (next_at, until) = (call.next_at, call.until);
-        self.asked(number, host, id, u32::try_from(wait).unwrap_or(u32::MAX).max(1), request);
-        self.enqueue(next_at.min(until), Event::ClientWake { client: number });
-    }
-
-    /// An attempt was answered.
-    pub(super) fn call_answered(&mut self, number: usize, id: u64, answer: Answer) {
-        let now = self.now;
-        let Some(calls) = &mut self.scenario_calls else { return };
-        let Some(call) = calls.open.get_mut(&number) else { return };
-        if !call.awaited.remove(&id) {
-            return;
-        }
-        let problem = match answer {
-            Answer::Written(written) if written.outcome != Written::Committed => {
-                call.in_doubt |= written.outcome == Written::Unknown;
-                call.partial_answer.dot = call.partial_answer.dot.or(written.dot);
-                call.partial_answer.acks.extend(written.acks);
-                call.partial_answer.acks.sort();
-                call.partial_answer.acks.dedup();
-                written.problem
-            }
-            Answer::Read(read) if !read.available => read.problem,
-            Answer::Refused(problem) => Some(problem),
-            answer => {
-                let attempts = call.attempts;
-                calls.open.remove(&number);
-                calls.done.push_back((number, answer, now, attempts));
-                return;
-            }
-        };
-        let may_pass = problem.as_ref().is_none_or(|problem| may_pass(problem.code));
-        call.partial_answer.problem = problem.or(call.partial_answer.problem.take());
-        call.failures += 1;
-        let pause = RETRY_PAUSES.0.saturating_mul(1 << call.failures.min(10)).min(RETRY_PAUSES.1);
-        call.next_at = if may_pass { now + pause } else { Moment::NEVER };
-        let at = call.next_at.min(call.until);
-        if !may_pass && call.awaited.is_empty() {
-            return self.call_ends(number);
-        }
-        self.enqueue(at, Event::ClientWake { client: number });
-    }
-
-    /// Ends a request without a good answer, with what is known about it.
-    fn call_ends(&mut self, number: usize) {
-        let now = self.now;
-        let Some(calls) = &mut self.scenario_calls else { return };
-        let Some(call) = calls.open.remove(&number) else { return };
-        let silent = || Problem::new(Code::Timeout, "no answer in time");
-        let problem = call.partial_answer.problem.clone().unwrap_or_else(silent);
-        let answer = match &call.request {
-            Request::Write(_) if call.in_doubt || !call.awaited.is_empty() => {
-                Answer::Written(WriteAnswer { problem: Some(problem), ..call.partial_answer })
-            }
-            _ => Answer::Refused(problem),
-        };
-        calls.done.push_back((number, answer, now, call.attempts));
-    }
-
-    fn all_see_each_other(&self) -> bool {
-        let running: Vec<_> = self.hosts.iter().filter(|host| host.paused_until <= self.now).collect();
-        let up: Vec<NodeId> =
-            running.iter().filter_map(|host| Some(host.process.as_ref()?.node.id())).collect();
-        running.iter().filter_map(|host| host.process.as_ref()).all(|process| {
-            let sees = |id: &NodeId| {
-                let membership = process.node.membership();
-                *id == process.node.id()
-                    || membership.is_reachable(*id) && membership.health(*id) == Some(Health::Alive)
-            };
-            process.node.is_serving() && up.iter().all(sees)
-        })
-    }
-
-    /// The delay of the second delivery of messages on this link, if the scenario repeats them.
-    pub(super) fn scenario_echo(&self, from: usize, to: usize) -> Option<Duration> {
-        self.scenario_calls.as_ref().and_then(|calls| calls.echoes.get(&(from, to)).copied())
-    }
-
-    fn has_reply(&self) -> bool {
-        self.scenario_calls.as_ref().is_some_and(|calls| !calls.done.is_empty())
-    }
-}
-
-/// Whether a further attempt, later or through another node, may succeed.
-fn may_pass(code: Code) -> bool {
-    matches!(
-        code,
-        Code::Unavailable
-            | Code::Timeout
-            | Code::Overloaded
-            | Code::NotReady
-            | Code::RingChanged
-            | Code::DiskFull
-            | Code::RecordLost
-            | Code::Connection
-    )
 }
 
 /// A simulated cluster as the target of a scenario.
@@ -280,12 +100,12 @@ impl SimTarget {
         }
     }
 
-    fn run(mut self, scenario: &Scenario, say: &mut dyn FnMut(&str)) -> Outcome {
+    fn run(&mut self, scenario: &Scenario, say: &mut dyn FnMut(&str)) -> Outcome {
         if let Err(why) = self.found() {
             say(&why);
             return Outcome::not_begun(why);
         }
-        let mut outcome = run_on(scenario, &mut self, say);
+        let mut outcome = run_on(scenario, self, say);
         for violation in std::mem::take(&mut self.world.violations) {
             say(&violation.to_string());
             outcome.lines.push(violation.to_string());
@@ -566,6 +386,10 @@ impl ScenarioTarget for SimTarget {
             None => ReplicaContent::Down,
         };
         Some(hosts.into_iter().map(held).collect())
+    }
+
+    fn before_step(&mut self, number: usize, keys: Vec<(String, Bytes)>) {
+        self.world.record_step(number, self.began, keys);
     }
 
     fn recover(&mut self) -> Result<(), String> {

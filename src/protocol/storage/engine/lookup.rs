@@ -54,6 +54,14 @@ impl<S: Store> Engine<S> {
         self.memory_bytes.saturating_sub(self.memtable.bytes())
     }
 
+    /// The newest record of a key, durable or not, for observers. It passes the cache by, and does not act on damage.
+    pub fn peek(&self, slot: Slot, key: &Bytes) -> Result<Option<StoredValue>, StoreError> {
+        match self.memtable.get(slot, key) {
+            Some(version) => Ok(version.value.clone()),
+            None => self.store.get(slot, key),
+        }
+    }
+
     /// Adds nothing to the cache: for a record that is about to change, or that a repair passes over.
     pub(super) fn current(&self, slot: Slot, key: &Bytes) -> Result<Current, StoreError> {
         match self.in_memory(slot, key) {

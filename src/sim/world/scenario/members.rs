@@ -9,7 +9,7 @@ use crate::check::scenario::command::Command;
 use crate::protocol::id::NodeId;
 use crate::protocol::ring::edit::RingEdit;
 use crate::protocol::ring::version::{RingStage, RingVersion, VersionedRing};
-use crate::protocol::wire::client::Request;
+use crate::protocol::wire::client::{Health, Request};
 
 /// How long a command waits until the change has begun. If it has not, `wait` goes on requesting it.
 const BEGIN_MAX: Duration = Duration::from_secs(5);
@@ -32,6 +32,20 @@ impl World {
         *newest.stage() == RingStage::Stable
             && newest.handing_over().is_empty()
             && awake.all(|host| host.process.as_ref().is_none_or(is_at_rest))
+    }
+
+    fn all_see_each_other(&self) -> bool {
+        let running: Vec<_> = self.hosts.iter().filter(|host| host.paused_until <= self.now).collect();
+        let up: Vec<NodeId> =
+            running.iter().filter_map(|host| Some(host.process.as_ref()?.node.id())).collect();
+        running.iter().filter_map(|host| host.process.as_ref()).all(|process| {
+            let sees = |id: &NodeId| {
+                let membership = process.node.membership();
+                *id == process.node.id()
+                    || membership.is_reachable(*id) && membership.health(*id) == Some(Health::Alive)
+            };
+            process.node.is_serving() && up.iter().all(sees)
+        })
     }
 
     fn is_complete(&self) -> bool {
@@ -96,6 +110,10 @@ impl SimTarget {
             self.request_edits();
             let repeat_at = self.world.now + REPEAT_EVERY;
             while self.world.now < repeat_at && !has_begun(&self.world) {
+                if !self.world.violations.is_empty() {
+                    // Time stands still from then on.
+                    return Err("the run was broken off".to_owned());
+                }
                 self.world.run_until(self.world.now + Duration::from_millis(10), |_| false);
             }
         }

@@ -1,0 +1,93 @@
+//! The ring in snapshots. The owners of all slots take 48 KiB, so snapshots refer to them by number.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use crate::protocol::id::NodeId;
+use crate::protocol::ring::Ring;
+use crate::protocol::ring::replicas::Replicas;
+use crate::protocol::ring::slot::Slot;
+use crate::protocol::ring::version::{RingMembers, VersionedRing};
+
+/// One version of the ring.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct RingSnapshot {
+    /// Its number.
+    pub version: u64,
+    stage: &'static str,
+    /// The number of the [`Placement`] in force.
+    placement: usize,
+    /// The number of the one after the change that is under way.
+    next: Option<usize>,
+}
+
+/// The owners of all slots.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Placement {
+    members: Vec<String>,
+    /// Slot after slot, one character for each owner: `0` plus its index in `members`.
+    owners: String,
+}
+
+/// The newest version of a cluster's ring, and the placements that it has had.
+#[derive(Debug, Default)]
+pub struct Rings {
+    newest: Option<RingSnapshot>,
+    placements: Vec<(RingMembers, Replicas)>,
+    names: BTreeMap<NodeId, String>,
+}
+
+impl Rings {
+    /// Learns the name of a node.
+    pub fn name(&mut self, node: NodeId, name: &str) {
+        self.names.entry(node).or_insert_with(|| name.to_owned());
+    }
+
+    /// Takes a version, unless a newer one is known.
+    pub fn update(&mut self, ring: &VersionedRing, replicas: Replicas) {
+        if ring.version().0 > self.version() {
+            self.newest = Some(RingSnapshot {
+                version: ring.version().0,
+                stage: ring.stage().name(),
+                placement: self.number_of(ring.members(), replicas),
+                next: ring.next_members().map(|next| self.number_of(next, replicas)),
+            });
+        }
+    }
+
+    fn number_of(&mut self, members: &RingMembers, replicas: Replicas) -> usize {
+        self.placements.iter().position(|(known, _)| known == members).unwrap_or_else(|| {
+            self.placements.push((members.clone(), replicas));
+            self.placements.len() - 1
+        })
+    }
+
+    /// The number of the newest version; 0 before the first.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.newest.as_ref().map_or(0, |ring| ring.version)
+    }
+
+    /// The newest version.
+    #[must_use]
+    pub fn newest(&self) -> Option<RingSnapshot> {
+        self.newest.clone()
+    }
+
+    /// Computes the placement with this number. Numbers count from 0.
+    #[must_use]
+    pub fn placement(&self, number: usize) -> Option<Placement> {
+        let (members, replicas) = self.placements.get(number)?;
+        let ring = Ring::build(members.as_slice(), *replicas);
+        let characters: BTreeMap<NodeId, char> = members.ids().zip('0'..).collect();
+        let name = |id: NodeId| self.names.get(&id).cloned().unwrap_or_else(|| id.to_string());
+        Some(Placement {
+            members: members.ids().map(name).collect(),
+            owners: Slot::all()
+                .flat_map(|slot| ring.owners(slot))
+                .filter_map(|id| characters.get(id))
+                .collect(),
+        })
+    }
+}

@@ -1,0 +1,162 @@
+//! A simulated run as a series of snapshots, which the lab's web page plays back.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Serialize;
+
+use super::options::{Options, Recording};
+use super::world::recorder::Recorder;
+use super::world::{World, scenario};
+use crate::check::history::{Ending, History};
+use crate::check::scenario::Scenario;
+use crate::check::snapshot::{Placement, Snapshot, Traffic};
+use crate::protocol::time::Moment;
+
+/// Lets another thread watch a run, and end it.
+#[derive(Debug, Default)]
+pub struct Progress {
+    /// The virtual time so far.
+    pub simulated_ms: AtomicU64,
+    /// Ends the run with an error.
+    pub is_cancelled: AtomicBool,
+}
+
+/// The cluster from one moment until the next frame.
+#[derive(Debug, Serialize)]
+pub struct Frame {
+    /// Virtual time.
+    pub at_ms: u64,
+    /// How many steps of a scenario have begun. The final checks count as one more.
+    pub step: usize,
+    /// The cluster.
+    pub snapshot: Snapshot,
+}
+
+/// A text with its virtual time.
+#[derive(Debug, Serialize)]
+pub struct Event {
+    at_ms: u64,
+    text: String,
+}
+
+/// A recorded run.
+#[derive(Debug, Default, Serialize)]
+pub struct Replay {
+    frames: Vec<Frame>,
+    /// By the numbers that the frames use.
+    placements: Vec<Placement>,
+    /// Of a scenario: answers and errors, by the number of the step, from 0.
+    answers: BTreeMap<usize, Event>,
+    /// Of a seed: faults, starts and stops.
+    events: Vec<Event>,
+    /// Of a seed: the operations of each second.
+    traffic: Vec<Traffic>,
+    /// Violated invariants, unmet expectations and steps that failed.
+    findings: Vec<String>,
+}
+
+impl Replay {
+    /// Runs a scenario. The cluster runs on for `pause` between the last step and the final checks.
+    pub fn of_scenario(
+        scenario: &Scenario,
+        seed: u64,
+        pause: Duration,
+        progress: Arc<Progress>,
+    ) -> Result<Replay, String> {
+        let mut recorder = Recorder::new(progress);
+        recorder.pause = (!pause.is_zero()).then_some((scenario.steps.len(), pause));
+        let (outcome, recorder) = scenario::record(scenario, seed, recorder);
+        let replay = Replay::of_frames(recorder)?;
+        if replay.frames.is_empty() {
+            return Err(outcome.failures.join("; "));
+        }
+        let answer = |(step, (at, text))| (step, Event { at_ms: millis(at), text });
+        Ok(Replay {
+            answers: outcome.answers.into_iter().map(answer).collect(),
+            findings: outcome.violations.iter().map(ToString::to_string).chain(outcome.failures).collect(),
+            ..replay
+        })
+    }
+
+    /// Runs a seed, and watches one key.
+    pub fn of_seed(options: &Options, key: Bytes, progress: Arc<Progress>) -> Result<Replay, String> {
+        let world = World::new(&Options { recording: Recording::Faults, ..options.clone() });
+        let (report, recorder) = world.record(key, Recorder::new(progress));
+        let events = report.timeline.iter().map(|line| Event {
+            at_ms: millis(line.at.since(Moment::default())),
+            text: format!("{} {}", line.who, line.text).trim_start().to_owned(),
+        });
+        Ok(Replay {
+            events: events.collect(),
+            traffic: traffic(&report.history, report.simulated),
+            findings: report.violations.iter().map(ToString::to_string).collect(),
+            ..Replay::of_frames(recorder)?
+        })
+    }
+
+    fn of_frames(recorder: Recorder) -> Result<Replay, String> {
+        if let Some(error) = recorder.error {
+            return Err(error);
+        }
+        let placements = (0..).map_while(|number| recorder.rings.placement(number)).collect();
+        Ok(Replay { frames: recorder.frames, placements, ..Replay::default() })
+    }
+}
+
+fn traffic(history: &History, span: Duration) -> Vec<Traffic> {
+    let mut seconds = vec![Vec::new(); span.as_secs() as usize + 1];
+    for operation in &history.operations {
+        let is_done = matches!(operation.ending, Ending::Committed(_) | Ending::Answered(_) | Ending::Equal);
+        if let Some(second) = seconds.get_mut(operation.ended.since(Moment::default()).as_secs() as usize) {
+            second.push(is_done.then(|| operation.ended.since(operation.invoked)));
+        }
+    }
+    seconds.iter().map(|operations| Traffic::of(operations)).collect()
+}
+
+pub(super) fn millis(span: Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recording_does_not_change_a_run() {
+        for seed in 1..=6 {
+            let options = Options { duration: Duration::from_secs(10), ..Options::new(seed) };
+            let (recorded, recorder) = World::new(&options).record("k0".into(), Recorder::default());
+            assert!(recorder.frames.len() > 2);
+            assert_eq!(recorded.trace_hash, World::new(&options).run().trace_hash, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn frames_show_hints_until_they_are_delivered() {
+        let scenario = Scenario::parse(include_str!("../../tests/scenarios/sloppy_quorum.scenario")).unwrap();
+        let replay = Replay::of_scenario(&scenario, 1, Duration::ZERO, Arc::default()).unwrap();
+        let held_after = |step: usize| -> Vec<String> {
+            let frame = replay.frames.iter().rfind(|frame| frame.step == step).unwrap();
+            frame.snapshot.keys[0].held.values().map(|held| held.values().collect()).collect()
+        };
+        assert_eq!(held_after(0), [""; 5]);
+        assert_eq!(held_after(4), ["apple", "milk", "milk", "apple", "apple"]);
+        assert_eq!(held_after(9), ["apple", "apple", "apple", "", ""]);
+        assert_eq!(replay.answers[&4].text, "milk");
+        assert_eq!(replay.findings, [""; 0]);
+    }
+
+    #[test]
+    fn runs_end_when_they_are_too_long_or_cancelled() {
+        let scenario = Scenario::parse("nodes 2\nat 1s put k v\nat 700h leave n2\nthen wait").unwrap();
+        let error = Replay::of_scenario(&scenario, 1, Duration::ZERO, Arc::default()).unwrap_err();
+        assert!(error.contains("too long"), "{error}");
+        let cancelled = Arc::new(Progress { is_cancelled: true.into(), ..Progress::default() });
+        assert!(Replay::of_seed(&Options::new(1), "k0".into(), cancelled).unwrap_err().contains("cancelled"));
+    }
+}
