@@ -1,6 +1,7 @@
 //! The lab: its node processes, the faults of the links between them, and the commands that change both.
 
 mod faults;
+pub mod layout;
 mod members;
 
 use std::collections::BTreeMap;
@@ -42,6 +43,7 @@ pub struct Lab {
     record: LabRecord,
     nodes: Vec<NodeProcess>,
     faults: LinkFaults,
+    layout: layout::SharedLayout,
     clients: BTreeMap<String, Client>,
     /// What it wants changed about the members.
     wanted: RingRequest,
@@ -109,6 +111,7 @@ impl Lab {
             record,
             nodes,
             faults,
+            layout: layout::SharedLayout::default(),
             clients,
             wanted: RingRequest::QUESTION,
             waits_for_changes: true,
@@ -175,7 +178,9 @@ impl Lab {
     fn start_process(&mut self, index: usize) -> Result<(), LabError> {
         let address = self.record.nodes[index].address;
         self.clients.remove(&self.nodes[index].name);
-        self.nodes[index].start(&self.record, address, &mut self.supervisor)
+        self.nodes[index].start(&self.record, address, &mut self.supervisor)?;
+        self.publish_layout();
+        Ok(())
     }
 
     /// Starts one node and waits until it answers; on another port if its own was taken.
@@ -237,6 +242,7 @@ impl Lab {
         let deadline = Instant::now() + span;
         let mut last_message = String::new();
         loop {
+            self.publish_layout();
             let missing = match self.check_complete() {
                 Ok(()) => return Ok(()),
                 Err(Incomplete::Failed(why)) => return Err(why),

@@ -11,6 +11,8 @@
 
 pub mod cluster;
 pub mod control;
+pub mod load;
+pub mod monitor;
 pub mod process;
 pub mod program;
 pub mod record;

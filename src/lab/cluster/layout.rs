@@ -1,0 +1,46 @@
+//! What other threads may know of a lab while it runs a long command.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use super::super::process::State;
+use super::Lab;
+use crate::check::scenario::link_faults::LinkFaults;
+
+/// The processes of a lab, and the faults between them.
+#[derive(Clone, Debug, Default)]
+pub struct Layout {
+    /// The name, address and state of each node.
+    pub nodes: Vec<(String, SocketAddr, State)>,
+    /// The faults of the links.
+    pub faults: LinkFaults,
+}
+
+/// The layout that a lab has published last.
+#[derive(Clone, Debug, Default)]
+pub struct SharedLayout(Arc<Mutex<Layout>>);
+
+impl SharedLayout {
+    /// A copy of it.
+    #[must_use]
+    pub fn get(&self) -> Layout {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+impl Lab {
+    /// Where [`publish_layout`](Lab::publish_layout) puts the layout.
+    #[must_use]
+    pub fn layout(&self) -> SharedLayout {
+        self.layout.clone()
+    }
+
+    /// Looks at the processes, and publishes the layout. Asks no node.
+    pub fn publish_layout(&mut self) {
+        let nodes = self.nodes.iter_mut().zip(&self.record.nodes);
+        let nodes = nodes
+            .map(|(node, record)| (record.name.clone(), record.address, node.state(&mut self.supervisor)));
+        let layout = Layout { nodes: nodes.collect(), faults: self.faults.clone() };
+        *self.layout.0.lock().unwrap_or_else(PoisonError::into_inner) = layout;
+    }
+}

@@ -1,0 +1,168 @@
+//! The lab's built-in load: updates at a fixed rate, which check that no acknowledged write is lost.
+//!
+//! An update reads a key from a majority, and replaces what it has read by a higher number. Each key has one update at a
+//! time, so the read must show at least the number that was acknowledged last.
+
+mod checker;
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+
+use crate::check::snapshot::Traffic;
+use crate::client::Client;
+use checker::WriteChecker;
+pub use checker::WriteCounts;
+
+/// How often the updates that are due begin.
+const TICK: Duration = Duration::from_millis(20);
+
+/// The deadline of a read or a write.
+const DEADLINE: Duration = Duration::from_secs(2);
+
+/// While this many updates are under way, those that are due are dropped.
+const UNDER_WAY_MAX: usize = 128;
+
+/// With more unchecked writes than this, each update comes with a read that checks one: their keys may not have their next
+/// turn for long.
+const UNCHECKED_MAX: usize = 250;
+
+/// Seconds of traffic that are kept.
+const SECONDS_KEPT: usize = 90;
+
+/// How much load there is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct LoadOptions {
+    /// Operations a second. An update has two.
+    pub rate: u32,
+    /// The keys are `load/0`, `load/1`, and so on. At least one.
+    pub keys: u32,
+}
+
+/// What the load has done since the lab began.
+#[derive(Clone, Debug, Serialize)]
+pub struct LoadReport {
+    /// `None` while it is off.
+    pub options: Option<LoadOptions>,
+    /// What has become of its writes.
+    pub writes: WriteCounts,
+    /// Its last seconds, oldest first.
+    pub traffic: VecDeque<Traffic>,
+}
+
+/// A handle of the load, which is off at first.
+#[derive(Clone, Debug, Default)]
+pub struct Load(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    options: Option<LoadOptions>,
+    /// Present while the task runs, which goes on after [`Load::stop`] until every write is checked.
+    client: Option<Client>,
+    checker: WriteChecker,
+    this_second: Vec<Option<Duration>>,
+    traffic: VecDeque<Traffic>,
+}
+
+impl Load {
+    /// Switches the load on, or changes it.
+    pub fn start(&self, client: Client, options: LoadOptions) {
+        let mut state = self.state();
+        state.options = Some(options);
+        if state.client.replace(client).is_none() {
+            async_std::task::spawn(self.clone().run());
+        }
+    }
+
+    /// Ends the writes. Those that no read has checked yet are still read.
+    pub fn stop(&self) {
+        self.state().options = None;
+    }
+
+    /// What it has done so far.
+    #[must_use]
+    pub fn report(&self) -> LoadReport {
+        let state = self.state();
+        LoadReport { options: state.options, writes: state.checker.counts(), traffic: state.traffic.clone() }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn run(self) {
+        let (mut last_tick, mut second_ends) = (Instant::now(), Instant::now() + Duration::from_secs(1));
+        let (mut due, mut rate) = (0.0_f64, 100);
+        loop {
+            async_std::task::sleep(TICK).await;
+            let (now, mut state) = (Instant::now(), self.state());
+            while now >= second_ends {
+                second_ends += Duration::from_secs(1);
+                state.end_second();
+            }
+            let options = state.options;
+            if options.is_none() && state.checker.is_settled() {
+                state.client = None;
+                state.end_second();
+                // The charts end at zero.
+                state.end_second();
+            }
+            let Some(client) = state.client.clone() else { return };
+            rate = options.map_or(rate, |options| options.rate);
+            due += (now - last_tick).as_secs_f64() * f64::from(rate);
+            while due > 0.0 && state.checker.under_way() < UNDER_WAY_MAX {
+                let is_check_due = options.is_none() || state.checker.unchecked() > UNCHECKED_MAX;
+                let checked = is_check_due.then(|| state.checker.begin_unchecked()).flatten();
+                let updated = options.and_then(|options| state.checker.begin_next(options.keys));
+                if let Some(key) = checked {
+                    due -= 1.0;
+                    async_std::task::spawn(self.clone().visit(client.clone(), key, false));
+                }
+                if let Some(key) = updated {
+                    due -= 2.0;
+                    async_std::task::spawn(self.clone().visit(client.clone(), key, true));
+                } else if checked.is_none() {
+                    break;
+                }
+            }
+            (due, last_tick) = (due.min(0.0), now);
+        }
+    }
+
+    /// Reads and checks a key, and then writes it if `is_update`.
+    async fn visit(self, client: Client, key: u32, is_update: bool) {
+        if let Some(reading) = self.timed(client.get(format!("load/{key}")).deadline(DEADLINE)).await {
+            let numbers =
+                reading.values().iter().filter_map(|value| str::from_utf8(value).ok()?.parse().ok());
+            let next = self.state().checker.on_read(key, numbers.max().unwrap_or(0));
+            if is_update
+                && self
+                    .timed(client.put_with(reading.context(), next.to_string()).deadline(DEADLINE))
+                    .await
+                    .is_some()
+            {
+                self.state().checker.on_acknowledged(key, next);
+            }
+        }
+        self.state().checker.end(key);
+    }
+
+    async fn timed<T, E>(&self, operation: impl IntoFuture<Output = Result<T, E>>) -> Option<T> {
+        let began = Instant::now();
+        let result = operation.await.ok();
+        self.state().this_second.push(result.is_some().then(|| began.elapsed()));
+        result
+    }
+}
+
+impl State {
+    fn end_second(&mut self) {
+        if self.traffic.len() == SECONDS_KEPT {
+            self.traffic.pop_front();
+        }
+        self.traffic.push_back(Traffic::of(&self.this_second));
+        self.this_second.clear();
+    }
+}

@@ -1,0 +1,121 @@
+//! Remembers the acknowledged writes of the load, and compares later reads with them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+
+/// What has become of writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct WriteCounts {
+    /// A majority has committed them.
+    pub acknowledged: u64,
+    /// Of those, a later read of a majority has checked these.
+    pub checked: u64,
+    /// Of those, a read did not show these, nor anything newer.
+    pub lost: u64,
+}
+
+/// The state of the keys, by their numbers.
+#[derive(Debug, Default)]
+pub(super) struct WriteChecker {
+    /// The value that was acknowledged last.
+    acknowledged: BTreeMap<u32, u64>,
+    /// The keys that were not read since.
+    unchecked: BTreeSet<u32>,
+    under_way: BTreeSet<u32>,
+    /// Keys take turns, from this one on.
+    next: u32,
+    /// The same for reads that only check.
+    next_unchecked: u32,
+    /// The highest value so far. None is written twice, or a write of unknown outcome could pass for a lost one.
+    issued: u64,
+    counts: WriteCounts,
+}
+
+impl WriteChecker {
+    pub(super) fn counts(&self) -> WriteCounts {
+        self.counts
+    }
+
+    pub(super) fn under_way(&self) -> usize {
+        self.under_way.len()
+    }
+
+    pub(super) fn unchecked(&self) -> usize {
+        self.unchecked.len()
+    }
+
+    /// Whether every write has ended and is checked.
+    pub(super) fn is_settled(&self) -> bool {
+        self.under_way.is_empty() && self.unchecked.is_empty()
+    }
+
+    /// Reserves the next of so many keys that has no update under way.
+    pub(super) fn begin_next(&mut self, keys: u32) -> Option<u32> {
+        let key = (self.next..keys).chain(0..keys).find(|key| self.under_way.insert(*key))?;
+        self.next = key + 1;
+        Some(key)
+    }
+
+    /// Reserves the next key whose last write is not checked.
+    pub(super) fn begin_unchecked(&mut self) -> Option<u32> {
+        let key = *self
+            .unchecked
+            .range(self.next_unchecked..)
+            .chain(&self.unchecked)
+            .find(|key| self.under_way.insert(**key))?;
+        self.next_unchecked = key + 1;
+        Some(key)
+    }
+
+    /// Checks the highest value that a read has shown, 0 for none. Returns the value to write next.
+    pub(super) fn on_read(&mut self, key: u32, highest: u64) -> u64 {
+        self.counts.checked += u64::from(self.unchecked.remove(&key));
+        let acknowledged = self.acknowledged.get(&key).copied().unwrap_or(0);
+        if highest < acknowledged {
+            self.counts.lost += 1;
+            self.acknowledged.remove(&key);
+        }
+        self.issued = self.issued.max(highest).saturating_add(1);
+        self.issued
+    }
+
+    pub(super) fn on_acknowledged(&mut self, key: u32, value: u64) {
+        self.counts.acknowledged += 1;
+        self.acknowledged.insert(key, value);
+        self.unchecked.insert(key);
+    }
+
+    /// Ends the reservation of a key.
+    pub(super) fn end(&mut self, key: u32) {
+        self.under_way.remove(&key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_write_counts_once_and_a_newer_one_is_no_loss() {
+        let mut checker = WriteChecker::default();
+        checker.on_acknowledged(0, 5);
+        assert_eq!(checker.on_read(0, 6), 7, "a write of unknown outcome has appeared");
+        assert_eq!(checker.counts(), WriteCounts { acknowledged: 1, checked: 1, lost: 0 });
+        checker.on_read(0, 4);
+        checker.on_read(0, 4);
+        assert_eq!(checker.counts(), WriteCounts { acknowledged: 1, checked: 1, lost: 1 });
+    }
+
+    #[test]
+    fn a_key_has_one_update_at_a_time() {
+        let mut checker = WriteChecker::default();
+        assert_eq!([(); 3].map(|()| checker.begin_next(2)), [Some(0), Some(1), None]);
+        checker.on_acknowledged(1, 1);
+        assert_eq!(checker.begin_unchecked(), None);
+        checker.end(0);
+        checker.end(1);
+        assert!(!checker.is_settled());
+        assert_eq!(checker.begin_unchecked(), Some(1));
+    }
+}

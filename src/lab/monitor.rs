@@ -1,0 +1,188 @@
+//! Takes snapshots of a lab. It asks every node directly, so it sees all sides of a partition, and causes no message
+//! between nodes: looking at a key does not repair it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures_lite::future::zip;
+
+use super::cluster::layout::SharedLayout;
+use super::process::State;
+use crate::check::snapshot::{
+    self, ActorNames, FaultyLink, Held, KeySnapshot, NodeSnapshot, Placement, ProcessState, Rings, Snapshot,
+};
+use crate::client::{Client, ConnectOptions};
+use crate::protocol::codec;
+use crate::protocol::ring::entry::Name;
+use crate::protocol::ring::version::VersionedRing;
+use crate::protocol::wire::client::{LocalRecord, RingRequest, Status, Topology};
+
+/// After this time a node counts as silent.
+const ANSWER_DEADLINE: Duration = Duration::from_millis(1_500);
+
+/// The connections to the nodes of a lab, and what it has learnt from them.
+#[derive(Debug)]
+pub struct Monitor {
+    layout: SharedLayout,
+    options: ConnectOptions,
+    /// By process id, so that a restarted node gets a new connection at once.
+    clients: BTreeMap<u32, Client>,
+    rings: Rings,
+    actors: ActorNames,
+}
+
+/// The answers of one node.
+struct Answers {
+    client: Client,
+    topology: Topology,
+    status: Status,
+    record: Result<LocalRecord, String>,
+    /// Its ring, if that is newer than the known one.
+    ring: Option<VersionedRing>,
+}
+
+impl Monitor {
+    /// A monitor that connects with the credentials in `options`, when it is first used.
+    #[must_use]
+    pub fn new(layout: SharedLayout, mut options: ConnectOptions) -> Monitor {
+        options.deadlines.connect = ANSWER_DEADLINE;
+        options.deadlines.request = ANSWER_DEADLINE;
+        Monitor {
+            layout,
+            options,
+            clients: BTreeMap::new(),
+            rings: Rings::default(),
+            actors: ActorNames::default(),
+        }
+    }
+
+    /// The placement that snapshots refer to by this number.
+    #[must_use]
+    pub fn placement(&self, number: usize) -> Option<Placement> {
+        self.rings.placement(number)
+    }
+
+    /// Asks all running nodes at once, about themselves and about one key.
+    pub async fn snapshot(&mut self, key: &str) -> Snapshot {
+        let layout = self.layout.get();
+        let mut tasks = Vec::new();
+        for (name, address, state) in &layout.nodes {
+            if let State::Running { pid } = state {
+                tasks.push((name, *pid, async_std::task::spawn(self.ask(name, *address, *pid, key))));
+            }
+        }
+        self.clients.retain(|pid, _| tasks.iter().any(|(_, running, _)| running == pid));
+        let mut answered = BTreeMap::new();
+        for (name, pid, task) in tasks {
+            if let Some(answers) = task.await {
+                self.learn(name, &answers);
+                self.clients.insert(pid, answers.client.clone());
+                answered.insert(name, answers);
+            }
+        }
+        let nodes =
+            layout.nodes.iter().map(|(name, _, state)| node_snapshot(name, state, answered.get(name)));
+        let mut nodes: Vec<NodeSnapshot> = nodes.collect();
+        mark_removed(&mut nodes, self.rings.version());
+        let names: Vec<String> = layout.nodes.iter().map(|(name, ..)| name.clone()).collect();
+        let held = answered
+            .iter()
+            .map(|(name, answers)| ((*name).clone(), self.held(answers).unwrap_or_else(Held::unknown)));
+        Snapshot {
+            nodes,
+            faults: FaultyLink::between(&names, |from, to| layout.faults.of(&names[from], &names[to])),
+            ring: self.rings.newest(),
+            keys: vec![KeySnapshot::new(key, key.as_bytes(), held.collect())],
+        }
+    }
+
+    fn ask(
+        &self,
+        name: &str,
+        address: SocketAddr,
+        pid: u32,
+        key: &str,
+    ) -> impl Future<Output = Option<Answers>> + use<> {
+        let options = ConnectOptions { seeds: vec![address], ..self.options.clone() };
+        let (client, known_version) = (self.clients.get(&pid).cloned(), self.rings.version());
+        let (name, key) = (Name::new(name), key.to_owned());
+        async move {
+            let name = name.ok()?;
+            let client = match client {
+                Some(client) => client,
+                None => Client::connect(options.via(name.clone())).await.ok()?,
+            };
+            let about_node = zip(client.topology(), client.status(&name));
+            let ((topology, status), record) =
+                zip(about_node, client.local_record(&name, key.as_bytes())).await;
+            let (topology, status) = (topology.ok()?, status.ok()?);
+            let ring = match count(&status, "ring_version") > known_version {
+                true => client.ring(None, RingRequest::QUESTION).await.ok().map(|answer| answer.ring),
+                false => None,
+            };
+            Some(Answers {
+                client,
+                topology,
+                status,
+                record: record.map_err(|error| error.to_string()),
+                ring,
+            })
+        }
+    }
+
+    fn learn(&mut self, name: &str, answers: &Answers) {
+        for member in &answers.topology.members {
+            self.rings.name(member.entry.id, member.entry.name.as_str());
+        }
+        if let Some(ring) = &answers.ring {
+            self.rings.update(ring, answers.topology.replicas);
+        }
+        if let Ok(local) = &answers.record {
+            self.actors.learn(local.actor, name);
+        }
+    }
+
+    fn held(&self, answers: &Answers) -> Result<Held, String> {
+        let Some(encoded) = answers.record.clone()?.record else { return Ok(Held::default()) };
+        let record = codec::decode(&encoded).map_err(|error| error.to_string())?;
+        Ok(Held::of(&record, &self.actors, |value| String::from_utf8_lossy(value).into_owned()))
+    }
+}
+
+fn node_snapshot(name: &str, state: &State, answers: Option<&Answers>) -> NodeSnapshot {
+    let (process, note) = match state {
+        State::Running { .. } => (ProcessState::Running, Some("does not answer".to_owned())),
+        State::Paused { .. } => (ProcessState::Paused, None),
+        State::Down(how) | State::Failed(how) => (ProcessState::Down, Some(how.clone())),
+        State::Left => (ProcessState::Left, None),
+    };
+    let silent = NodeSnapshot { name: name.to_owned(), process, note, ..NodeSnapshot::default() };
+    let Some(Answers { topology, status, .. }) = answers else { return silent };
+    NodeSnapshot {
+        note: status.waiting_for.clone(),
+        beliefs: Some(snapshot::beliefs(&topology.members)),
+        ring_version: count(status, "ring_version"),
+        keys: Some(count(status, "keys")),
+        hints: count(status, "hints"),
+        slots_refilling: count(status, "slots_refilling"),
+        clock_offset_s: status.clock_offset_ms / 1_000,
+        ..silent
+    }
+}
+
+/// A node that was removed while it was down has left, although its process never said so.
+fn mark_removed(nodes: &mut [NodeSnapshot], ring_version: u64) {
+    let up_to_date = nodes.iter().filter(|node| node.ring_version == ring_version && ring_version > 1);
+    let members: BTreeSet<String> =
+        up_to_date.flat_map(|node| &node.beliefs).flat_map(BTreeMap::keys).cloned().collect();
+    for node in nodes.iter_mut().filter(|node| node.process == ProcessState::Down) {
+        if !members.is_empty() && !members.contains(&node.name) {
+            node.process = ProcessState::Left;
+        }
+    }
+}
+
+fn count(status: &Status, name: &str) -> u64 {
+    status.counts.iter().find(|(counted, _)| counted == name).map_or(0, |(_, count)| *count)
+}
