@@ -1,8 +1,38 @@
-//! Build script: lets `starling --version` name the commit that the program was built from.
+//! Build script: lets `starling --version` name the commit that the program was built from, and lists the scenarios
+//! for the tours of the lab.
 
+use std::path::PathBuf;
 use std::process::Command;
 
-fn main() {
+const SCENARIOS: &str = "tests/scenarios";
+
+fn main() -> std::io::Result<()> {
+    name_version();
+    list_scenarios()
+}
+
+/// Writes an array of the names and texts of all scenarios.
+fn list_scenarios() -> std::io::Result<()> {
+    println!("cargo::rerun-if-changed={SCENARIOS}");
+    let mut scenarios = Vec::new();
+    for entry in std::fs::read_dir(SCENARIOS)? {
+        let entry = entry?;
+        if let Some(name) = entry
+            .file_name()
+            .to_string_lossy()
+            .strip_suffix(".scenario")
+            .filter(|name| !name.starts_with('.'))
+        {
+            scenarios
+                .push((name.to_owned(), String::from_utf8_lossy(&std::fs::read(entry.path())?).into_owned()));
+        }
+    }
+    scenarios.sort();
+    let out = PathBuf::from(std::env::var_os("OUT_DIR").unwrap_or_default());
+    std::fs::write(out.join("scenarios.rs"), format!("{scenarios:?}"))
+}
+
+fn name_version() {
     let version = std::env::var("CARGO_PKG_VERSION").unwrap_or_default();
     // Not a checkout, or no git: the version alone has to do.
     let commit = git(&["rev-parse", "--short=10", "HEAD"]);

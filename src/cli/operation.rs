@@ -355,11 +355,17 @@ impl Operation {
 /// all other lines.
 pub(crate) fn with_full_path(words: &[String]) -> Option<String> {
     let [verb, key, flag, file, options @ ..] = words else { return None };
-    if !verb.eq_ignore_ascii_case("put") || key == "--" || flag != "--file" || is_write_option(file) {
+    if !reads_file(words) {
         return None;
     }
     let file = std::path::absolute(file).ok()?.into_os_string().into_string().ok()?;
     Some(shell_words::join([verb, key, flag, &file].into_iter().chain(options)))
+}
+
+/// Whether these words are a put of a file.
+pub(crate) fn reads_file(words: &[String]) -> bool {
+    let [verb, key, flag, file, ..] = words else { return false };
+    verb.eq_ignore_ascii_case("put") && key != "--" && flag == "--file" && !is_write_option(file)
 }
 
 /// Whether a word is a condition.

@@ -31,7 +31,7 @@ pub(crate) fn read(file: &Path) -> Result<Scenario, Failure> {
 }
 
 /// The text of a scenario: UTF-8, or UTF-16 with a byte-order mark.
-fn decoded(bytes: Vec<u8>) -> Result<String, &'static str> {
+pub(super) fn decoded(bytes: Vec<u8>) -> Result<String, &'static str> {
     let from_bytes: fn([u8; 2]) -> u16 = match bytes.as_slice() {
         [0xff, 0xfe, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] => u16::from_be_bytes,

@@ -183,7 +183,7 @@ impl SimArgs {
                 .map_err(Failure::failed)?;
         }
         let jobs = self.jobs.map_or_else(workers::cores, usize::from);
-        let first = self.options(self.seed)?;
+        let first = self.options(self.seed).map_err(Failure::Usage)?;
         let mut campaign = Campaign {
             args: &self,
             stop: &stop,
@@ -212,14 +212,27 @@ impl SimArgs {
         campaign.end()
     }
 
-    fn options(&self, seed: u64) -> Result<Options, Failure> {
+    /// The options of the single seed that these arguments name.
+    pub(super) fn parse_run(arguments: &[String]) -> Result<Options, String> {
+        use clap::{Args, FromArgMatches};
+        let command = SimArgs::augment_args(clap::Command::new("starling sim")).no_binary_name(true);
+        let args =
+            command.try_get_matches_from(arguments).and_then(|matches| SimArgs::from_arg_matches(&matches));
+        let args = args.map_err(|error| error.to_string())?;
+        if args.count > 1 || args.scenario.is_some() {
+            return Err("this takes one seed: leave out --count, and open a scenario as a file".to_owned());
+        }
+        args.options(args.seed)
+    }
+
+    fn options(&self, seed: u64) -> Result<Options, String> {
         let mut options = Options::new(seed);
         options.nodes = self.nodes;
         options.clients = self.clients;
         options.keys = self.keys;
         options.rate = self.rate;
         let replicas = self.replicas.map(Replicas::new).transpose();
-        options.replicas = replicas.map_err(|error| Failure::Usage(error.to_string()))?;
+        options.replicas = replicas.map_err(|error| error.to_string())?;
         let minutes = |minutes: u64| Duration::from_secs(minutes.saturating_mul(60));
         if let Some(duration) = self.seconds.or(self.minutes.map(minutes)) {
             options.duration = duration;

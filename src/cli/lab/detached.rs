@@ -7,12 +7,12 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use super::super::failure::{CommandResult, Failure};
 use super::super::output;
 use super::events::Events;
+use super::interpreter::Interpreter;
+use super::web;
 use crate::lab::cluster::Lab;
 use crate::lab::program;
 use crate::lab::record::LabRecord;
@@ -29,6 +29,9 @@ const FAILED: &str = "failed ";
 /// Begins a line with a warning about a lab that is running.
 const NOTE: &str = "note ";
 
+/// Begins the line with the address of the web page.
+const PAGE: &str = "page ";
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct DetachedLabArgs {
     #[arg(long)]
@@ -37,10 +40,17 @@ pub(crate) struct DetachedLabArgs {
     nodes: Option<u16>,
     #[arg(long)]
     replicas: Option<u8>,
+    #[arg(long)]
+    web: Option<u16>,
 }
 
 /// Starts a lab in a process of its own, and waits until all of its nodes are running.
-pub(super) fn detach(dir: &Path, nodes: Option<u16>, replicas: Option<u8>) -> CommandResult {
+pub(super) fn detach(
+    dir: &Path,
+    nodes: Option<u16>,
+    replicas: Option<u8>,
+    web: Option<u16>,
+) -> CommandResult {
     std::fs::create_dir_all(dir).map_err(Failure::failed)?;
     let log = dir.join("supervisor.log");
     let log = File::options().create(true).append(true).open(&log).map_err(Failure::failed)?;
@@ -52,12 +62,15 @@ pub(super) fn detach(dir: &Path, nodes: Option<u16>, replicas: Option<u8>) -> Co
     if let Some(replicas) = replicas {
         command.args(["--replicas", &replicas.to_string()]);
     }
+    if let Some(port) = web {
+        command.args(["--web", &port.to_string()]);
+    }
     // It must not inherit this process's output: a program that reads it to the end would wait for the lab.
     let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn();
     let mut child = child.map_err(Failure::failed)?;
     let progress = output::spinner("starting");
     let mut error = "the supervisor of the lab ended; see supervisor.log in its directory".to_owned();
-    let (mut ready, mut notes) = (false, Vec::new());
+    let (mut ready, mut notes, mut page) = (false, Vec::new(), None);
     if let Some(said) = child.stdout.take() {
         for line in BufReader::new(said).lines().map_while(Result::ok) {
             if line == READY {
@@ -68,6 +81,8 @@ pub(super) fn detach(dir: &Path, nodes: Option<u16>, replicas: Option<u8>) -> Co
                 error = unescaped(why);
             } else if let Some(note) = line.strip_prefix(NOTE) {
                 notes.push(note.to_owned());
+            } else if let Some(address) = line.strip_prefix(PAGE) {
+                page = Some(address.to_owned());
             } else {
                 progress.set_message(line);
             }
@@ -80,7 +95,7 @@ pub(super) fn detach(dir: &Path, nodes: Option<u16>, replicas: Option<u8>) -> Co
     }
     let record = LabRecord::load(dir).map_err(Failure::failed)?;
     let dir = dir.canonicalize().map_err(Failure::failed)?;
-    output::line(&super::greeting(&dir, &record));
+    output::line(&super::greeting(&dir, &record, page.as_deref()));
     output::line(&format!("end it:        starling lab --dir {} stop", dir.display()));
     notes.iter().for_each(|note| eprintln!("{note}"));
     Ok(())
@@ -93,10 +108,9 @@ impl DetachedLabArgs {
         // which a child that was just spawned is not.
         let _ = nix::unistd::setsid();
         match self.start() {
-            Ok((mut lab, mut events, interrupted)) => {
-                super::refusals(&mut lab).iter().for_each(|refusal| tell(&format!("{NOTE}{refusal}")));
+            Ok((interpreter, mut events)) => {
                 tell(READY);
-                super::serve(lab, &mut events, &interrupted);
+                super::serve(interpreter, &mut events);
                 Ok(())
             }
             Err(failure) => {
@@ -108,16 +122,22 @@ impl DetachedLabArgs {
         }
     }
 
-    fn start(&self) -> Result<(Lab, Events, Arc<AtomicBool>), Failure> {
+    fn start(&self) -> Result<(Interpreter, Events), Failure> {
+        let listener = self.web.map(web::listen).transpose().map_err(Failure::Failed)?;
         let interrupted = super::catch_signals()?;
-        let mut lab = Lab::open(&self.dir, self.nodes, self.replicas, Arc::clone(&interrupted))
-            .map_err(Failure::failed)?;
+        let mut lab =
+            Lab::open(&self.dir, self.nodes, self.replicas, interrupted).map_err(Failure::failed)?;
         if let Err(error) = lab.start(&mut tell) {
             lab.shutdown();
             return Err(Failure::failed(error));
         }
         let events = Events::new(lab.dir())?;
-        Ok((lab, events, interrupted))
+        super::refusals(&mut lab).iter().for_each(|refusal| tell(&format!("{NOTE}{refusal}")));
+        let mut interpreter = Interpreter::new(lab, events.web_commands(), None);
+        if let Some(listener) = listener {
+            tell(&format!("{PAGE}{}", interpreter.serve_web(listener).map_err(Failure::Failed)?));
+        }
+        Ok((interpreter, events))
     }
 }
 

@@ -1,10 +1,11 @@
-//! The queue of a lab's events: commands from standard input and from other processes, and signals. A lab executes
-//! one command at a time.
+//! The queue of a lab's events: commands from standard input, from other processes and from the web page, and signals.
+//! A lab executes one command at a time.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::time::Duration;
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -21,6 +22,9 @@ use crate::lab::control::{self, ControlReply, ControlRequest};
 const PROMPT: PromptText =
     PromptText { prompt: "lab>", how_to_leave: "to end the lab, press Ctrl-C again or Ctrl-D, or type stop" };
 
+/// The time without any other event after which there is a [tick](Event::Tick).
+const TICK: Duration = Duration::from_millis(500);
+
 /// Where a command comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
@@ -30,13 +34,26 @@ pub(super) enum Origin {
     Script,
     /// Another process, through the control socket in the lab's directory.
     OtherProcess,
+    /// The lab's web page.
+    WebPage,
+}
+
+impl Origin {
+    /// Whether the command comes from the lab's standard input, so that its reply goes to standard output.
+    pub(super) fn is_standard_input(self) -> bool {
+        matches!(self, Origin::Person | Origin::Script)
+    }
 }
 
 /// An event for the lab.
 pub(super) enum Event {
     /// A command to execute.
     Command(PendingCommand),
-    /// The end of standard input, or a signal.
+    /// Nothing has happened for a while. A node may have ended by itself.
+    Tick,
+    /// A script on standard input has ended.
+    EndOfScript,
+    /// The end of the prompt or of standard output, or a signal.
     End {
         /// Whether reading standard input ended by a panic.
         failed: bool,
@@ -128,9 +145,16 @@ impl Events {
             self.sigint_is_for_command.store(true, Ordering::Relaxed);
             self.prompt = Some(CloseTerminalOnDrop(terminal.clone()));
         }
-        let input = EndLabOnDrop(self.sender.clone());
+        let mut input = EndLabOnDrop { events: self.sender.clone(), script_is_complete: false };
+
         std::thread::spawn(move || {
-            while let Some(line) = lines.next() {
+            // Moves the whole guard into the thread, and not only the fields that are named.
+            let input = &mut input;
+            loop {
+                let Some(line) = lines.next() else {
+                    input.script_is_complete = origin == Origin::Script;
+                    break;
+                };
                 let line = match line {
                     Line::Text(line) => line,
                     Line::Bad(message) => {
@@ -149,7 +173,7 @@ impl Events {
                     Progress::Working => true,
                     Progress::Finished(reply) => super::print(&reply),
                 };
-                match submit(&input.0, request, origin, show) {
+                match submit(&input.events, request, origin, show) {
                     Some(true) => {}
                     // Standard output is closed.
                     Some(false) => break,
@@ -176,17 +200,44 @@ impl Events {
 
     /// The next event.
     pub(super) fn next(&mut self) -> Event {
-        // This never fails: `self` holds a sender.
-        self.receiver.recv().unwrap_or(Event::End { failed: false })
+        self.receiver.recv_timeout(TICK).unwrap_or(Event::Tick)
+    }
+
+    /// The queue as the web page uses it.
+    pub(super) fn web_commands(&self) -> WebCommands {
+        WebCommands(self.sender.clone())
     }
 }
 
-/// Ends the lab when dropped: after the end of standard input, or when its thread panics.
-struct EndLabOnDrop(Sender<Event>);
+/// Queues the commands of the web page.
+#[derive(Clone)]
+pub(super) struct WebCommands(Sender<Event>);
+
+impl WebCommands {
+    /// Runs a command and waits for its reply; `None` if the lab has ended.
+    pub(super) fn run(&self, line: String) -> Option<ControlReply> {
+        let request = ControlRequest { line, json: false, base64: false, is_for_person: true };
+        let mut replied = None;
+        submit(&self.0, request, Origin::WebPage, |progress| {
+            if let Progress::Finished(reply) = progress {
+                replied = Some(reply);
+            }
+            true
+        });
+        replied
+    }
+}
+
+/// Tells the lab when dropped: after the end of standard input, or when its thread panics.
+struct EndLabOnDrop {
+    events: Sender<Event>,
+    script_is_complete: bool,
+}
 
 impl Drop for EndLabOnDrop {
     fn drop(&mut self) {
-        let _ = self.0.send(Event::End { failed: std::thread::panicking() });
+        let end = Event::End { failed: std::thread::panicking() };
+        let _ = self.events.send(if self.script_is_complete { Event::EndOfScript } else { end });
     }
 }
 

@@ -1,5 +1,6 @@
 //! Runs the commands of a lab: the ones that control it, and operations on keys.
 
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -14,10 +15,13 @@ use super::super::prompt::without_prompt;
 use super::super::session::{Session, ShownContexts};
 use super::super::words::{self, did_you_mean};
 use super::super::{ring, status, text};
-use super::events::Origin;
+use super::events::{Origin, WebCommands};
+use super::{load, web};
 use crate::check::scenario::command::{Command, VERBS, node};
 use crate::lab::cluster::{Lab, NodeReport};
 use crate::lab::control::{ControlReply, ControlRequest};
+use crate::lab::load::Load;
+use crate::lab::monitor::Monitor;
 use crate::lab::process::State;
 use crate::lab::program;
 
@@ -52,10 +56,12 @@ pub(super) const WORDS: &[&str] = &[
     "increment",
     "explain",
     "list",
+    "load",
+    "web",
     "help",
 ];
 
-/// Usage and meaning of the commands that `starling shell` or the command line has as well.
+/// Usage and meaning of the commands that are no [`Command`].
 const OTHERS: &[(&str, &str)] = &[
     ("put KEY VALUE [w=one] [via=n1] [ttl=10m] [if-absent|if-value=OLD] ..", "write, as in starling shell"),
     ("get KEY [r=one] [via=n1] ..", "read"),
@@ -65,6 +71,8 @@ const OTHERS: &[(&str, &str)] = &[
     ("list [PREFIX] [values] [count] [after=KEY] ..", "the keys, in order, 1,000 at a time"),
     ("members [n1|matrix]", "who n1 believes is there, and in reach; what every node believes"),
     ("ring [KEY]", "who owns what"),
+    (load::USAGE, "read and write in the background, and count lost writes"),
+    ("web [PORT]", "show the lab in a browser: prints the address"),
     ("help [COMMAND]", "this"),
 ];
 
@@ -81,6 +89,12 @@ pub(super) struct Interpreter {
     session: Option<Session>,
     /// The contexts that were printed for commands from standard input, for `context=last`.
     contexts: ShownContexts,
+    /// The same for commands of the web page.
+    web_contexts: ShownContexts,
+    web_commands: WebCommands,
+    /// The address of the web page, once it is served.
+    web_address: Option<String>,
+    load: Load,
     /// Set by Ctrl-C. The running operation then ends.
     interrupted: Option<Arc<AtomicBool>>,
     /// Whether a person waits for the result of the current command.
@@ -111,11 +125,19 @@ struct NodeJson {
 
 impl Interpreter {
     /// An interpreter for this lab.
-    pub(super) fn new(lab: Lab, interrupted: Option<Arc<AtomicBool>>) -> Interpreter {
+    pub(super) fn new(
+        lab: Lab,
+        web_commands: WebCommands,
+        interrupted: Option<Arc<AtomicBool>>,
+    ) -> Interpreter {
         Interpreter {
             lab,
             session: None,
             contexts: ShownContexts::default(),
+            web_contexts: ShownContexts::default(),
+            web_commands,
+            web_address: None,
+            load: Load::default(),
             interrupted,
             is_for_person: false,
             stopping: false,
@@ -129,7 +151,34 @@ impl Interpreter {
 
     /// Returns the lab, to shut it down.
     pub(super) fn into_lab(self) -> Lab {
+        self.load.stop();
         self.lab
+    }
+
+    /// Lets the web page see the present processes and faults.
+    pub(super) fn publish_layout(&mut self) {
+        self.lab.publish_layout();
+    }
+
+    /// Keeps the web page up to date between commands. Its users do not type `wait`, so this goes on requesting changes of
+    /// the members.
+    pub(super) fn tick(&mut self) {
+        if self.serves_web() && self.lab.is_changing() {
+            self.lab.open_change();
+        }
+        self.publish_layout();
+    }
+
+    /// Whether the web page is served.
+    pub(super) fn serves_web(&self) -> bool {
+        self.web_address.is_some()
+    }
+
+    /// Serves the web page from now on, and returns its address.
+    pub(super) fn serve_web(&mut self, listener: TcpListener) -> Result<String, String> {
+        let monitor = Monitor::new(self.lab.layout(), self.lab.connect_options(Vec::new())?);
+        let address = web::serve(listener, monitor, self.load.clone(), self.web_commands.clone())?;
+        Ok(self.web_address.insert(address).clone())
     }
 
     /// Runs one command.
@@ -139,7 +188,11 @@ impl Interpreter {
         self.is_for_person = request.is_for_person;
         match self.try_run(without_prompt(&request.line), shown, origin, &mut assumed) {
             Ok(outcome) => {
-                let err = if origin == Origin::Person { assumed.join("\n") } else { String::new() };
+                let err = if matches!(origin, Origin::Person | Origin::WebPage) {
+                    assumed.join("\n")
+                } else {
+                    String::new()
+                };
                 ControlReply { out: outcome.out, err, ok: outcome.ok }
             }
             Err(error) if shown.json => {
@@ -170,6 +223,9 @@ impl Interpreter {
             if origin == Origin::Person {
                 operation::refuse_options_as_arguments(&words)?;
             }
+            if origin == Origin::WebPage && operation::reads_file(&words) {
+                return Err("the web page cannot read files; use `starling put KEY --file FILE`".to_owned());
+            }
             let operation = Operation::parse_words(&words, shown.base64)?;
             assumed.extend(operation.options.assumed.iter().cloned());
             return self.operate(operation, shown, origin);
@@ -185,12 +241,16 @@ impl Interpreter {
             ("members", [name]) => self.members(Some(&node(name, &names)?), shown),
             ("ring", []) => self.ring(None, shown),
             ("ring", [key]) => self.ring(Some(text::parse_bytes(key, shown.base64)?.to_vec()), shown),
+            ("load", words) => Ok(done("load", &self.load(words)?, shown)),
+            ("web", [] | [_]) => Ok(done("web", &[self.web(rest.first().copied())?], shown)),
             ("help", []) => Ok(Outcome { out: help(None), ok: true }),
             ("help", [about]) if WORDS.contains(&about.to_lowercase().as_str()) => {
                 Ok(Outcome { out: help(Some(&about.to_lowercase())), ok: true })
             }
             ("exit" | "quit", []) => self.command(Command::Stop, "stop", shown),
-            ("members" | "ring" | "help" | "exit" | "quit", _) => Err(format!("too many words for {verb}")),
+            ("members" | "ring" | "web" | "help" | "exit" | "quit", _) => {
+                Err(format!("too many words for {verb}"))
+            }
             _ => {
                 let near = did_you_mean(&verb, WORDS.iter().copied().chain(["exit", "quit"]));
                 Err(format!("{first:?} is no command{near}; help lists them"))
@@ -246,13 +306,31 @@ impl Interpreter {
                 Vec::new()
             }
         };
-        let out = if shown.json {
-            let said = said.iter().map(String::as_str).collect();
-            to_line(&DoneJson { command: verb, done: true, said, error: None })
-        } else {
-            said.join("\n")
-        };
-        Ok(Outcome { out, ok: true })
+        Ok(done(verb, &said, shown))
+    }
+
+    fn load(&mut self, words: &[&str]) -> Result<Vec<String>, String> {
+        if !words.is_empty() {
+            match load::parse(words)? {
+                Some(options) => {
+                    let client = self.session()?.client().clone();
+                    self.load.start(client, options);
+                }
+                None => self.load.stop(),
+            }
+        }
+        Ok(load::describe(&self.load.report()))
+    }
+
+    fn web(&mut self, port: Option<&str>) -> Result<String, String> {
+        let number =
+            |port: &str| port.parse().map_err(|_| format!("{port:?} is no port: write 1 to 65535, or none"));
+        let port: u16 = port.map_or(Ok(0), number)?;
+        match &self.web_address {
+            Some(address) if port == 0 || address.contains(&format!(":{port}/")) => Ok(address.clone()),
+            Some(address) => Err(format!("the page is served on another port already: {address}")),
+            None => self.serve_web(web::listen(port)?),
+        }
     }
 
     fn session(&mut self) -> Result<&mut Session, String> {
@@ -289,6 +367,7 @@ impl Interpreter {
                 );
             }
             Origin::OtherProcess => operation,
+            Origin::WebPage => self.web_contexts.fill_in(operation)?,
             Origin::Person | Origin::Script => self.contexts.fill_in(operation)?,
         };
         let is_for_person = self.is_for_person;
@@ -299,8 +378,10 @@ impl Interpreter {
         } else {
             answer.line(&operation, session.names(), shown.base64)
         };
-        if origin != Origin::OtherProcess {
-            self.contexts.remember(&operation, &answer);
+        match origin {
+            Origin::OtherProcess => {}
+            Origin::WebPage => self.web_contexts.remember(&operation, &answer),
+            Origin::Person | Origin::Script => self.contexts.remember(&operation, &answer),
         }
         Ok(Outcome { out, ok: answer.is_success() })
     }
@@ -325,6 +406,17 @@ impl Interpreter {
         let topology = block_on(self.session()?.client().topology()).map_err(|error| error.to_string())?;
         Ok(Outcome { out: ring::render(&topology, key.as_deref(), shown)?, ok: true })
     }
+}
+
+/// The outcome of a command that has succeeded and says these lines.
+fn done(verb: &str, said: &[String], shown: OutputOptions) -> Outcome {
+    let out = if shown.json {
+        let said = said.iter().map(String::as_str).collect();
+        to_line(&DoneJson { command: verb, done: true, said, error: None })
+    } else {
+        said.join("\n")
+    };
+    Outcome { out, ok: true }
 }
 
 fn said_first(first: String, rest: Vec<String>) -> Vec<String> {

@@ -19,6 +19,8 @@ use crate::lab::record::LabRecord;
 mod detached;
 mod events;
 mod interpreter;
+mod load;
+mod web;
 
 pub(crate) use detached::{COMMAND as DETACHED_LAB_COMMAND, DetachedLabArgs};
 use events::{Event, Events, Origin};
@@ -35,6 +37,7 @@ A lab that runs, here or detached, takes commands from elsewhere too: starling l
 
 Examples:
   starling lab                                              five nodes, until you leave
+  starling lab --web                                        the same, with a page for your browser
   starling lab --nodes 3 --dir ./lab                        three, kept in ./lab
   starling lab --dir ./lab --detach                         leave it running, until `starling lab --dir ./lab stop`
   starling lab --dir ./lab 'partition n1,n2 | n3,n4,n5'     in quotes: | and > mean something to your shell
@@ -54,6 +57,9 @@ pub(crate) struct LabArgs {
     /// Leave the lab running in the background
     #[arg(long, requires = "dir", conflicts_with = "command")]
     detach: bool,
+    /// Show the lab in a browser: serve its page on this port of 127.0.0.1 [default: a free one]
+    #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "0", conflicts_with_all = ["command", "scenario"])]
+    web: Option<u16>,
     /// Run the scenario in this file on a lab of the size that it wants, and end
     #[arg(long, value_name = "FILE", conflicts_with_all = ["nodes", "replicas", "detach", "command"])]
     scenario: Option<PathBuf>,
@@ -69,7 +75,7 @@ impl LabArgs {
     pub(crate) fn run(self) -> CommandResult {
         match (&self.dir, self.detach) {
             (Some(dir), _) if !self.command.is_empty() => ask(dir, &self.command, self.shown),
-            (Some(dir), true) => detached::detach(dir, self.nodes, self.replicas),
+            (Some(dir), true) => detached::detach(dir, self.nodes, self.replicas, self.web),
             _ => self.run_here(),
         }
     }
@@ -81,6 +87,7 @@ impl LabArgs {
             self.nodes = Some(scenario.nodes);
             self.replicas = u8::try_from(scenario.replicas.get()).ok();
         }
+        let listener = self.web.map(web::listen).transpose().map_err(Failure::Failed)?;
         let temporary;
         let dir = match &self.dir {
             Some(dir) => dir.clone(),
@@ -108,7 +115,13 @@ impl LabArgs {
             return done;
         }
         let terminal = Terminal::of_standard_input(&interrupted);
-        let greeting = greeting(lab.dir(), lab.record());
+        let (dir, record, refusals) = (lab.dir().to_owned(), lab.record().clone(), refusals(&mut lab));
+        let mut events = Events::new(&dir)?;
+        let mut interpreter =
+            Interpreter::new(lab, events.web_commands(), terminal.is_some().then_some(interrupted));
+        let page =
+            listener.map(|listener| interpreter.serve_web(listener)).transpose().map_err(Failure::Failed)?;
+        let greeting = greeting(&dir, &record, page.as_deref());
         if terminal.is_some() {
             output::line(&greeting);
             // From now on Ctrl-C interrupts commands and never ends the lab.
@@ -116,44 +129,47 @@ impl LabArgs {
         } else {
             eprintln!("{greeting}");
         }
-        refusals(&mut lab).iter().for_each(|refusal| eprintln!("{refusal}"));
-        let names = lab.record().names();
-        let mut events = Events::new(lab.dir())?;
-        events.read_standard_input(terminal, self.shown, names)?;
-        if serve(lab, &mut events, &interrupted) { Err(Failure::AlreadyReported) } else { Ok(()) }
+        refusals.iter().for_each(|refusal| eprintln!("{refusal}"));
+        events.read_standard_input(terminal, self.shown, record.names())?;
+        if serve(interpreter, &mut events) { Err(Failure::AlreadyReported) } else { Ok(()) }
     }
 }
 
 /// Executes commands until one stops the lab, standard input ends or a signal arrives, and then stops all nodes.
 /// Returns whether a command of a script failed, or a result could not be written to standard output.
-fn serve(lab: Lab, events: &mut Events, interrupted: &Arc<AtomicBool>) -> bool {
-    let dir = lab.dir().to_owned();
-    let has_prompt = events.has_prompt();
-    let mut interpreter = Interpreter::new(lab, has_prompt.then(|| Arc::clone(interrupted)));
+fn serve(mut interpreter: Interpreter, events: &mut Events) -> bool {
     let mut failed = false;
     let last = loop {
         match events.next() {
             Event::Command(command) => {
                 let reply = interpreter.run(&command.request, command.origin);
+                interpreter.publish_layout();
                 if interpreter.is_stopping() {
                     break Some((command, reply));
                 }
                 let origin = command.origin;
                 failed |= origin == Origin::Script && !reply.ok;
-                failed |= !command.answer(reply) && origin != Origin::OtherProcess;
+                failed |= !command.answer(reply) && origin.is_standard_input();
             }
+            Event::Tick => interpreter.tick(),
+            Event::EndOfScript if interpreter.serves_web() => {
+                say("the lab goes on for its page, until Ctrl-C or `stop`")
+            }
+            Event::EndOfScript => break None,
             Event::End { failed: by_panic } => {
                 failed |= by_panic;
                 break None;
             }
         }
     };
-    if has_prompt {
+    if events.has_prompt() {
         events.close_prompt();
         // A second Ctrl-C ends the process without waiting for the nodes.
         let _ = catch_signal(SIGINT, &Arc::new(AtomicBool::new(false)));
     }
-    let killed = interpreter.into_lab().shutdown();
+    let lab = interpreter.into_lab();
+    let dir = lab.dir().to_owned();
+    let killed = lab.shutdown();
     control::close(&dir);
     let mut said = String::new();
     if !killed.is_empty() {
@@ -162,7 +178,7 @@ fn serve(lab: Lab, events: &mut Events, interrupted: &Arc<AtomicBool>) -> bool {
     match last {
         Some((command, reply)) => {
             let origin = command.origin;
-            failed |= !command.answer(ControlReply { err: said, ..reply }) && origin != Origin::OtherProcess;
+            failed |= !command.answer(ControlReply { err: said, ..reply }) && origin.is_standard_input();
         }
         None if !said.is_empty() => say(&said),
         None => {}
@@ -224,16 +240,18 @@ fn refusals(lab: &mut Lab) -> Vec<String> {
     lab.report().into_iter().filter_map(refusal).collect()
 }
 
-/// The addresses of the nodes, and example commands.
-fn greeting(dir: &std::path::Path, record: &LabRecord) -> String {
+/// The addresses of the nodes and of the web page, and example commands.
+fn greeting(dir: &std::path::Path, record: &LabRecord, page: Option<&str>) -> String {
     let addresses: Vec<_> =
         record.nodes.iter().map(|node| format!("  {}  {}", node.name, node.address)).collect();
     let dir = dir.display();
+    let page = page.map_or_else(|| format!("starling lab --dir {dir} web"), str::to_owned);
     format!(
         "{count} nodes are running in {dir}\n{addresses}\n\
          talk to them:  starling put KEY VALUE --lab {dir}\n\
          \x20              starling get KEY --lab {dir}\n\
-         break them:    starling lab --dir {dir} 'partition n1,n2 | n3'      (help lists all)",
+         break them:    starling lab --dir {dir} 'partition n1,n2 | n3'      (help lists all)\n\
+         in a browser:  {page}",
         count = record.nodes.len(),
         addresses = addresses.join("\n"),
     )

@@ -1,0 +1,49 @@
+//! Keeps pages of other sites, and other users of this machine, away from the lab.
+
+use hyper::header::{AUTHORIZATION, HOST, ORIGIN};
+use hyper::{HeaderMap, StatusCode};
+use subtle::ConstantTimeEq;
+
+use super::Refusal;
+
+/// The secret in the address that the lab prints.
+pub(super) struct Token(String);
+
+impl Token {
+    pub(super) fn random() -> Result<Token, String> {
+        let mut random = [0; 16];
+        getrandom::fill(&mut random).map_err(|error| format!("the system gives no randomness: {error}"))?;
+        Ok(Token(format!("{:032x}", u128::from_le_bytes(random))))
+    }
+
+    pub(super) fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Refuses a request that does not bear the token.
+    pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), Refusal> {
+        let given = headers.get(AUTHORIZATION).and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
+        if given.is_some_and(|given| given.ct_eq(self.0.as_bytes()).into()) {
+            return Ok(());
+        }
+        let why = "This address lacks the lab's token. Type `web` at the lab's prompt, and open the whole address that it prints.";
+        Err((StatusCode::FORBIDDEN, why.to_owned()))
+    }
+}
+
+/// Refuses a request for another host, which a site can send by pointing its name to 127.0.0.1 (DNS rebinding), and one
+/// from a page of another origin. Any port will do, so that `ssh -L` works.
+pub(super) fn check_site(headers: &HeaderMap) -> Result<(), Refusal> {
+    let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default().to_lowercase();
+    let name = host
+        .rsplit_once(':')
+        .filter(|(_, port)| port.parse::<u16>().is_ok())
+        .map_or(&*host, |(name, _)| name);
+    if !["127.0.0.1", "localhost", "[::1]"].contains(&name) {
+        return Err((StatusCode::FORBIDDEN, "the lab answers only as 127.0.0.1 or localhost".to_owned()));
+    }
+    if headers.get(ORIGIN).is_some_and(|origin| *origin != format!("http://{host}")) {
+        return Err((StatusCode::FORBIDDEN, "the lab answers only its own page".to_owned()));
+    }
+    Ok(())
+}

@@ -1,0 +1,68 @@
+//! What the page can ask for. Every call is a POST with text as its body and JSON as its answer. The calls are internal,
+//! and change with the page.
+
+use std::sync::Arc;
+
+use async_std::sync::Mutex;
+use async_std::task::spawn_blocking;
+use bytes::Bytes;
+use serde::Serialize;
+
+use super::super::events::WebCommands;
+use super::simulation::{self, Simulator};
+use super::tour;
+use crate::check::snapshot::Snapshot;
+use crate::cli::answer::to_line;
+use crate::cli::scenario::decoded;
+use crate::lab::load::{Load, LoadReport};
+use crate::lab::monitor::Monitor;
+
+/// The parts of the lab that the page uses.
+pub(super) struct Api {
+    monitor: Arc<Mutex<Monitor>>,
+    load: Load,
+    commands: WebCommands,
+    simulator: Simulator,
+}
+
+#[derive(Serialize)]
+struct LiveState {
+    snapshot: Snapshot,
+    load: LoadReport,
+}
+
+impl Api {
+    pub(super) fn new(monitor: Monitor, load: Load, commands: WebCommands) -> Api {
+        Api { monitor: Arc::new(Mutex::new(monitor)), load, commands, simulator: Simulator::default() }
+    }
+
+    /// Answers a call.
+    pub(super) async fn call(&self, name: &str, body: Bytes) -> Result<String, String> {
+        let text = decoded(body.into())?;
+        match name {
+            "state" => {
+                let snapshot = self.monitor.lock().await.snapshot(&text).await;
+                Ok(to_line(&LiveState { snapshot, load: self.load.report() }))
+            }
+            "placement" => {
+                let monitor = self.monitor.lock_arc().await;
+                let placement = spawn_blocking(move || monitor.placement(text.parse().ok()?)).await;
+                Ok(to_line(&placement.ok_or("there is no such placement")?))
+            }
+            "command" => {
+                let commands = self.commands.clone();
+                let mut reply =
+                    spawn_blocking(move || commands.run(text)).await.ok_or("the lab has ended")?;
+                // The reply has colours if the lab runs at a terminal.
+                reply.out = anstream::adapter::strip_str(&reply.out).to_string();
+                Ok(to_line(&reply))
+            }
+            "tours" => Ok(to_line(&tour::built_in())),
+            "scenario" => self.simulator.run(simulation::scenario, text).await,
+            "branch" => self.simulator.run(simulation::branch, text).await,
+            "seed" => self.simulator.run(simulation::seed, text).await,
+            "progress" => Ok(to_line(&self.simulator.simulated_ms())),
+            _ => Err(format!("there is no call {name:?}")),
+        }
+    }
+}

@@ -1,0 +1,45 @@
+// Who believes what of whom: a row for each node's view.
+
+import { byId, headRow, html, setText, update } from "./dom.js";
+import { members, subscribe } from "./store.js";
+
+/** With more nodes, cells have signs in place of words. */
+const WORDS_MAX = 6;
+
+/** @type {Record<string, string>} */
+const SIGNS = { alive: "•", unreachable: "~", suspect: "!", down: "×", stopped: "s", unknown: "?" };
+
+subscribe(() => {
+  const nodes = members();
+  const isCompact = nodes.length > WORDS_MAX;
+  const views = nodes.map(({ name, beliefs, process }) => ({
+    name,
+    process,
+    cells: beliefs && nodes.map((other) => (other.name === name ? "alive" : (beliefs[other.name] ?? "unknown"))),
+  }));
+  const distinct = new Set(views.flatMap(({ cells }) => cells?.join() ?? [])).size;
+  setText(
+    "agreement",
+    [nodes.length ? "no node answers" : "", "all agree"][distinct] ?? `${distinct} different views`,
+    distinct === 1 ? "good" : "bad",
+  );
+  const signs = Object.entries(SIGNS).map(([word, sign]) => `${sign}\u00a0${word}`);
+  setText("beliefs-legend", `Each row is the view of one node${isCompact ? `: ${signs.join(", ")}` : ""}.`);
+  byId("beliefs").classList.toggle("compact", isCompact);
+  update("beliefs", views, () => [
+    headRow(["", ...nodes.map(({ name }) => (isCompact ? name.replace(/^n(?=\d)/, "") : name))]),
+    views.map(({ name, process, cells }) =>
+      html(
+        "tr",
+        { "data-node": name },
+        html("th", { scope: "row" }, name),
+        cells?.map((belief, column) => {
+          if (nodes[column].name === name) return html("td", {}, "–");
+          const title = `${name} believes that ${nodes[column].name} is ${belief}`;
+          const word = belief === "unreachable" ? "unreach." : belief;
+          return html("td", { class: belief, title, "aria-label": belief }, isCompact ? SIGNS[belief] : word);
+        }) ?? html("td", { colspan: nodes.length }, process === "running" ? "does not answer" : `is ${process}`),
+      ),
+    ),
+  ]);
+});

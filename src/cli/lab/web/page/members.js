@@ -1,0 +1,39 @@
+// The table of the members.
+
+import { grouped, headRow, html, row, update } from "./dom.js";
+import { placements, slotsOwned } from "./placement.js";
+import { hue, state, subscribe } from "./store.js";
+
+/** A node's name in its colour. @param {string} name */
+export const badge = (name) => html("span", { class: "badge", "--hue": hue(name) }, name);
+
+/** @param {Member} node */
+function remarks(node) {
+  const outgoing = state.snapshot.faults.filter((link) => link.from === node.name);
+  const faults = [...Map.groupBy(outgoing, (link) => link.text)];
+  const offset = node.clock_offset_s;
+  return [
+    node.note,
+    node.slots_refilling && `refills ${grouped(node.slots_refilling)} slots`,
+    offset && `its clock is ${grouped(Math.abs(offset))} s ${offset > 0 ? "ahead" : "behind"}`,
+    ...faults.map(([text, links]) => `${text} > ${links.map((link) => link.to).join(", ")}`),
+  ]
+    .filter(Boolean)
+    .join("; ");
+}
+
+subscribe(() => {
+  const rows = state.snapshot.nodes.map((node) => [
+    node.name,
+    node.process,
+    [...new Set(placements().map((placement) => grouped(slotsOwned(placement, node.name))))].join(" → "),
+    node.keys === null ? "–" : grouped(node.keys),
+    node.beliefs ? grouped(node.hints) : "–",
+    String(node.ring_version || "–"),
+    remarks(node),
+  ]);
+  update("members", rows, () => [
+    headRow(["node", "process", "slots", "keys", "hints", "ring", "faults"]),
+    rows.map(([name, ...cells]) => row([badge(name), ...cells], { "data-node": name })),
+  ]);
+});

@@ -1,0 +1,43 @@
+// Which nodes own a slot.
+
+import { state } from "./store.js";
+
+export const SLOTS = 16384;
+
+const FIRST_MEMBER = "0".charCodeAt(0);
+
+/** @param {Placement | undefined} placement @param {number} slot */
+function ownersIn(placement, slot) {
+  if (!placement) return [];
+  const replicas = placement.owners.length / SLOTS;
+  const characters = [...placement.owners.slice(slot * replicas, (slot + 1) * replicas)];
+  return characters.map((character) => placement.members[character.charCodeAt(0) - FIRST_MEMBER]);
+}
+
+/** The placement in force, and the one after the change that is under way, which is the same if none is. */
+export function placements({ ring } = state.snapshot) {
+  return ring ? [state.placements[ring.placement], state.placements[ring.next ?? ring.placement]] : [];
+}
+
+/** @param {number} slot */
+export const owners = (slot, snapshot = state.snapshot) => ownersIn(placements(snapshot)[0], slot);
+
+/** @param {number} slot */
+export const nextOwners = (slot, snapshot = state.snapshot) => ownersIn(placements(snapshot)[1], slot);
+
+/** A short value that differs between placements: their members, and the owners of their first slots. */
+export const fingerprint = () => placements().map((placement) => [placement.members, placement.owners.slice(0, 512)]);
+
+/** @type {WeakMap<Placement, number[]>} */
+const counted = new WeakMap();
+
+/** @param {Placement | undefined} placement @param {string} name */
+export function slotsOwned(placement, name) {
+  if (!placement) return 0;
+  if (!counted.has(placement)) {
+    const counts = placement.members.map(() => 0);
+    for (const character of placement.owners) counts[character.charCodeAt(0) - FIRST_MEMBER] += 1;
+    counted.set(placement, counts);
+  }
+  return counted.get(placement)?.[placement.members.indexOf(name)] ?? 0;
+}

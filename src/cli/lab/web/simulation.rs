@@ -1,0 +1,155 @@
+//! Runs the simulator for the page, one run at a time.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use serde::Serialize;
+
+use super::tour::Tour;
+use crate::check::scenario::Scenario;
+use crate::cli::answer::to_line;
+use crate::cli::sim::SimArgs;
+use crate::sim::Recording;
+use crate::sim::replay::{Progress, Replay};
+
+/// The seed of scenarios: that of their golden traces.
+const SEED: u64 = 1;
+
+/// How long the cluster runs on after a step that the user has added, to show its effects.
+const BRANCH_PAUSE: Duration = Duration::from_secs(15);
+
+/// Frames grow with the square of the nodes.
+const NODES_MAX: usize = 30;
+const CLIENTS_MAX: usize = 1_000;
+const KEYS_MAX: usize = 100_000;
+const MINUTES_MAX: usize = 10;
+const OPERATIONS_MAX: usize = 100_000;
+const LINES_MAX: usize = 2_000;
+
+/// A finished run.
+#[derive(Serialize)]
+pub(super) struct Run {
+    /// Of a scenario.
+    tour: Option<Tour>,
+    /// Of a seed: the command that repeats it.
+    command: Option<String>,
+    #[serde(flatten)]
+    replay: Replay,
+}
+
+/// The progress of the latest run.
+#[derive(Default)]
+pub(super) struct Simulator(Mutex<Arc<Progress>>);
+
+/// Ends a run when dropped: hyper drops a request whose client has gone.
+struct CancelOnDrop(Arc<Progress>);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.is_cancelled.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Simulator {
+    /// Cancels the previous run, and returns this one as JSON.
+    pub(super) async fn run(
+        &self,
+        simulate: fn(&str, Arc<Progress>) -> Result<Run, String>,
+        text: String,
+    ) -> Result<String, String> {
+        let progress = Arc::<Progress>::default();
+        let previous = std::mem::replace(&mut *self.latest(), Arc::clone(&progress));
+        previous.is_cancelled.store(true, Ordering::Relaxed);
+        let _cancel = CancelOnDrop(Arc::clone(&progress));
+        async_std::task::spawn_blocking(move || Ok(to_line(&simulate(&text, progress)?))).await
+    }
+
+    /// The virtual time that the latest run has reached.
+    pub(super) fn simulated_ms(&self) -> u64 {
+        self.latest().simulated_ms.load(Ordering::Relaxed)
+    }
+
+    fn latest(&self) -> MutexGuard<'_, Arc<Progress>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Runs the text of a scenario.
+pub(super) fn scenario(text: &str, progress: Arc<Progress>) -> Result<Run, String> {
+    play(text, Duration::ZERO, progress)
+}
+
+/// Runs the beginning of a scenario with steps of the user behind it.
+pub(super) fn branch(text: &str, progress: Arc<Progress>) -> Result<Run, String> {
+    play(text, BRANCH_PAUSE, progress)
+}
+
+fn play(text: &str, pause: Duration, progress: Arc<Progress>) -> Result<Run, String> {
+    check_limit(text.lines().count(), LINES_MAX, "lines")?;
+    let scenario = Scenario::parse(text).map_err(|error| error.to_string())?;
+    check_limit(scenario.names().len(), NODES_MAX, "nodes")?;
+    let replay = Replay::of_scenario(&scenario, SEED, pause, progress)?;
+    Ok(Run { tour: Some(Tour::of(text, &scenario)), command: None, replay })
+}
+
+/// Runs a seed, given as a number or as a command line of `starling sim`. A second line, or `--trace key=KEY`, names
+/// the key to watch.
+pub(super) fn seed(text: &str, progress: Arc<Progress>) -> Result<Run, String> {
+    let (line, key) = text.split_once('\n').unwrap_or((text, ""));
+    let mut words = shell_words::split(line).map_err(|_| "a quote is not closed")?;
+    words.drain(..words.iter().position(|word| word == "sim").map_or(0, |at| at + 1));
+    if words.first().is_some_and(|word| !word.starts_with('-')) {
+        words.insert(0, "--seed".to_owned());
+    }
+    let options = SimArgs::parse_run(&words)?;
+    check_limit(options.nodes.unwrap_or(0).into(), NODES_MAX, "nodes")?;
+    check_limit(options.clients.unwrap_or(0) as usize, CLIENTS_MAX, "clients")?;
+    check_limit(options.keys.unwrap_or(0) as usize, KEYS_MAX, "keys")?;
+    check_limit(options.duration.as_secs().div_ceil(60) as usize, MINUTES_MAX, "minutes of faults")?;
+    check_limit(
+        options.rate.unwrap_or(0) as usize * options.duration.as_secs() as usize,
+        OPERATIONS_MAX,
+        "operations",
+    )?;
+    let key = match &options.recording {
+        _ if !key.is_empty() => key.to_owned().into(),
+        Recording::Key(key) => key.clone(),
+        // The key that clients use most.
+        _ => "k0".into(),
+    };
+    Ok(Run {
+        tour: None,
+        command: Some(options.command()),
+        replay: Replay::of_seed(&options, key, progress)?,
+    })
+}
+
+fn check_limit(count: usize, max: usize, what: &str) -> Result<(), String> {
+    if count > max {
+        return Err(format!("the page takes {max} {what} at most, not {count}; `starling sim` takes more"));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_seed_is_a_number_or_a_command_line() {
+        for start in ["7", "--seed 7", "starling sim --seed 7", "cargo run --release -- sim --seed=7"] {
+            let run = seed(&format!("{start} --nodes 1 --seconds 1"), Arc::default()).unwrap();
+            assert_eq!(run.command.unwrap(), "starling sim --seed 7 --nodes 1 --seconds 1");
+        }
+        for (line, why) in [
+            ("seven", "invalid value 'seven'"),
+            ("7 --count 2", "one seed"),
+            ("7 --nodes 200", "30 nodes at most"),
+            ("7 --minutes 99999999999", "10 minutes"),
+        ] {
+            let error = seed(line, Arc::default()).err().unwrap();
+            assert!(error.contains(why), "{error}");
+        }
+    }
+}
