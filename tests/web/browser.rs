@@ -1,0 +1,207 @@
+//! A headless Chromium, driven through ChromeDriver (W3C WebDriver).
+
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::fs::MetadataExt;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use base64::Engine;
+use serde_json::{Value, json};
+
+use crate::program::{PATIENCE, Place};
+
+/// The codes of WebDriver for keys.
+pub(crate) const TAB: &str = "\u{e004}";
+pub(crate) const ENTER: &str = "\u{e007}";
+pub(crate) const END: &str = "\u{e010}";
+pub(crate) const RIGHT: &str = "\u{e014}";
+const SELECT_ALL: &str = "\u{e009}a\u{e000}";
+
+/// The field in which WebDriver names an element.
+const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
+
+/// A browser with one window, which ends when dropped.
+pub(crate) struct Browser {
+    driver: Child,
+    agent: ureq::Agent,
+    session: String,
+    _profile: Place,
+}
+
+impl Browser {
+    /// `None` on a machine without ChromeDriver, unless `STARLING_BROWSER` is `required`.
+    pub(crate) fn start() -> Option<Browser> {
+        let driver =
+            Command::new("chromedriver").arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
+        let Ok(mut driver) = driver else {
+            let why = "a test of the web page needs chromedriver: apt install chromium chromium-driver";
+            assert!(!std::env::var("STARLING_BROWSER").is_ok_and(|value| value == "required"), "{why}");
+            // The test runner would hide `eprintln!`.
+            writeln!(std::io::stderr().lock(), "NOT RUN: {why}").unwrap();
+            return None;
+        };
+        let mut lines = BufReader::new(driver.stdout.take().unwrap()).lines().map_while(Result::ok);
+        let port = lines
+            .find_map(|line| Some(line.split_once("successfully on port ")?.1.replace('.', "")))
+            .unwrap();
+        std::thread::spawn(move || lines.count());
+        let profile = Place::new();
+        let directory = format!("--user-data-dir={}", profile.text("chromium"));
+        let mut args = vec![
+            "--headless",
+            "--disable-gpu",
+            "--disable-quic",
+            "--no-first-run",
+            "--disable-background-networking",
+            "--disable-component-update",
+            "--disable-sync",
+            "--disable-dev-shm-usage",
+            "--hide-scrollbars",
+            "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+            &directory,
+        ];
+        // Chromium's sandbox refuses root.
+        if profile.path("").metadata().unwrap().uid() == 0 {
+            args.push("--no-sandbox");
+        }
+        let wanted =
+            json!({"goog:chromeOptions": {"args": args}, "goog:loggingPrefs": {"browser": "SEVERE"}});
+        let config = ureq::Agent::config_builder()
+            .proxy(None)
+            .http_status_as_error(false)
+            .timeout_global(Some(PATIENCE));
+        let session = format!("http://127.0.0.1:{port}/session");
+        let mut browser = Browser { driver, agent: config.build().into(), session, _profile: profile };
+        let started = browser.post("", json!({"capabilities": {"alwaysMatch": wanted}})).unwrap();
+        browser.session += &format!("/{}", started["sessionId"].as_str().unwrap());
+        Some(browser)
+    }
+
+    fn post(&self, path: &str, body: Value) -> Result<Value, String> {
+        let mut response = self.agent.post(format!("{}{path}", self.session)).send(body.to_string()).unwrap();
+        let value = serde_json::from_reader::<_, Value>(BufReader::new(response.body_mut().as_reader()))
+            .unwrap()["value"]
+            .take();
+        if response.status().is_success() { Ok(value) } else { Err(value["message"].to_string()) }
+    }
+
+    /// Sends a command of the Chrome DevTools Protocol.
+    pub(crate) fn devtools(&self, command: &str, parameters: Value) -> Value {
+        self.post("/goog/cdp/execute", json!({"cmd": command, "params": parameters})).unwrap()
+    }
+
+    pub(crate) fn open(&self, url: &str) {
+        self.post("/url", json!({"url": url})).unwrap();
+    }
+
+    /// The value of a JavaScript expression.
+    pub(crate) fn evaluate(&self, expression: &str) -> Value {
+        self.post("/execute/sync", json!({"script": format!("return {expression}"), "args": []})).unwrap()
+    }
+
+    /// The visible text of the elements that match, with single blanks between the words.
+    pub(crate) fn text(&self, selector: &str) -> String {
+        let all = format!("[...document.querySelectorAll({})]", json!(selector));
+        let text = self.evaluate(&format!(
+            "{all}.filter(e => e.checkVisibility()).map(e => e.innerText ?? e.textContent).join(' ')"
+        ));
+        text.as_str().unwrap().split_whitespace().collect::<Vec<_>>().join(" ")
+    }
+
+    /// Repeats an attempt until it succeeds.
+    #[track_caller]
+    fn retry(&self, attempt: impl Fn() -> Result<(), String>) {
+        let deadline = Instant::now() + PATIENCE;
+        while let Err(why) = attempt() {
+            assert!(
+                Instant::now() < deadline,
+                "{why}\nerrors: {:?}\npage: {}",
+                self.errors(),
+                self.text("body")
+            );
+            std::thread::park_timeout(Duration::from_millis(100));
+        }
+    }
+
+    /// Waits until the text of the elements that match contains `wanted`.
+    #[track_caller]
+    pub(crate) fn sees(&self, selector: &str, wanted: &str) {
+        self.retry(|| match self.text(selector) {
+            text if text.contains(wanted) => Ok(()),
+            text => Err(format!("{selector} shows {text:?}, not {wanted:?}")),
+        });
+    }
+
+    /// Acts on an element as soon as there is one. The page may replace it at any time.
+    #[track_caller]
+    fn act(&self, selector: &str, action: &str, body: &Value) {
+        self.retry(|| {
+            let found = self.post("/element", json!({"using": "css selector", "value": selector}))?;
+            self.evaluate(&format!(
+                "document.querySelector({})?.scrollIntoView({{block: 'nearest'}})",
+                json!(selector)
+            ));
+            self.post(&format!("/element/{}/{action}", found[ELEMENT].as_str().unwrap()), body.clone())
+                .map(drop)
+        });
+    }
+
+    #[track_caller]
+    pub(crate) fn click(&self, selector: &str) {
+        self.act(selector, "click", &json!({}));
+    }
+
+    /// Types into an element, or gives a file chooser a path.
+    #[track_caller]
+    pub(crate) fn send_keys(&self, selector: &str, keys: &str) {
+        self.act(selector, "value", &json!({"text": keys}));
+    }
+
+    /// Replaces the text of a field.
+    #[track_caller]
+    pub(crate) fn fill(&self, selector: &str, text: &str) {
+        self.send_keys(selector, &format!("{SELECT_ALL}{text}"));
+    }
+
+    /// Presses a key wherever the focus is.
+    pub(crate) fn press(&self, key: &str) {
+        let actions = json!([{"type": "keyDown", "value": key}, {"type": "keyUp", "value": key}]);
+        self.post("/actions", json!({"actions": [{"type": "key", "id": "keyboard", "actions": actions}]}))
+            .unwrap();
+    }
+
+    /// Drags a `mouse` or a finger (`touch`) across an element. Points are shares of its width and height.
+    pub(crate) fn drag(&self, pointer: &str, selector: &str, from: (f64, f64), to: (f64, f64)) {
+        let bounds = self.evaluate(&format!(
+            "scrollTo(0, 0), document.querySelector({}).getBoundingClientRect()",
+            json!(selector)
+        ));
+        let at = |start: &str, size: &str, share: f64| {
+            (bounds[start].as_f64().unwrap() + bounds[size].as_f64().unwrap() * share) as i64
+        };
+        let go = |(x, y)| json!({"type": "pointerMove", "x": at("x", "width", x), "y": at("y", "height", y)});
+        let actions = json!([go(from), {"type": "pointerDown", "button": 0}, go(to), {"type": "pointerUp", "button": 0}]);
+        let source = json!({"type": "pointer", "id": pointer, "parameters": {"pointerType": pointer}, "actions": actions});
+        self.post("/actions", json!({"actions": [source]})).unwrap();
+    }
+
+    /// The window as a PNG.
+    pub(crate) fn screenshot(&self) -> Vec<u8> {
+        let picture = self.devtools("Page.captureScreenshot", json!({}));
+        base64::engine::general_purpose::STANDARD.decode(picture["data"].as_str().unwrap()).unwrap()
+    }
+
+    /// Exceptions, failed requests and violations of the content security policy since the last call.
+    pub(crate) fn errors(&self) -> Vec<String> {
+        let entries = self.post("/se/log", json!({"type": "browser"})).unwrap();
+        entries.as_array().unwrap().iter().map(|entry| entry["message"].to_string()).collect()
+    }
+}
+
+impl Drop for Browser {
+    fn drop(&mut self) {
+        let _ = self.agent.delete(&self.session).call();
+        let _ = self.driver.kill();
+        let _ = self.driver.wait();
+    }
+}
