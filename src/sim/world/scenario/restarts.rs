@@ -2,8 +2,7 @@
 
 use super::*;
 use crate::protocol::causality::ContextToken;
-use crate::protocol::wire::client::Level;
-use crate::protocol::wire::client::{Answer, Outcome as Written};
+use crate::protocol::wire::client::{Answer, Level, Outcome as Written};
 
 /// How often a coordinator is killed; the nodes take turns.
 const RESTARTS: usize = 2_000;
