@@ -7,7 +7,9 @@ use std::time::{Duration, Instant, SystemTime};
 use async_std::channel::{Receiver, Sender};
 
 use super::parse::KeyValue;
+use super::queue::JobQueue;
 use crate::client::{Client, ReadError, WriteError};
+use crate::protocol::ring::slot::key_hash;
 use crate::protocol::wire::client::{Code, Level};
 
 /// A record to be loaded.
@@ -18,6 +20,16 @@ pub(super) struct Job {
     /// The position in the decoded text where the record begins; the
     /// [`LowWaterMark`](super::low_water_mark::LowWaterMark) identifies the record by it.
     pub(super) position: u64,
+}
+
+impl Job {
+    pub(super) fn bytes(&self) -> u64 {
+        (self.pair.key.len() + self.pair.value.len()) as u64
+    }
+
+    pub(super) fn key_hash(&self) -> u64 {
+        key_hash(&self.pair.key)
+    }
 }
 
 /// What workers report.
@@ -133,9 +145,10 @@ impl StallDetector {
     }
 }
 
-/// Loads the records of its queue one by one.
+/// Loads the records of the queue one by one.
 pub(super) struct Worker {
     pub(super) client: Client,
+    pub(super) queue: Arc<Mutex<JobQueue>>,
     pub(super) w: Level,
     pub(super) patience: Duration,
     pub(super) outage: Arc<SharedOutage>,
@@ -143,14 +156,28 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    pub(super) async fn run(self, queue: Receiver<Job>, events: Sender<Event>) {
-        while let Ok(Job { pair, line, position }) = queue.recv().await {
-            let bytes = (pair.key.len() + pair.value.len()) as u64;
+    pub(super) async fn run(self, ready: Receiver<Job>, events: Sender<Event>) {
+        let mut next = ready.recv().await.ok();
+        while let Some(job) = next {
             let begun = Instant::now();
-            let result = self.load(&pair, begun, &events).await;
-            let finished = Finished { line, position, bytes, begun, at: Instant::now(), result };
+            let result = self.load(&job.pair, begun, &events).await;
+            // Before the event, at which the reader looks for room.
+            next = self.queue.lock().unwrap_or_else(PoisonError::into_inner).finish(&job);
+            let finished = Finished {
+                line: job.line,
+                position: job.position,
+                bytes: job.bytes(),
+                begun,
+                at: Instant::now(),
+                result,
+            };
+            // An idle worker must not hold on to a value.
+            drop(job);
             if events.send(Event::Finished(finished)).await.is_err() {
                 return;
+            }
+            if next.is_none() {
+                next = ready.recv().await.ok();
             }
         }
     }

@@ -6,17 +6,17 @@
 //! loaded.
 //!
 //! The stages of an import: [`source`] opens, decompresses and decodes the file, [`window`] buffers its text,
-//! [`layout`] detects its format, [`records`] finds the records, [`parse`] parses them, [`load`] writes them to the
-//! cluster.
+//! [`layout`] detects its format, [`records`] finds the records, [`parse`] parses them, [`queue`] hands them to the
+//! workers, [`load`] writes them to the cluster.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use async_std::channel::{Receiver, Sender, bounded, unbounded};
+use async_std::channel::{Receiver, Sender, unbounded};
 use futures_lite::future::block_on;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
@@ -24,12 +24,12 @@ use super::connection::ConnectionArgs;
 use super::failure::{CommandResult, Failure};
 use super::session::Session;
 use crate::client::Client;
-use crate::protocol::ring::slot::key_hash;
 
 mod layout;
 mod load;
 mod low_water_mark;
 mod parse;
+mod queue;
 mod records;
 mod report;
 mod resume;
@@ -42,6 +42,7 @@ mod zstd_frames;
 use layout::LayoutArgs;
 use load::{Event, Job, SharedOutage, StallDetector, Worker};
 use low_water_mark::LowWaterMark;
+use queue::JobQueue;
 use records::Records;
 use report::Report;
 use resume::{Identity, PreviousImport};
@@ -69,8 +70,8 @@ pub(crate) struct ImportArgs {
     file: PathBuf,
     #[command(flatten)]
     layout: LayoutArgs,
-    /// How many records are under way at once
-    #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u16).range(1..=4096))]
+    /// How many records are under way at once; fewer leave more of the cluster to other clients
+    #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u16).range(1..=4096))]
     in_flight: u16,
     /// How many owners must have each record on disk: one, majority, all or a number
     #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = super::operation::parse_level)]
@@ -116,7 +117,7 @@ impl ImportArgs {
         let now = Instant::now();
         let stopped = Arc::new(AtomicBool::new(false));
         let (sender, events) = unbounded();
-        let workers = self.start_workers(session.client(), &stopped, &sender);
+        let queue = self.start_workers(session.client(), &stopped, &sender);
         drop(sender);
         let mut import = Import {
             events,
@@ -131,8 +132,8 @@ impl ImportArgs {
             stop_deadline: None,
             ticked: now,
         };
-        import.read_all(&mut input.records, &workers, &self.file);
-        drop(workers);
+        import.read_all(&mut input.records, &queue, &self.file);
+        queue.lock().unwrap_or_else(PoisonError::into_inner).close();
         while import.mark.under_way() > 0 && import.wait() {}
         import.finish(&input.records, self.json)
     }
@@ -169,21 +170,22 @@ impl ImportArgs {
         client: &Client,
         stopped: &Arc<AtomicBool>,
         events: &Sender<Event>,
-    ) -> Vec<Sender<Job>> {
+    ) -> Arc<Mutex<JobQueue>> {
         let outage = Arc::new(SharedOutage::default());
-        let start = |_| {
-            let (jobs, queue) = bounded::<Job>(4);
+        let (queue, ready) = JobQueue::new(self.in_flight.into());
+        let queue = Arc::new(Mutex::new(queue));
+        for _ in 0..self.in_flight {
             let worker = Worker {
+                queue: Arc::clone(&queue),
                 client: client.clone(),
                 w: self.w,
                 patience: self.patience,
                 outage: Arc::clone(&outage),
                 stopped: Arc::clone(stopped),
             };
-            async_std::task::spawn(worker.run(queue, events.clone()));
-            jobs
-        };
-        (0..self.in_flight).map(start).collect()
+            async_std::task::spawn(worker.run(ready.clone(), events.clone()));
+        }
+        queue
     }
 }
 
@@ -277,7 +279,7 @@ struct Import {
 
 impl Import {
     /// Reads the records and hands them to the workers, until the file ends or the import is stopped.
-    fn read_all(&mut self, records: &mut Records, workers: &[Sender<Job>], file: &Path) {
+    fn read_all(&mut self, records: &mut Records, queue: &Mutex<JobQueue>, file: &Path) {
         while self.stop_deadline.is_none() {
             let item = match records.next() {
                 Ok(Some(item)) => item,
@@ -296,11 +298,7 @@ impl Import {
                 self.mark.hold(position);
             }
             match item.result {
-                Ok(pair) => {
-                    // A key always goes to the same worker, so the lines of one key are written in order.
-                    let worker = &workers[key_hash(&pair.key) as usize % workers.len()];
-                    self.queue_job(worker, Job { pair, line: item.line, position });
-                }
+                Ok(pair) => self.queue_job(queue, Job { pair, line: item.line, position }),
                 Err(malformed) => {
                     self.mark.fail(position);
                     self.report.report_malformed(&malformed);
@@ -324,17 +322,17 @@ impl Import {
         self.report.summary.stopped_at_line = Some(line);
     }
 
-    /// Gives a record to its worker, and waits while the worker's queue is full.
-    fn queue_job(&mut self, worker: &Sender<Job>, mut job: Job) {
-        while let Err(full) = worker.try_send(job) {
-            let is_closed = full.is_closed();
-            job = full.into_inner();
-            if is_closed || !self.wait() {
+    /// Gives a record to the workers, once their queue has room.
+    fn queue_job(&mut self, queue: &Mutex<JobQueue>, job: Job) {
+        let queue = || queue.lock().unwrap_or_else(PoisonError::into_inner);
+        while queue().is_full() {
+            if !self.wait() {
                 self.stop("the import cannot go on; import the file again");
                 self.mark.fail(job.position);
                 return self.report.count_not_loaded(1);
             }
         }
+        queue().push(job);
     }
 
     /// Processes the next event, or waits for [`TICK_INTERVAL`]. Returns false if there will be none, or a stopped
@@ -455,7 +453,7 @@ mod tests {
                 stop_deadline: Some(now),
                 ticked: now,
             };
-            import.read_all(&mut records, &[], &path);
+            import.read_all(&mut records, &Mutex::new(JobQueue::new(1).0), &path);
             assert_eq!(import.report.summary.stopped_at_line, stopped_at, "{text:?}");
         }
     }

@@ -1,0 +1,115 @@
+//! The records between the reader and the workers.
+//!
+//! All workers take from one queue, so none is idle while another has a backlog. A record whose key is under way is held back
+//! until that has ended: the lines of one key are written in order.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
+
+use async_std::channel::{Receiver, Sender, unbounded};
+
+use super::load::Job;
+
+/// The queue is full from this size of its keys and values on.
+const BYTES_MAX: u64 = 32 << 20;
+
+/// And from this many records for each worker on.
+const JOBS_PER_WORKER: usize = 4;
+
+/// The records that are read, and have not ended.
+pub(super) struct JobQueue {
+    ready: Sender<Job>,
+    /// By the hash of each key that is under way: its further records.
+    held_back: BTreeMap<u64, VecDeque<Job>>,
+    jobs: usize,
+    jobs_max: usize,
+    bytes: u64,
+}
+
+impl JobQueue {
+    /// A queue for so many workers, and the end from which they take.
+    pub(super) fn new(workers: usize) -> (JobQueue, Receiver<Job>) {
+        let (ready, receiver) = unbounded();
+        (
+            JobQueue {
+                ready,
+                held_back: BTreeMap::new(),
+                jobs: 0,
+                jobs_max: workers * JOBS_PER_WORKER,
+                bytes: 0,
+            },
+            receiver,
+        )
+    }
+
+    /// Whether the reader has to wait.
+    pub(super) fn is_full(&self) -> bool {
+        self.jobs >= self.jobs_max || self.bytes >= BYTES_MAX
+    }
+
+    pub(super) fn push(&mut self, job: Job) {
+        self.jobs += 1;
+        self.bytes += job.bytes();
+        match self.held_back.entry(job.key_hash()) {
+            Entry::Occupied(mut held_back) => held_back.get_mut().push_back(job),
+            Entry::Vacant(place) => {
+                place.insert(VecDeque::new());
+                // The import notices by the end of their events if the workers are gone.
+                let _ = self.ready.try_send(job);
+            }
+        }
+    }
+
+    /// No further record comes: workers end when they find none.
+    pub(super) fn close(&self) {
+        self.ready.close();
+    }
+
+    /// A record has ended. Returns the next one of its key, which the same worker loads: the reader may be waiting for input.
+    pub(super) fn finish(&mut self, job: &Job) -> Option<Job> {
+        self.jobs -= 1;
+        self.bytes -= job.bytes();
+        let next = self.held_back.get_mut(&job.key_hash())?.pop_front();
+        if next.is_none() {
+            self.held_back.remove(&job.key_hash());
+        }
+        next
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::parse::KeyValue;
+    use super::*;
+
+    fn job(line: u64, key: &'static str, bytes: usize) -> Job {
+        Job {
+            pair: KeyValue { key: key.into(), value: vec![0; bytes].into(), expires: None },
+            line,
+            position: line,
+        }
+    }
+
+    #[test]
+    fn records_of_one_key_take_turns_and_hold_up_no_other() {
+        let (mut queue, ready) = JobQueue::new(1);
+        (1..).zip(["a", "a", "b", "a"]).for_each(|(line, key)| queue.push(job(line, key, 0)));
+        assert!(queue.is_full());
+        let (a, b) = (ready.try_recv().unwrap(), ready.try_recv().unwrap());
+        assert!(b.line == 3 && ready.is_empty());
+        let lines: Vec<u64> =
+            std::iter::successors(Some(a), |job| queue.finish(job)).map(|job| job.line).collect();
+        assert_eq!(lines, [1, 2, 4]);
+        queue.push(job(5, "a", 0));
+        assert_eq!(ready.try_recv().unwrap().line, 5);
+    }
+
+    #[test]
+    fn few_large_records_fill_the_queue() {
+        let (mut queue, ready) = JobQueue::new(512);
+        queue.push(job(1, "a", 32 << 20));
+        assert!(queue.is_full());
+        queue.finish(&ready.try_recv().unwrap());
+        assert!(!queue.is_full());
+    }
+}
