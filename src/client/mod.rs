@@ -50,6 +50,7 @@ mod receipt;
 mod replies;
 mod retry;
 mod routing;
+pub(crate) mod shared_timer;
 mod throttle;
 mod topology_refresh;
 mod update;

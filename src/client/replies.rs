@@ -18,9 +18,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Instant;
 
-use async_io::Timer;
-
 use super::connection::Connection;
+use super::shared_timer;
 use crate::protocol::wire::client::{Answer, Problem};
 
 /// How an attempt ended.
@@ -120,7 +119,7 @@ impl ReplyReceiver {
 
     /// The next reply, or `None` at `until`.
     pub(super) async fn next(&self, until: Instant) -> Option<AttemptReply> {
-        let mut timer = pin!(Timer::at(until));
+        let mut timer = pin!(shared_timer::deadline(until));
         poll_fn(|context| {
             let mut state = self.0.state();
             if let Some(reply) = state.arrived.pop_front() {
@@ -130,7 +129,7 @@ impl ReplyReceiver {
                 state.waker = Some(context.waker().clone());
             }
             drop(state);
-            timer.as_mut().poll(context).map(|_| None)
+            timer.as_mut().poll(context).map(|()| None)
         })
         .await
     }

@@ -10,10 +10,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-use async_io::Timer;
 use futures_lite::future;
 
-use super::clock;
+use super::{clock, shared_timer};
 
 /// The limit of an idle client, which keeps a large burst from flooding the nodes before their first answer.
 const LIMIT_INITIAL: usize = 1_024;
@@ -29,7 +28,7 @@ const SUCCESSES_PER_STEP: u32 = 64;
 /// The limit falls at most once in this time: the refusals of one burst arrive together.
 const DECREASE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A refusal takes this long, so that a caller who tries again in a loop leaves the thread to other tasks.
+/// A refusal takes up to this long, so that a caller who tries again in a loop leaves the thread to other tasks.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(10);
 
 /// See the [module](self).
@@ -73,7 +72,7 @@ impl Throttle {
     /// that time already, or when too little of it is left for an attempt.
     pub(super) async fn admit(&self, now: Instant, time: Duration) -> Option<Permit<'_>> {
         let Some((permit, is_running)) = self.enter(now, time / 10) else {
-            Timer::after(REFUSAL_PAUSE.min(time)).await;
+            shared_timer::pause(REFUSAL_PAUSE.min(time)).await;
             return None;
         };
         if is_running {
@@ -86,7 +85,7 @@ impl Throttle {
             Poll::Pending
         });
         let too_late = async {
-            Timer::at(now + time / 5 * 4).await;
+            shared_timer::deadline(now + time / 5 * 4).await;
             false
         };
         future::or(admitted, too_late).await.then_some(permit)

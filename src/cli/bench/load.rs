@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::keys::KeyPicker;
 use super::latencies::Latencies;
-use crate::client::{Client, Context, WriteError};
+use crate::client::{Client, Context, WriteError, shared_timer};
 use crate::protocol::rng::Rng;
 use crate::protocol::wire::client::{Code, Level};
 
@@ -111,14 +111,15 @@ impl Load {
             number = self.next.fetch_add(1, Ordering::Relaxed);
         }
         let due = match self.rate {
-            Some(rate) => self.begun + Duration::from_secs_f64(number as f64 / f64::from(rate)),
+            // Those of one millisecond are due together: a timer for each would take more CPU than sending it.
+            Some(rate) => self.begun + Duration::from_millis(number * 1_000 / u64::from(rate)),
             None => now,
         };
         if due.max(now) >= self.until {
             return None;
         }
         if due > now {
-            async_std::task::sleep(due - now).await;
+            shared_timer::at(due).await;
         }
         Some((number, due))
     }
