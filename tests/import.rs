@@ -232,7 +232,7 @@ fn resumed_import_skips_only_loaded_records() {
 #[test]
 fn import_ends_when_the_cluster_accepts_nothing() {
     let test = ImportTest::new();
-    let lines: String = (0..2_000).map(|n| format!("k{n}\tv\n")).collect();
+    let lines: String = (0..10_000).map(|n| format!("k{n}\tv\n")).collect();
     let mut child = test
         .place
         .command(&["import", "-", "--json", "--patience", "8s", "--connect", &test.address])
