@@ -131,9 +131,11 @@ fn assert_checkers_detect_a_loss(history: &History) {
 fn assert_program_reports_a_violation(place: &Place, dir: &str) {
     let mut evidence = Evidence::load(dir.as_ref()).unwrap();
     let history = &mut evidence.history;
-    // A key that was written once and loses its only value: nothing else explains that.
+    // A key that was written once and loses its only value: nothing else explains that. A wiped disk would, if only one owner
+    // had acknowledged the write.
+    let binding = history.after_lost_disks().into_owned();
     let is_committed = |key: &[u8]| {
-        history.operations.iter().any(|o| o.key == key && matches!(o.ending, Ending::Committed(_)))
+        binding.operations.iter().any(|o| o.key == key && matches!(o.ending, Ending::Committed(_)))
     };
     let mut fresh = history.final_reads.iter().filter(|(key, _)| key.starts_with(b"c") && is_committed(key));
     let (key, read) = fresh.next().map(|(key, final_reads)| (key.clone(), final_reads.read)).unwrap();
