@@ -152,6 +152,20 @@ mod tests {
     }
 
     #[test]
+    fn frames_tell_nodes_that_have_left_from_those_that_are_down() {
+        use crate::check::snapshot::ProcessState::{Down, Left, Running};
+        let script = "then leave n1\nthen wait\nthen kill n2\nthen remove n2\nthen wait\nthen wipe n3";
+        let replay =
+            Replay::of_scenario(&Scenario::parse(script).unwrap(), 1, Duration::ZERO, Arc::default())
+                .unwrap();
+        let nodes = &replay.frames.iter().rfind(|frame| frame.step == 6).unwrap().snapshot.nodes;
+        assert_eq!(
+            nodes.iter().map(|node| node.process).collect::<Vec<_>>(),
+            [Left, Left, Down, Running, Running]
+        );
+    }
+
+    #[test]
     fn runs_end_when_they_are_too_long_or_cancelled() {
         let scenario = Scenario::parse("nodes 2\nat 1s put k v\nat 700h leave n2\nthen wait").unwrap();
         let error = Replay::of_scenario(&scenario, 1, Duration::ZERO, Arc::default()).unwrap_err();

@@ -163,7 +163,8 @@ impl World {
     fn node_snapshot(&self, host: &Host, name: String) -> NodeSnapshot {
         let Some(node) = host.process.as_ref().map(|process| &process.node) else {
             let mut rings = self.hosts.iter().filter_map(|host| host.process.as_ref()?.node.ring());
-            let has_left = host.id.is_some_and(|id| rings.any(|ring| ring.is_retired(id)));
+            // A host forgets the id of a node that has ended as no member.
+            let has_left = host.id.is_none_or(|id| rings.any(|ring| ring.is_retired(id)));
             let process = if has_left { ProcessState::Left } else { ProcessState::Down };
             return NodeSnapshot { name, process, ..NodeSnapshot::default() };
         };
