@@ -123,6 +123,8 @@ fn nodes_and_links_break_by_clicks_and_keys() {
     browser.sees("#copies [data-node=n2]", text);
 
     lab.run("wait").ok();
+    // Until then n2 needs both other owners.
+    eventually("n2 is refilled", || browser.text("#members [data-node=n2]") == "n2 running 16,384 1 0 1");
     click_command(&browser, &["n1"], "kill n1");
     member("n1", "down");
     click_command(&browser, &["n1"], "replace n1");
