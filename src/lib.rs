@@ -67,6 +67,9 @@ pub mod cli;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "does real I/O")]
 pub mod client;
 #[cfg(feature = "cli")]
+#[allow(clippy::disallowed_types, reason = "shows the times of the client library")]
+mod json;
+#[cfg(feature = "cli")]
 #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "does real I/O")]
 #[doc(hidden)]
 #[allow(rustdoc::private_intra_doc_links, reason = "read with --document-private-items")]
@@ -82,6 +85,8 @@ pub mod server;
 #[doc(hidden)]
 #[allow(rustdoc::private_intra_doc_links, reason = "read with --document-private-items")]
 pub mod sim;
+#[cfg(feature = "cli")]
+mod text;
 #[cfg(feature = "transport")]
 #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "does real I/O")]
 #[doc(hidden)]

@@ -8,6 +8,7 @@
 //! writes.
 
 mod registers;
+pub mod watch;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -106,6 +107,8 @@ pub struct History {
     pub listings: Vec<Listing>,
     /// Whether a healthy cluster was asked for all of its keys and has not told them.
     pub owes_listing: bool,
+    /// The watch of a client, once the healthy cluster was asked for its last changes.
+    pub watch: Option<watch::Watched>,
     /// Values that expire, each under a key of its own.
     pub expiring: Vec<ExpiringValue>,
     /// Counters, to which one client adds.

@@ -12,6 +12,7 @@ use super::operation::{Action, Operation};
 use super::reaping::{self, ReapingJson};
 use super::status::duration_text;
 use super::text::{self, Text};
+pub(crate) use crate::json::{ErrorJson, to_line};
 use crate::protocol::causality::Record;
 use crate::protocol::id::NodeId;
 use crate::protocol::wire::client::{Code, Explanation, Outcome, Problem, ReadAnswer, Written};
@@ -27,19 +28,6 @@ pub(crate) enum Answer {
     Explained(Result<Explanation, Problem>),
     /// To a list.
     Listed(Result<KeyList, Problem>),
-}
-
-/// An error in JSON.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct ErrorJson {
-    code: &'static str,
-    message: String,
-}
-
-impl From<&Problem> for ErrorJson {
-    fn from(problem: &Problem) -> ErrorJson {
-        ErrorJson { code: problem.code.name(), message: problem.message.clone() }
-    }
 }
 
 #[derive(Serialize)]
@@ -117,12 +105,6 @@ struct BadLineJson {
 pub(crate) fn bad_line_json(line: u64, message: &str) -> String {
     let error = ErrorJson { code: Code::BadRequest.name(), message: message.to_owned() };
     to_line(&BadLineJson { op: None, line, outcome: "not_applied", error })
-}
-
-/// Serializes an object to one line of JSON.
-pub(crate) fn to_line(object: &impl Serialize) -> String {
-    // Serializing fails only for maps whose keys are no strings. There are none here.
-    serde_json::to_string(object).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"))
 }
 
 impl Answer {

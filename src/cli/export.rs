@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write, stdout};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future::block_on;
@@ -18,6 +18,7 @@ use super::session::Session;
 use super::text::{self, Text};
 use super::{key_list, operation};
 use crate::client::{ReadError, Reading};
+use crate::json;
 
 /// Write keys and values to a file
 #[derive(Debug, clap::Args)]
@@ -191,8 +192,7 @@ impl ExportArgs {
     fn line(&self, reading: &Reading) -> String {
         let text = |bytes: &Bytes| Text::of(bytes, false);
         let key = text(reading.key());
-        let since_1970 = reading.expires().and_then(|at| at.duration_since(SystemTime::UNIX_EPOCH).ok());
-        let expires_at_ms = since_1970.and_then(|since| u64::try_from(since.as_millis()).ok());
+        let expires_at_ms = json::expires_at_ms(reading);
         if self.siblings {
             let values = reading.values().iter().map(text).collect();
             let context = reading.context().token().map(text::context_text);

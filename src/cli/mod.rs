@@ -4,7 +4,7 @@
 //!
 //! * [`connection`]: the options to connect to a cluster; [`session`]: a connection that runs operations,
 //! * [`operation`]: operations from words and JSON; [`answer`]: their results as text and JSON; [`key_list`]: those of `list`,
-//! * [`text`]: converts bytes to text or base64; [`output`]: lines, tables and progress bars,
+//! * [`output`]: lines, tables and progress bars,
 //! * [`lines`]: input lines; [`words`]: splitting them; [`prompt`], [`completion`] and [`terminal`]: the interactive
 //!   prompt.
 
@@ -33,6 +33,7 @@ mod expiry;
 mod explain;
 mod export;
 mod failure;
+mod files;
 mod get;
 mod import;
 mod increment;
@@ -59,11 +60,12 @@ mod sim;
 mod soak;
 mod status;
 mod terminal;
-mod text;
+mod watch;
 mod words;
 
 use failure::{CommandResult, Failure};
 
+use crate::text;
 use crate::transport::pem::holds_private_key;
 
 /// The environment variable for the number of threads on which async-std runs tasks.
@@ -96,6 +98,7 @@ enum Command {
     Increment(increment::IncrementArgs),
     Lease(lease::LeaseArgs),
     List(list::ListArgs),
+    Watch(watch::WatchArgs),
     Shell(shell::ShellArgs),
     Import(import::ImportArgs),
     Export(export::ExportArgs),
@@ -168,6 +171,7 @@ impl Command {
             Command::Increment(args) => args.run(),
             Command::Lease(args) => args.run(),
             Command::List(args) => args.run(),
+            Command::Watch(args) => args.run(),
             Command::Shell(args) => args.run(),
             Command::Import(args) => args.run(),
             Command::Export(args) => args.run(),

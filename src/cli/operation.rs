@@ -29,6 +29,7 @@ use super::words::{self, did_you_mean};
 use crate::protocol::causality::{Condition, ContextToken};
 use crate::protocol::ring::entry::Name;
 use crate::protocol::wire::client::Level;
+pub(crate) use crate::text::{parse_level, parse_number, parse_ttl};
 use crate::units::{self, Bare, Kind};
 
 /// An operation on a key.
@@ -471,26 +472,6 @@ impl Options {
     }
 }
 
-/// Parses a number of owners: `one`, `majority`, `all` or a number from 1 to 255.
-pub(crate) fn parse_level(text: &str) -> Result<Level, String> {
-    match text.to_lowercase().as_str() {
-        "one" => Ok(Level::One),
-        "majority" => Ok(Level::Majority),
-        "all" => Ok(Level::All),
-        _ => match text.parse() {
-            Ok(0) | Err(_) => {
-                Err(format!("{text:?} is no number of owners: one, majority, all, or a number from 1"))
-            }
-            Ok(count) => Ok(Level::Count(count)),
-        },
-    }
-}
-
-/// Parses a number that is to be added.
-pub(crate) fn parse_number(text: &str) -> Result<i64, String> {
-    text.trim().parse().map_err(|_| format!("{text:?} is no whole number from -2^63 to 2^63 - 1"))
-}
-
 /// Parses the version of a value.
 pub(crate) fn parse_version(text: &str) -> Result<u64, String> {
     text.trim()
@@ -506,16 +487,6 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
 /// Parses how long to wait. A unit is required, as for the time after which a value expires.
 pub(crate) fn parse_wait(text: &str) -> Result<Duration, String> {
     units::span(text, Bare::Refused)
-}
-
-/// Parses the time after which a value expires. A unit is required, since other stores count seconds here.
-pub(crate) fn parse_ttl(text: &str) -> Result<Duration, String> {
-    let ttl = units::span(text, Bare::Refused)?;
-    if ttl.is_zero() {
-        Err("a value cannot expire at once: delete the key instead".to_owned())
-    } else {
-        Ok(ttl)
-    }
 }
 
 #[cfg(test)]

@@ -2,21 +2,20 @@
 
 mod health;
 
-use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::time::Duration;
 
 use futures_lite::future::block_on;
-use serde::Serialize;
 
 use self::health::ClusterHealth;
-use super::answer::{ErrorJson, to_line};
+use super::answer::to_line;
 use super::connection::ConnectionArgs;
 use super::failure::CommandResult;
 use super::members::{CopyProgress, change_text, natural_order};
 use super::output::{self, Columns, coloured};
 use super::session::{Session, ask_problem};
 use crate::client::Client;
+use crate::json::StatusJson;
 use crate::protocol::ring::entry::Name;
 use crate::protocol::wire::client::{Problem, Status};
 
@@ -186,46 +185,6 @@ pub(crate) fn duration_text(millis: u64) -> String {
         1..=59 => format!("{seconds}.{}s", millis % 1_000 / 100),
         60..=3_599 => format!("{}m{:02}s", seconds / 60, seconds % 60),
         _ => format!("{}h{:02}m", seconds / 3_600, seconds % 3_600 / 60),
-    }
-}
-
-#[derive(Serialize)]
-struct StatusJson<'a> {
-    node: &'a str,
-    id: Option<String>,
-    address: Option<String>,
-    cluster: Option<String>,
-    serving: bool,
-    waiting_for: Option<&'a str>,
-    incarnation: Option<u64>,
-    uptime_ms: Option<u64>,
-    slots_owned: Option<u32>,
-    requests: Option<u32>,
-    clock_offset_ms: Option<i64>,
-    counts: BTreeMap<&'a str, u64>,
-    error: Option<ErrorJson>,
-}
-
-impl<'a> StatusJson<'a> {
-    fn of(name: &'a Name, answer: &'a Result<Status, Problem>) -> StatusJson<'a> {
-        let status = answer.as_ref().ok();
-        StatusJson {
-            node: name.as_str(),
-            id: status.map(|status| status.node.to_string()),
-            address: status.and_then(|status| status.address).map(|address| address.to_string()),
-            cluster: status.and_then(|status| status.cluster).map(|cluster| cluster.to_string()),
-            serving: status.is_some_and(|status| status.waiting_for.is_none()),
-            waiting_for: status.and_then(|status| status.waiting_for.as_deref()),
-            incarnation: status.map(|status| status.incarnation.0),
-            uptime_ms: status.map(|status| status.uptime_ms),
-            slots_owned: status.map(|status| status.slots_owned),
-            requests: status.map(|status| status.requests),
-            clock_offset_ms: status.map(|status| status.clock_offset_ms),
-            counts: status
-                .map(|status| status.counts.iter().map(|(name, count)| (name.as_str(), *count)).collect())
-                .unwrap_or_default(),
-            error: answer.as_ref().err().map(ErrorJson::from),
-        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::cluster::Cluster;
-use super::error::{AdminError, AskError};
+use super::error::{AdminError, AskError, ReadError};
 use super::operation::{self, Interpretation, Operation, Target};
 use super::options::CommonOptions;
 use super::outcome::AttemptOutcome;
@@ -13,8 +13,8 @@ use super::{Client, bytes_of};
 use crate::protocol::id::NodeId;
 use crate::protocol::ring::entry::Name;
 use crate::protocol::wire::client::{
-    AdminAnswer, AdminRequest, Answer, Explanation, LocalRecord, ReadLocal, Request, RingAnswer, RingRequest,
-    Status, Topology,
+    AdminAnswer, AdminRequest, Answer, ChangePage, Explanation, LocalRecord, PollChanges, ReadLocal, Request,
+    RingAnswer, RingRequest, Status, Topology,
 };
 
 impl Client {
@@ -96,6 +96,18 @@ impl Client {
         let once = CommonOptions { attempts: 1, ..self.common() };
         let result = operation::run(&self.cluster, target, once, None, query).await;
         result.map(|success| success.value).map_err(AskError::new)
+    }
+
+    /// One poll of a watch, and the node that answered it.
+    pub(crate) async fn poll_changes(&self, ask: PollChanges) -> Result<(ChangePage, NodeId), ReadError> {
+        let extract = |answer| match answer {
+            Answer::Changes(page) => Some(page),
+            _ => None,
+        };
+        let query = Query { request: Request::PollChanges(ask), extract, patience: self.patience() };
+        let target = self.cluster.via().map_or(Target::Any, Target::Node);
+        let result = operation::run(&self.cluster, target, self.common(), None, query).await;
+        result.map(|success| (success.value, success.node)).map_err(ReadError::new)
     }
 
     /// The status of the node of this name.

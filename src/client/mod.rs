@@ -12,6 +12,7 @@
 //! | --- | --- |
 //! | connecting | [`Client`], [`ConnectOptions`], [`Deadlines`], [`Credentials`]; [`Authority`] for development |
 //! | reading | [`Get`], [`Reading`], [`Level`]; [`List`], [`KeyPage`] |
+//! | watching | [`Watch`], [`Changes`], [`WatchEvent`], [`Cursor`] |
 //! | writing | [`Updated`], [`Edit`], [`Put`], [`Receipt`], [`Context`] |
 //! | writing on a condition | [`Condition`], [`ConditionalPut`], [`Decided`], [`Found`] |
 //! | leases | [`Acquired`], [`Lease`] |
@@ -54,6 +55,7 @@ pub(crate) mod shared_timer;
 mod throttle;
 mod topology_refresh;
 mod update;
+mod watch;
 
 use std::fmt;
 use std::sync::Arc;
@@ -77,6 +79,7 @@ pub use put::Put;
 pub use reading::{Conflict, ReadAnswer, Reading};
 pub use receipt::Receipt;
 pub use update::{Edit, Updated};
+pub use watch::{BadCursor, Changes, Cursor, Watch, WatchEvent};
 
 // Keys, values and versions.
 pub use crate::protocol::causality::{
@@ -232,6 +235,27 @@ impl Client {
     /// ```
     pub fn list(&self, prefix: impl AsRef<[u8]>) -> List {
         List::new(Arc::clone(&self.cluster), prefix.as_ref())
+    }
+
+    /// Reports the changes of the keys that begin with `prefix`, from the moment at which the result is there: each at least
+    /// once, and those of one key in causal order, also while nodes fail, join and leave. `docs/watch.md` has the limits.
+    ///
+    /// ```no_run
+    /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use starling::client::WatchEvent;
+    ///
+    /// let mut changes = client.watch("cart:").await?;
+    /// loop {
+    ///     match changes.next_event().await? {
+    ///         WatchEvent::Changed(cart) => println!("{:?} is {:?}", cart.key(), cart.values()),
+    ///         WatchEvent::Checkpoint(cursor) => println!("resume after {cursor}"),
+    ///         WatchEvent::Reset => println!("all carts follow"),
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    pub fn watch(&self, prefix: impl AsRef<[u8]>) -> Watch {
+        Watch::new(self.clone(), bytes_of(prefix))
     }
 
     /// The normal way to write: reads a key, calls `change` with all its current values (none, if the key is absent),

@@ -240,6 +240,10 @@ async fn run(client: &Client, target_request: TargetRequest) -> Answer {
             client.explain(&key).await.map_or_else(refused, Answer::Explained)
         }
         TargetOperation::Members => client.topology().await.map_or_else(refused, Answer::Topology),
+        TargetOperation::Watch(ask) => match client.poll_changes(ask).await {
+            Ok((page, _)) => Answer::Changes(page),
+            Err(error) => Answer::Refused(error.problem().clone()),
+        },
         TargetOperation::List { prefix } => match client.list(&prefix).deadline(deadline).await {
             Ok(page) => {
                 let (undecided, through) = (Vec::new(), page.next);

@@ -57,6 +57,13 @@ pub enum DiskPurpose {
         /// Its number for the request.
         request: RequestId,
     },
+    /// A coordinator, perhaps this node, reads the history of changes.
+    History {
+        /// The coordinator.
+        from: NodeId,
+        /// Its number for the request.
+        request: RequestId,
+    },
     /// Read repair merges a record into this node's own replica. Nothing waits for it.
     Repair,
     /// Anti-entropy made the request, and identifies it by this token.

@@ -395,6 +395,7 @@ impl Node {
         };
         let env = ReplicationEnv {
             node,
+            directory: self.membership.directory(),
             config: &self.config.replication,
             limits: &self.config.limits,
             secret: &self.membership.cluster()?.secret,

@@ -205,6 +205,8 @@ settings_table! {
         free_space_floor_bytes: u64,
         /// Memory for memtable, record cache and sled's pages, in bytes.
         cache_bytes: u64,
+        /// Memory for the latest changes, from which watches resume.
+        history_bytes: u64,
         /// Size in bytes from which on a record is stored in a file of its own.
         large_record_bytes: u64,
         /// Size of the store, in percent of the live data, above which it is rewritten.
@@ -554,6 +556,7 @@ impl DiskSettings {
             backlog_bytes_max: self.backlog_bytes_max.unwrap_or(default.backlog_bytes_max),
             free_space_floor: self.free_space_floor_bytes.unwrap_or(default.free_space_floor),
             cache_bytes: self.cache_bytes.unwrap_or(default.cache_bytes),
+            history_bytes: self.history_bytes.unwrap_or(default.history_bytes),
             large_record_bytes: self.large_record_bytes.unwrap_or(default.large_record_bytes),
             compact_percent: self.compact_percent.unwrap_or(default.compact_percent),
             compact_floor_bytes: self.compact_floor_bytes.unwrap_or(default.compact_floor_bytes),

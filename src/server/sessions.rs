@@ -102,6 +102,7 @@ fn required_role(request: &Request) -> Role {
         | Request::Status
         | Request::Programs
         | Request::ReadLocal(_)
+        | Request::PollChanges(_)
         | Request::ListKeys(_) => Role::Reader,
         Request::Write(_) => Role::Writer,
         Request::Ring(request) if request.is_question() => Role::Reader,

@@ -70,6 +70,7 @@ pub(super) fn count(history: &History, seen: &ObserverCounts) -> CheckCounts {
     counts.insert(Invariant::HintsDrain, seen.hint_removals);
     counts.insert(Invariant::HonestAnswers, seen.named_nodes);
     counts.insert(Invariant::OneProcess, seen.zombies);
+    counts.insert(Invariant::Watches, history.watch.as_ref().map_or(0, |watch| watch.keys.len() as u64));
     counts.insert(Invariant::ListedKeys, history.listings.len() as u64);
     let reads = history.expiring.iter().map(|value| value.reads.len() as u64);
     counts.insert(Invariant::Expiry, reads.sum());

@@ -19,6 +19,7 @@ use crate::protocol::rng::Rng;
 use crate::protocol::storage::engine::Engine;
 #[cfg(test)]
 use crate::protocol::storage::engine::Feed;
+use crate::protocol::storage::history::HistoryQuery;
 use crate::protocol::storage::log::{Group, LogId, Scan, Scanner, SegmentName};
 use crate::protocol::storage::op::{DamageKind, DiskReply, DiskRequest, Lsn, MetaKey, Ticket};
 #[cfg(test)]
@@ -144,6 +145,8 @@ impl Disk {
         };
         let mut engine = Engine::recover(store, scan).map_err(|error| error.to_string())?;
         engine.set_memory(MEMORY_BYTES);
+        // With short pages, watches also fall behind the history.
+        engine.set_history_bytes(if self.page_keys.is_some() { 32 << 10 } else { 1 << 20 });
         #[cfg(test)]
         self.sums.restore(&mut engine);
         if let Some(segment) = self.segments.last_mut() {
@@ -191,6 +194,7 @@ impl Disk {
                 DiskRequest::List { keys_max, .. } | DiskRequest::ListKeys { keys_max, .. } => {
                     *keys_max = most.min(*keys_max)
                 }
+                DiskRequest::History(HistoryQuery::Changes { changes_max, .. }) => *changes_max = 4 * most,
                 DiskRequest::ReadMany { bytes_max, .. } => *bytes_max = PAGE_BYTES.min(*bytes_max),
                 _ => {}
             }

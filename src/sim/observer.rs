@@ -244,6 +244,7 @@ impl Observer {
             DiskRequest::Sums { .. }
             | DiskRequest::List { .. }
             | DiskRequest::ListKeys { .. }
+            | DiskRequest::History(_)
             | DiskRequest::ReadMany { .. }
             | DiskRequest::Compare { .. } => return,
             DiskRequest::Mend { slot } => return self.slot_discarded(host, ticket, *slot),
@@ -319,6 +320,7 @@ impl Observer {
             | DiskReply::Sums { .. }
             | DiskReply::Listed { .. }
             | DiskReply::KeysListed { .. }
+            | DiskReply::History { .. }
             | DiskReply::ReadMany { .. }
             | DiskReply::Compared { .. }
             | DiskReply::DamageFound { .. } => return,

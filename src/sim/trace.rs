@@ -220,6 +220,7 @@ pub(super) fn show_message(message: &PeerMessage) -> String {
         PeerMessage::Exchange(exchange) => show_exchange(exchange),
         PeerMessage::Reap(reap) => show_reap(reap),
         PeerMessage::Ring(ring) => format!("ring {ring:?}"),
+        PeerMessage::History(history) => format!("history {history:?}"),
         PeerMessage::Keys(keys) => format!("keys {keys:?}"),
     }
 }
@@ -392,6 +393,7 @@ pub(super) fn show_disk_reply(reply: &DiskReply) -> String {
         DiskReply::KeysListed { page, .. } => {
             format!("disk: lists {} keys of all slots", page.as_ref().map_or(0, |page| page.keys.len()))
         }
+        DiskReply::History { .. } => "disk: reads its history".to_owned(),
         DiskReply::ReadMany { found, .. } => format!("disk: read {} keys", found.len()),
         DiskReply::Mended { dropped, .. } => format!("disk: a slot is mended, {dropped} records dropped"),
         DiskReply::DamageFound { slots, why } => {

@@ -8,6 +8,7 @@ mod probe;
 mod profile;
 mod swaps;
 mod tasks;
+mod watches;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -31,6 +32,7 @@ pub(super) use profile::Profile;
 use swaps::Swapper;
 use tasks::Route;
 pub(super) use tasks::{CoreWorkload, Task};
+use watches::Watcher;
 
 /// An action that the simulation executes for a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,8 +137,9 @@ impl Workload {
         let expirer = expirer.map(|seed| -> Box<dyn Probe> { Box::new(Expirer::new(seed)) });
         let adder = profile.adder.map(|seed| -> Box<dyn Probe> { Box::new(Adder::new(seed)) });
         let swappers = profile.swappers.into_iter().flat_map(|seed| Swapper::all(seed, profile.clocks_agree));
-        let probes: BTreeMap<_, _> =
-            (clients.len()..).zip([lister, expirer, adder].into_iter().flatten().chain(swappers)).collect();
+        let watcher = profile.watcher.map(|seed| -> Box<dyn Probe> { Box::new(Watcher::new(seed)) });
+        let probes = [lister, expirer, adder].into_iter().flatten().chain(swappers).chain(watcher);
+        let probes: BTreeMap<_, _> = (clients.len()..).zip(probes).collect();
         clients.extend(probes.keys().map(|_| Client::new(Rng::from_number(0))));
         Workload {
             profile,

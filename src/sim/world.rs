@@ -52,6 +52,7 @@ use crate::protocol::output::Output;
 use crate::protocol::ring::replicas::Replicas;
 use crate::protocol::rng::Rng;
 use crate::protocol::time::Moment;
+use crate::protocol::wire::client::Answer;
 pub(super) use backups::{CopyState, DiskCopy};
 use duplicates::DuplicateProcess;
 use queued_event::{Event, FaultEnd, QueuedEvent};
@@ -271,6 +272,10 @@ impl World {
         if self.violations.is_empty() {
             self.workload.history.hints = self.hints().collect();
         }
+        if self.violations.is_empty() && self.workload.is_idle() {
+            self.workload.after_last_write();
+            self.run_until(self.now + FINAL_PHASE_MAX, |world| world.workload.is_idle());
+        }
         self.run_final_checks();
     }
 
@@ -399,7 +404,8 @@ impl World {
             Event::Answered { client, id, answer } => {
                 self.trace.event(self.now, b'a', client, id);
                 match &*answer {
-                    crate::protocol::wire::client::Answer::Keys(listed) => self.trace.named_content(listed),
+                    Answer::Keys(listed) => self.trace.named_content(listed),
+                    Answer::Changes(page) => self.trace.named_content(page),
                     answer => {
                         self.trace.content(answer);
                     }

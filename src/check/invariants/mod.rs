@@ -61,6 +61,7 @@ pub mod outcomes;
 pub mod registers;
 pub mod regular_reads;
 mod supersession;
+pub mod watches;
 
 /// An invariant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -125,6 +126,8 @@ pub enum Invariant {
     Counters,
     /// 29: registers are linearizable.
     Registers,
+    /// 30: a watch misses no change.
+    Watches,
 }
 
 impl Invariant {
@@ -161,6 +164,7 @@ impl Invariant {
             Invariant::Expiry => 27,
             Invariant::Counters => 28,
             Invariant::Registers => 29,
+            Invariant::Watches => 30,
         }
     }
 
@@ -198,6 +202,7 @@ impl Invariant {
             Invariant::Expiry => "a value is there until it expires",
             Invariant::Counters => "an addition counts once",
             Invariant::Registers => "registers are linearizable",
+            Invariant::Watches => "a watch misses no change",
         }
     }
 }
@@ -247,7 +252,7 @@ pub type Checker = fn(&History) -> Vec<Violation>;
 
 /// The invariants that clients can see, with their checkers. Each checker reports at most one violation of each
 /// key.
-pub const CHECKERS: [(Invariant, Checker); 16] = [
+pub const CHECKERS: [(Invariant, Checker); 17] = [
     (Invariant::NoLostWrite, no_lost_write::check),
     (Invariant::OneDotOneValue, one_dot_one_value::check),
     (Invariant::NoResurrection, no_resurrection::check),
@@ -264,6 +269,7 @@ pub const CHECKERS: [(Invariant, Checker); 16] = [
     (Invariant::Expiry, expiry::check),
     (Invariant::Counters, counters::check),
     (Invariant::Registers, registers::check),
+    (Invariant::Watches, watches::check),
 ];
 
 /// Runs all checkers on a history.

@@ -12,6 +12,7 @@ use super::script::{ClientOperation, ClientRequest, ContextSource, Scenario, Sim
 use super::target::{ReplicaContent, Reply, ScenarioTarget, TargetOperation, TargetRequest, names};
 use crate::protocol::causality::{ContextToken, Record, Sibling};
 use crate::protocol::time::{Moment, WallTime};
+use crate::protocol::wire::changes::{ChangePage, KeyChange, PollChanges, WatchCursor};
 use crate::protocol::wire::client::{Answer, Level, Outcome, Problem, ReadAnswer, Written};
 
 /// The most keys that are tried to find one with the wanted owners. With five nodes one key in sixty has them.
@@ -30,6 +31,8 @@ pub(super) struct Clients {
     /// The keys that a step adds to. The history has no writes of them: nobody could tell which of them a sum includes.
     unchecked: BTreeSet<Bytes>,
     clients: BTreeMap<String, Client>,
+    /// The cursors of watches, by the names of their clients.
+    cursors: BTreeMap<Option<String>, WatchCursor>,
     /// The values of the writes, as the script names them.
     values: BTreeMap<WriteId, String>,
     writes: u64,
@@ -97,7 +100,17 @@ impl Clients {
         let (clients, values, pending) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let unchecked =
             scenario.unchecked_keys().iter().filter_map(|name| keys.get(*name).cloned()).collect();
-        Ok(Clients { keys, unchecked, clients, values, writes: 0, pending, expirations: Vec::new(), history })
+        Ok(Clients {
+            keys,
+            unchecked,
+            clients,
+            cursors: BTreeMap::new(),
+            values,
+            writes: 0,
+            pending,
+            expirations: Vec::new(),
+            history,
+        })
     }
 
     /// The key that a name in the script stands for.
@@ -195,6 +208,10 @@ impl Clients {
             }
             ClientOperation::Explain { .. } => TargetOperation::Explain { key },
             ClientOperation::Members => TargetOperation::Members,
+            ClientOperation::Watch { prefix } => {
+                let cursor = self.cursors.get(&client_request.client).cloned();
+                TargetOperation::Watch(PollChanges { prefix: prefix.clone().into(), cursor })
+            }
             ClientOperation::List { prefix } => TargetOperation::List { prefix: prefix.clone().into() },
         };
         let client_request = client_request.clone();
@@ -279,12 +296,12 @@ impl Clients {
                 StepResult { members, ..StepResult::default() }
             }
             Answer::Keys(listed) => {
-                let name = |key: &Bytes| {
-                    let named =
-                        self.keys.iter().find(|(_, known)| *known == key).map(|(name, _)| name.clone());
-                    named.unwrap_or_else(|| String::from_utf8_lossy(key).into_owned())
-                };
-                StepResult { keys: Some(listed.keys.iter().map(name).collect()), ..StepResult::default() }
+                let keys = listed.keys.iter().map(|key| self.name_of_key(key)).collect();
+                StepResult { keys: Some(keys), ..StepResult::default() }
+            }
+            Answer::Changes(page) => {
+                self.cursors.insert(client_request.client, page.cursor.clone());
+                StepResult { changes: Some(self.changes(page)), ..StepResult::default() }
             }
             other => {
                 let is_write = matches!(
@@ -307,6 +324,21 @@ impl Clients {
                 }
             }
         }
+    }
+
+    /// What the script calls a key.
+    fn name_of_key(&self, key: &Bytes) -> String {
+        let named = self.keys.iter().find(|(_, known)| *known == key).map(|(name, _)| name.clone());
+        named.unwrap_or_else(|| String::from_utf8_lossy(key).into_owned())
+    }
+
+    /// A page of a watch as the script describes it.
+    fn changes(&self, page: &ChangePage) -> Vec<String> {
+        let changed = page.changes.iter().cloned().map(KeyChange::into_parts).map(|(key, state)| {
+            format!("{}={}", self.name_of_key(&key), Vec::from_iter(values_of(&state.values)).join("+"))
+        });
+        let undecided = page.undecided.iter().map(|key| format!("{}=?", self.name_of_key(key)));
+        page.is_reset.then(|| "reset".to_owned()).into_iter().chain(changed).chain(undecided).collect()
     }
 
     /// What the history says of a read. The checkers know the values of puts, and no sums.

@@ -49,6 +49,8 @@ pub enum Condition {
     Holds(String, ReplicaContent),
     /// The listing has these keys, no more and no fewer.
     Keys(BTreeSet<String>),
+    /// The watch reports these changes, in this order.
+    Changes(Vec<String>),
     /// The node that was asked reports this state of a member.
     Member(String, MemberState),
 }
@@ -91,6 +93,8 @@ pub struct StepResult {
     pub actors: usize,
     /// The keys that a listing has.
     pub keys: Option<BTreeSet<String>>,
+    /// The changes that a watch reports: `key=value`, with `+` between concurrent values.
+    pub changes: Option<Vec<String>>,
     /// Name, health and reachability of each member.
     pub members: Vec<(String, Health, bool)>,
     /// The code of the problem, if the request failed or was answered in part.
@@ -119,6 +123,7 @@ impl Condition {
             Condition::Unavailable => found.unavailable,
             Condition::Values(wanted) => values == Some(wanted),
             Condition::Keys(wanted) => found.keys.as_ref() == Some(wanted),
+            Condition::Changes(wanted) => found.changes.as_ref() == Some(wanted),
             Condition::Latest(wanted) => found.latest.as_ref() == Some(wanted),
             Condition::Siblings(wanted) => found.siblings == Some(*wanted),
             Condition::Deleted => values.is_some_and(BTreeSet::is_empty) && found.deleted,
@@ -151,7 +156,7 @@ impl Condition {
                 &["put", "delete", "increment"]
             }
             Condition::Siblings(_) => &["put", "get", "delete"],
-            Condition::Unavailable => &["get", "explain", "members", "list"],
+            Condition::Unavailable => &["get", "explain", "members", "list", "watch"],
             Condition::Values(_)
             | Condition::Latest(_)
             | Condition::Deleted
@@ -160,6 +165,7 @@ impl Condition {
             Condition::ReplicasEqual(_) | Condition::ActorsAtMost(_) | Condition::Holds(..) => &["explain"],
             Condition::Member(..) => &["members"],
             Condition::Keys(_) => &["list"],
+            Condition::Changes(_) => &["watch"],
         }
     }
 }

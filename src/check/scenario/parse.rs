@@ -187,7 +187,7 @@ fn step(scenario: &mut Scenario, start: StepStart, words: &mut Words, line: &str
     let verb = words.word("what is done")?.lowercase();
     let names = scenario.names();
     let action = match verb.text.as_str() {
-        "put" | "get" | "delete" | "increment" | "explain" | "members" | "list" => {
+        "put" | "get" | "delete" | "increment" | "explain" | "members" | "list" | "watch" => {
             StepAction::Request(client_request(&verb, words, &names)?)
         }
         known if sim_faults::VERBS.contains(&known) => {
@@ -212,7 +212,7 @@ fn step(scenario: &mut Scenario, start: StepStart, words: &mut Words, line: &str
                 None => {
                     let known = VERBS.iter().map(|(verb, _, _)| *verb);
                     let known: Vec<&str> =
-                        ["put", "get", "delete", "increment", "explain", "members", "list"]
+                        ["put", "get", "delete", "increment", "explain", "members", "list", "watch"]
                             .into_iter()
                             .chain(sim_faults::VERBS)
                             .chain(known.filter(|verb| !matches!(*verb, "status" | "stop")))
@@ -367,6 +367,7 @@ fn client_request(verb: &Word, words: &mut Words, names: &[String]) -> Parsed<Cl
         "increment" => ClientOperation::Increment { key, number, w: level },
         "get" => ClientOperation::Get { key, r: level, atomic: is_atomic },
         "list" => ClientOperation::List { prefix: key },
+        "watch" => ClientOperation::Watch { prefix: key },
         _ => ClientOperation::Explain { key },
     };
     Ok(request)
@@ -383,6 +384,7 @@ fn verb_of(action: &StepAction) -> &'static str {
             ClientOperation::Explain { .. } => "explain",
             ClientOperation::Members => "members",
             ClientOperation::List { .. } => "list",
+            ClientOperation::Watch { .. } => "watch",
         },
         _ => "a fault",
     }
@@ -567,12 +569,17 @@ impl Words {
 }
 
 /// The words up to the end of the line or an `or`, as a set.
-fn words_until_or(words: &mut Words) -> BTreeSet<String> {
-    let mut set = BTreeSet::new();
+fn ordered_words_until_or(words: &mut Words) -> Vec<String> {
+    let mut taken = Vec::new();
     while words.peek().is_some_and(|word| word.text != "or") {
-        set.extend(words.next().map(|word| word.text));
+        taken.extend(words.next().map(|word| word.text));
     }
-    set
+    taken
+}
+
+/// The same as a set.
+fn words_until_or(words: &mut Words) -> BTreeSet<String> {
+    ordered_words_until_or(words).into_iter().collect()
 }
 
 #[cfg(test)]

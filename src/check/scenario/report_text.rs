@@ -74,6 +74,8 @@ pub(super) fn answer(found: &StepResult, took: Duration) -> String {
             contents += &format!("; a context of {} actors", found.actors);
         }
         contents
+    } else if let Some(changes) = &found.changes {
+        if changes.is_empty() { "no changes".to_owned() } else { format!("changes: {}", changes.join(", ")) }
     } else if let Some(keys) = &found.keys {
         if keys.is_empty() { "no keys".to_owned() } else { format!("keys: {}", quoted(keys.iter())) }
     } else if !found.members.is_empty() {

@@ -178,6 +178,11 @@ pub enum ClientOperation {
     },
     /// Ask a node for its view of the members.
     Members,
+    /// Ask for the changes since the client's last `watch`.
+    Watch {
+        /// The beginning of the keys.
+        prefix: String,
+    },
     /// List the keys that begin like this.
     List {
         /// The beginning.
@@ -286,7 +291,7 @@ impl ClientOperation {
             | ClientOperation::Increment { key, .. }
             | ClientOperation::Get { key, .. }
             | ClientOperation::Explain { key } => Some(key),
-            ClientOperation::Members | ClientOperation::List { .. } => None,
+            ClientOperation::Members | ClientOperation::List { .. } | ClientOperation::Watch { .. } => None,
         }
     }
 }

@@ -9,7 +9,7 @@ use super::command::Command;
 use super::script::SimFault;
 use crate::protocol::causality::{Condition, ContextToken};
 use crate::protocol::id::NodeId;
-use crate::protocol::wire::client::{Answer, Level};
+use crate::protocol::wire::client::{Answer, Level, PollChanges};
 
 /// The kind of cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +78,8 @@ pub enum TargetOperation {
     },
     /// Ask the node for its view of the members.
     Members,
+    /// Ask for the next changes.
+    Watch(PollChanges),
     /// List keys, up to a thousand.
     List {
         /// The beginning of the keys.

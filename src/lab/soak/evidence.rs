@@ -386,6 +386,7 @@ mod tests {
             final_reads: BTreeMap::from([(Bytes::from_static(b"k1"), FinalReads { read: 4, owners })]),
             listings: Vec::new(),
             owes_listing: false,
+            watch: None,
             expiring: Vec::new(),
             counters: Vec::new(),
             registers: Vec::new(),

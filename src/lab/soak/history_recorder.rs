@@ -299,6 +299,7 @@ impl HistoryRecorder {
             operations: order.into_iter().map(|(_, operation)| operation).collect(),
             listings: Vec::new(),
             owes_listing: false,
+            watch: None,
             expiring: Vec::new(),
             counters: Vec::new(),
             registers: Vec::new(),

@@ -101,6 +101,12 @@ impl ContextToken {
         codec::decode(&body[HEADER..]).map_err(|_| ContextError::Damaged)
     }
 
+    /// The version vector, without a check of the seal: for a client, which has the token from a node.
+    #[must_use]
+    pub(crate) fn peek(&self) -> Option<VersionVector> {
+        codec::decode(self.0.get(HEADER..self.0.len().checked_sub(TAG)?)?).ok()
+    }
+
     /// The opaque bytes.
     #[must_use]
     pub fn as_bytes(&self) -> &Bytes {

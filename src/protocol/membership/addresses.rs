@@ -8,6 +8,12 @@ use crate::protocol::time::Now;
 use crate::protocol::wire::gossip::{ADDRESSES_MAX, Body, Gossip};
 
 impl Membership {
+    /// The incarnation in which this node's data directory was created.
+    #[must_use]
+    pub fn directory(&self) -> Incarnation {
+        self.boot_records.claim().now.directory
+    }
+
     /// The addresses that a member, or a candidate, announced for itself, best first.
     #[must_use]
     pub fn addresses(&self, id: NodeId) -> &[SocketAddr] {

@@ -15,6 +15,7 @@ use crate::protocol::ring::slot::Slot;
 use crate::protocol::ring_change;
 use crate::protocol::storage::op::{DiskReply, Lsn, Stored};
 use crate::protocol::time::Now;
+use crate::protocol::wire::changes::HistoryMessage;
 use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
 
 impl Node {
@@ -103,6 +104,17 @@ impl Node {
                             self.send(from, PeerMessage::Refused { request, reason }, out);
                         }
                         Err(_) => {}
+                    }
+                }
+            }
+            DiskReply::History { ticket, reply } => {
+                if let Some(DiskPurpose::History { from, request }) = self.disk_tracker.take_purpose(ticket) {
+                    let directory = self.membership.directory();
+                    if from == self.id() {
+                        self.tell_operation(now, request, Event::History { from, directory, reply }, out);
+                    } else {
+                        let message = HistoryMessage::Reply { request, directory, reply };
+                        self.send(from, PeerMessage::History(message), out);
                     }
                 }
             }

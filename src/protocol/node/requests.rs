@@ -11,8 +11,9 @@ use crate::protocol::local_node::RecordAtEpoch;
 use crate::protocol::output::{Destination, Output};
 use crate::protocol::replication::coordinator::Event;
 use crate::protocol::replication::env::Origin;
-use crate::protocol::replication::{key_pages, replica};
+use crate::protocol::replication::{key_pages, replica, watch};
 use crate::protocol::time::Now;
+use crate::protocol::wire::changes::HistoryMessage;
 use crate::protocol::wire::client::{Answer, Code, Problem, Request};
 use crate::protocol::wire::gossip::Body;
 use crate::protocol::wire::keys::KeysMessage;
@@ -104,6 +105,14 @@ impl Node {
             PeerMessage::Exchange(message) => self.on_exchange(now, from, message, out),
             PeerMessage::Ring(message) => self.on_ring_message(now, from, message, out),
             PeerMessage::Keys(message) => self.on_keys_message(now, from, message, out),
+            PeerMessage::History(HistoryMessage::Ask { request, directory, query }) => {
+                if let Some((_, mut env)) = self.replication_if_running(now, out) {
+                    watch::read_history(from, request, directory, query, &mut env);
+                }
+            }
+            PeerMessage::History(HistoryMessage::Reply { request, directory, reply }) => {
+                self.tell_operation(now, request, Event::History { from, directory, reply }, out);
+            }
             PeerMessage::Reap(message) => self.on_reap(now, from, message, out),
         }
     }
@@ -166,34 +175,25 @@ impl Node {
             Request::Admin(_) | Request::Programs => {
                 Answer::Refused(Problem::new(Code::BadRequest, "this node cannot be administrated this way"))
             }
-            Request::ListKeys(ask) => {
-                self.counts.reads += 1;
-                match self.replication_if_running(now, out) {
-                    Some((coordinator, mut env)) => {
-                        return coordinator.start_listing(
-                            Origin::Client { session, id },
-                            ask,
-                            time_left,
-                            &mut env,
-                        );
-                    }
-                    None => Answer::Refused(Problem::new(Code::NotReady, self.why_not_ready())),
-                }
-            }
-            Request::Write(_) | Request::Read(_) | Request::Explain { .. } | Request::ReadLocal(_) => {
+            Request::Write(_)
+            | Request::Read(_)
+            | Request::Explain { .. }
+            | Request::ReadLocal(_)
+            | Request::ListKeys(_)
+            | Request::PollChanges(_) => {
                 match &request {
-                    Request::ReadLocal(_) => {}
+                    Request::ReadLocal(_) | Request::PollChanges(_) => {}
                     Request::Write(_) => self.counts.writes += 1,
                     _ => self.counts.reads += 1,
                 }
                 match self.replication_if_running(now, out) {
                     Some((coordinator, mut env)) => {
-                        return coordinator.start(
-                            Origin::Client { session, id },
-                            request,
-                            time_left,
-                            &mut env,
-                        );
+                        let (origin, env) = (Origin::Client { session, id }, &mut env);
+                        return match request {
+                            Request::ListKeys(ask) => coordinator.start_listing(origin, ask, time_left, env),
+                            Request::PollChanges(ask) => coordinator.start_poll(origin, ask, time_left, env),
+                            request => coordinator.start(origin, request, time_left, env),
+                        };
                     }
                     None => Answer::Refused(Problem::new(Code::NotReady, self.why_not_ready())),
                 }

@@ -120,6 +120,7 @@ impl Harness {
                 }
                 DiskRequest::List { .. } => DiskReply::Listed { ticket, page: None },
                 DiskRequest::ListKeys { .. } => DiskReply::KeysListed { ticket, lsn, page: None },
+                DiskRequest::History(_) => panic!("this disk has no history"),
                 DiskRequest::ReadMany { .. } => DiskReply::ReadMany { ticket, found: Vec::new() },
                 DiskRequest::Compare { records } => {
                     DiskReply::Compared { ticket, lsn: Lsn(0), is_equal: vec![false; records.len()] }

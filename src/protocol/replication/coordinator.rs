@@ -18,18 +18,20 @@ use super::put::addition::forgotten;
 use super::put::{Put, uncommitted};
 use super::receiver::{self, IdempotentReceiver};
 use super::turns::{ChosenState, Turns};
+use super::watch::Poll;
 use crate::protocol::causality::{Applied, Guard, OPERATION_LIFETIME};
 use crate::protocol::disk_tracker::Reply;
-use crate::protocol::id::{NodeId, RequestId};
+use crate::protocol::id::{Incarnation, NodeId, RequestId};
 #[cfg(test)]
 use crate::protocol::planted::{self, Planted};
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::ring::view::{RingView, SlotDigest};
 use crate::protocol::rng::Rng;
 use crate::protocol::slots::table::SlotStatus;
+use crate::protocol::storage::history::HistoryReply;
 use crate::protocol::storage::op::KeyPage;
 use crate::protocol::time::{Moment, Timestamp};
-use crate::protocol::wire::client::{Answer, Code, ListKeys, Problem, Request};
+use crate::protocol::wire::client::{Answer, Code, ListKeys, PollChanges, Problem, Request};
 use crate::protocol::wire::peer::PeerRefusal;
 use crate::protocol::wire::reap::ReapWait;
 
@@ -86,6 +88,15 @@ pub enum Event {
         from: NodeId,
         /// The page.
         page: KeyPage,
+    },
+    /// A member answered about its history of changes. The member may be this node.
+    History {
+        /// The member.
+        from: NodeId,
+        /// The incarnation in which its data directory was created.
+        directory: Incarnation,
+        /// The answer.
+        reply: HistoryReply,
     },
     /// The digest of the key's slot has changed since the operation began: the slot has other owners, or an
     /// owner has lost data and raised its amnesia generation.
@@ -275,6 +286,7 @@ impl Coordinator {
                 | Request::Programs
                 | Request::Ring(_)
                 | Request::ReadLocal(_)
+                | Request::PollChanges(_)
                 | Request::ListKeys(_) => None,
             }
         } else if is_from_client {
@@ -294,13 +306,38 @@ impl Coordinator {
         timeout: Duration,
         env: &mut ReplicationEnv<'_>,
     ) {
-        if let Err(problem) = self.check_load(1, env) {
-            return env.answer(origin, Answer::Refused(problem));
+        if let Some((request, deadline)) = self.admit_for_all_slots(origin, timeout, env) {
+            let listing = boxed(Listing::start(request, origin, ask, deadline, env));
+            self.run(request, listing, None, None, 1, env);
         }
-        let deadline = env.node.now.monotonic + timeout.min(TIMEOUT_MAX);
-        let request = self.next_request();
-        let listing = boxed(Listing::start(request, origin, ask, deadline, env));
-        self.run(request, listing, None, None, 1, env);
+    }
+
+    /// The same for a poll of a watch.
+    pub fn start_poll(
+        &mut self,
+        origin: Origin,
+        ask: PollChanges,
+        timeout: Duration,
+        env: &mut ReplicationEnv<'_>,
+    ) {
+        if let Some((request, deadline)) = self.admit_for_all_slots(origin, timeout, env) {
+            let poll = boxed(Poll::start(request, origin, ask, deadline, env));
+            self.run(request, poll, None, None, 1, env);
+        }
+    }
+
+    /// The number and the deadline of an operation on all slots. Refuses it if the node is overloaded.
+    fn admit_for_all_slots(
+        &mut self,
+        origin: Origin,
+        timeout: Duration,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Option<(RequestId, Moment)> {
+        if let Err(problem) = self.check_load(1, env) {
+            env.answer(origin, Answer::Refused(problem));
+            return None;
+        }
+        Some((self.next_request(), env.node.now.monotonic + timeout.min(TIMEOUT_MAX)))
     }
 
     fn check_load(&mut self, work: u64, env: &ReplicationEnv<'_>) -> Result<(), Problem> {

@@ -9,7 +9,7 @@ use crate::protocol::causality::{ClusterSecret, Record};
 use crate::protocol::config::{CLOCK_SKEW_MAX, Limits, ReplicationConfig};
 use crate::protocol::consensus::BallotIssuer;
 use crate::protocol::hints::holders::HintHolders;
-use crate::protocol::id::{Actor, NodeId, ReapEpoch, RequestId, SessionId};
+use crate::protocol::id::{Actor, Incarnation, NodeId, ReapEpoch, RequestId, SessionId};
 use crate::protocol::local_node::LocalNode;
 use crate::protocol::output::Output;
 use crate::protocol::repair_budget::RepairBudget;
@@ -48,6 +48,8 @@ pub enum Origin {
 pub struct ReplicationEnv<'a> {
     /// Identity, time, slots, peers, disk and outputs of the node.
     pub node: LocalNode<'a>,
+    /// The incarnation in which the node's data directory was created.
+    pub directory: Incarnation,
     /// Timeouts and bounds of requests.
     pub config: &'a ReplicationConfig,
     /// Maximum sizes of keys, values and records.

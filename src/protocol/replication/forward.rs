@@ -261,6 +261,7 @@ pub(super) fn key_of(request: &Request) -> Option<&bytes::Bytes> {
         | Request::Admin(_)
         | Request::Programs
         | Request::Ring(_)
+        | Request::PollChanges(_)
         | Request::ListKeys(_) => None,
     }
 }

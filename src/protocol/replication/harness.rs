@@ -287,6 +287,7 @@ impl Harness {
             node: local_node!(self, &mut out),
             config: &self.config,
             limits: &self.limits,
+            directory: Default::default(),
             secret: &self.secret,
             dots: &mut self.dots,
             ballots: &mut self.ballots,

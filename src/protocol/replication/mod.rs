@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Each kind of operation is a state machine in a file of its own: `put`,
-//! `conditional_put`, `get`, `listing`, `forward` and `explain`. The
+//! `conditional_put`, `get`, `listing`, `watch`, `forward` and `explain`. The
 //! [`coordinator`] keeps those that are running.
 
 pub mod additions;
@@ -36,3 +36,4 @@ pub mod replica;
 #[cfg(test)]
 mod tests;
 mod turns;
+pub mod watch;

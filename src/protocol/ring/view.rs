@@ -53,6 +53,8 @@ struct RingState {
     shared_slots: BTreeMap<NodeId, OnceLock<SharedWithOthers>>,
     /// The distinct sets of owners, computed on first use.
     owner_sets: OnceLock<Arc<OwnerSets>>,
+    /// Over the digests of all slots.
+    digest: OnceLock<SlotDigest>,
     /// Owners for which no ring change waits.
     given_up: Vec<NodeId>,
 }
@@ -210,6 +212,7 @@ impl RingView {
             digests,
             shared_slots,
             owner_sets: OnceLock::new(),
+            digest: OnceLock::new(),
             given_up,
         });
         VIEWS_IN_USE.with_borrow_mut(|views| views.push(Arc::downgrade(&view)));
@@ -287,8 +290,16 @@ impl RingView {
     /// The digest of all slots together, for requests that concern all of them.
     #[must_use]
     pub fn digest(&self) -> SlotDigest {
-        let bytes: Vec<u8> = self.0.digests.iter().flat_map(|digest| digest.0.to_le_bytes()).collect();
-        SlotDigest(xxh3_64(&bytes))
+        *self.0.digest.get_or_init(|| {
+            let bytes: Vec<u8> = self.0.digests.iter().flat_map(|digest| digest.0.to_le_bytes()).collect();
+            SlotDigest(xxh3_64(&bytes))
+        })
+    }
+
+    /// The cluster.
+    #[must_use]
+    pub fn cluster(&self) -> ClusterId {
+        self.0.cluster
     }
 
     /// The distinct sets of owners in each of which a request to all slots needs its quorum.

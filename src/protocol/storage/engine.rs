@@ -1,6 +1,7 @@
 //! The engine of a node's storage: turns disk requests into groups of log entries and batches for the store.
 
 mod comparison;
+mod history;
 mod listing;
 mod lookup;
 
@@ -11,6 +12,7 @@ use bytes::Bytes;
 use self::lookup::Current;
 use super::cache::RecordCache;
 pub use super::feed::Feed;
+use super::history::ChangeHistory;
 use super::key_filter::KeyFilter;
 use super::log::{Checkpoint, Entry, Group, Scan, Untrusted};
 use super::memtable::{Memtable, Version};
@@ -59,6 +61,7 @@ pub struct Engine<S> {
     /// Memory for memtable and cache together, in bytes. The cache gets what the memtable leaves.
     memory_bytes: u64,
     key_filter: KeyFilter,
+    history: ChangeHistory,
     /// Groups that wait for the disk; the last one is still open.
     groups: VecDeque<Group>,
     /// The group that is being written: where it ends, and its size in bytes.
@@ -79,7 +82,7 @@ impl<S: Store> Engine<S> {
     /// Nothing is written: the entries behind the last checkpoint are in the memtable again and reach the store as any
     /// others do. The caller must sync the scanned log before it serves anything, since all of it counts as durable
     /// from here on.
-    pub fn recover(store: S, scan: Scan) -> Result<Engine<S>, RecoverError> {
+    pub fn recover(store: S, mut scan: Scan) -> Result<Engine<S>, RecoverError> {
         let mut engine = Engine {
             store,
             meta: BTreeMap::new(),
@@ -88,6 +91,7 @@ impl<S: Store> Engine<S> {
             cache: RecordCache::default(),
             memory_bytes: 0,
             key_filter: KeyFilter::default(),
+            history: std::mem::take(&mut scan.history),
             groups: VecDeque::new(),
             in_flight: None,
             is_feeding: false,
@@ -191,6 +195,7 @@ impl<S: Store> Engine<S> {
                 let (lsn, page) = self.key_page(&range, keys_max.max(1))?;
                 DiskReply::KeysListed { ticket, lsn, page: Some(page) }
             }
+            DiskRequest::History(query) => DiskReply::History { ticket, reply: self.query_history(query)? },
             DiskRequest::ReadMany { keys, bytes_max } => {
                 DiskReply::ReadMany { ticket, found: self.read_many(keys, bytes_max)? }
             }
@@ -243,6 +248,7 @@ impl<S: Store> Engine<S> {
         let state = (stored.map(Record::key_state) != Some(new_state)).then_some(new_state);
         let value = StoredValue::seal(&key, record);
         let lsn = self.log(&Entry::Put { slot, key: key.clone(), old: current.hash, value: value.clone() });
+        self.history.push(lsn, slot, key.clone(), stored.cloned(), Some(value.clone()));
         self.count_and_keep(slot, key, Version { lsn, old: current.hash, value: Some(value), state });
         Ok((lsn, applied))
     }
@@ -257,10 +263,12 @@ impl<S: Store> Engine<S> {
         certified: RecordHash,
     ) -> Result<Option<Lsn>, StoreError> {
         let current = self.current(slot, &key)?;
-        if !matches!(current.stored, Stored::Present(_)) || current.hash != certified {
+        let Stored::Present(record) = current.stored else { return Ok(None) };
+        if current.hash != certified {
             return Ok(None);
         }
         let lsn = self.log(&Entry::Removed { slot, key: key.clone(), old: current.hash });
+        self.history.push(lsn, slot, key.clone(), Some(record), None);
         self.count_and_keep(slot, key, Version { lsn, old: current.hash, value: None, state: None });
         Ok(Some(lsn))
     }

@@ -40,6 +40,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::history::ChangeHistory;
 use super::op::{Lsn, MetaKey};
 use super::store::StoredValue;
 use super::sums::SlotSum;
@@ -281,6 +282,8 @@ pub struct Scan {
     pub synced: Lsn,
     /// How the log ended.
     pub tail: Tail,
+    /// The latest changes, also those that `entries` has dropped.
+    pub history: ChangeHistory,
 }
 
 impl Scan {
@@ -314,8 +317,19 @@ impl Scanner {
         Scanner {
             log,
             has_entries: false,
-            scan: Scan { entries: Vec::new(), end: Lsn(0), synced: Lsn(0), tail: Tail::Clean },
+            scan: Scan {
+                entries: Vec::new(),
+                end: Lsn(0),
+                synced: Lsn(0),
+                tail: Tail::Clean,
+                history: ChangeHistory::default(),
+            },
         }
+    }
+
+    /// Sets the memory for [`Scan::history`], in bytes.
+    pub fn set_history_bytes(&mut self, bytes: u64) {
+        self.scan.history.set_bytes_max(bytes);
     }
 
     /// Reads the next segment, in the order of generations. Returns whether it holds any valid group.
@@ -353,7 +367,8 @@ impl Scanner {
 
     /// The contents of all segments that were read.
     #[must_use]
-    pub fn finish(self) -> Scan {
+    pub fn finish(mut self) -> Scan {
+        self.scan.history.link_entries();
         self.scan
     }
 
@@ -362,6 +377,7 @@ impl Scanner {
         if !self.has_entries {
             self.has_entries = true;
             self.scan.end = Lsn(header.first.0.saturating_sub(1));
+            self.scan.history.begin_after(self.scan.end);
         }
         let expected = Lsn(self.scan.end.0 + 1);
         if header.first != expected {
@@ -379,6 +395,7 @@ impl Scanner {
                 tail.split_at_checked(u32::from_le_bytes(*length) as usize).ok_or(unreadable)?;
             let entry = codec::decode(entry).map_err(|_| unreadable)?;
             self.scan.end = Lsn(self.scan.end.0 + 1);
+            self.scan.history.push_entry(self.scan.end, &entry);
             self.scan.entries.push((self.scan.end, entry));
             rest = tail;
         }

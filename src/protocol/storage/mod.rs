@@ -11,6 +11,7 @@
 mod cache;
 pub mod engine;
 mod feed;
+pub mod history;
 mod key_filter;
 pub mod log;
 mod memtable;

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::history::{HistoryQuery, HistoryReply};
 use super::sums::SlotSum;
 use crate::protocol::causality::{Applied, Change, KeyState, Put, Record, RecordHash};
 use crate::protocol::id::NodeId;
@@ -128,6 +129,8 @@ pub enum DiskRequest {
         /// About how many keys the page has; at least one.
         keys_max: usize,
     },
+    /// Read the history of changes.
+    History(HistoryQuery),
     /// Read several keys, in the order in which they are asked for.
     ReadMany {
         /// The keys.
@@ -194,6 +197,7 @@ impl DiskRequest {
             DiskRequest::Sums { .. }
             | DiskRequest::Meta { .. }
             | DiskRequest::Mend { .. }
+            | DiskRequest::History(_)
             | DiskRequest::ListKeys { .. } => (None, &[][..], &[][..]),
         };
         let keys = keys.iter().chain(records.iter().map(|(key, _)| key));
@@ -323,6 +327,13 @@ pub enum DiskReply {
         lsn: Lsn,
         /// The page; `None` if some slot is not trusted, or not all slots were compared with their sums yet.
         page: Option<KeyPage>,
+    },
+    /// What the history of changes has. All of it is durable.
+    History {
+        /// The ticket of the request.
+        ticket: Ticket,
+        /// The answer.
+        reply: HistoryReply,
     },
     /// What the store holds of several keys.
     ReadMany {

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+pub use super::changes::{ChangePage, PollChanges};
 pub use super::client_frame::{AnswerFrame, ClientFrame};
 pub use super::explanation::{Explanation, Reaping, ReplicaView};
 pub use super::fault::{Direction, Fault, FaultRule, Injected};
@@ -85,6 +86,9 @@ pub enum Request {
     /// Asks for the node's own record of a key. Not on links of version 1.
     #[serde(skip)]
     ReadLocal(ReadLocal),
+    /// Asks for the next changes of a watch. Not on links of version 1.
+    #[serde(skip)]
+    PollChanges(PollChanges),
 }
 
 /// A put, a delete or an addition.
@@ -158,6 +162,9 @@ pub enum Answer {
     /// Answers `ReadLocal`. Not on links of version 1.
     #[serde(skip)]
     LocalRecord(LocalRecord),
+    /// Answers `PollChanges`. Not on links of version 1.
+    #[serde(skip)]
+    Changes(ChangePage),
 }
 
 /// The outcome of a write.

@@ -53,9 +53,11 @@ impl ClientFrame {
     #[must_use]
     pub fn since(request: &Request) -> ProtocolVersion {
         match request {
-            Request::Programs | Request::Ring(_) | Request::ListKeys(_) | Request::ReadLocal(_) => {
-                ProtocolVersion::V2
-            }
+            Request::Programs
+            | Request::Ring(_)
+            | Request::ListKeys(_)
+            | Request::ReadLocal(_)
+            | Request::PollChanges(_) => ProtocolVersion::V2,
             request if request.extension().is_some() => ProtocolVersion::V2,
             _ => ProtocolVersion::V1,
         }
@@ -67,6 +69,10 @@ impl ClientFrame {
             Request::Programs => envelope::encode_added(Kind::PROGRAMS, self.id, &AskPrograms {}, out),
             Request::Ring(request) => envelope::encode_added(Kind::RING_REQUEST, self.id, request, out),
             Request::ReadLocal(ask) => envelope::encode_added(Kind::LOCAL_RECORD, self.id, ask, out),
+            Request::PollChanges(ask) => {
+                let ask = Deadlined { deadline_ms: self.deadline_ms, request: ask };
+                envelope::encode_added(Kind::CHANGES, self.id, &ask, out);
+            }
             Request::ListKeys(ask) => {
                 let ask = Deadlined { deadline_ms: self.deadline_ms, request: ask };
                 envelope::encode_added(Kind::KEYS, self.id, &ask, out);
@@ -94,6 +100,11 @@ impl ClientFrame {
                 let request = Request::ListKeys(request);
                 Ok(ReceivedRequest::Known(ClientFrame { id, deadline_ms, request }))
             }
+            Frame::Added { kind: Kind::CHANGES, number: id, body } => {
+                let Deadlined { deadline_ms, request } = codec::decode_named(body)?;
+                let request = Request::PollChanges(request);
+                Ok(ReceivedRequest::Known(ClientFrame { id, deadline_ms, request }))
+            }
             Frame::Added { kind: Kind::LOCAL_RECORD, number, body } => {
                 added(number, Request::ReadLocal(codec::decode_named(body)?))
             }
@@ -112,6 +123,7 @@ impl AnswerFrame {
             Answer::Programs(programs) => envelope::encode_added(Kind::PROGRAMS, self.id, programs, out),
             Answer::Ring(ring) => envelope::encode_added(Kind::RING_REQUEST, self.id, ring, out),
             Answer::LocalRecord(local) => envelope::encode_added(Kind::LOCAL_RECORD, self.id, local, out),
+            Answer::Changes(page) => envelope::encode_added(Kind::CHANGES, self.id, page, out),
             Answer::Keys(keys) => envelope::encode_added(Kind::KEYS, self.id, keys, out),
             _ => self.encode_extended(version, self.id, out),
         }
@@ -132,6 +144,9 @@ impl AnswerFrame {
             }
             Frame::Added { kind: Kind::KEYS, number: id, body } => {
                 Ok(Some(AnswerFrame { id, answer: Answer::Keys(codec::decode_named(body)?) }))
+            }
+            Frame::Added { kind: Kind::CHANGES, number: id, body } => {
+                Ok(Some(AnswerFrame { id, answer: Answer::Changes(codec::decode_named(body)?) }))
             }
             Frame::Added { kind: Kind::LOCAL_RECORD, number: id, body } => {
                 Ok(Some(AnswerFrame { id, answer: Answer::LocalRecord(codec::decode_named(body)?) }))

@@ -66,6 +66,9 @@ impl Kind {
     pub const CONDITIONAL: Kind = Kind(9);
     /// [`ReadLocal`](super::local_record::ReadLocal), and its answer [`LocalRecord`](super::local_record::LocalRecord).
     pub const LOCAL_RECORD: Kind = Kind(10);
+    /// Between nodes [`HistoryMessage`](super::changes::HistoryMessage); of clients
+    /// [`PollChanges`](super::changes::PollChanges), and its answer [`ChangePage`](super::changes::ChangePage).
+    pub const CHANGES: Kind = Kind(11);
 }
 
 /// The content of a frame.

@@ -2,6 +2,7 @@
 //! [`frame`].
 
 pub mod boot;
+pub mod changes;
 pub mod client;
 pub mod client_frame;
 pub mod envelope;

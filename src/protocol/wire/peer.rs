@@ -29,6 +29,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::boot::LogProgress;
+use super::changes::HistoryMessage;
 use super::client::{Answer, Request};
 use super::envelope::{self, Kind, ProtocolVersion};
 use super::exchange::Exchange;
@@ -173,6 +174,9 @@ pub enum PeerMessage {
     /// Listings of keys; see [`keys`](super::keys). Links of version 1 do not carry it.
     #[serde(skip)]
     Keys(KeysMessage),
+    /// Watches; see [`changes`](super::changes). Links of version 1 do not carry it.
+    #[serde(skip)]
+    History(HistoryMessage),
 }
 
 impl PeerMessage {
@@ -198,7 +202,7 @@ impl PeerMessage {
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
         match self {
-            PeerMessage::Ring(_) | PeerMessage::Keys(_) => ProtocolVersion::V2,
+            PeerMessage::Ring(_) | PeerMessage::Keys(_) | PeerMessage::History(_) => ProtocolVersion::V2,
             PeerMessage::Forward { ask, .. } if ask.extension().is_some() => ProtocolVersion::V2,
             message if message.records().any(|record| record.format() > 1) => ProtocolVersion::V2,
             _ => ProtocolVersion::V1,
@@ -210,6 +214,7 @@ impl PeerMessage {
         match self {
             PeerMessage::Ring(message) => envelope::encode_added(Kind::RING, 0, message, out),
             PeerMessage::Keys(message) => envelope::encode_added(Kind::KEYS, 0, message, out),
+            PeerMessage::History(message) => envelope::encode_added(Kind::CHANGES, 0, message, out),
             message => message.encode_extended(version, 0, out),
         }
     }
@@ -220,6 +225,7 @@ impl PeerMessage {
         Some(match kind {
             Kind::RING => codec::decode_named(body).map(PeerMessage::Ring),
             Kind::KEYS => codec::decode_named(body).map(PeerMessage::Keys),
+            Kind::CHANGES => codec::decode_named(body).map(PeerMessage::History),
             _ => return PeerMessage::decode_extended(kind, body),
         })
     }

@@ -72,7 +72,7 @@ pub(super) struct FoundLog {
 
 impl FoundLog {
     /// Reads the log in `folder`, if there is one.
-    pub(super) fn read(folder: &Path, log: LogId) -> Result<(FoundLog, Scan), OpenError> {
+    pub(super) fn read(folder: &Path, log: LogId, history_bytes: u64) -> Result<(FoundLog, Scan), OpenError> {
         let failed = |doing| move |source| OpenError::io(doing, folder, source);
         let (mut segments, mut spares) = (Vec::new(), Vec::new());
         let files = match fs::read_dir(folder) {
@@ -92,6 +92,7 @@ impl FoundLog {
         }
         segments.sort_unstable();
         let mut scanner = Scanner::new(log);
+        scanner.set_history_bytes(history_bytes);
         let mut closed = Vec::new();
         for (generation, path) in &segments {
             let bytes = fs::read(path).map_err(|source| OpenError::io("read", path, source))?;

@@ -120,7 +120,7 @@ impl Disk {
         wake: impl Fn() + Send + Sync + 'static,
     ) -> Result<Disk, OpenError> {
         let directory = Directory::open(path)?;
-        let (found, scan) = FoundLog::read(&directory.log_folder(), directory.log)?;
+        let (found, scan) = FoundLog::read(&directory.log_folder(), directory.log, options.history_bytes)?;
         tracing::info!(
             entries = scan.entries.len(), end = scan.end.0, tail = ?scan.tail, "read the log of {}", path.display()
         );

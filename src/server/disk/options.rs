@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::protocol::storage::history::HISTORY_BYTES;
+
 /// Options of a node's disk. Operators set them in the table `[disk]` of the configuration.
 #[derive(Clone, Debug)]
 pub struct DiskOptions {
@@ -27,6 +29,8 @@ pub struct DiskOptions {
     /// MiB. Reading or replacing a record that is not in memory costs several times as much, since its whole page is
     /// assembled from pieces all over the file.
     pub cache_bytes: u64,
+    /// Memory for the latest changes, from which watches resume, in bytes. Default 32 MiB.
+    pub history_bytes: u64,
     /// Records of this size in bytes, or larger, are stored in files of their own. Default 32 KiB; zero: none are.
     pub large_record_bytes: u64,
     /// The store is compacted when its size on disk exceeds this percentage of the live data. Default 300; zero
@@ -68,6 +72,7 @@ impl Default for DiskOptions {
             free_space_floor: 512 << 20,
             stall_limit: Duration::from_secs(60),
             cache_bytes: 256 << 20,
+            history_bytes: HISTORY_BYTES,
             large_record_bytes: 32 << 10,
             compact_percent: 300,
             compact_floor_bytes: 64 << 20,

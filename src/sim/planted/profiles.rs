@@ -10,10 +10,7 @@ mod ring_changes;
 use std::time::Duration;
 
 pub(super) use self::crowded::{CROWDED_ABSENCES, CROWDED_HINTS, CROWDED_LOSSES, FEW_HINTS};
-pub(super) use self::features::{
-    ADDITIONS, ADDITIONS_TO_LATE_OWNERS, EXPIRATIONS, LISTINGS, LISTINGS_AFTER_CRASHES, REAPED_REGISTERS,
-    REGISTERS, REGISTERS_WITH_LATE_VOTES, REGISTERS_WITH_RETRIES, SHORT_LISTINGS, YOUNG_REGISTERS,
-};
+pub(super) use self::features::*;
 pub(super) use self::ring_changes::{
     DEPARTURES, FIVE_REPLICAS, RING_CHANGES, RING_COPIES, RING_REAPS, RING_SCHEDULES,
 };
@@ -593,7 +590,7 @@ fn calm(clients: &mut Clients) {
     clients.requests_max = 4_096;
     clients.sloppy_per_mille = 0;
     clients.hint_bytes_max = HintConfig::default().bytes_max;
-    clients.page_keys = None;
+    (clients.page_keys, clients.watcher) = (None, None);
     (clients.lister, clients.expirer, clients.adder, clients.swappers) = (None, None, None, None);
     clients.awaits_reaps = false;
     clients.weights = [40, 30, 10, 5, 5, 0, 0];

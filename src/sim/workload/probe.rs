@@ -33,6 +33,9 @@ pub(super) trait Probe: Send {
     /// From now on the cluster is healthy and has to answer.
     fn begin_final_phase(&mut self, history: &mut History);
 
+    /// All other clients have ended the final phase.
+    fn after_last_write(&mut self, _history: &mut History) {}
+
     /// The faults are over: the client does nothing before the final phase.
     fn stop(&mut self);
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{additions, crowded_slots, expirations, listings, probe, swaps};
+use super::{additions, crowded_slots, expirations, listings, probe, swaps, watches};
 use crate::protocol::config::{HintConfig, Limits, NodeConfig, ReapConfig};
 use crate::protocol::rng::Rng;
 
@@ -51,6 +51,8 @@ pub(in crate::sim) struct Profile {
     pub(in crate::sim) adder: Option<u64>,
     /// The seed of clients that write registers on conditions; `None` if there are none.
     pub(in crate::sim) swappers: Option<u64>,
+    /// The seed of a client that watches all keys; `None` if there is none.
+    pub(in crate::sim) watcher: Option<u64>,
     /// Whether the run waits until all deletions are forgotten, which takes minutes of virtual time.
     pub(in crate::sim) awaits_reaps: bool,
 }
@@ -101,6 +103,7 @@ impl Profile {
             clocks_agree: false,
             adder: None,
             swappers: None,
+            watcher: None,
             awaits_reaps: false,
         };
         if rng.chance(150) {
@@ -128,6 +131,7 @@ impl Profile {
             expirer: probe::draw(seed, expirations::STREAM),
             adder: probe::draw(seed, additions::STREAM),
             swappers: probe::draw(seed, swaps::STREAM),
+            watcher: probe::draw(seed, watches::STREAM),
             awaits_reaps,
             ..self
         }

@@ -92,6 +92,11 @@ impl Workload {
         self.idle_until = self.idle_until.max(until);
     }
 
+    /// All clients have ended the final phase, but those that have to see its last write.
+    pub(in super::super) fn after_last_write(&mut self) {
+        self.probes.values_mut().for_each(|probe| probe.after_last_write(&mut self.history));
+    }
+
     /// Begins the final phase: for every key a client writes it once, reads it from all owners until they have
     /// converged, and compares what they hold. All of it has to succeed. With `checks_anti_entropy`, the records are
     /// first compared repeatedly, without a read, until they are equal, since a read would repair them.

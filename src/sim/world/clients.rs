@@ -40,6 +40,7 @@ impl World {
         let request = self.planted.alter_request(request);
         self.trace.event(self.now, b'c', client, id);
         match &request {
+            Request::PollChanges(ask) => self.trace.named_content(ask),
             Request::ListKeys(ask) => self.trace.named_content(ask),
             request => {
                 self.trace.content(request);

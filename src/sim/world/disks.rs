@@ -163,6 +163,7 @@ impl World {
                 DiskReply::Removed { lsn, ticket, .. } => (b'x', lsn.0 << 32 | ticket.0),
                 DiskReply::Sums { ticket, .. } => (b's', ticket.0),
                 DiskReply::Listed { ticket, .. } => (b'l', ticket.0),
+                DiskReply::History { ticket, .. } => (b'h', ticket.0),
                 DiskReply::KeysListed { lsn, ticket, .. } => (b'k', lsn.0 << 32 | ticket.0),
                 DiskReply::ReadMany { ticket, .. } => (b'R', ticket.0),
                 DiskReply::Compared { lsn, ticket, .. } => (b'c', lsn.0 << 32 | ticket.0),

@@ -60,6 +60,8 @@ impl World {
         self.trace.event(self.now, b'm', from, to as u64);
         if let PeerMessage::Ring(message) = &message {
             self.trace.named_content(message);
+        } else if let PeerMessage::History(message) = &message {
+            self.trace.named_content(message);
         } else if let PeerMessage::Keys(message) = &message {
             self.trace.named_content(message);
         } else {

@@ -350,6 +350,7 @@ impl ScenarioTarget for SimTarget {
             TargetOperation::Read { key, r, atomic } => (key.clone(), Request::Read(Read { key, r, atomic })),
             TargetOperation::Explain { key } => (key.clone(), Request::Explain { key }),
             TargetOperation::Members => (Bytes::new(), Request::Topology),
+            TargetOperation::Watch(ask) => (ask.prefix.clone(), Request::PollChanges(ask)),
             TargetOperation::List { prefix } => {
                 let range = KeyRange::of_prefix(&prefix);
                 (prefix, Request::ListKeys(ListKeys { range, keys_max: KEYS_MAX }))

@@ -322,6 +322,7 @@ impl World {
             | DiskReply::Sums { .. }
             | DiskReply::Listed { .. }
             | DiskReply::KeysListed { .. }
+            | DiskReply::History { .. }
             | DiskReply::ReadMany { .. }
             | DiskReply::Compared { .. }
             | DiskReply::Mended { .. }

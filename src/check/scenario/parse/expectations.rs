@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use super::super::expectation::{Condition, Expectation, MemberState};
 use super::super::target::{ReplicaContent, TargetKind};
-use super::{Parsed, Word, Words, verb_start, without_comment, words_until_or};
+use super::{Parsed, Word, Words, ordered_words_until_or, verb_start, without_comment, words_until_or};
 use crate::protocol::wire::client::{Health, Outcome};
 
 /// What can be expected, for error messages.
 const KNOWN: &str = "committed, unknown, not applied, unavailable, values, latest, siblings, deleted, absent, acks, hinted, \
-                     replies, replicas equal, replicas differ, keys, at most 11 actors, or what a node holds or is (n1 holds apple, n2 down)";
+                     replies, replicas equal, replicas differ, keys, changes, at most 11 actors, or what a node holds or is (n1 holds apple, n2 down)";
 
 /// Parses the words behind `expect`.
 pub(super) fn expectation(
@@ -66,6 +66,11 @@ fn condition(word: &Word, words: &mut Words, names: &[String]) -> Parsed<Conditi
             let keys = words_until_or(words);
             let is_none = keys.len() == 1 && keys.contains("nothing");
             Condition::Keys(if is_none { BTreeSet::new() } else { keys })
+        }
+        "changes" => {
+            let mut changes = ordered_words_until_or(words);
+            changes.retain(|change| change != "nothing");
+            Condition::Changes(changes)
         }
         "latest" => Condition::Latest(words.word("a value")?.text),
         "siblings" => {

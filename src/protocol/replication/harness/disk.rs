@@ -104,6 +104,7 @@ impl Harness {
                 let page = self.can_list_slots.then_some(KeyPage { keys, through });
                 DiskReply::KeysListed { ticket, lsn: self.log_end, page }
             }
+            DiskRequest::History(_) => panic!("this disk has no history"),
             DiskRequest::Compare { records } => {
                 let is_equal = |(key, hash): &(Bytes, RecordHash)| {
                     self.records.get(key).is_some_and(|record| record.hash(key) == *hash)
@@ -200,7 +201,9 @@ impl Harness {
                 ready.extend(waiter.ok().and_then(|waiter| self.disk_tracker.wait(lsn, waiter)));
                 Vec::new()
             }
-            DiskReply::Mended { .. } | DiskReply::DamageFound { .. } => Vec::new(),
+            DiskReply::Mended { .. } | DiskReply::History { .. } | DiskReply::DamageFound { .. } => {
+                Vec::new()
+            }
             DiskReply::Sums { ticket, .. }
             | DiskReply::Listed { ticket, .. }
             | DiskReply::ReadMany { ticket, .. } => {

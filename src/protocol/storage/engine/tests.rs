@@ -275,6 +275,7 @@ fn crash_during_mending_leaves_sum_mismatch() {
     let (mut whole, mut doubtful) = (0, 0);
     for kept in before..=scan.entries.len() {
         let cut = Scan {
+            history: Default::default(),
             entries: scan.entries[..kept].to_vec(),
             end: Lsn(kept as u64),
             synced: Lsn(0),

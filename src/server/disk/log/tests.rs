@@ -8,7 +8,7 @@ const LOG: LogId = LogId(9);
 const SEGMENT: u64 = 1 << 20;
 
 fn open(folder: &Path) -> Result<(SegmentedLog, Scan), OpenError> {
-    let (found, scan) = FoundLog::read(folder, LOG)?;
+    let (found, scan) = FoundLog::read(folder, LOG, 0)?;
     Ok((found.resume(SEGMENT).unwrap(), scan))
 }
 
@@ -71,7 +71,7 @@ fn freed_segments_are_recycled_and_what_they_held_never_comes_back() {
 #[test]
 fn zeros_are_written_ahead_up_to_the_limit() {
     let folder = tempfile::tempdir().unwrap();
-    let mut log = FoundLog::read(folder.path(), LOG).unwrap().0.resume(64 << 20).unwrap();
+    let mut log = FoundLog::read(folder.path(), LOG, 0).unwrap().0.resume(64 << 20).unwrap();
     assert_eq!(file(folder.path(), 1).metadata().unwrap().len(), FILL_BYTES);
     while log.fill_ahead().unwrap() {}
     let length = file(folder.path(), 1).metadata().unwrap().len();

@@ -199,10 +199,10 @@ fn flipped_log_byte_is_detected_or_truncates_only_the_last_group() {
     let folder = tempfile::tempdir().unwrap();
     let identity = LogId(9);
     let log = folder.path().join("log");
-    let scan = |folder: &Path| FoundLog::read(folder, identity).map(|(_, scan)| scan);
+    let scan = |folder: &Path| FoundLog::read(folder, identity, 0).map(|(_, scan)| scan);
     for run in 0..3_u64 {
         // The log is not closed, so that only the next start seals it.
-        let mut segments = FoundLog::read(&log, identity).unwrap().0.resume(1 << 20).unwrap();
+        let mut segments = FoundLog::read(&log, identity, 0).unwrap().0.resume(1 << 20).unwrap();
         for number in 10 * run + 1..=10 * run + 10 {
             let (key, record) = (key(number), record(number, b"a value"));
             let (slot, value) = (Slot::of_key(&key), StoredValue::seal(&key, &record));

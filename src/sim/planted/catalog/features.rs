@@ -1,10 +1,10 @@
-//! Planted bugs of key listings, of values that expire, of counters, and of registers.
+//! Planted bugs of key listings, of values that expire, of counters, of registers, and of watches.
 
 use super::{Entry, OWN};
-use crate::check::invariants::Invariant::{Counters, Expiry, ListedKeys, Registers};
+use crate::check::invariants::Invariant::{Counters, Expiry, ListedKeys, Registers, Watches};
 use crate::sim::planted::{Planted, profiles};
 
-/// Planted bugs of key listings, of values that expire, of counters, and of registers.
+/// Planted bugs of key listings, of values that expire, of counters, of registers, and of watches.
 pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::ListingOfOneOwner,
@@ -158,5 +158,32 @@ pub(super) const FEATURES: &[Entry] = &[
         profile: profiles::REGISTERS_WITH_RETRIES,
         checkers: &[Registers],
         budget: 400,
+    },
+    Entry {
+        bug: Planted::WatchComparesWithPresent,
+        number: "own 55",
+        name: "a watch takes for known what the owners hold now",
+        seen_in: OWN,
+        profile: profiles::WATCHES,
+        checkers: &[Watches],
+        budget: 20,
+    },
+    Entry {
+        bug: Planted::WatchIgnoresGaps,
+        number: "own 56",
+        name: "a watch goes on behind changes that the owners have forgotten",
+        seen_in: OWN,
+        profile: profiles::SHORT_HISTORIES,
+        checkers: &[Watches],
+        budget: 50,
+    },
+    Entry {
+        bug: Planted::WatchReportsOneOwner,
+        number: "own 57",
+        name: "a watch reports what one owner logged, without what the others had",
+        seen_in: OWN,
+        profile: profiles::WATCHES,
+        checkers: &[Watches],
+        budget: 200,
     },
 ];

@@ -40,6 +40,30 @@ pub(in super::super) const SHORT_LISTINGS: Profile = Profile {
     ..LISTINGS
 };
 
+fn watch(clients: &mut Clients) {
+    calm(clients);
+    clients.watcher = PROBE;
+}
+
+/// Owners that log the same writes at different times.
+pub(in super::super) const WATCHES: Profile = Profile {
+    description: "3 nodes, 100 keys, which are watched; partitions, messages late or lost",
+    nodes: Some(3),
+    keys: Some(100),
+    clients: watch,
+    ..LISTINGS
+};
+
+/// A watch that falls behind the histories of the owners.
+pub(in super::super) const SHORT_HISTORIES: Profile = Profile {
+    description: "3 nodes with short histories, 100 keys, which are watched; partitions, messages late or lost",
+    clients: |clients| {
+        watch(clients);
+        clients.page_keys = Some(2);
+    },
+    ..WATCHES
+};
+
 /// Nodes whose stores fall back behind their logs.
 pub(in super::super) const LISTINGS_AFTER_CRASHES: Profile = Profile {
     description: "3 nodes, blind puts to 400 keys, which are listed all the time; crashes, many right after *applied*; slow syncs",

@@ -35,6 +35,7 @@ const RULES: &[(&str, Planted)] = &[
     ("sloppy_quorum", Planted::HintForStrict),
     ("hinted_handoff", Planted::HintTriedOnce),
     ("stale_context", Planted::LaterClockWins),
+    ("watch", Planted::WatchComparesWithPresent),
     ("listing", Planted::ListingOfOneOwner),
     ("counter", Planted::OneSubtotalForAll),
     ("expiry", Planted::ExpiriesNotMerged),

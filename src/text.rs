@@ -1,4 +1,6 @@
-//! Converts bytes to text and back: UTF-8 as it is, other bytes as base64.
+//! The parts of a request as text, for the command line and for HTTP. Bytes are UTF-8 as it is, or else base64.
+
+use std::time::Duration;
 
 use base64::engine::general_purpose::{NO_PAD, PAD, STANDARD, URL_SAFE_NO_PAD};
 use base64::engine::{DecodePaddingMode, GeneralPurpose};
@@ -7,6 +9,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::causality::ContextToken;
+use crate::protocol::wire::client::Level;
+use crate::units::{self, Bare};
 
 /// Bytes in JSON: a string if they are UTF-8, `{"base64":"..."}` otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,6 +103,36 @@ pub(crate) fn parse_context(text: &str) -> Result<ContextToken, String> {
         Err(error) => {
             Err(format!("the context is damaged ({error}): pass it on exactly as a get returned it"))
         }
+    }
+}
+
+/// Parses a number of owners: `one`, `majority`, `all` or a number from 1 to 255.
+pub(crate) fn parse_level(text: &str) -> Result<Level, String> {
+    match text.to_lowercase().as_str() {
+        "one" => Ok(Level::One),
+        "majority" => Ok(Level::Majority),
+        "all" => Ok(Level::All),
+        _ => match text.parse() {
+            Ok(0) | Err(_) => {
+                Err(format!("{text:?} is no number of owners: one, majority, all, or a number from 1"))
+            }
+            Ok(count) => Ok(Level::Count(count)),
+        },
+    }
+}
+
+/// Parses a number that is to be added.
+pub(crate) fn parse_number(text: &str) -> Result<i64, String> {
+    text.trim().parse().map_err(|_| format!("{text:?} is no whole number from -2^63 to 2^63 - 1"))
+}
+
+/// Parses the time after which a value expires. A unit is required, since other stores count seconds here.
+pub(crate) fn parse_ttl(text: &str) -> Result<Duration, String> {
+    let ttl = units::span(text, Bare::Refused)?;
+    if ttl.is_zero() {
+        Err("a value cannot expire at once: delete the key instead".to_owned())
+    } else {
+        Ok(ttl)
     }
 }
 

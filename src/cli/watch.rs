@@ -1,0 +1,113 @@
+//! `starling watch`.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use futures_lite::future::block_on;
+
+use super::connection::ConnectionArgs;
+use super::failure::{CommandResult, Failure};
+use super::files;
+use super::output::{self, OutputOptions};
+use super::session::Session;
+use crate::client::{Cursor, ReadError, Reading, WatchEvent};
+use crate::json::{EventJson, to_line};
+use crate::text;
+
+/// Follow the changes of keys
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Prints each change at least once, those of one key in causal order, until Ctrl-C. It goes on while nodes fail, join and \
+leave. With --json it also prints cursors, from which --after resumes; --cursor-file does that by itself.
+
+If the nodes have forgotten changes that the watch has not read, it reports a reset, and then every key that exists.
+
+Examples:
+  starling watch user: --lab ./lab
+  starling watch config/ --existing --json --lab ./lab
+  starling watch order: --cursor-file orders.cursor --json --lab ./lab >> orders.jsonl")]
+pub(crate) struct WatchArgs {
+    /// The beginning of the keys; without it, all are watched
+    #[arg(default_value = "", hide_default_value = true)]
+    prefix: String,
+    /// Resume behind this cursor
+    #[arg(long, alias = "cursor", value_name = "CURSOR")]
+    after: Option<Cursor>,
+    /// Keep the cursor in this file, and resume from it if it exists
+    #[arg(long, value_name = "FILE", conflicts_with = "after")]
+    cursor_file: Option<PathBuf>,
+    /// First print the keys that exist, unless the watch resumes
+    #[arg(long)]
+    existing: bool,
+    #[command(flatten)]
+    shown: OutputOptions,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+impl WatchArgs {
+    /// Runs it.
+    pub(crate) fn run(self) -> CommandResult {
+        let prefix = text::parse_bytes(&self.prefix, self.shown.base64).map_err(Failure::Usage)?;
+        let saved = self.cursor_file.as_deref().map(read_cursor).transpose()?.flatten();
+        let session = Session::connect(&self.connection)?;
+        let mut watch = session.client().watch(prefix);
+        if let Some(cursor) = saved.or(self.after.clone()) {
+            watch = watch.after(cursor);
+        }
+        if self.existing {
+            watch = watch.with_existing();
+        }
+        let mut changes = block_on(watch.into_future()).map_err(|error| Failure::failed(error.problem()))?;
+        eprintln!("watching; Ctrl-C ends it");
+        let mut is_waiting = false;
+        loop {
+            let event = block_on(changes.next_event());
+            match (std::mem::replace(&mut is_waiting, event.is_err()), event) {
+                (_, Err(ReadError::Refused(problem))) => return Err(Failure::failed(problem)),
+                (false, Err(ReadError::Unavailable(problem))) => {
+                    eprintln!("starling: {problem}; trying again")
+                }
+                (true, Err(ReadError::Unavailable(_))) => {}
+                (was_waiting, Ok(event)) => {
+                    if was_waiting {
+                        eprintln!("watching again");
+                    }
+                    self.show(&event)?;
+                }
+            }
+        }
+    }
+
+    fn show(&self, event: &WatchEvent) -> CommandResult {
+        match event {
+            _ if self.shown.json => output::line(&to_line(&EventJson::of(event, self.shown.base64))),
+            WatchEvent::Changed(reading) => output::line(&line(reading, self.shown.base64)),
+            WatchEvent::Reset => eprintln!("reset: all keys that exist follow"),
+            WatchEvent::Checkpoint(_) => {}
+        }
+        if let (WatchEvent::Checkpoint(cursor), Some(file)) = (event, &self.cursor_file) {
+            files::replace(file, &format!("{cursor}\n"))
+                .map_err(|error| Failure::Failed(format!("cannot write {}: {error}", file.display())))?;
+        }
+        Ok(())
+    }
+}
+
+/// The cursor in a file; `None` if the file is missing or empty.
+fn read_cursor(file: &Path) -> Result<Option<Cursor>, Failure> {
+    match std::fs::read_to_string(file) {
+        Ok(text) if text.trim().is_empty() => Ok(None),
+        Ok(text) => text.parse().map(Some).map_err(|_| {
+            Failure::Failed(format!("{} holds no cursor: name another file to begin anew", file.display()))
+        }),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(Failure::Failed(format!("cannot read {}: {error}", file.display()))),
+    }
+}
+
+fn line(reading: &Reading, base64: bool) -> String {
+    let key = text::shown(reading.key(), base64);
+    let values: Vec<String> = reading.values().iter().map(|value| text::shown(value, base64)).collect();
+    if values.is_empty() { format!("{key} deleted") } else { format!("{key}: {}", values.join(" | ")) }
+}

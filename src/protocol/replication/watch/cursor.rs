@@ -1,0 +1,83 @@
+//! Moves the cursor of a watch, and finds out when changes may be lost.
+//!
+//! A committed write is in the logs of a majority of its owners. So nothing is lost while a majority of the owners of
+//! every slot is read without a gap.
+
+use std::collections::BTreeMap;
+
+use crate::protocol::causality::OPERATION_LIFETIME;
+use crate::protocol::id::{Incarnation, NodeId};
+#[cfg(test)]
+use crate::protocol::planted::{self, Planted};
+use crate::protocol::ring::owner_sets::RingQuorum;
+use crate::protocol::ring::view::RingView;
+use crate::protocol::storage::history::HistoryPage;
+use crate::protocol::storage::op::Lsn;
+use crate::protocol::time::WallTime;
+use crate::protocol::wire::changes::{LogCursor, WatchCursor};
+
+/// The pages of the members that have answered, each with the member's data directory.
+pub(super) type Pages = BTreeMap<NodeId, (Incarnation, HistoryPage)>;
+
+/// How far a member's log is read. One that has joined since is read from its beginning.
+pub(super) fn of_member(cursor: &WatchCursor, member: NodeId) -> LogCursor {
+    let beginning = LogCursor { directory: None, position: Some(Lsn(0)), gap_at: None };
+    cursor.logs.get(&member).copied().unwrap_or(beginning)
+}
+
+/// A cursor at the ends of the logs.
+pub(super) fn at_present(view: &RingView, pages: &Pages, now: WallTime) -> WatchCursor {
+    let log = |member| match pages.get(&member) {
+        Some((directory, page)) => {
+            LogCursor { directory: Some(*directory), position: Some(page.end), gap_at: None }
+        }
+        None => LogCursor { directory: None, position: None, gap_at: Some(now) },
+    };
+    let logs = view.members().map(|member| (member, log(member))).collect();
+    WatchCursor { cluster: view.cluster(), ring: view.version(), caught_up_at: now, logs }
+}
+
+/// The cursor behind these pages, which were asked for at `now`; `None` if changes may be lost.
+pub(super) fn advance(
+    old: &WatchCursor,
+    view: &RingView,
+    pages: &Pages,
+    now: WallTime,
+) -> Option<WatchCursor> {
+    let log = |member| {
+        let log = of_member(old, member);
+        let Some((directory, page)) = pages.get(&member) else { return log };
+        let has_gap = page.has_gap;
+        #[cfg(test)]
+        let has_gap = has_gap && !planted::is(Planted::WatchIgnoresGaps);
+        let gap_at = if has_gap { Some(now) } else { log.gap_at };
+        LogCursor { directory: Some(*directory), position: Some(page.through), gap_at }
+    };
+    let logs: BTreeMap<NodeId, LogCursor> = view.members().map(|member| (member, log(member))).collect();
+    let is_whole = |member| logs.get(&member).is_some_and(|log| log.gap_at.is_none());
+    let quorum = RingQuorum::new(view.owner_sets());
+    if old.cluster != view.cluster() || !quorum.is_possible(is_whole) {
+        return None;
+    }
+    // What the log of a former member or of a lost disk had is copied into a new log, but for reaped tombstones. None is
+    // reaped within the lifetime of its operation.
+    let is_long_ago = |time: WallTime| time.plus(OPERATION_LIFETIME) < now;
+    let is_unreadable = |(member, was): &(&NodeId, &LogCursor)| {
+        !is_whole(**member) || (was.directory.is_some() && was.directory != logs[*member].directory)
+    };
+    if is_long_ago(old.caught_up_at) && old.logs.iter().filter(is_unreadable).count() >= view.fewest_owners()
+    {
+        return None;
+    }
+    let is_at_end = |member| pages.get(&member).is_some_and(|(_, page)| page.through == page.end);
+    let is_caught_up = quorum.is_possible(|member| is_whole(member) && is_at_end(member));
+    let mut new = WatchCursor { ring: view.version(), logs, ..*old };
+    if is_caught_up {
+        new.caught_up_at = now;
+        // The writes in an old gap have ended. Those that are committed were read from other owners by now.
+        for log in new.logs.values_mut().filter(|log| log.position.is_some()) {
+            log.gap_at.take_if(|at| is_long_ago(*at));
+        }
+    }
+    Some(new)
+}

@@ -1,0 +1,274 @@
+//! One poll of a watch: reads the members' logs behind the cursor, then the owners' records at the cursor.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::super::coordinator::{Event, Operation, Progress};
+use super::super::env::{Origin, ReplicationEnv};
+use super::super::get::shown;
+use super::cursor::{self, Pages};
+use super::read_history;
+use super::versions::{KeyVersions, written_at};
+use crate::protocol::id::{Incarnation, NodeId, RequestId};
+use crate::protocol::ring::owner_sets::RingQuorum;
+use crate::protocol::ring::slot::Slot;
+use crate::protocol::ring::view::RingView;
+use crate::protocol::storage::history::{HistoryQuery, HistoryReply};
+use crate::protocol::storage::op::Lsn;
+use crate::protocol::storage::store::StoredValue;
+use crate::protocol::time::{Moment, Timestamp, WallTime};
+use crate::protocol::wire::changes::{ChangePage, HistoryMessage, KeyChange, PollChanges, WatchCursor};
+use crate::protocol::wire::client::{Answer, Code, Problem};
+use crate::protocol::wire::peer::PeerMessage;
+
+/// The most changes that one member tells at a time.
+const CHANGES_MAX: usize = 256;
+
+/// Keys whose states do not fit into this many bytes of an answer are left to the client to read.
+const ANSWER_BYTES_MAX: u64 = 16 << 20;
+
+/// A poll. Each round ends when a majority of the owners of every slot has answered, and the other members have had
+/// their time.
+#[derive(Debug)]
+pub(in super::super) struct Poll {
+    request: RequestId,
+    origin: Origin,
+    deadline: Moment,
+    started: WallTime,
+    /// The ring at the start. Logs do not depend on it, so the poll goes on when it changes.
+    view: RingView,
+    /// The client's cursor.
+    cursor: Option<WatchCursor>,
+    /// The questions of this round that have no answer yet.
+    open: BTreeMap<NodeId, (Option<Incarnation>, HistoryQuery)>,
+    quorum: RingQuorum,
+    resend_at: Moment,
+    pages: Pages,
+    /// The cursor of the answer; `None` in the first round.
+    next: Option<WatchCursor>,
+    keys: BTreeMap<Bytes, KeyVersions>,
+}
+
+impl Poll {
+    /// Asks all members. Answers at once and returns `None` if the poll cannot be done.
+    pub(in super::super) fn start(
+        request: RequestId,
+        origin: Origin,
+        PollChanges { prefix, cursor }: PollChanges,
+        deadline: Moment,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Option<Poll> {
+        let view = env.node.slots.view.clone();
+        if cursor
+            .as_ref()
+            .is_some_and(|cursor| cursor.cluster == view.cluster() && cursor.ring > view.version())
+        {
+            let message =
+                "the cursor is of a later ring than this node knows; try again, or through another node";
+            env.answer(origin, Answer::Refused(Problem::new(Code::RingChanged, message)));
+            return None;
+        }
+        let question = |member| {
+            let log = cursor.as_ref().map(|cursor| cursor::of_member(cursor, member));
+            let after = log.and_then(|log| log.position);
+            let query = HistoryQuery::Changes { after, prefix: prefix.clone(), changes_max: CHANGES_MAX };
+            (member, (log.and_then(|log| log.directory), query))
+        };
+        let mut poll = Poll {
+            request,
+            origin,
+            deadline,
+            started: env.node.node_time(),
+            open: view.members().map(question).collect(),
+            quorum: RingQuorum::new(view.owner_sets()),
+            view,
+            cursor,
+            resend_at: Moment::NEVER,
+            pages: Pages::new(),
+            next: None,
+            keys: BTreeMap::new(),
+        };
+        (poll.ask(env) == Progress::Pending).then_some(poll)
+    }
+
+    /// Sends the open questions, or fails if their answers would not be enough.
+    fn ask(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
+        if !self.quorum.is_possible(|member| self.open.contains_key(&member) && env.node.can_reach(member)) {
+            return self.fail(Code::Unavailable, env);
+        }
+        self.resend_at = env.recheck_at();
+        let request = self.request;
+        for (member, (directory, query)) in self.open.clone() {
+            if member == env.node.id {
+                read_history(member, request, directory, query, env);
+            } else if env.node.can_reach(member) {
+                env.node
+                    .send(member, PeerMessage::History(HistoryMessage::Ask { request, directory, query }));
+            }
+        }
+        Progress::Pending
+    }
+
+    fn on_reply(
+        &mut self,
+        from: NodeId,
+        directory: Incarnation,
+        reply: HistoryReply,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Progress {
+        match (self.open.get(&from), reply) {
+            (Some((_, HistoryQuery::Changes { .. })), HistoryReply::Changes(page)) => {
+                self.pages.insert(from, (directory, page));
+            }
+            (Some((asked, HistoryQuery::Snapshot { .. })), HistoryReply::Snapshot(records))
+                if *asked == Some(directory) =>
+            {
+                for (key, value) in records {
+                    if let (Some(versions), Ok(record)) = (self.keys.get_mut(&key), value.open(&key)) {
+                        versions.before.insert(from, record);
+                    }
+                }
+            }
+            _ => return Progress::Pending,
+        }
+        self.open.remove(&from);
+        self.quorum.accept(from);
+        let awaits_others = self.open.keys().any(|member| env.node.can_reach(*member));
+        if self.quorum.is_reached() && !awaits_others { self.end_round(env) } else { Progress::Pending }
+    }
+
+    fn end_round(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
+        if let Some(next) = self.next.take() {
+            return self.report(next, env);
+        }
+        align(&mut self.pages);
+        let advance = |old| cursor::advance(old, &self.view, &self.pages, self.started);
+        let Some(next) = self.cursor.as_ref().and_then(advance) else {
+            let page = ChangePage {
+                changes: Vec::new(),
+                undecided: Vec::new(),
+                cursor: cursor::at_present(&self.view, &self.pages, self.started),
+                is_reset: self.cursor.is_some(),
+                has_more: false,
+            };
+            env.answer(self.origin, Answer::Changes(page));
+            return Progress::Done;
+        };
+        for (member, (_, page)) in &mut self.pages {
+            for (_, key, value) in page.changes.drain(..) {
+                let record = value.open(&key).map(|record| (*member, record));
+                self.keys.entry(key).or_default().logged.extend(record);
+            }
+        }
+        self.prepare_snapshots();
+        if self.open.is_empty() {
+            return self.report(next, env);
+        }
+        self.next = Some(next);
+        self.ask(env)
+    }
+
+    /// Begins the second round.
+    fn prepare_snapshots(&mut self) {
+        let mut keys_of: BTreeMap<NodeId, Vec<Bytes>> = BTreeMap::new();
+        for key in self.keys.keys() {
+            for owner in self.view.ring().owners(Slot::of_key(key)) {
+                keys_of.entry(*owner).or_default().push(key.clone());
+            }
+        }
+        self.quorum = RingQuorum::new(self.view.owner_sets());
+        self.open.clear();
+        for (member, (directory, page)) in &self.pages {
+            if let Some(keys) = keys_of.remove(member) {
+                self.open
+                    .insert(*member, (Some(*directory), HistoryQuery::Snapshot { at: page.after, keys }));
+            } else {
+                self.quorum.accept(*member);
+            }
+        }
+    }
+
+    fn report(&mut self, cursor: WatchCursor, env: &mut ReplicationEnv<'_>) -> Progress {
+        let has_gap = |owner| {
+            self.cursor
+                .iter()
+                .chain([&cursor])
+                .any(|cursor| cursor::of_member(cursor, owner).gap_at.is_some())
+        };
+        let (mut changes, mut undecided, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for (key, versions) in std::mem::take(&mut self.keys) {
+            let mut report = versions.report(self.view.ring().owners(Slot::of_key(&key)), has_gap);
+            let mut at = Timestamp::default();
+            for state in report.states {
+                bytes += key.len() as u64 + state.encoded_len();
+                if bytes > ANSWER_BYTES_MAX {
+                    report.is_undecided = true;
+                    break;
+                }
+                at = at.max(written_at(&state));
+                changes.push((at, KeyChange::new(key.clone(), shown(Some(&state), &key, Vec::new(), env))));
+            }
+            if report.is_undecided {
+                undecided.push(key);
+            }
+        }
+        // Stable, so the states of one key keep their order.
+        changes.sort_by_key(|(at, _)| *at);
+        let changes = changes.into_iter().map(|(_, change)| change).collect();
+        let has_more = self.pages.values().any(|(_, page)| page.through < page.end);
+        env.answer(
+            self.origin,
+            Answer::Changes(ChangePage { changes, undecided, cursor, is_reset: false, has_more }),
+        );
+        Progress::Done
+    }
+
+    fn fail(&self, code: Code, env: &mut ReplicationEnv<'_>) -> Progress {
+        let is_missing = |member: &NodeId| code == Code::Timeout || !env.node.can_reach(*member);
+        let missing: Vec<String> =
+            self.quorum.unanswered().filter(is_missing).map(|member| env.node.peers.name(member)).collect();
+        let message = format!(
+            "a watch needs a majority of the owners of every slot, and {} gets no answer from {}: they cannot be reached, \
+             or run a version of Starling without watches",
+            env.node.peers.name(env.node.id),
+            missing.join(", "),
+        );
+        env.answer(self.origin, Answer::Refused(Problem::new(code, message)));
+        Progress::Done
+    }
+}
+
+impl Operation for Poll {
+    fn handle(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> Progress {
+        let now = env.node.now.monotonic;
+        match event {
+            Event::History { from, directory, reply } => self.on_reply(from, directory, reply, env),
+            Event::Deadline if now >= self.deadline => self.fail(Code::Timeout, env),
+            Event::Deadline if now >= self.resend_at && self.quorum.is_reached() => self.end_round(env),
+            Event::Deadline if now >= self.resend_at => self.ask(env),
+            _ => Progress::Pending,
+        }
+    }
+
+    fn due(&self) -> Moment {
+        self.resend_at.min(self.deadline)
+    }
+}
+
+/// Ends all pages at the time at which the first incomplete one ends. Otherwise the short log of an owner that was away
+/// would show the last state of a key before the other logs have shown the earlier ones.
+fn align(pages: &mut Pages) {
+    let time =
+        |(_, key, value): &(Lsn, Bytes, StoredValue)| value.open(key).ok().map(|record| written_at(&record));
+    let incomplete = pages.values().filter(|(_, page)| page.through < page.end);
+    let Some(end) = incomplete.filter_map(|(_, page)| page.changes.iter().map(time).max()).min() else {
+        return;
+    };
+    for (_, page) in pages.values_mut() {
+        if let Some(first_later) = page.changes.iter().position(|change| time(change) > end) {
+            page.through = Lsn(page.changes[first_later].0.0.saturating_sub(1));
+            page.changes.truncate(first_later);
+        }
+    }
+}

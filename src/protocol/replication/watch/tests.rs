@@ -1,0 +1,99 @@
+use super::super::harness::{B, C, OWN};
+use super::DuplicateFilter;
+use super::versions::KeyVersions;
+use crate::protocol::causality::{
+    Applied, Change, ClusterSecret, ConditionalWrite, ContextToken, Dot, Guard, OperationId, Put, Record,
+};
+use crate::protocol::consensus::Ballot;
+use crate::protocol::id::{Actor, NodeId, ReapEpoch};
+use crate::protocol::rng::Rng;
+use crate::protocol::time::{Timestamp, WallTime};
+use crate::protocol::wire::client::ReadAnswer;
+
+/// The record after another actor has replaced its values by the number `at`.
+fn put(old: &Record, at: u64) -> Record {
+    let put = Put {
+        context: old.context().clone(),
+        dot: Dot { actor: Actor(at), at: Timestamp(at) },
+        value: Some(at.to_string().into()),
+        operation: OperationId { started: WallTime(at), nonce: at },
+        base: None,
+        age: Default::default(),
+        limits: Default::default(),
+        expires: None,
+        adds: None,
+    };
+    let Applied::Changed { record, .. } = Record::apply(&Change::Put(put), Some(old)) else { panic!() };
+    record
+}
+
+fn ballot(round: u64) -> Ballot {
+    Ballot { round, actor: Actor(1) }
+}
+
+/// The state of a register after the ballot has written its number.
+fn swap(old: &Record, round: u64) -> Record {
+    let operation = OperationId { started: WallTime(round), nonce: round };
+    let value = Some(round.to_string().into());
+    let write = ConditionalWrite { guard: Guard::Nothing, value, expires: None, operation, is_retry: false };
+    old.next_state(ballot(round), Some(&write), WallTime(0)).0
+}
+
+/// The reported states, and `?` for a read. `before` is of the owners `OWN`, `B` and `C`, as far as they answer.
+fn report(before: &[&Record], logged: &[(NodeId, &Record)]) -> String {
+    let owners = [OWN, B, C];
+    let versions = KeyVersions {
+        before: owners.into_iter().zip(before.iter().copied().cloned()).collect(),
+        logged: logged.iter().map(|(node, record)| (*node, (*record).clone())).collect(),
+    };
+    let report = versions.report(&owners, |_| false);
+    let states = report.states.iter().map(|state| String::from_utf8(state.values().join(&b'+')).unwrap());
+    states.chain(report.is_undecided.then(|| "?".to_owned())).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn logs_are_merged_in_causal_order_and_repairs_are_no_news() {
+    let none = &Record::default();
+    let (one, rival) = (&put(none, 5), &put(none, 7));
+    // Its clock is behind.
+    let two = &put(one, 2);
+    assert_eq!(report(&[none; 3], &[(OWN, two), (B, one), (B, two), (C, one)]), "5 2");
+    assert_eq!(report(&[two, two, none], &[(C, one), (C, two)]), "");
+    assert_eq!(report(&[two, none], &[(B, one)]), "2", "never older than what an owner had");
+    assert_eq!(report(&[one, one, none], &[(C, rival)]), "5+7");
+    assert_eq!(report(&[none], &[(OWN, one)]), "?", "one owner does not know what was reported");
+    assert_eq!(report(&[none; 3], &[(NodeId(99), one)]), "?", "a hint may predate a reaped delete");
+}
+
+#[test]
+fn only_chosen_states_of_a_register_are_reported() {
+    let first = &swap(&Record::default(), 1);
+    let (dropped, third) = (&swap(first, 2), &swap(first, 3));
+    let fourth = &swap(third, 4);
+    let late_vote = &dropped.merged(&Record::promise(ballot(3), ReapEpoch::default()));
+    assert_eq!(report(&[first; 3], &[(OWN, dropped)]), "");
+    assert_eq!(report(&[first; 2], &[(OWN, dropped)]), "?", "the silent owner may have voted");
+    assert_eq!(report(&[first; 3], &[(OWN, dropped), (B, late_vote)]), "?");
+    assert_eq!(report(&[first; 3], &[(OWN, dropped), (B, third), (B, fourth), (C, fourth)]), "3 4");
+}
+
+#[test]
+fn filter_drops_repeated_and_older_states() {
+    let (mut filter, secret) = (DuplicateFilter::default(), ClusterSecret::draw(&mut Rng::from_number(1)));
+    let admit = |record: &Record| {
+        let state = ReadAnswer {
+            available: true,
+            values: record.distinct_values(),
+            deleted: false,
+            context: Some(ContextToken::seal(record.context(), b"k", &secret)),
+            replies: Vec::new(),
+            problem: None,
+            expires: None,
+        };
+        filter.admit(b"k", &state)
+    };
+    let reaped = &Record::default();
+    let one = &put(reaped, 1);
+    let two = &put(one, 2);
+    assert_eq!([one, one, two, one, reaped, reaped].map(admit), [true, false, true, false, true, false]);
+}

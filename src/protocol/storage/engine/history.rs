@@ -1,0 +1,55 @@
+//! Answers questions about the latest changes.
+
+use bytes::Bytes;
+
+use super::super::history::{HistoryQuery, HistoryReply};
+use super::super::op::{Lsn, Stored};
+use super::super::store::{Store, StoreError, StoredValue};
+use super::Engine;
+use crate::protocol::causality::Record;
+#[cfg(test)]
+use crate::protocol::planted::{self, Planted};
+use crate::protocol::ring::slot::Slot;
+
+/// A snapshot ends after this many bytes of records.
+const SNAPSHOT_BYTES_MAX: u64 = 4 << 20;
+
+impl<S: Store> Engine<S> {
+    /// Sets the memory for the history of changes, in bytes.
+    pub fn set_history_bytes(&mut self, bytes: u64) {
+        self.history.set_bytes_max(bytes);
+    }
+
+    pub(super) fn query_history(&self, query: HistoryQuery) -> Result<HistoryReply, StoreError> {
+        Ok(match query {
+            HistoryQuery::Changes { after, prefix, changes_max } => {
+                HistoryReply::Changes(self.history.page(after, self.synced, &prefix, changes_max))
+            }
+            HistoryQuery::Snapshot { at, keys } => HistoryReply::Snapshot(self.snapshot(at, keys)?),
+        })
+    }
+
+    fn snapshot(&self, at: Lsn, keys: Vec<Bytes>) -> Result<Vec<(Bytes, StoredValue)>, StoreError> {
+        #[cfg(test)]
+        let at = if planted::is(Planted::WatchComparesWithPresent) { self.last } else { at };
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        let Some(mut replaced) = self.history.replaced_since(at, &keys) else { return Ok(found) };
+        for key in keys {
+            let record = match replaced.remove(&key) {
+                Some(record) => record,
+                None => match self.current(Slot::of_key(&key), &key)?.stored {
+                    Stored::Present(record) => record,
+                    Stored::Absent => Record::default(),
+                    Stored::Lost => continue,
+                },
+            };
+            let value = StoredValue::seal(&key, &record);
+            found.push((key, value));
+            bytes += record.encoded_len();
+            if bytes >= SNAPSHOT_BYTES_MAX {
+                break;
+            }
+        }
+        Ok(found)
+    }
+}

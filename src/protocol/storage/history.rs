@@ -1,0 +1,230 @@
+//! The latest changes of a node's records, in the order of its log. Watches read them.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::log::Entry;
+use super::op::Lsn;
+use super::store::StoredValue;
+use crate::protocol::causality::Record;
+use crate::protocol::ring::slot::Slot;
+use crate::protocol::ring::slot_set::SlotSet;
+
+/// The default memory of a history.
+pub const HISTORY_BYTES: u64 = 32 << 20;
+
+/// A page ends after this many bytes of keys and records.
+const PAGE_BYTES_MAX: usize = 256 << 10;
+
+/// Approximate memory of a change, and of a decoded record, beyond their bytes.
+const OVERHEAD_BYTES: (u64, u64) = (160, 320);
+
+/// A question about the history of one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HistoryQuery {
+    /// The durable changes behind a position.
+    Changes {
+        /// The position; `None` asks only where the history ends.
+        after: Option<Lsn>,
+        /// The beginning of the keys.
+        prefix: Bytes,
+        /// The most changes.
+        changes_max: usize,
+    },
+    /// The records that keys had at a position.
+    Snapshot {
+        /// The position.
+        at: Lsn,
+        /// The keys.
+        keys: Vec<Bytes>,
+    },
+}
+
+/// The answer to a [`HistoryQuery`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HistoryReply {
+    /// Answers `Changes`.
+    Changes(HistoryPage),
+    /// Answers `Snapshot`. An absent key has the empty record. Keys are left out if their records are damaged, no longer
+    /// known, or too large together.
+    Snapshot(Vec<(Bytes, StoredValue)>),
+}
+
+/// Consecutive changes of one node. Removals are left out: clients cannot see them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryPage {
+    /// The page begins behind this position.
+    pub after: Lsn,
+    /// Whether the history does not have the position that was asked for. The page then begins at its end.
+    pub has_gap: bool,
+    /// Position, key and new record of each change.
+    pub changes: Vec<(Lsn, Bytes, StoredValue)>,
+    /// The page has every change up to this position.
+    pub through: Lsn,
+    /// The end of the synced log.
+    pub end: Lsn,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct LoggedChange {
+    lsn: Lsn,
+    slot: Slot,
+    key: Bytes,
+    /// `None` if the key was absent, or was last written before the history that a start has read.
+    old: Option<Record>,
+    /// `None` if the key was removed.
+    new: Option<StoredValue>,
+    /// Approximate memory.
+    bytes: u64,
+}
+
+/// The tail of the log in memory, with the record that each entry replaced. A start reads it back from the segments that
+/// the log still has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChangeHistory {
+    changes: VecDeque<LoggedChange>,
+    /// Every change behind this position is in `changes`.
+    floor: Lsn,
+    bytes: u64,
+    bytes_max: u64,
+}
+
+impl Default for ChangeHistory {
+    fn default() -> ChangeHistory {
+        ChangeHistory { changes: VecDeque::new(), floor: Lsn(0), bytes: 0, bytes_max: HISTORY_BYTES }
+    }
+}
+
+impl ChangeHistory {
+    /// Sets the limit of its memory, and drops the oldest changes beyond it.
+    pub fn set_bytes_max(&mut self, bytes: u64) {
+        self.bytes_max = bytes;
+        self.shrink();
+    }
+
+    /// The log has no entries up to this position any more.
+    pub(super) fn begin_after(&mut self, floor: Lsn) {
+        self.floor = floor;
+    }
+
+    pub(super) fn push(
+        &mut self,
+        lsn: Lsn,
+        slot: Slot,
+        key: Bytes,
+        old: Option<Record>,
+        new: Option<StoredValue>,
+    ) {
+        let bytes = (OVERHEAD_BYTES.0 + key.len() as u64)
+            + old.as_ref().map_or(0, |old| OVERHEAD_BYTES.1 + old.encoded_len())
+            + new.as_ref().map_or(0, |new| new.as_bytes().len() as u64);
+        self.bytes += bytes;
+        self.changes.push_back(LoggedChange { lsn, slot, key, old, new, bytes });
+        self.shrink();
+    }
+
+    /// Adds an entry of the log, which does not state the record that it replaced.
+    pub(super) fn push_entry(&mut self, lsn: Lsn, entry: &Entry) {
+        match entry {
+            Entry::Put { slot, key, value, .. } => {
+                self.push(lsn, *slot, key.clone(), None, Some(value.clone()))
+            }
+            Entry::Removed { slot, key, .. } => self.push(lsn, *slot, key.clone(), None, None),
+            Entry::Meta(_) | Entry::Checkpoint(_) | Entry::Mended { .. } => {}
+        }
+    }
+
+    /// After the last [`push_entry`](ChangeHistory::push_entry): finds what each entry replaced among the earlier ones.
+    pub(super) fn link_entries(&mut self) {
+        let mut newest = BTreeMap::new();
+        self.bytes = 0;
+        for LoggedChange { lsn, slot, key, new, .. } in std::mem::take(&mut self.changes) {
+            let old = newest.insert(key.clone(), new.clone()).flatten().and_then(|old| old.open(&key).ok());
+            self.push(lsn, slot, key, old, new);
+        }
+    }
+
+    fn shrink(&mut self) {
+        while self.bytes > self.bytes_max
+            && let Some(oldest) = self.changes.pop_front()
+        {
+            self.bytes -= oldest.bytes;
+            self.floor = oldest.lsn;
+        }
+    }
+
+    fn after(&self, position: Lsn) -> impl Iterator<Item = &LoggedChange> {
+        self.changes.range(self.changes.partition_point(|change| change.lsn <= position)..)
+    }
+
+    /// The changes behind `after`, up to `synced`: a crash takes later ones back, and uses their positions again.
+    pub(super) fn page(
+        &self,
+        after: Option<Lsn>,
+        synced: Lsn,
+        prefix: &[u8],
+        changes_max: usize,
+    ) -> HistoryPage {
+        let known = after.filter(|after| (self.floor..=synced).contains(after));
+        let (after, has_gap) = (known.unwrap_or(synced), known.is_none());
+        let mut page = HistoryPage { after, has_gap, changes: Vec::new(), through: synced, end: synced };
+        let mut bytes = 0;
+        for change in self.after(after).take_while(|change| change.lsn <= synced) {
+            let Some(new) = change.new.as_ref().filter(|_| change.key.starts_with(prefix)) else { continue };
+            page.changes.push((change.lsn, change.key.clone(), new.clone()));
+            bytes += change.key.len() + new.as_bytes().len();
+            if page.changes.len() >= changes_max || bytes >= PAGE_BYTES_MAX {
+                page.through = change.lsn;
+                break;
+            }
+        }
+        page
+    }
+
+    /// The records at a position of those keys that have changed since; `None` if the history does not reach back to it.
+    pub(super) fn replaced_since(&self, position: Lsn, keys: &[Bytes]) -> Option<BTreeMap<&Bytes, Record>> {
+        let slots: SlotSet = keys.iter().map(|key| Slot::of_key(key)).collect();
+        let mut replaced = BTreeMap::new();
+        for change in self.after(position).filter(|change| slots.contains(change.slot)) {
+            replaced.entry(&change.key).or_insert_with(|| change.old.clone().unwrap_or_default());
+        }
+        (position >= self.floor).then_some(replaced)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn history(keys: &[&'static str]) -> ChangeHistory {
+        let mut history = ChangeHistory::default();
+        for (lsn, key) in (1..).zip(keys) {
+            let key = Bytes::from(*key);
+            let new = StoredValue::seal(&key, &Record::default());
+            history.push(Lsn(lsn), Slot::of_key(&key), key, None, Some(new));
+        }
+        history
+    }
+
+    #[test]
+    fn page_has_the_durable_changes_of_its_prefix() {
+        let history = history(&["a1", "b", "a2", "a3", "b", "a4"]);
+        let page = |after, changes_max| {
+            let page = history.page(Some(Lsn(after)), Lsn(5), b"a", changes_max);
+            (page.changes.iter().map(|change| change.0.0).collect::<Vec<_>>(), page.through.0)
+        };
+        assert_eq!(page(0, 2), (vec![1, 3], 3));
+        assert_eq!(page(3, 2), (vec![4], 5));
+    }
+
+    #[test]
+    fn position_outside_of_the_history_is_a_gap() {
+        let mut history = history(&["a", "b", "c", "d"]);
+        history.set_bytes_max(history.bytes / 2);
+        let has_gap = |after| history.page(Some(Lsn(after)), Lsn(4), b"", 9).has_gap;
+        assert_eq!([1, 2, 4, 5].map(has_gap), [true, false, false, true]);
+        assert!(history.replaced_since(Lsn(1), &[]).is_none());
+    }
+}
