@@ -81,7 +81,10 @@ impl StatusArgs {
             return format!("{nodes}\n{}", to_line(&health.json()));
         }
         *most = if health.debt_keys() == 0 { 0 } else { health.debt_keys().max(*most) };
-        format!("{nodes}\n\n{}", health.lines(if self.watch.is_some() { *most } else { 0 }))
+        let mut lines =
+            vec![nodes, String::new(), health.lines(if self.watch.is_some() { *most } else { 0 })];
+        lines.extend(staleness_line(&answers));
+        lines.join("\n")
     }
 }
 
@@ -144,6 +147,20 @@ pub(crate) fn render(answers: &[(Name, Result<Status, Problem>)], json: bool) ->
         }
     }
     columns.text()
+}
+
+/// How often reads of one owner were stale; `None` if none was sampled.
+fn staleness_line(answers: &Answers) -> Option<String> {
+    let sum =
+        |name| answers.iter().filter_map(|(_, answer)| counter(answer.as_ref().ok()?, name)).sum::<u64>();
+    let (compared, stale) = (sum("staleness_reads_compared"), sum("staleness_reads_stale"));
+    let percent = 100.0 * stale as f64 / compared.max(1) as f64;
+    let line =
+        format!("staleness: {stale} of {compared} sampled reads with r=one were stale ({percent:.1} %)");
+    match sum("staleness_reads_unanswered") {
+        0 => (compared > 0).then_some(line),
+        unanswered => Some(format!("{line}; for {unanswered} more no majority answered")),
+    }
 }
 
 /// The state of a node, for people.

@@ -138,6 +138,8 @@ pub struct ReplicationConfig {
     pub resend_after: Duration,
     /// The least time before a slow replica is hedged by asking another one. Default 5 ms.
     pub hedge_min: Duration,
+    /// Reads of one owner, in a thousand, that are compared with a majority behind the answer. Default 10.
+    pub staleness_sample_per_mille: u32,
 }
 
 impl Default for ReplicationConfig {
@@ -146,6 +148,7 @@ impl Default for ReplicationConfig {
             requests_max: 4_096,
             resend_after: Duration::from_millis(250),
             hedge_min: Duration::from_millis(5),
+            staleness_sample_per_mille: 10,
         }
     }
 }

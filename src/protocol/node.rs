@@ -50,6 +50,7 @@ use crate::protocol::replication::coordinator::Coordinator;
 use crate::protocol::replication::dot_issuer::DotIssuer;
 use crate::protocol::replication::env::ReplicationEnv;
 use crate::protocol::replication::latency::Latency;
+use crate::protocol::replication::staleness::Staleness;
 use crate::protocol::ring::entry::Entry;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::ring::view::RingView;
@@ -156,6 +157,7 @@ struct Counts {
     fetched: u64,
     /// How often the node has replaced its actor.
     actor_changes: u64,
+    staleness: Staleness,
 }
 
 impl Node {
@@ -402,6 +404,7 @@ impl Node {
             dots: &mut self.dot_issuer,
             ballots: &mut self.ballots,
             additions: &mut self.additions,
+            staleness: &mut self.counts.staleness,
             latency: &mut self.latency,
             unresponsive: &mut self.unresponsive,
             hint_holders: &mut self.hint_holders,

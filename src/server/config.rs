@@ -4,19 +4,19 @@
 //! `deploy/node.example.toml`. A flag overrides the file. An unknown name is an error that lists the known ones: a
 //! misspelt setting that is ignored would be noticed only when it is needed.
 
+mod tables;
+
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 
+pub use self::tables::*;
 use super::disk::DiskOptions;
 use super::host_names::{self, HostNames, Resolver};
-use crate::protocol::config::{
-    ExchangeConfig, HintConfig, Limits, MembershipConfig, NodeConfig, ReplicationConfig,
-};
+use crate::protocol::config::NodeConfig;
 use crate::protocol::ring::entry::Name;
 use crate::protocol::ring::member::{Weight, Zone};
 use crate::protocol::ring::replicas::Replicas;
@@ -160,131 +160,6 @@ pub struct Settings {
     /// Hints for owners that cannot be reached.
     #[serde(default)]
     pub hints: HintSettings,
-}
-
-macro_rules! settings_table {
-    ($(#[$meta:meta])* $name:ident { $($(#[$field_meta:meta])* $field:ident: $type:ty),+ $(,)? }) => {
-        $(#[$meta])*
-        #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-        #[serde(deny_unknown_fields)]
-        pub struct $name {
-            $($(#[$field_meta])* pub $field: Option<$type>),+
-        }
-
-        impl $name {
-            fn or(self, other: $name) -> $name {
-                $name { $($field: self.$field.or(other.$field)),+ }
-            }
-        }
-    };
-}
-
-settings_table! {
-    /// The table `[log]`; see [`LogConfig`].
-    LogSettings {
-        /// `text` or `json`.
-        format: LogFormat,
-        /// A level, or filter directives.
-        level: String,
-    }
-}
-settings_table! {
-    /// The table `[disk]`; see [`DiskOptions`].
-    DiskSettings {
-        /// Size of a log segment in bytes.
-        segment_bytes: u64,
-        /// Bytes of log after which a checkpoint is made.
-        checkpoint_bytes: u64,
-        /// Time after which a checkpoint is made.
-        checkpoint_interval_ms: u64,
-        /// Memory of new records above which they are written to the store.
-        memtable_bytes: u64,
-        /// Memory of new records above which updates are refused.
-        backlog_bytes_max: u64,
-        /// Free bytes on the file system below which writes are refused.
-        free_space_floor_bytes: u64,
-        /// Memory for memtable, record cache and sled's pages, in bytes.
-        cache_bytes: u64,
-        /// Memory for the latest changes, from which watches resume.
-        history_bytes: u64,
-        /// Size in bytes from which on a record is stored in a file of its own.
-        large_record_bytes: u64,
-        /// Size of the store, in percent of the live data, above which it is rewritten.
-        compact_percent: u64,
-        /// Size of the store in bytes below which it is never rewritten.
-        compact_floor_bytes: u64,
-        /// Live data copied per second while the store is rewritten.
-        compact_bytes_per_second: u64,
-        /// Live data read per second by the scrub.
-        scrub_bytes_per_second: u64,
-    }
-}
-settings_table! {
-    /// The table `[limits]`; see [`Limits`].
-    LimitSettings {
-        /// Maximum length of a key in bytes.
-        key_bytes_max: usize,
-        /// Maximum length of a value in bytes.
-        value_bytes_max: usize,
-        /// Maximum size of a record in bytes.
-        record_bytes_max: u64,
-        /// Maximum number of concurrent values of a key.
-        siblings_max: usize,
-        /// Maximum number of actors in a context.
-        context_entries_max: usize,
-    }
-}
-settings_table! {
-    /// The table `[membership]`; see [`MembershipConfig`].
-    MembershipSettings {
-        /// Interval between two rounds of gossip.
-        period_ms: u64,
-        /// Number of nodes that monitor each node.
-        observers: usize,
-        /// Silence of a node after which it is probed through other nodes.
-        silence_max_ms: u64,
-        /// Time from the suspicion of a node until it counts as down.
-        suspicion_ms: u64,
-        /// Number of members that left or died and are still remembered.
-        book_max: usize,
-    }
-}
-settings_table! {
-    /// The table `[replication]`; see [`ReplicationConfig`].
-    ReplicationSettings {
-        /// Maximum number of concurrent requests.
-        requests_max: usize,
-        /// Time after which an unanswered message is sent again.
-        resend_after_ms: u64,
-        /// Minimum time after which a read from a slow replica is hedged.
-        hedge_min_ms: u64,
-    }
-}
-
-settings_table! {
-    /// The table `[exchange]`; see [`ExchangeConfig`].
-    ExchangeSettings {
-        /// Interval between two exchanges with an owner that had equal contents.
-        cycle_ms: u64,
-        /// Maximum number of records sent per second.
-        keys_per_second: u64,
-        /// Maximum number of bytes sent per second.
-        bytes_per_second: u64,
-    }
-}
-
-settings_table! {
-    /// The table `[hints]`; see [`HintConfig`].
-    HintSettings {
-        /// Maximum size of all hints in bytes.
-        bytes_max: u64,
-        /// Maximum size of the hints for one owner in bytes.
-        bytes_per_target_max: u64,
-        /// Interval between two checks for hints that can be replayed.
-        replay_every_ms: u64,
-        /// Maximum number of hints replayed after each check.
-        replay_batch: usize,
-    }
 }
 
 /// The configuration cannot be used. Nothing was started.
@@ -436,135 +311,6 @@ impl Settings {
                 format: self.log.format.unwrap_or(log.format),
                 level: self.log.level.unwrap_or(log.level),
             },
-        })
-    }
-}
-
-impl LimitSettings {
-    fn resolve(self) -> Result<Limits, ConfigError> {
-        let default = Limits::default();
-        let limits = Limits {
-            key_bytes_max: self.key_bytes_max.unwrap_or(default.key_bytes_max),
-            value_bytes_max: self.value_bytes_max.unwrap_or(default.value_bytes_max),
-            record_bytes_max: self.record_bytes_max.unwrap_or(default.record_bytes_max),
-            siblings_max: self.siblings_max.unwrap_or(default.siblings_max),
-            context_entries_max: self.context_entries_max.unwrap_or(default.context_entries_max),
-        };
-        limits.check().map_err(|reason| ConfigError::Setting { setting: "limits", reason })?;
-        Ok(limits)
-    }
-}
-
-impl MembershipSettings {
-    fn resolve(self) -> Result<MembershipConfig, ConfigError> {
-        let default = MembershipConfig::default();
-        if self.period_ms == Some(0) || self.observers == Some(0) {
-            let reason = "period_ms and observers are at least 1".to_owned();
-            return Err(ConfigError::Setting { setting: "membership", reason });
-        }
-        let period = self.period_ms.map_or(default.period, Duration::from_millis);
-        let silence_max = self.silence_max_ms.map_or(default.silence_max, Duration::from_millis);
-        if silence_max < period {
-            let reason = format!(
-                "silence_max_ms is {} and has to be at least period_ms = {}, or nobody is ever heard often enough to count \
-                 as reachable",
-                silence_max.as_millis(),
-                period.as_millis()
-            );
-            return Err(ConfigError::Setting { setting: "membership", reason });
-        }
-        Ok(MembershipConfig {
-            period,
-            observers: self.observers.unwrap_or(default.observers),
-            silence_max,
-            suspicion: self.suspicion_ms.map_or(default.suspicion, Duration::from_millis),
-            book_max: self.book_max.unwrap_or(default.book_max),
-        })
-    }
-}
-
-impl ReplicationSettings {
-    fn resolve(self) -> Result<ReplicationConfig, ConfigError> {
-        let default = ReplicationConfig::default();
-        if self.requests_max == Some(0) || self.resend_after_ms == Some(0) {
-            let reason = "requests_max and resend_after_ms are at least 1".to_owned();
-            return Err(ConfigError::Setting { setting: "replication", reason });
-        }
-        Ok(ReplicationConfig {
-            requests_max: self.requests_max.unwrap_or(default.requests_max),
-            resend_after: self.resend_after_ms.map_or(default.resend_after, Duration::from_millis),
-            hedge_min: self.hedge_min_ms.map_or(default.hedge_min, Duration::from_millis),
-        })
-    }
-}
-
-impl ExchangeSettings {
-    fn resolve(self) -> Result<ExchangeConfig, ConfigError> {
-        let default = ExchangeConfig::default();
-        if [self.cycle_ms, self.keys_per_second, self.bytes_per_second].contains(&Some(0)) {
-            let reason = "cycle_ms, keys_per_second and bytes_per_second are at least 1".to_owned();
-            return Err(ConfigError::Setting { setting: "exchange", reason });
-        }
-        Ok(ExchangeConfig {
-            cycle: self.cycle_ms.map_or(default.cycle, Duration::from_millis),
-            keys_per_second: self.keys_per_second.unwrap_or(default.keys_per_second),
-            bytes_per_second: self.bytes_per_second.unwrap_or(default.bytes_per_second),
-        })
-    }
-}
-
-impl HintSettings {
-    fn resolve(self) -> Result<HintConfig, ConfigError> {
-        let default = HintConfig::default();
-        let wrong = |reason: &str| ConfigError::Setting { setting: "hints", reason: reason.to_owned() };
-        if self.replay_every_ms == Some(0) || self.replay_batch == Some(0) {
-            return Err(wrong(
-                "replay_every_ms and replay_batch are at least 1; bytes_max = 0 keeps no hints",
-            ));
-        }
-        let bytes_max = self.bytes_max.unwrap_or(default.bytes_max);
-        if self.bytes_per_target_max.is_some_and(|bytes| bytes > bytes_max) {
-            return Err(wrong("bytes_per_target_max is at most bytes_max"));
-        }
-        Ok(HintConfig {
-            bytes_max,
-            bytes_per_target_max: self.bytes_per_target_max.unwrap_or(bytes_max / 2),
-            replay_every: self.replay_every_ms.map_or(default.replay_every, Duration::from_millis),
-            replay_batch: self.replay_batch.unwrap_or(default.replay_batch),
-        })
-    }
-}
-
-impl DiskSettings {
-    fn resolve(self) -> Result<DiskOptions, ConfigError> {
-        let default = DiskOptions::default();
-        if self.segment_bytes.is_some_and(|bytes| bytes < 64 << 10) {
-            let reason = "a segment of the log has at least 65536 bytes".to_owned();
-            return Err(ConfigError::Setting { setting: "disk.segment_bytes", reason });
-        }
-        if self.compact_bytes_per_second == Some(0) {
-            let reason = "a store is copied at some pace; compact_percent = 0 never rewrites it".to_owned();
-            return Err(ConfigError::Setting { setting: "disk.compact_bytes_per_second", reason });
-        }
-        Ok(DiskOptions {
-            segment_bytes: self.segment_bytes.unwrap_or(default.segment_bytes),
-            checkpoint_bytes: self.checkpoint_bytes.unwrap_or(default.checkpoint_bytes),
-            checkpoint_interval: self
-                .checkpoint_interval_ms
-                .map_or(default.checkpoint_interval, Duration::from_millis),
-            memtable_bytes: self.memtable_bytes.unwrap_or(default.memtable_bytes),
-            backlog_bytes_max: self.backlog_bytes_max.unwrap_or(default.backlog_bytes_max),
-            free_space_floor: self.free_space_floor_bytes.unwrap_or(default.free_space_floor),
-            cache_bytes: self.cache_bytes.unwrap_or(default.cache_bytes),
-            history_bytes: self.history_bytes.unwrap_or(default.history_bytes),
-            large_record_bytes: self.large_record_bytes.unwrap_or(default.large_record_bytes),
-            compact_percent: self.compact_percent.unwrap_or(default.compact_percent),
-            compact_floor_bytes: self.compact_floor_bytes.unwrap_or(default.compact_floor_bytes),
-            compact_bytes_per_second: self
-                .compact_bytes_per_second
-                .unwrap_or(default.compact_bytes_per_second),
-            scrub_bytes_per_second: self.scrub_bytes_per_second.unwrap_or(default.scrub_bytes_per_second),
-            ..default
         })
     }
 }

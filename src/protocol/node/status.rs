@@ -119,6 +119,9 @@ impl Node {
             ("slots_refilled", recovery.slots_refilled),
             ("slots_refilling", slots.incomplete().len() as u64),
             ("slots_synchronising", self.antientropy.unsynchronised().len() as u64),
+            ("staleness_reads_compared", self.counts.staleness.compared),
+            ("staleness_reads_stale", self.counts.staleness.stale),
+            ("staleness_reads_unanswered", self.counts.staleness.unanswered),
             ("writes", self.counts.writes),
         ];
         let unsynchronised = self.antientropy.unsynchronised();

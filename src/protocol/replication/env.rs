@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::additions::RecentAdditions;
 use super::dot_issuer::DotIssuer;
 use super::latency::Latency;
+use super::staleness::Staleness;
 use crate::protocol::causality::{ClusterSecret, Record};
 use crate::protocol::config::{CLOCK_SKEW_MAX, Limits, ReplicationConfig};
 use crate::protocol::consensus::BallotIssuer;
@@ -64,6 +65,8 @@ pub struct ReplicationEnv<'a> {
     pub additions: &'a mut RecentAdditions,
     /// How long replicas take to answer reads.
     pub latency: &'a mut Latency,
+    /// How often reads of one owner were stale.
+    pub staleness: &'a mut Staleness,
     /// Nodes that seemed reachable and did not answer in time: the failure detector probes them at once.
     pub unresponsive: &'a mut Vec<NodeId>,
     /// The durable register of the nodes that may keep hints of this node's slots.

@@ -9,6 +9,7 @@ use super::env::{Origin, ReplicationEnv};
 use super::quorum::{Quorum, QuorumStatus};
 use super::quorum_read::{MergedReplies, QuorumRead};
 use super::register::{RegisterProposer, Step};
+use super::staleness::StalenessCheck;
 use crate::protocol::causality::{Applied, ContextToken, Dot, Record, Refusal};
 use crate::protocol::disk_tracker::DiskPurpose;
 use crate::protocol::id::{NodeId, ReapEpoch, RequestId};
@@ -16,7 +17,7 @@ use crate::protocol::local_node::RecordAtEpoch;
 #[cfg(test)]
 use crate::protocol::planted::{self, Planted};
 use crate::protocol::slots::table::SlotStatus;
-use crate::protocol::time::{Moment, Timestamp};
+use crate::protocol::time::{Moment, Timestamp, WallTime};
 use crate::protocol::wire::client::{Answer, Code, Level, Problem, Read, ReadAnswer};
 use crate::protocol::wire::peer::PeerRefusal;
 
@@ -37,6 +38,10 @@ pub(super) struct Get {
     state: State,
     /// How often the key was read again, because a register was about to change.
     rereads: u32,
+    /// In node time.
+    started: WallTime,
+    /// Goes on after the answer.
+    check: Option<Box<StalenessCheck>>,
 }
 
 /// How often a register that is about to change is read again before the change is stopped by a higher ballot.
@@ -78,7 +83,8 @@ impl Get {
         match QuorumRead::start(request, &read.key, read.r, env) {
             Ok(reading) => {
                 let state = State::Reading(reading);
-                Some(Get { request, origin, read, deadline, state, rereads: 0 })
+                let started = env.node.node_time();
+                Some(Get { request, origin, read, deadline, state, rereads: 0, started, check: None })
             }
             Err(problem) => {
                 env.answer(origin, Answer::Read(unavailable(problem)));
@@ -229,14 +235,19 @@ impl Get {
     }
 
     fn answer(
-        &self,
+        &mut self,
         record: Option<&Record>,
         replies: Vec<NodeId>,
         env: &mut ReplicationEnv<'_>,
     ) -> Progress {
+        let is_of_one_owner = replies.len() == 1 && !self.is_majority_read(env);
         let answer = shown(record, &self.read.key, replies, env);
         env.answer(self.origin, Answer::Read(answer));
-        Progress::Done
+        if is_of_one_owner {
+            self.check =
+                StalenessCheck::sample(self.request, &self.read.key, record, self.started, env).map(Box::new);
+        }
+        if self.check.is_some() { Progress::Replaced } else { Progress::Done }
     }
 
     fn fail(&self, problem: Problem, env: &mut ReplicationEnv<'_>) -> Progress {
@@ -381,6 +392,10 @@ impl Operation for Get {
             }
             _ => Progress::Pending,
         }
+    }
+
+    fn replacement(&mut self) -> Option<Box<dyn Operation>> {
+        Some(self.check.take()?)
     }
 
     fn due(&self) -> Moment {

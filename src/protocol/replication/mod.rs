@@ -33,6 +33,7 @@ mod quorum_read;
 mod receiver;
 mod register;
 pub mod replica;
+pub mod staleness;
 #[cfg(test)]
 mod tests;
 mod turns;

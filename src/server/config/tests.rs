@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use super::*;
 
 fn settings(text: &str) -> Result<Settings, toml::de::Error> {

@@ -397,3 +397,24 @@ fn own_read_does_not_count_when_the_vote_is_lost_meanwhile() {
     let out = harness.run_disk();
     assert_eq!(out, [harness.fetch(C)]);
 }
+
+#[test]
+fn sampled_read_of_one_owner_is_stale_if_it_lacked_an_earlier_write() {
+    let mut harness = Harness::new();
+    harness.config.staleness_sample_per_mille = 500;
+    let mine = written(5, Some("v1"));
+    harness.records.insert(key(), mine.clone());
+    let earlier = overwritten(&mine, 6, Some("v2"));
+    let later = overwritten(&mine, u64::MAX, Some("v3"));
+    for (theirs, counts) in [(&mine, (1, 0)), (&later, (2, 0)), (&earlier, (3, 1))] {
+        for is_sampled in [false, true] {
+            harness.send_request(Request::Read(Read { r: Level::One, ..get() }));
+            let out = harness.run_disk();
+            assert_eq!(out[0], harness.respond(shown(&harness, &mine, &[OWN])));
+            assert_eq!(out.contains(&harness.fetch(B)), is_sampled);
+        }
+        harness.run_disk();
+        assert_eq!(harness.fetched_from(B, Some(theirs)), []);
+        assert_eq!((harness.staleness.compared, harness.staleness.stale), counts);
+    }
+}

@@ -1,0 +1,81 @@
+//! Measures how often a read of one owner is stale: a sample of such reads is repeated with a majority, behind the answer.
+
+use bytes::Bytes;
+
+use super::coordinator::{Event, Operation, Progress};
+use super::env::ReplicationEnv;
+use super::quorum::QuorumStatus;
+use super::quorum_read::QuorumRead;
+use crate::protocol::causality::{Record, VersionVector};
+use crate::protocol::id::RequestId;
+use crate::protocol::time::{Moment, WallTime};
+use crate::protocol::wire::client::Level;
+
+/// Counts of the sampled reads since the start of the node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Staleness {
+    /// Reads that were compared with a majority.
+    pub compared: u64,
+    /// Those of them that lacked a write which had begun before them.
+    pub stale: u64,
+    /// Reads for which no majority answered. They are the likeliest to be stale.
+    pub unanswered: u64,
+    /// Thousandths of a sample that are due.
+    due: u32,
+}
+
+/// The comparison of one answer. It repairs nothing, which would change what it measures.
+#[derive(Debug)]
+pub(super) struct StalenessCheck {
+    read: QuorumRead,
+    /// The writes that the answer covered.
+    shown: VersionVector,
+    /// When the client's read began, in node time.
+    started: WallTime,
+    deadline: Moment,
+}
+
+impl StalenessCheck {
+    /// Begins the comparison if this read belongs to the sample.
+    pub(super) fn sample(
+        request: RequestId,
+        key: &Bytes,
+        shown: Option<&Record>,
+        started: WallTime,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Option<StalenessCheck> {
+        env.staleness.due += env.config.staleness_sample_per_mille;
+        env.staleness.due = env.staleness.due.checked_sub(1_000)?;
+        let read = QuorumRead::start(request, key, Level::Majority, env);
+        let read = read.inspect_err(|_| env.staleness.unanswered += 1).ok()?;
+        let shown = shown.map(|record| record.context().clone()).unwrap_or_default();
+        let deadline = env.node.now.monotonic + env.config.resend_after.saturating_mul(4);
+        Some(StalenessCheck { read, shown, started, deadline })
+    }
+
+    fn lacked_write_of(&self, record: &Record) -> bool {
+        // The context has only the newest write of each actor, which may be younger than the read.
+        let mut dots = record.context().iter().chain(record.operations().iter().map(|mark| mark.dot));
+        dots.any(|dot| dot.at.millis() < self.started && !self.shown.covers(dot))
+    }
+}
+
+impl Operation for StalenessCheck {
+    fn handle(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> Progress {
+        let is_over = matches!(event, Event::RingChanged { .. }) || env.node.now.monotonic >= self.deadline;
+        match if is_over { QuorumStatus::Impossible } else { self.read.on_event(event, env) } {
+            QuorumStatus::Pending => return Progress::Pending,
+            QuorumStatus::Impossible => env.staleness.unanswered += 1,
+            QuorumStatus::Reached => {
+                let is_stale = self.read.finish().record.is_some_and(|record| self.lacked_write_of(&record));
+                env.staleness.compared += 1;
+                env.staleness.stale += u64::from(is_stale);
+            }
+        }
+        Progress::Done
+    }
+
+    fn due(&self) -> Moment {
+        self.read.due().min(self.deadline)
+    }
+}
