@@ -34,14 +34,24 @@ fn example_configuration_loads_and_comments_state_the_defaults() {
     let (example, full) =
         (Settings::load(&deploy_file("node.example.toml")).unwrap(), Settings::load(&full).unwrap());
 
-    // Every setting is in the example, except the three credential files, which differ between nodes. The debug output
+    // Every setting is in the example, except files and addresses without a default. The debug output
     // lists all fields of all tables.
     let shown = format!("{full:#?}");
     let unset: Vec<&str> = shown.lines().filter(|line| line.ends_with(": None,")).map(str::trim).collect();
-    assert_eq!(unset, ["ca: None,", "cert: None,", "key: None,"]);
+    assert_eq!(unset, ["ca: None,", "cert: None,", "key: None,", "secrets: None,"]);
     let defaults = shown.lines().filter(|line| line.contains(": Some(")).count()
         - format!("{example:#?}").lines().filter(|line| line.contains(": Some(")).count();
     assert!(defaults > 20, "only {defaults} defaults are in comments: this test would prove little");
+
+    // `status` compares every setting of a table between the nodes.
+    let config = full.clone().resolve().unwrap();
+    let (live, at_start) = (config.live_settings(), config.start_settings());
+    let tables: toml::Table = fs::read_to_string(dir.path().join("full.toml")).unwrap().parse().unwrap();
+    for (table, settings) in tables.iter().filter_map(|(name, value)| Some((name, value.as_table()?))) {
+        for name in settings.keys().map(|name| format!("{table}.{name}")) {
+            assert_ne!(live.contains_key(&name), at_start.contains_key(&name), "{name}");
+        }
+    }
 
     // Activating the defaults changes nothing.
     let (example, full) = (example.resolve().unwrap(), full.resolve().unwrap());

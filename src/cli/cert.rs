@@ -70,10 +70,12 @@ enum CertCommand {
         #[arg(long, value_parser = clap::value_parser!(i64).range(1..=36_500))]
         days: Option<i64>,
     },
+    /// Print a new secret for contexts, as a line of `starling node --secrets FILE`
+    Secret,
 }
 
-fn parse_role(text: &str) -> Result<Role, String> {
-    text.parse().map_err(|error: crate::transport::identity::IdentityError| error.to_string())
+pub(super) fn parse_role(text: &str) -> Result<Role, String> {
+    text.to_lowercase().parse().map_err(|error: crate::transport::identity::IdentityError| error.to_string())
 }
 
 impl CertArgs {
@@ -98,6 +100,11 @@ impl CertArgs {
             CertCommand::Node { authority, cluster, name, out, days } => {
                 let issued = load(&authority, days)?.issue_node(&cluster, &name).map_err(Failure::failed)?;
                 save(&issued, &out, &name)?;
+            }
+            CertCommand::Secret => {
+                let mut key = [0; 32];
+                getrandom::fill(&mut key).map_err(Failure::failed)?;
+                output::line(&key.map(|byte| format!("{byte:02x}")).concat());
             }
             CertCommand::Client { authority, name, role, out, days } => {
                 let issued = load(&authority, days)?.issue_client(&name, role).map_err(Failure::failed)?;

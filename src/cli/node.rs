@@ -1,28 +1,22 @@
 //! `starling node`: runs one node in the foreground.
 
-use std::fs::File;
+mod expiry;
+mod loading;
+mod log;
+mod recovery;
+mod reload;
+
 use std::io::Read;
-use std::os::fd::AsFd;
 use std::path::PathBuf;
 
 use futures_lite::future::block_on;
-use tracing::Level;
-use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
-use tracing_subscriber::filter::{LevelFilter, Targets, filter_fn};
-use tracing_subscriber::layer::{Layer, SubscriberExt};
-use tracing_subscriber::registry::Registry;
-use tracing_subscriber::util::SubscriberInitExt;
 
+use self::loading::Sources;
+use self::reload::Reloader;
 use super::failure::{CommandResult, Failure};
-use super::{expiry, output, recovery};
-use crate::server::config::{JoinMode, LogConfig, LogFormat, LogSettings, ServerConfig, Settings};
+use crate::server::config::{JoinMode, LogFormat, LogSettings, ServerConfig, Settings, secrets};
 use crate::server::{Recovery, ServerOptions};
-use crate::transport::authority::Authority;
 use crate::transport::certificate::Credentials;
-use crate::transport::identity::Identity;
-
-/// The most log lines that wait to be written. Further ones are dropped.
-const LOG_LINES_MAX: usize = 16_384;
 
 /// Run one node
 #[derive(Debug, clap::Args)]
@@ -31,7 +25,8 @@ Without --seed and --found a node founds a cluster of one. To found a cluster of
 to have, each with the same --found and with the others as seeds. A node with seeds and without --found joins
 their cluster, and takes over its share of the data.
 
-Every setting can stand in a file as well (--config), under the name of its flag; a flag wins over the file.
+Every setting can stand in a file as well (--config), under the name of its flag; a flag wins over the file. The node \
+follows that file, its certificate and the other files that it is given while it runs; SIGHUP makes it read them at once.
 
 Examples:
   starling node --data ./n1
@@ -85,6 +80,9 @@ pub(crate) struct NodeArgs {
     /// The node's private key (PEM)
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
+    /// The secrets that seal contexts, from `starling cert secret` [default: the secret of the founding]
+    #[arg(long, value_name = "FILE")]
+    secrets: Option<PathBuf>,
     /// Allow administrators to inject network faults; never in production
     #[arg(long)]
     faults: bool,
@@ -126,12 +124,16 @@ impl NodeArgs {
     /// Runs it until it is told to stop.
     pub(crate) fn run(self) -> CommandResult {
         let exit_with_stdin = self.exit_with_stdin;
-        let config = self.settings().and_then(|settings| settings.resolve().map_err(Failure::failed))?;
-        let _log = start_log(&config.log)?;
-        let (seeds, name) = (config.node.seeds.clone(), config.node.name.clone());
-        let is_development = config.credentials.is_none();
-        let launch = launch(config)?;
-        async_std::task::spawn(expiry::watch(launch.credentials.lifetime(), is_development));
+        let sources = self.sources();
+        let (settings, mut config) = sources.load().map_err(Failure::Failed)?;
+        let (_log, log_filter) = log::start_log(&config.log)?;
+        let credentials = loading::credentials(&config).map_err(Failure::Failed)?;
+        if let Some(file) = &config.secrets {
+            config.node.secrets = secrets::load(file).map_err(Failure::Failed)?;
+        }
+        let launch = launch(config.clone(), credentials.clone());
+        let reloader =
+            Reloader::start(sources, settings, config, credentials, log_filter).map_err(Failure::failed)?;
         let until = async move {
             if exit_with_stdin {
                 stdin_ended().await;
@@ -139,10 +141,10 @@ impl NodeArgs {
                 std::future::pending().await
             }
         };
-        block_on(recovery::run(launch, &name, &seeds, until))
+        block_on(recovery::run(launch, reloader, until))
     }
 
-    fn settings(self) -> Result<Settings, Failure> {
+    fn sources(self) -> Sources {
         let some = |list: Vec<String>| if list.is_empty() { None } else { Some(list) };
         let flags = Settings {
             data: self.data,
@@ -162,34 +164,16 @@ impl NodeArgs {
             ca: self.ca,
             cert: self.cert,
             key: self.key,
+            secrets: self.secrets,
             log: LogSettings { format: self.log_format, level: self.log_level },
             ..Settings::default()
         };
-        match self.config {
-            Some(path) => Ok(flags.or(Settings::load(&path).map_err(Failure::failed)?)),
-            None => Ok(flags),
-        }
+        Sources { flags, file: self.config }
     }
 }
 
-/// The server's options from a configuration. Credentials are loaded from files, or issued by the development
-/// authority.
-fn launch(config: ServerConfig) -> Result<ServerOptions, Failure> {
-    let name = config.node.name.as_str();
-    let credentials = match &config.credentials {
-        Some(files) => {
-            let credentials =
-                Credentials::load(&files.ca, &files.certificate, &files.key).map_err(Failure::failed)?;
-            check_identity(credentials.identity(), &config.cluster, name, &files.certificate)?;
-            credentials
-        }
-        None => {
-            let authority = Authority::load_or_create_development().map_err(Failure::failed)?;
-            let issued = authority.issue_node(&config.cluster, name).map_err(Failure::failed)?;
-            issued.credentials().map_err(Failure::failed)?
-        }
-    };
-    Ok(ServerOptions {
+fn launch(config: ServerConfig, credentials: Credentials) -> ServerOptions {
+    ServerOptions {
         node: config.node,
         listen: config.listen,
         names: config.names,
@@ -198,54 +182,7 @@ fn launch(config: ServerConfig) -> Result<ServerOptions, Failure> {
         credentials,
         faults: config.faults,
         recovery: if config.recover { Recovery::Wanted } else { Recovery::Off },
-    })
-}
-
-/// Checks that the certificate is for this node. Otherwise every peer would refuse it, and only the peers' logs would
-/// say why.
-fn check_identity(identity: &Identity, cluster: &str, name: &str, file: &std::path::Path) -> CommandResult {
-    let fits = matches!(identity, Identity::Node { cluster: c, name: n } if c == cluster && n == name);
-    if fits {
-        return Ok(());
     }
-    Err(Failure::Failed(format!(
-        "the certificate {} is for {}, but this is node {name} of cluster {cluster}: \
-         set --name and --cluster to match, or issue another one with `starling cert node`",
-        file.display(),
-        identity.uri(),
-    )))
-}
-
-/// Parses a level, or directives `target=level` with commas between them. Directives that also name spans
-/// (`target[span]=level`) were accepted by version 0.1.0, where they matched nothing of Starling's: they are left out.
-fn log_filter(directives: &str) -> Result<Targets, Failure> {
-    let plain: Vec<&str> = directives.split(',').map(str::trim).filter(|part| !part.contains('[')).collect();
-    plain.join(",").parse().map_err(|error| {
-        Failure::Usage(format!("--log {directives:?}: {error}; write a level, or target=level,.."))
-    })
-}
-
-/// Starts the log on standard error. A separate thread writes it, so the node neither waits for the reader of its log
-/// nor ends when the reader does. Lines are dropped when the queue is full. Dropping the guard writes what is queued.
-fn start_log(config: &LogConfig) -> Result<WorkerGuard, Failure> {
-    let filter = log_filter(&config.level)?;
-    // Not `std::io::Stderr`: the thread would hold its lock while it waits.
-    let out = File::from(std::io::stderr().as_fd().try_clone_to_owned().map_err(Failure::failed)?);
-    let (writer, guard) =
-        NonBlockingBuilder::default().lossy(true).buffered_lines_limit(LOG_LINES_MAX).finish(out);
-    // Told to the formatter as well, since the highest of both decides whether sled prepares its many records.
-    let level = Layer::<Registry>::max_level_hint(&filter).unwrap_or(LevelFilter::TRACE);
-    let log = tracing_subscriber::fmt()
-        .with_max_level(level)
-        .with_writer(writer)
-        .with_ansi(output::shows_colours(&std::io::stderr()));
-    // At the trace level sled logs keys and values, which are users' data.
-    let data = filter_fn(|about| *about.level() != Level::TRACE || !about.target().starts_with("sled"));
-    let started = match config.format {
-        LogFormat::Text => log.finish().with(data).with(filter).try_init(),
-        LogFormat::Json => log.json().finish().with(data).with(filter).try_init(),
-    };
-    started.map(|()| guard).map_err(Failure::failed)
 }
 
 /// Completes at the end of standard input.
@@ -258,23 +195,4 @@ async fn stdin_ended() {
         drop(ended);
     });
     let _ = end.recv().await;
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn log_filters_are_levels_or_directives_in_any_case() {
-        for (directives, debugs_server) in [
-            ("info", false),
-            ("DEBUG", true),
-            ("info, starling::server=debug", true),
-            ("warn,quinn[drive]=trace", false),
-        ] {
-            let filter = log_filter(directives).unwrap_or_else(|_| panic!("{directives}"));
-            assert_eq!(filter.would_enable("starling::server", &Level::DEBUG), debugs_server, "{directives}");
-        }
-        assert!(log_filter("loud,starling=very").is_err());
-    }
 }

@@ -1,13 +1,16 @@
 //! `starling status`: the status of every node and the health of the cluster.
 
 mod health;
+mod settings;
 
 use std::io::IsTerminal;
 use std::time::Duration;
 
 use futures_lite::future::block_on;
+use serde::Serialize;
 
 use self::health::ClusterHealth;
+use self::settings::SettingsReport;
 use super::answer::to_line;
 use super::connection::ConnectionArgs;
 use super::failure::CommandResult;
@@ -77,13 +80,16 @@ impl StatusArgs {
         let Some(health) = health else { return nodes };
         let copying = CopyProgress::of(&answers);
         let health = ClusterHealth { ring_change: change_text(client, &copying), copying, ..health };
+        let settings = SettingsReport::ask(client, &answers);
         if self.json {
-            return format!("{nodes}\n{}", to_line(&health.json()));
+            return format!("{nodes}\n{}", to_line(&ClusterJson { health: health.json(), settings }));
         }
         *most = if health.debt_keys() == 0 { 0 } else { health.debt_keys().max(*most) };
         let mut lines =
             vec![nodes, String::new(), health.lines(if self.watch.is_some() { *most } else { 0 })];
         lines.extend(staleness_line(&answers));
+        lines.extend(certificates_line(&answers));
+        lines.extend(settings.lines());
         lines.join("\n")
     }
 }
@@ -147,6 +153,24 @@ pub(crate) fn render(answers: &[(Name, Result<Status, Problem>)], json: bool) ->
         }
     }
     columns.text()
+}
+
+#[derive(Serialize)]
+struct ClusterJson<H> {
+    #[serde(flatten)]
+    health: H,
+    #[serde(flatten)]
+    settings: SettingsReport,
+}
+
+/// The nodes whose certificates end within 30 days, if there are any.
+fn certificates_line(answers: &Answers) -> Option<String> {
+    let ending = answers.iter().filter_map(|(name, answer)| {
+        let days = counter(answer.as_ref().ok()?, "certificate_days_left").filter(|days| *days < 30)?;
+        Some(format!("{days} on {name}"))
+    });
+    let ending = Vec::from_iter(ending).join(", ");
+    (!ending.is_empty()).then(|| format!("certificates: days left: {ending}"))
 }
 
 /// How often reads of one owner were stale; `None` if none was sampled.

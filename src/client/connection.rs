@@ -292,9 +292,12 @@ fn reason_not_to_send(request: &Request, deadline_ms: u32) -> Option<Problem> {
         Request::ReadLocal(ask) => (ask.key.len(), 0, 0),
         Request::PollChanges(ask) => (ask.prefix.len(), 0, 0),
         Request::ListKeys(ask) => (ask.range.from.len() + ask.range.to.as_ref().map_or(0, Bytes::len), 0, 0),
-        Request::Topology | Request::Status | Request::Admin(_) | Request::Programs | Request::Ring(_) => {
-            (0, 0, 0)
-        }
+        Request::Topology
+        | Request::Status
+        | Request::Admin(_)
+        | Request::Programs
+        | Request::Settings
+        | Request::Ring(_) => (0, 0, 0),
     };
     let bytes = REQUEST_OVERHEAD_BYTES + key + value + context;
     (bytes > CLIENT_REQUEST_BYTES_MAX).then(|| too_long(key >= value, bytes))

@@ -13,8 +13,8 @@ use super::{Client, bytes_of};
 use crate::protocol::id::NodeId;
 use crate::protocol::ring::entry::Name;
 use crate::protocol::wire::client::{
-    AdminAnswer, AdminRequest, Answer, ChangePage, Explanation, LocalRecord, PollChanges, ReadLocal, Request,
-    RingAnswer, RingRequest, Status, Topology,
+    AdminAnswer, AdminRequest, Answer, ChangePage, Explanation, LocalRecord, NodeSettings, PollChanges,
+    ReadLocal, Request, RingAnswer, RingRequest, Status, Topology,
 };
 
 impl Client {
@@ -118,6 +118,17 @@ impl Client {
             _ => None,
         };
         self.ask(target, Request::Status, extract).await
+    }
+
+    /// The settings of the node of this name.
+    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only commands show them"))]
+    pub(crate) async fn settings(&self, node: &Name) -> Result<NodeSettings, AskError> {
+        let target = Target::Node(self.node(node).await.ok_or_else(|| AskError::NoSuchNode(node.clone()))?);
+        let extract = |answer| match answer {
+            Answer::Settings(settings) => Some(settings),
+            _ => None,
+        };
+        self.ask(target, Request::Settings, extract).await
     }
 
     /// Sends an administrative request to the node of this name. Takes a certificate of the admin role.

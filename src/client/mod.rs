@@ -195,6 +195,11 @@ impl Client {
         self.cluster.use_names(names.into_iter().collect());
     }
 
+    /// Uses another certificate, or trusts other authorities, for new connections. Open ones stay.
+    pub fn use_credentials(&self, credentials: &Credentials) -> Result<(), BindError> {
+        self.cluster.endpoint().set_credentials(credentials)
+    }
+
     /// Reads a key: every concurrent value, and the [`Context`] that a write needs to replace them.
     ///
     /// ```no_run

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::causality::{OPERATIONS_MAX, Record};
+use crate::protocol::causality::{ClusterSecret, OPERATIONS_MAX, Record};
 use crate::protocol::codec::DECODED_BYTES_MAX;
 use crate::protocol::ring::entry::Name;
 use crate::protocol::ring::member::{Weight, Zone};
@@ -49,6 +49,8 @@ pub struct NodeConfig {
     pub exchange: ExchangeConfig,
     /// Removal of tombstones.
     pub reap: ReapConfig,
+    /// The secrets for contexts: see [`Keyring`](crate::protocol::causality::Keyring).
+    pub secrets: Vec<Option<ClusterSecret>>,
 }
 
 impl NodeConfig {
@@ -72,6 +74,7 @@ impl NodeConfig {
             exchange: ExchangeConfig::default(),
             reap: ReapConfig::default(),
             hints: HintConfig::default(),
+            secrets: Vec::new(),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use crate::protocol::config::NodeConfig;
 use crate::protocol::id::{NodeId, SessionId};
 use crate::protocol::ring::version::VersionedRing;
 use crate::protocol::storage::op::DiskReply;
@@ -44,6 +45,8 @@ pub enum Input {
     /// The ring is to change to this version, which follows from the one in force. Nothing happens if it does not, or if
     /// the members choose another one.
     ProposeRing(VersionedRing),
+    /// The configuration has changed. Limits, replication, hints, secrets and the rates of repair take effect.
+    Reconfigure(Box<NodeConfig>),
     /// The operator stops the node: it announces this to the other members and accepts no new work.
     Stop,
 }

@@ -29,6 +29,7 @@ mod status;
 use std::net::SocketAddr;
 
 use crate::protocol::antientropy::AntiEntropy;
+use crate::protocol::causality::Keyring;
 use crate::protocol::codec;
 use crate::protocol::config::NodeConfig;
 use crate::protocol::consensus::BallotIssuer;
@@ -189,6 +190,7 @@ impl Node {
                     membership.relocate(now, own, seeds, effects);
                 });
             }
+            Input::Reconfigure(config) => self.reconfigure(now, *config),
             Input::Stop => self.on_stop(now, out),
         }
         for (node, slot) in self.missed_writes.drain(..) {
@@ -336,6 +338,15 @@ impl Node {
         }
     }
 
+    fn reconfigure(
+        &mut self,
+        now: Now,
+        NodeConfig { limits, replication, hints, exchange, secrets, .. }: NodeConfig,
+    ) {
+        self.antientropy.budget_mut().set_rates(now.monotonic, &exchange);
+        self.config = NodeConfig { limits, replication, hints, secrets, ..self.config.clone() };
+    }
+
     fn on_stop(&mut self, now: Now, out: &mut Vec<Output>) {
         match self.run_state {
             // The node has sent nothing in this start, so nothing is under way and nobody has to be told.
@@ -400,7 +411,10 @@ impl Node {
             directory: self.membership.directory(),
             config: &self.config.replication,
             limits: &self.config.limits,
-            secret: &self.membership.cluster()?.secret,
+            keyring: Keyring {
+                founding: &self.membership.cluster()?.secret,
+                configured: &self.config.secrets,
+            },
             dots: &mut self.dot_issuer,
             ballots: &mut self.ballots,
             additions: &mut self.additions,

@@ -95,6 +95,13 @@ impl RepairBudget {
         }
     }
 
+    /// Takes other rates from now on.
+    pub fn set_rates(&mut self, now: Moment, config: &ExchangeConfig) {
+        self.settle(now);
+        self.bytes.per_second = config.bytes_per_second.max(1);
+        self.keys.per_second = config.keys_per_second.max(1);
+    }
+
     /// Charges records and bytes that were sent.
     pub fn charge(&mut self, now: Moment, keys: u64, bytes: u64) {
         self.settle(now);

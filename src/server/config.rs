@@ -4,6 +4,8 @@
 //! `deploy/node.example.toml`. A flag overrides the file. An unknown name is an error that lists the known ones: a
 //! misspelt setting that is ignored would be noticed only when it is needed.
 
+mod description;
+pub mod secrets;
 mod tables;
 
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -43,6 +45,8 @@ pub struct ServerConfig {
     pub names: HostNames,
     /// The node's certificate files; `None` means a certificate of the development authority.
     pub credentials: Option<CredentialFiles>,
+    /// The file with the secrets that seal contexts; `None` means the secret of the founding.
+    pub secrets: Option<PathBuf>,
     /// Whether faults may be injected into the node's socket. Never in production.
     pub faults: bool,
     /// Whether a node whose data is missing or cannot be trusted recovers it from the other owners.
@@ -139,6 +143,8 @@ pub struct Settings {
     pub cert: Option<PathBuf>,
     /// The node's private key.
     pub key: Option<PathBuf>,
+    /// The file with the secrets that seal contexts.
+    pub secrets: Option<PathBuf>,
     /// The log output.
     #[serde(default)]
     pub log: LogSettings,
@@ -232,6 +238,7 @@ impl Settings {
             ca: self.ca.or(other.ca),
             cert: self.cert.or(other.cert),
             key: self.key.or(other.key),
+            secrets: self.secrets.or(other.secrets),
             log: self.log.or(other.log),
             disk: self.disk.or(other.disk),
             limits: self.limits.or(other.limits),
@@ -304,6 +311,7 @@ impl Settings {
             listen,
             names,
             credentials,
+            secrets: self.secrets,
             faults: self.faults.unwrap_or(false),
             recover: self.recover.unwrap_or(false),
             disk: self.disk.resolve()?,

@@ -12,7 +12,7 @@ use futures_lite::future;
 use super::RunError;
 use super::clock::Clock;
 use super::dialling::PROGRAM_VERSION;
-use super::disk::{Disk, Poisoned};
+use super::disk::{Disk, DiskOptions, Poisoned};
 use super::peers::Peers;
 use super::process_status;
 use crate::protocol::id::{Incarnation, NodeId, SessionId};
@@ -22,7 +22,9 @@ use crate::protocol::output::{Notice, Output};
 use crate::protocol::ring::version::{RingStage, RingVersion, VersionedRing};
 use crate::protocol::storage::op::DiskReply;
 use crate::protocol::time::{Moment, Now};
-use crate::protocol::wire::client::{Answer, AnswerFrame, Code, NodeProgram, Problem, Program, Programs};
+use crate::protocol::wire::client::{
+    Answer, AnswerFrame, Code, NodeProgram, NodeSettings, Problem, Program, Programs,
+};
 use crate::protocol::wire::peer::{Hello, PeerMessage};
 use crate::transport::link::{CloseCode, LinkSender, PushError};
 
@@ -58,6 +60,7 @@ struct DriverState {
     replies: Vec<DiskReply>,
     /// The deadline for which the timer's task sleeps now.
     timer_deadline: Moment,
+    settings: NodeSettings,
 }
 
 impl Driver {
@@ -78,6 +81,7 @@ impl Driver {
             spare_outputs: Vec::new(),
             replies: Vec::new(),
             timer_deadline: Moment::NEVER,
+            settings: NodeSettings::default(),
         };
         let driver = Driver {
             state: Mutex::new(state),
@@ -162,6 +166,20 @@ impl Driver {
         let own = self.hello().map(|hello| (hello.node, own));
         let all = own.into_iter().chain(self.peers.programs());
         Programs { nodes: all.map(|(node, program)| NodeProgram { node, program }).collect() }
+    }
+
+    /// What clients are told of the settings.
+    pub(super) fn settings(&self) -> NodeSettings {
+        self.lock().settings.clone()
+    }
+
+    /// Passes changed options to the disk, and keeps the description of all settings.
+    pub(super) fn reconfigure(&self, options: &DiskOptions, settings: NodeSettings) {
+        let mut state = self.lock();
+        state.settings = settings;
+        if let Some(disk) = state.disk.as_mut() {
+            disk.reconfigure(options);
+        }
     }
 
     /// The connections to other nodes.

@@ -17,6 +17,7 @@ use std::time::Duration;
 use async_std::channel::bounded;
 use bytes::Bytes;
 use futures_lite::future;
+use signal_hook::consts::{SIGINT, SIGTERM};
 use thiserror::Error;
 
 use crate::protocol::codec;
@@ -41,6 +42,7 @@ pub mod config;
 mod dialling;
 pub mod disk;
 mod driver;
+mod handle;
 pub mod host_names;
 mod peer_frames;
 mod peers;
@@ -48,16 +50,17 @@ mod process_status;
 mod reset_secret;
 mod self_checks;
 mod sessions;
-mod stop_signals;
+pub(crate) mod signals;
 
 use clock::Clock;
 use cluster_name::ClusterNameError;
 use disk::{Disk, DiskOptions, OpenError, Poisoned};
 use driver::Driver;
+pub use handle::NodeHandle;
 use host_names::HostNames;
 use peers::Peers;
 use sessions::AdminHandler;
-use stop_signals::StopSignals;
+use signals::Signals;
 
 /// How long a stopping node waits for requests in progress.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -224,13 +227,13 @@ impl RunError {
 
 /// Called by [`run`] when the node listens.
 pub trait Observer: Send {
-    /// The node listens at `address` and communicates from now on.
-    fn listening(&mut self, address: SocketAddr);
+    /// The node listens and communicates from now on.
+    fn listening(&mut self, node: NodeHandle);
 }
 
 impl<F: FnMut(SocketAddr) + Send> Observer for F {
-    fn listening(&mut self, address: SocketAddr) {
-        self(address);
+    fn listening(&mut self, node: NodeHandle) {
+        self(node.address());
     }
 }
 
@@ -252,7 +255,7 @@ pub async fn run(
         faults,
         recovery,
     } = server_options;
-    let mut signals = StopSignals::listen().map_err(RunError::Signals)?;
+    let mut signals = Signals::listen(&[SIGTERM, SIGINT]).map_err(RunError::Signals)?;
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).map_err(RunError::Randomness)?;
     let mut rng = Rng::from_seed(seed);
@@ -304,7 +307,7 @@ pub async fn run(
     let admin = AdminHandler { faults, stop };
     // Polled here rather than spawned: it holds the socket, and must end when this future is dropped.
     let mut accepting = pin!(accept_links(&driver, &endpoint, &admin));
-    observer.listening(address);
+    observer.listening(NodeHandle::new(&driver));
 
     let stop_requested = async {
         let admin_stop = async {

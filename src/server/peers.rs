@@ -22,7 +22,6 @@ use crate::protocol::wire::peer::{Hello, PeerMessage};
 use crate::protocol::wire::program::Program;
 use crate::transport::endpoint::Endpoint;
 use crate::transport::link::{CloseCode, Link, LinkError, LinkReceiver, LinkSender, PushError};
-use crate::transport::validity::Lifetime;
 
 /// Limits on the messages that wait for one connection to be opened: their number, and their size in bytes. Further
 /// messages are dropped; the protocol tolerates lost messages.
@@ -164,9 +163,9 @@ impl Peers {
         self.lock().links.iter().find(|(_, link)| is_old(link)).map(|(node, _)| *node)
     }
 
-    /// How long the node's credentials are valid.
-    pub(super) fn lifetime(&self) -> Lifetime {
-        self.endpoint.lifetime()
+    /// The links to all nodes.
+    pub(super) fn senders(&self) -> Vec<LinkSender> {
+        self.lock().links.values().map(|link| link.sender.clone()).collect()
     }
 
     /// The endpoint, for dialling.
@@ -280,7 +279,7 @@ impl Peers {
     /// Waits up to half a second until queued frames have reached peers and clients, then closes all links.
     pub(super) async fn close(&self, clients: Vec<LinkSender>, reason: &str) {
         let mut links = clients;
-        links.extend(self.lock().links.values().map(|peer_link| peer_link.sender.clone()));
+        links.extend(self.senders());
         let flush = async {
             for link in &links {
                 let _ = link.finish().await;

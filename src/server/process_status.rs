@@ -18,7 +18,7 @@ pub(super) fn add_to(status: &mut Status, disk: Option<&Disk>, peers: &Peers) {
         add("memory_bytes", bytes);
     }
     add("peer_links", peers.links() as u64);
-    add("certificate_days_left", u64::try_from(peers.lifetime().days_left()).unwrap_or(0));
+    add("certificate_days_left", u64::try_from(peers.endpoint().lifetime().days_left()).unwrap_or(0));
     if let Some(disk) = disk {
         add("keys", disk.sums().iter().map(|(_, sum)| sum.count).sum());
         add("log_position", disk.durable().0);

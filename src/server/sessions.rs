@@ -75,6 +75,7 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
                     Answer::Refused(Problem::new(Code::BadRequest, message))
                 }
                 (_, Request::Programs) => Answer::Programs(driver.programs()),
+                (_, Request::Settings) => Answer::Settings(driver.settings()),
                 (_, request) => {
                     inputs.push(Input::Client { session, id, deadline_ms, request });
                     continue;
@@ -101,6 +102,7 @@ fn required_role(request: &Request) -> Role {
         | Request::Topology
         | Request::Status
         | Request::Programs
+        | Request::Settings
         | Request::ReadLocal(_)
         | Request::PollChanges(_)
         | Request::ListKeys(_) => Role::Reader,

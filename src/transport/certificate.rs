@@ -4,6 +4,7 @@
 //! [`Authority`](super::authority::Authority). All problems with them are detected here, and reported with the file
 //! and the remedy. Later they would show only as a handshake that fails on both sides without a reason.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::fs;
 use std::io;
@@ -28,6 +29,10 @@ pub struct Credentials {
     identity: Identity,
     lifetime: Lifetime,
 }
+
+/// The certificate, with its chain, whose key the other side of a connection has proved to hold.
+#[derive(Clone, Debug)]
+pub struct PeerCertificate(pub(crate) Vec<CertificateDer<'static>>);
 
 /// Credentials cannot be used. Nothing was changed.
 #[derive(Debug, Error)]
@@ -179,6 +184,27 @@ impl Credentials {
     #[must_use]
     pub fn lifetime(&self) -> Lifetime {
         self.lifetime
+    }
+
+    /// Who holds a certificate; `None` unless it is trusted now under these credentials' authorities.
+    #[must_use]
+    pub fn identify(&self, peer: &PeerCertificate) -> Option<Identity> {
+        let (leaf, intermediates) = peer.0.split_first()?;
+        self.authorities.check_dialler(leaf, intermediates, UnixTime::now()).ok()?;
+        Identity::of_certificate(leaf).ok()
+    }
+
+    /// Fingerprints of the trusted authorities.
+    #[must_use]
+    pub fn authority_fingerprints(&self) -> BTreeSet<String> {
+        self.authorities.fingerprints()
+    }
+
+    /// The name of the authority that issued the certificate.
+    #[must_use]
+    pub fn issuer(&self) -> String {
+        let parsed = x509_parser::parse_x509_certificate(&self.chain[0]);
+        parsed.map(|(_, parsed)| parsed.issuer().to_string()).unwrap_or_default()
     }
 
     fn check(ca: &Source, chain: &Source, key: &Source) -> Result<Credentials, CredentialsError> {

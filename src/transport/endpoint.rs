@@ -13,19 +13,21 @@
 //! number of concurrent handshakes a dialler must first prove that it owns its address (a retry, RFC 9000, 8.1).
 //! Within these limits unauthenticated diallers cost memory and CPU time, and do not affect other links.
 
+mod acceptor;
+mod greeting;
+
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
-use async_io::Timer;
-use async_std::channel::{Receiver, Sender, TrySendError, bounded};
+use async_std::channel::{Receiver, bounded};
 use quinn::{
-    ClientConfig, Connection, ConnectionError, EndpointConfig, IdleTimeout, Incoming, MtuDiscoveryConfig,
-    ReadError, ReadExactError, RecvStream, SendStream, ServerConfig, TransportConfig, VarInt, WriteError,
+    ClientConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig, TransportConfig, VarInt,
 };
 
+use self::acceptor::Acceptor;
+use self::greeting::{GreetingError, close, dialler_greeting};
 use super::certificate::Credentials;
 use super::closed_connections::{RandomConnectionIds, ResetKey, ResetSecret};
 use super::error::{BindError, ConnectError};
@@ -37,7 +39,6 @@ use super::socket::{self, Socket};
 use super::tls::{self, Protocol};
 use super::validity::Lifetime;
 use crate::protocol::wire::envelope::ProtocolVersion;
-use crate::protocol::wire::frame::HEADER_BYTES;
 
 /// Largest path MTU that is probed for, in bytes. Loopback and jumbo frames allow it, which nearly halves the CPU time
 /// of 1 KiB requests; other paths keep the size that they support. Ten such datagrams, which are sent in one call, fit
@@ -79,17 +80,12 @@ const BACKLOG_LINKS_MAX: usize = 128;
 
 const NO_PROTOCOL_REASON: &str = "no protocol was agreed on";
 
-const TOO_BUSY_REASON: &str = "too busy to take the link";
-
 /// How long [`Endpoint::close`] waits until the other sides have acknowledged it.
 const CLOSE_WAIT: Duration = Duration::from_secs(2);
 
 /// How long [`Endpoint::close`] first waits for links that are closing, if the endpoint [refuses](Endpoint::refuse)
 /// new ones: until then it can tell diallers the reason.
 const REFUSED_LINKS_WAIT: Duration = Duration::from_millis(500);
-
-/// The first frame in each direction: an empty one.
-const GREETING: [u8; HEADER_BYTES] = [0; HEADER_BYTES];
 
 /// Options of an endpoint. The default suits a node.
 #[derive(Clone, Debug)]
@@ -186,16 +182,29 @@ pub struct Endpoint {
 struct Inner {
     quinn: quinn::Endpoint,
     own: Identity,
-    lifetime: Lifetime,
     local_address: SocketAddr,
     options: EndpointOptions,
-    /// QUIC settings for dialling with [`Protocol::Peer`].
-    peer_config: ClientConfig,
-    /// QUIC settings for dialling with [`Protocol::Client`].
-    client_config: ClientConfig,
+    dialling: Mutex<Dialling>,
     /// Established incoming links, for [`Endpoint::accept`].
     accepted: Receiver<Link>,
     refusal: Refusal,
+}
+
+/// The credentials in force, and the QUIC settings for dialling with them.
+struct Dialling {
+    credentials: Credentials,
+    peer: ClientConfig,
+    client: ClientConfig,
+}
+
+impl Dialling {
+    fn new(credentials: &Credentials, options: &EndpointOptions) -> Result<Dialling, BindError> {
+        Ok(Dialling {
+            credentials: credentials.clone(),
+            peer: client_config(credentials, options, Protocol::Peer)?,
+            client: client_config(credentials, options, Protocol::Client)?,
+        })
+    }
 }
 
 /// The reason for which new links are refused; unset while they are accepted.
@@ -250,10 +259,8 @@ impl Endpoint {
         let inner = Inner {
             quinn,
             own,
-            lifetime: credentials.lifetime(),
             local_address,
-            peer_config: client_config(credentials, &options, Protocol::Peer)?,
-            client_config: client_config(credentials, &options, Protocol::Client)?,
+            dialling: Mutex::new(Dialling::new(credentials, &options)?),
             options,
             accepted,
             refusal,
@@ -267,7 +274,7 @@ impl Endpoint {
         self.inner.local_address
     }
 
-    /// The identity in this endpoint's certificate.
+    /// The identity with which this endpoint was opened.
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.inner.own
@@ -276,7 +283,28 @@ impl Endpoint {
     /// How long this endpoint's credentials are valid.
     #[must_use]
     pub fn lifetime(&self) -> Lifetime {
-        self.inner.lifetime
+        self.dialling().credentials.lifetime()
+    }
+
+    /// The credentials in force.
+    #[must_use]
+    pub fn credentials(&self) -> Credentials {
+        self.dialling().credentials.clone()
+    }
+
+    /// Uses these credentials for all further handshakes. Open links stay.
+    pub fn set_credentials(&self, credentials: &Credentials) -> Result<(), BindError> {
+        let Inner { quinn, options, .. } = &*self.inner;
+        let dialling = Dialling::new(credentials, options)?;
+        if options.accepts {
+            quinn.set_server_config(Some(server_config(credentials, options)?));
+        }
+        *self.dialling() = dialling;
+        Ok(())
+    }
+
+    fn dialling(&self) -> MutexGuard<'_, Dialling> {
+        self.inner.dialling.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Dials the node at `address`. When this returns, the node has accepted the link.
@@ -285,8 +313,8 @@ impl Endpoint {
     /// whole [handshake timeout](EndpointOptions::handshake_timeout).
     pub async fn connect(&self, address: SocketAddr, protocol: Protocol) -> Result<Link, ConnectError> {
         let config = match protocol {
-            Protocol::Peer => self.inner.peer_config.clone(),
-            Protocol::Client => self.inner.client_config.clone(),
+            Protocol::Peer => self.dialling().peer.clone(),
+            Protocol::Client => self.dialling().client.clone(),
         };
         let limit = self.inner.options.handshake_timeout;
         match within(limit, self.dial(address, protocol, config)).await {
@@ -306,7 +334,7 @@ impl Endpoint {
             .quinn
             .connect_with(config, address, NODE_SERVER_NAME)
             .map_err(|error| ConnectError::from_start(address, error))?;
-        let failed = |error| ConnectError::from_connection(address, protocol, &self.inner.lifetime, error);
+        let failed = |error| ConnectError::from_connection(address, protocol, &self.lifetime(), error);
         let connection = connecting.await.map_err(failed)?;
         let (identity, version) = match tls::peer_identity_and_protocol(&connection) {
             Ok((identity, Some((_, version)))) if identity.is_node() => (identity, version),
@@ -397,202 +425,4 @@ fn client_config(
     let mut config = ClientConfig::new(tls::client(credentials, protocol, options.newest_version)?);
     config.transport_config(Arc::new(options.transport(LinkSide::Dialler)));
     Ok(config)
-}
-
-/// The greetings that open a link failed.
-enum GreetingError {
-    /// The connection was lost.
-    Lost(ConnectionError),
-    /// The other side violated the protocol. This side has closed the connection.
-    Violation(&'static str),
-}
-
-async fn dialler_greeting(connection: &Connection) -> Result<(SendStream, RecvStream), GreetingError> {
-    let (mut send, mut receive) = connection.open_bi().await.map_err(GreetingError::Lost)?;
-    greet(connection, &mut send).await?;
-    expect_greeting(connection, &mut receive).await?;
-    Ok((send, receive))
-}
-
-async fn acceptor_greeting(connection: &Connection) -> Result<(SendStream, RecvStream), GreetingError> {
-    let (mut send, mut receive) = connection.accept_bi().await.map_err(GreetingError::Lost)?;
-    expect_greeting(connection, &mut receive).await?;
-    greet(connection, &mut send).await?;
-    Ok((send, receive))
-}
-
-async fn greet(connection: &Connection, send: &mut SendStream) -> Result<(), GreetingError> {
-    match send.write_all(&GREETING).await {
-        Ok(()) => Ok(()),
-        Err(WriteError::ConnectionLost(error)) => Err(GreetingError::Lost(error)),
-        Err(_) => Err(violation(connection, "the stream was stopped before the greeting")),
-    }
-}
-
-async fn expect_greeting(connection: &Connection, receive: &mut RecvStream) -> Result<(), GreetingError> {
-    let mut greeting = [0xff; HEADER_BYTES];
-    match receive.read_exact(&mut greeting).await {
-        Ok(()) if greeting == GREETING => Ok(()),
-        Err(ReadExactError::ReadError(ReadError::ConnectionLost(error))) => Err(GreetingError::Lost(error)),
-        _ => Err(violation(connection, "a link begins with an empty frame")),
-    }
-}
-
-fn violation(connection: &Connection, reason: &'static str) -> GreetingError {
-    close(connection, CloseCode::VIOLATION, reason);
-    GreetingError::Violation(reason)
-}
-
-/// Has no effect on a connection that is already closed.
-fn close(connection: &Connection, code: CloseCode, reason: &str) {
-    connection.close(VarInt::from_u32(code.0), reason.as_bytes());
-}
-
-/// State shared by the accept loop and the handshakes.
-struct Acceptor {
-    own: Identity,
-    refusal: Refusal,
-    options: EndpointOptions,
-    /// Number of open links, plus handshakes that may become links.
-    links: Arc<AtomicUsize>,
-    /// Number of handshakes in progress.
-    handshakes: Arc<AtomicUsize>,
-    /// Established links that [`Endpoint::accept`] has not returned yet.
-    backlog: Sender<Link>,
-}
-
-/// Counts one link or handshake against its limit until it is dropped.
-struct Permit(Arc<AtomicUsize>);
-
-impl Permit {
-    fn take(count: &Arc<AtomicUsize>, max: usize) -> Option<Permit> {
-        // Above the limit the count is raised too, and lowered again when `permit` is dropped here.
-        let permit = Permit(Arc::clone(count));
-        (count.fetch_add(1, Ordering::Relaxed) < max).then_some(permit)
-    }
-}
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-impl Acceptor {
-    /// The accept loop. Handshakes run in their own tasks, so it never waits for a dialler.
-    async fn run(self: Arc<Self>, endpoint: quinn::Endpoint) {
-        while let Some(incoming) = endpoint.accept().await {
-            let address = incoming.remote_address();
-            let must_validate =
-                self.handshakes.load(Ordering::Relaxed) >= self.options.handshakes_unproven_max;
-            if must_validate && incoming.may_retry() && !incoming.remote_address_validated() {
-                // The source address may be forged. Only the owner of the address receives the retry token and can
-                // return it.
-                if let Err(error) = incoming.retry() {
-                    tracing::debug!(%address, %error, "no retry");
-                }
-                continue;
-            }
-            let link = Permit::take(&self.links, self.options.links_max);
-            let handshake = Permit::take(&self.handshakes, self.options.handshakes_max);
-            let (Some(link), Some(handshake)) = (link, handshake) else {
-                tracing::debug!(%address, "refused: too many links or handshakes");
-                incoming.refuse();
-                continue;
-            };
-            let acceptor = Arc::clone(&self);
-            async_std::task::spawn(async move {
-                acceptor.accept_link(incoming, link).await;
-                drop(handshake);
-            });
-        }
-    }
-
-    /// Completes one handshake, or closes the connection at the deadline. `permit` counts the link against `links_max`.
-    async fn accept_link(&self, incoming: Incoming, permit: Permit) {
-        let deadline = Instant::now() + self.options.handshake_timeout;
-        let address = incoming.remote_address();
-        let connection = match until(deadline, async { incoming.await }).await {
-            Some(Ok(connection)) => connection,
-            Some(Err(error)) => {
-                tracing::debug!(%address, %error, "a handshake failed");
-                return;
-            }
-            None => {
-                tracing::debug!(%address, "a handshake took too long");
-                return;
-            }
-        };
-        let refuse = |code, reason: &str| {
-            tracing::info!(%address, reason, "refused a link");
-            close(&connection, code, reason);
-        };
-        let (identity, protocol, version) = match tls::peer_identity_and_protocol(&connection) {
-            Ok((identity, Some((protocol, version)))) => (identity, protocol, version),
-            Ok((_, None)) => return refuse(CloseCode::VIOLATION, NO_PROTOCOL_REASON),
-            Err(error) => return refuse(CloseCode::FORBIDDEN, &error.to_string()),
-        };
-        if let Err((code, reason)) = self.authorize(&identity, protocol) {
-            return refuse(code, &reason);
-        }
-        if let Some(reason) = self.refusal.get() {
-            return refuse(CloseCode::DONE, reason);
-        }
-        // Checked before the greeting, so that `connect` fails on the dialler's side.
-        if self.backlog.is_full() {
-            return refuse(CloseCode::BUSY, TOO_BUSY_REASON);
-        }
-        let Some(greeted) = until(deadline, acceptor_greeting(&connection)).await else {
-            return refuse(CloseCode::TOO_SLOW, "the link was not opened in time");
-        };
-        let streams = match greeted {
-            Ok(streams) => streams,
-            Err(GreetingError::Lost(error)) => return tracing::debug!(%address, %error, "no greeting"),
-            Err(GreetingError::Violation(rule)) => return tracing::info!(%address, rule, "refused a link"),
-        };
-        let link = Link::start(LinkParts {
-            connection,
-            streams,
-            identity,
-            protocol,
-            version,
-            side: LinkSide::Acceptor,
-            queued_bytes_max: self.options.queued_bytes_max,
-            permit,
-        });
-        match self.backlog.try_send(link) {
-            Ok(()) => {}
-            Err(TrySendError::Full(link)) => link.close(CloseCode::BUSY, TOO_BUSY_REASON),
-            Err(TrySendError::Closed(link)) => link.close(CloseCode::DONE, "the endpoint is gone"),
-        }
-    }
-
-    /// Checks whether this identity may use this protocol on this endpoint.
-    fn authorize(&self, identity: &Identity, protocol: Protocol) -> Result<(), (CloseCode, String)> {
-        match (protocol, identity, &self.own) {
-            (Protocol::Client, _, _) => Ok(()),
-            (Protocol::Peer, Identity::Client { .. }, _) => Err((
-                CloseCode::FORBIDDEN,
-                format!("the certificate is that of {identity}: only nodes speak {}", Protocol::Peer.name()),
-            )),
-            (Protocol::Peer, Identity::Node { cluster, .. }, Identity::Node { cluster: own, .. })
-                if cluster != own =>
-            {
-                Err((
-                    CloseCode::WRONG_CLUSTER,
-                    format!("the certificate is that of {identity}, and this node belongs to cluster {own}"),
-                ))
-            }
-            (Protocol::Peer, Identity::Node { .. }, _) => Ok(()),
-        }
-    }
-}
-
-/// Awaits `future` until `deadline`. Returns `None` when the deadline has passed.
-async fn until<T>(deadline: Instant, future: impl Future<Output = T>) -> Option<T> {
-    futures_lite::future::or(async { Some(future.await) }, async {
-        Timer::at(deadline).await;
-        None
-    })
-    .await
 }

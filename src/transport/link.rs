@@ -22,9 +22,10 @@ use bytes::Bytes;
 use quinn::{ConnectionError, ReadError, RecvStream, SendStream, VarInt, WriteError};
 use thiserror::Error;
 
+use super::certificate::Credentials;
 use super::identity::Identity;
 use super::outbox::{Outbox, WriterStep};
-use super::tls::Protocol;
+use super::tls::{Protocol, peer_certificate};
 use crate::protocol::wire::envelope::ProtocolVersion;
 use crate::protocol::wire::frame::{
     CLIENT_REQUEST_BYTES_MAX, FrameReader, FrameTooLong, PEER_FRAME_BYTES_MAX, RESPONSE_BYTES_MAX,
@@ -239,6 +240,12 @@ impl Link {
 }
 
 impl LinkSender {
+    /// Whether the other side's certificate is trusted now under these credentials.
+    #[must_use]
+    pub fn is_trusted_by(&self, credentials: &Credentials) -> bool {
+        peer_certificate(&self.shared.connection).is_some_and(|peer| credentials.identify(&peer).is_some())
+    }
+
     /// Queues a frame. `encode` appends the payload to the buffer that it gets, and must not change what is already in
     /// there.
     ///

@@ -14,7 +14,7 @@ use rustls::{AlertDescription, CertificateError, ClientConfig, ServerConfig};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::certificate::{Credentials, FileRole};
+use super::certificate::{Credentials, FileRole, PeerCertificate};
 use super::identity::{Identity, IdentityError};
 use super::validity;
 use crate::protocol::wire::envelope::ProtocolVersion;
@@ -137,11 +137,19 @@ pub(super) fn client(
 pub(super) fn peer_identity_and_protocol(
     connection: &quinn::Connection,
 ) -> Result<(Identity, Option<(Protocol, ProtocolVersion)>), IdentityError> {
-    let certificates = connection.peer_identity().and_then(|any| any.downcast::<Vec<CertificateDer>>().ok());
-    let leaf = certificates.as_ref().and_then(|chain| chain.first()).ok_or(IdentityError::Missing)?;
-    let data = connection.handshake_data().and_then(|any| any.downcast::<HandshakeData>().ok());
-    let alpn = data.and_then(|data| data.protocol);
-    Ok((Identity::of_certificate(leaf)?, alpn.as_deref().and_then(Protocol::from_alpn)))
+    let certificate = peer_certificate(connection);
+    let leaf = certificate.as_ref().and_then(|chain| chain.0.first()).ok_or(IdentityError::Missing)?;
+    Ok((Identity::of_certificate(leaf)?, alpn(connection).as_deref().and_then(Protocol::from_alpn)))
+}
+
+/// The other side's certificate, after the handshake.
+pub(super) fn peer_certificate(connection: &quinn::Connection) -> Option<PeerCertificate> {
+    Some(PeerCertificate(*connection.peer_identity()?.downcast::<Vec<CertificateDer>>().ok()?))
+}
+
+/// The name of the negotiated protocol.
+pub(super) fn alpn(connection: &quinn::Connection) -> Option<Vec<u8>> {
+    connection.handshake_data()?.downcast::<HandshakeData>().ok()?.protocol
 }
 
 /// Explains why a certificate was rejected, and what to do about it.

@@ -5,6 +5,7 @@
 //! ever. [`Authorities`] trusts each authority only during its own validity period. Nodes and clients use it on both
 //! the accepting and the dialling side.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
@@ -16,6 +17,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
 };
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::certificate::FileRole;
 use super::tls::crypto_provider;
@@ -92,6 +94,12 @@ impl Authorities {
             Err(_) => FileRole::Authority,
         };
         Ok(Lifetime { validity: Validity { begin: own.begin, end }, ends_with })
+    }
+
+    /// Short hashes of the public keys, to tell authorities apart.
+    pub(super) fn fingerprints(&self) -> BTreeSet<String> {
+        let keys = self.roots.roots.iter().map(|root| &root.subject_public_key_info);
+        keys.map(|key| format!("{:08x}", xxh3_64(key) as u32)).collect()
     }
 
     /// The authorities with the chosen indices.

@@ -18,12 +18,24 @@ use crate::protocol::rng::Rng;
 /// certificate.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterSecret {
-    /// Identifies the secret, should one replace another.
+    /// Always 1. While one secret replaces another, a node tries both.
     pub key_id: u8,
     key: [u8; 32],
 }
 
 impl ClusterSecret {
+    /// The secret with this key.
+    #[must_use]
+    pub fn new(key: [u8; 32]) -> ClusterSecret {
+        ClusterSecret { key_id: 1, key }
+    }
+
+    /// Tells secrets apart without revealing them.
+    #[must_use]
+    pub fn fingerprint(&self) -> String {
+        tag(b"fingerprint", self)[..4].iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
     /// Draws a new secret.
     #[must_use]
     pub fn draw(rng: &mut Rng) -> ClusterSecret {
@@ -31,7 +43,7 @@ impl ClusterSecret {
         for chunk in key.chunks_exact_mut(8) {
             chunk.copy_from_slice(&rng.bits().to_le_bytes());
         }
-        ClusterSecret { key_id: 1, key }
+        ClusterSecret::new(key)
     }
 }
 
@@ -39,6 +51,34 @@ impl fmt::Debug for ClusterSecret {
     /// Never shows the key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "ClusterSecret(key {})", self.key_id)
+    }
+}
+
+/// The secrets that a node uses. The first one seals contexts, and all open them.
+#[derive(Clone, Copy, Debug)]
+pub struct Keyring<'a> {
+    /// The secret of the founding.
+    pub founding: &'a ClusterSecret,
+    /// What the operator has set; `None` stands for the secret of the founding. If empty, that one alone is used.
+    pub configured: &'a [Option<ClusterSecret>],
+}
+
+impl Keyring<'_> {
+    fn secrets(&self) -> impl Iterator<Item = &ClusterSecret> {
+        let configured = self.configured.iter().map(|secret| secret.as_ref().unwrap_or(self.founding));
+        configured.chain(self.configured.is_empty().then_some(self.founding))
+    }
+
+    /// See [`ContextToken::seal`].
+    #[must_use]
+    pub fn seal(&self, context: &VersionVector, key: &[u8]) -> ContextToken {
+        ContextToken::seal(context, key, self.secrets().next().unwrap_or(self.founding))
+    }
+
+    /// See [`ContextToken::open`].
+    pub fn open(&self, token: &ContextToken, key: &[u8]) -> Result<VersionVector, ContextError> {
+        let mut opened = self.secrets().map(|secret| token.open(key, secret));
+        opened.find(|opened| *opened != Err(ContextError::Damaged)).unwrap_or(Err(ContextError::Damaged))
     }
 }
 
@@ -56,7 +96,9 @@ pub enum ContextError {
     #[error("the context belongs to another key; use the context that reading this key returned")]
     AnotherKey,
     /// No node of this cluster issued it, or it was changed since.
-    #[error("the context is damaged, forged or from another cluster; read the key again for a fresh one")]
+    #[error(
+        "the context is damaged, forged or from another cluster, or its secret was replaced; read the key again for a fresh one"
+    )]
     Damaged,
 }
 

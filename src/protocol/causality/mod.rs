@@ -26,7 +26,7 @@ mod record;
 mod version_vector;
 
 pub use age::RecordAge;
-pub use context::{ClusterSecret, ContextError, ContextToken};
+pub use context::{ClusterSecret, ContextError, ContextToken, Keyring};
 pub use dot::Dot;
 pub use key_state::KeyState;
 pub use operation::{OPERATION_LIFETIME, OPERATIONS_MAX, OperationId, OperationMark, Operations};

@@ -172,7 +172,7 @@ impl Node {
             Request::Topology => Answer::Topology(self.topology(now)),
             Request::Status => Answer::Status(self.status(now)),
             Request::Ring(request) => self.answer_ring_request(now, request, out),
-            Request::Admin(_) | Request::Programs => {
+            Request::Admin(_) | Request::Programs | Request::Settings => {
                 Answer::Refused(Problem::new(Code::BadRequest, "this node cannot be administrated this way"))
             }
             Request::Write(_)

@@ -8,7 +8,7 @@ use super::quorum::QuorumStatus;
 use super::quorum_read::{MergedReplies, QuorumRead};
 use super::register::{RegisterProposer, Step};
 use super::turns::ChosenState;
-use crate::protocol::causality::{ConditionalWrite, ContextToken, Decision, Guard, Record, Refusal};
+use crate::protocol::causality::{ConditionalWrite, Decision, Guard, Record, Refusal};
 use crate::protocol::id::{NodeId, RequestId};
 use crate::protocol::local_node::RecordAtEpoch;
 #[cfg(test)]
@@ -247,8 +247,7 @@ impl ConditionalPut {
                 let is_newest = matches!(record.siblings(), [only] if only.dot == dot);
                 #[cfg(test)]
                 let is_newest = is_newest || planted::is(Planted::ContextOfLaterStates);
-                let context =
-                    is_newest.then(|| ContextToken::seal(record.context(), &self.write.key, env.secret));
+                let context = is_newest.then(|| env.keyring.seal(record.context(), &self.write.key));
                 let written = Written {
                     outcome: Outcome::Committed,
                     context: context.or_else(|| self.write.context.clone()),

@@ -284,6 +284,7 @@ impl Coordinator {
                 | Request::Status
                 | Request::Admin(_)
                 | Request::Programs
+                | Request::Settings
                 | Request::Ring(_)
                 | Request::ReadLocal(_)
                 | Request::PollChanges(_)

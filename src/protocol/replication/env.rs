@@ -6,7 +6,7 @@ use super::additions::RecentAdditions;
 use super::dot_issuer::DotIssuer;
 use super::latency::Latency;
 use super::staleness::Staleness;
-use crate::protocol::causality::{ClusterSecret, Record};
+use crate::protocol::causality::{Keyring, Record};
 use crate::protocol::config::{CLOCK_SKEW_MAX, Limits, ReplicationConfig};
 use crate::protocol::consensus::BallotIssuer;
 use crate::protocol::hints::holders::HintHolders;
@@ -55,8 +55,8 @@ pub struct ReplicationEnv<'a> {
     pub config: &'a ReplicationConfig,
     /// Maximum sizes of keys, values and records.
     pub limits: &'a Limits,
-    /// The key that authenticates the context tokens which clients hold.
-    pub secret: &'a ClusterSecret,
+    /// The keys that authenticate the context tokens which clients hold.
+    pub keyring: Keyring<'a>,
     /// Issues the dots of this node's writes.
     pub dots: &'a mut DotIssuer,
     /// Issues the ballots for registers.

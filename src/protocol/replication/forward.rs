@@ -260,6 +260,7 @@ pub(super) fn key_of(request: &Request) -> Option<&bytes::Bytes> {
         | Request::Status
         | Request::Admin(_)
         | Request::Programs
+        | Request::Settings
         | Request::Ring(_)
         | Request::PollChanges(_)
         | Request::ListKeys(_) => None,

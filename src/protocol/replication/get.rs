@@ -10,7 +10,7 @@ use super::quorum::{Quorum, QuorumStatus};
 use super::quorum_read::{MergedReplies, QuorumRead};
 use super::register::{RegisterProposer, Step};
 use super::staleness::StalenessCheck;
-use crate::protocol::causality::{Applied, ContextToken, Dot, Record, Refusal};
+use crate::protocol::causality::{Applied, Dot, Record, Refusal};
 use crate::protocol::disk_tracker::DiskPurpose;
 use crate::protocol::id::{NodeId, ReapEpoch, RequestId};
 use crate::protocol::local_node::RecordAtEpoch;
@@ -480,7 +480,7 @@ pub(super) fn shown(
         available: true,
         values,
         deleted: record.is_some_and(Record::is_tombstone),
-        context: record.map(|record| ContextToken::seal(record.context(), key, env.secret)),
+        context: record.map(|record| env.keyring.seal(record.context(), key)),
         replies,
         problem: None,
         expires,

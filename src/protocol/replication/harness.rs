@@ -17,7 +17,7 @@ use super::dot_issuer::DotIssuer;
 use super::env::{DrivenReapRounds, Origin, ReplicationEnv};
 use super::latency::Latency;
 use super::replica;
-use crate::protocol::causality::{ClusterSecret, Record, Refusal};
+use crate::protocol::causality::{ClusterSecret, Keyring, Record, Refusal};
 use crate::protocol::config::{ExchangeConfig, HintConfig, Limits, ReplicationConfig};
 use crate::protocol::consensus::BallotIssuer;
 use crate::protocol::disk_tracker::{DiskTracker, Reply};
@@ -291,7 +291,7 @@ impl Harness {
             limits: &self.limits,
             directory: Default::default(),
             staleness: &mut self.staleness,
-            secret: &self.secret,
+            keyring: Keyring { founding: &self.secret, configured: &[] },
             dots: &mut self.dots,
             ballots: &mut self.ballots,
             additions: &mut self.additions,

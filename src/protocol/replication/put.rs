@@ -176,7 +176,7 @@ impl Put {
     fn catch_up(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
         let token = self.write.context.as_ref();
         let context =
-            token.and_then(|token| token.open(&self.write.key, env.secret).ok()).unwrap_or_default();
+            token.and_then(|token| env.keyring.open(token, &self.write.key).ok()).unwrap_or_default();
         match QuorumRead::start(self.request, &self.write.key, Level::Majority, env) {
             Ok(read) => {
                 self.state = State::Reading { read, context };

@@ -22,6 +22,7 @@ pub use super::local_record::{LocalRecord, ReadLocal};
 pub use super::program::{NodeProgram, Program, Programs};
 pub use super::reap::{Obstacle, ReapCause, ReapWait};
 pub use super::ring_request::{RingAnswer, RingRequest};
+pub use super::settings::NodeSettings;
 use crate::protocol::causality::{Condition, ContextToken, Dot, OperationId, Sibling};
 use crate::protocol::id::{ClusterId, Incarnation, NodeId};
 use crate::protocol::ring::entry::{Entry, Name};
@@ -89,6 +90,9 @@ pub enum Request {
     /// Asks for the next changes of a watch. Not on links of version 1.
     #[serde(skip)]
     PollChanges(PollChanges),
+    /// Asks for the settings of the node; answered by the server. Not on links of version 1.
+    #[serde(skip)]
+    Settings,
 }
 
 /// A put, a delete or an addition.
@@ -165,6 +169,9 @@ pub enum Answer {
     /// Answers `PollChanges`. Not on links of version 1.
     #[serde(skip)]
     Changes(ChangePage),
+    /// Answers `Settings`. Not on links of version 1.
+    #[serde(skip)]
+    Settings(NodeSettings),
 }
 
 /// The outcome of a write.

@@ -6,6 +6,7 @@ use super::client::{Answer, Code, Problem, Request};
 use super::envelope::{self, Frame, Kind, ProtocolVersion};
 use super::extension::{Extensible, Extension};
 use super::program::AskPrograms;
+use super::settings::AskSettings;
 use crate::protocol::codec::{self, DecodeError};
 
 /// One numbered request (Request Pipeline): the answer carries the same number.
@@ -54,6 +55,7 @@ impl ClientFrame {
     pub fn since(request: &Request) -> ProtocolVersion {
         match request {
             Request::Programs
+            | Request::Settings
             | Request::Ring(_)
             | Request::ListKeys(_)
             | Request::ReadLocal(_)
@@ -67,6 +69,7 @@ impl ClientFrame {
     pub fn encode(&self, version: ProtocolVersion, out: &mut Vec<u8>) {
         match &self.request {
             Request::Programs => envelope::encode_added(Kind::PROGRAMS, self.id, &AskPrograms {}, out),
+            Request::Settings => envelope::encode_added(Kind::SETTINGS, self.id, &AskSettings {}, out),
             Request::Ring(request) => envelope::encode_added(Kind::RING_REQUEST, self.id, request, out),
             Request::ReadLocal(ask) => envelope::encode_added(Kind::LOCAL_RECORD, self.id, ask, out),
             Request::PollChanges(ask) => {
@@ -88,6 +91,7 @@ impl ClientFrame {
         match Frame::open(version, frame)? {
             Frame::Version1(message) => codec::decode(message).map(ReceivedRequest::Known),
             Frame::Added { kind: Kind::PROGRAMS, number, .. } => added(number, Request::Programs),
+            Frame::Added { kind: Kind::SETTINGS, number, .. } => added(number, Request::Settings),
             Frame::Added { kind: Kind::RING_REQUEST, number, body } => {
                 // A change that a later version of Starling knows is no reason to close the link.
                 match codec::decode_named(body) {
@@ -121,6 +125,7 @@ impl AnswerFrame {
     pub fn encode(&self, version: ProtocolVersion, out: &mut Vec<u8>) {
         match &self.answer {
             Answer::Programs(programs) => envelope::encode_added(Kind::PROGRAMS, self.id, programs, out),
+            Answer::Settings(settings) => envelope::encode_added(Kind::SETTINGS, self.id, settings, out),
             Answer::Ring(ring) => envelope::encode_added(Kind::RING_REQUEST, self.id, ring, out),
             Answer::LocalRecord(local) => envelope::encode_added(Kind::LOCAL_RECORD, self.id, local, out),
             Answer::Changes(page) => envelope::encode_added(Kind::CHANGES, self.id, page, out),
@@ -147,6 +152,9 @@ impl AnswerFrame {
             }
             Frame::Added { kind: Kind::CHANGES, number: id, body } => {
                 Ok(Some(AnswerFrame { id, answer: Answer::Changes(codec::decode_named(body)?) }))
+            }
+            Frame::Added { kind: Kind::SETTINGS, number: id, body } => {
+                Ok(Some(AnswerFrame { id, answer: Answer::Settings(codec::decode_named(body)?) }))
             }
             Frame::Added { kind: Kind::LOCAL_RECORD, number: id, body } => {
                 Ok(Some(AnswerFrame { id, answer: Answer::LocalRecord(codec::decode_named(body)?) }))

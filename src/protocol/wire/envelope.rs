@@ -69,6 +69,8 @@ impl Kind {
     /// Between nodes [`HistoryMessage`](super::changes::HistoryMessage); of clients
     /// [`PollChanges`](super::changes::PollChanges), and its answer [`ChangePage`](super::changes::ChangePage).
     pub const CHANGES: Kind = Kind(11);
+    /// [`AskSettings`](super::settings::AskSettings), and its answer [`NodeSettings`](super::settings::NodeSettings).
+    pub const SETTINGS: Kind = Kind(12);
 }
 
 /// The content of a frame.

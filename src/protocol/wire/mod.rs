@@ -19,3 +19,4 @@ pub mod program;
 pub mod reap;
 pub mod ring;
 pub mod ring_request;
+pub mod settings;

@@ -239,6 +239,28 @@ impl Disk {
         Ok(())
     }
 
+    /// Takes over the options that can change while the disk is open.
+    pub fn reconfigure(&mut self, new: &DiskOptions) {
+        let DiskOptions {
+            segment_bytes,
+            checkpoint_interval,
+            cache_bytes,
+            large_record_bytes,
+            scrub_bytes_per_second,
+            ..
+        } = self.options;
+        self.options = DiskOptions {
+            segment_bytes,
+            checkpoint_interval,
+            cache_bytes,
+            large_record_bytes,
+            scrub_bytes_per_second,
+            ..*new
+        };
+        self.engine.set_history_bytes(new.history_bytes);
+        self.check_space();
+    }
+
     /// Executes pending mend requests if the feeder is idle: the slot must not change in the store meanwhile.
     fn run_pending_mends(&mut self, replies: &mut Vec<DiskReply>) -> Result<(), Poisoned> {
         while self.feeder_busy_since.is_none()

@@ -4,7 +4,7 @@
 //! other attempts of the same write may have another one.
 
 use super::{Put, State};
-use crate::protocol::causality::{ContextToken, Dot, Record, Refusal};
+use crate::protocol::causality::{Dot, Record, Refusal};
 use crate::protocol::local_node::LocalNode;
 #[cfg(test)]
 use crate::protocol::planted::{self, Planted};
@@ -37,7 +37,7 @@ impl Put {
             #[cfg(test)]
             let is_only_value = is_only_value || planted::is(Planted::ContextOfSiblings);
             written.context = if is_only_value {
-                Some(ContextToken::seal(record.context(), &self.write.key, env.secret))
+                Some(env.keyring.seal(record.context(), &self.write.key))
             } else {
                 self.write.context.clone()
             };

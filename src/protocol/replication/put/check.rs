@@ -38,7 +38,7 @@ pub(in crate::protocol::replication) fn check(
         return Err(refused(Problem::new(Code::BadRequest, message)));
     }
     let context = match &write.context {
-        Some(token) => token.open(&write.key, env.secret).map_err(|error| {
+        Some(token) => env.keyring.open(token, &write.key).map_err(|error| {
             let code = match error {
                 ContextError::AnotherKey => Code::ContextOfAnotherKey,
                 ContextError::Damaged => Code::ContextDamaged,
@@ -105,7 +105,7 @@ pub(super) fn check_operation_is_remembered(
 pub(super) fn guard_of(write: &Write, env: &ReplicationEnv<'_>) -> Option<Guard> {
     match &write.context {
         _ if write.adds.is_some() => None,
-        Some(token) => token.open(&write.key, env.secret).ok().map(Guard::Unchanged),
+        Some(token) => env.keyring.open(token, &write.key).ok().map(Guard::Unchanged),
         None if write.value.is_none() => Some(Guard::Nothing),
         None => Some(Guard::Condition(Condition::Absent)),
     }

@@ -1,25 +1,20 @@
 //! Logs warnings before and after a node's credentials expire.
 
-use std::time::Duration;
-
-use async_io::Timer;
-
 use crate::transport::validity::Lifetime;
 
-/// The longest time between two checks: the system clock may be changed.
-const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
+/// Warns once a day, from the time on when the certificate should be renewed.
+#[derive(Default)]
+pub(super) struct ExpiryWarnings {
+    /// The days that were left at the last warning.
+    warned_of: Option<i64>,
+}
 
-/// Logs a warning at once and then every day, from the time on when the certificate should be renewed.
-pub(super) async fn watch(lifetime: Lifetime, is_development: bool) {
-    let mut warned_of = None;
-    loop {
+impl ExpiryWarnings {
+    pub(super) fn check(&mut self, lifetime: Lifetime, is_development: bool) {
         let days = lifetime.days_left();
-        if lifetime.is_ending() && warned_of.replace(days) != Some(days) {
+        if lifetime.is_ending() && self.warned_of.replace(days) != Some(days) {
             tracing::warn!("{}", warning(&lifetime, days, is_development));
         }
-        // Wake up at the end, too. A certificate is valid to the end of its last second.
-        let until_end = lifetime.time_left() + Duration::from_secs(1);
-        Timer::after(if days < 0 { CHECK_INTERVAL } else { until_end.min(CHECK_INTERVAL) }).await;
     }
 }
 
@@ -39,7 +34,9 @@ fn warning(lifetime: &Lifetime, days: i64, is_development: bool) -> String {
         _ => format!("expires in {days} days, at {}", lifetime.end()),
     };
     let remedy = match (lifetime.ends_with_authority(), is_development) {
-        (false, false) => "issue a new one with `starling cert node` and restart the node with it",
+        (false, false) => {
+            "issue a new one with `starling cert node` and put its files in the place of the old ones"
+        }
         (false, true) => "restart the node, which gets a new one then",
         (true, false) => {
             "make a new one with `starling cert authority`, let all nodes and clients trust both (one --ca file may hold \

@@ -11,13 +11,13 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::failure::{CommandResult, Failure};
+use crate::cli::failure::{CommandResult, Failure};
 use crate::client::{Client, ConnectOptions};
 use crate::protocol::id::NodeId;
 use crate::protocol::ring::entry::{Entry, Name, Stage};
 use crate::protocol::wire::client::Topology;
 use crate::server::disk::{LOST_FOLDER_PREFIX, is_node_file};
-use crate::server::{self, Recovery, RunError, ServerOptions};
+use crate::server::{self, Observer, Recovery, RunError, ServerOptions};
 
 /// How long to wait for the other members to notice that the node is down: it may have been killed a moment ago.
 const DETECTION_MAX: Duration = Duration::from_secs(30);
@@ -32,12 +32,12 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// name. What is left of its data directory is moved aside first, and never deleted.
 pub(super) async fn run(
     launch: ServerOptions,
-    name: &Name,
-    seeds: &[SocketAddr],
+    observer: impl Observer + Clone,
     until: impl Future<Output = ()>,
 ) -> CommandResult {
+    let (name, seeds) = (&launch.node.name, &launch.node.seeds);
     let mut until = std::pin::pin!(until);
-    let lost = match server::run(launch.clone(), |_: SocketAddr| {}, until.as_mut()).await {
+    let lost = match server::run(launch.clone(), observer.clone(), until.as_mut()).await {
         Err(error) if matches!(launch.recovery, Recovery::Wanted) && error.is_data_loss() => error,
         outcome => return outcome.map_err(failure),
     };
@@ -56,7 +56,7 @@ pub(super) async fn run(
     }
     tracing::info!(id = %known.id, incarnation = known.incarnation.0, "coming back as the member that the others know");
     let launch = ServerOptions { recovery: Recovery::As(Box::new(known)), ..launch };
-    server::run(launch, |_: SocketAddr| {}, until).await.map_err(failure)
+    server::run(launch, observer, until).await.map_err(failure)
 }
 
 fn failure(error: RunError) -> Failure {

@@ -1,0 +1,192 @@
+//! Follows the files of a running node. Each file that is valid takes effect; one that is not changes nothing.
+
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use async_std::future::timeout;
+use futures_lite::future::block_on;
+use signal_hook::consts::SIGHUP;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::expiry::ExpiryWarnings;
+use super::loading::{self, Sources};
+use super::log::{FilterHandle, log_filter};
+use crate::protocol::wire::client::NodeSettings;
+use crate::server::config::{ServerConfig, Settings, secrets};
+use crate::server::signals::Signals;
+use crate::server::{NodeHandle, Observer};
+use crate::transport::Credentials;
+use crate::transport::pem::holds_private_key;
+
+/// How often the files are read. They count when they are the same twice in a row, so that a copy can finish.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How often files that were refused are tried again: a certificate may become valid, or a name get an address.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Keeps the node of this process up to date with its files.
+#[derive(Clone)]
+pub(super) struct Reloader(Arc<Mutex<State>>);
+
+struct State {
+    sources: Sources,
+    started_with: (Settings, ServerConfig),
+    /// The last settings that were valid.
+    settings: Settings,
+    config: ServerConfig,
+    credentials: Credentials,
+    errors: Vec<String>,
+    log_filter: FilterHandle,
+    node: Option<NodeHandle>,
+}
+
+impl Reloader {
+    /// Starts a thread that follows the files until the process ends.
+    pub(super) fn start(
+        sources: Sources,
+        settings: Settings,
+        config: ServerConfig,
+        credentials: Credentials,
+        log_filter: FilterHandle,
+    ) -> io::Result<Reloader> {
+        let started_with = (settings.clone(), config.clone());
+        let (errors, node) = (Vec::new(), None);
+        let state = State { sources, started_with, settings, config, credentials, errors, log_filter, node };
+        let loaded = state.file_hashes();
+        // On a terminal the signal means that the terminal is gone, and ends the node.
+        let hangups = Signals::listen(if io::stderr().is_terminal() { &[] } else { &[SIGHUP] })?;
+        let reloader = Reloader(Arc::new(Mutex::new(state)));
+        let follower = reloader.clone();
+        std::thread::Builder::new()
+            .name("starling-reload".to_owned())
+            .spawn(move || follower.follow(loaded, hangups))?;
+        Ok(reloader)
+    }
+
+    fn follow(&self, mut loaded: Vec<Option<u64>>, mut hangups: Signals) {
+        let (mut seen, mut loaded_at, mut is_asked) = (loaded.clone(), Instant::now(), false);
+        let mut warnings = ExpiryWarnings::default();
+        loop {
+            let mut state = self.lock();
+            let before = std::mem::replace(&mut seen, state.file_hashes());
+            let is_retried = !state.errors.is_empty() && loaded_at.elapsed() > RETRY_INTERVAL;
+            if is_asked || (seen == before && (seen != loaded || is_retried)) {
+                state.reload();
+                (loaded, loaded_at) = (seen.clone(), Instant::now());
+            }
+            warnings.check(state.credentials.lifetime(), state.config.credentials.is_none());
+            drop(state);
+            is_asked = block_on(timeout(POLL_INTERVAL, hangups.next())).is_ok();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Observer for Reloader {
+    fn listening(&mut self, node: NodeHandle) {
+        let mut state = self.lock();
+        state.node = Some(node);
+        state.apply();
+    }
+}
+
+/// Whether this is a pipe or the like, which the start has read to its end.
+fn is_read_once(path: &Path) -> bool {
+    path.metadata().is_ok_and(|about| !about.is_file() && !about.is_dir())
+}
+
+impl State {
+    fn credential_files(&self) -> impl Iterator<Item = &PathBuf> {
+        self.config.credentials.iter().flat_map(|files| [&files.ca, &files.certificate, &files.key])
+    }
+
+    fn file_hashes(&self) -> Vec<Option<u64>> {
+        let files =
+            [&self.sources.file, &self.config.secrets].into_iter().flatten().chain(self.credential_files());
+        files
+            .filter(|file| !is_read_once(file))
+            .map(|file| Some(xxh3_64(&std::fs::read(file).ok()?)))
+            .collect()
+    }
+
+    fn reload(&mut self) {
+        let (old, lifetime) = (self.describe(), self.credentials.lifetime());
+        let results = [self.reload_config(), self.reload_credentials(), self.reload_secrets()];
+        let withheld = |error: String| {
+            if holds_private_key(&error) { "a setting holds a private key".to_owned() } else { error }
+        };
+        self.errors = results.into_iter().filter_map(Result::err).map(withheld).collect();
+        self.apply();
+        let new = self.describe();
+        for (setting, value) in new.values.iter().filter(|(name, value)| old.values.get(*name) != Some(value))
+        {
+            tracing::info!(setting, value, "a setting has changed");
+        }
+        if lifetime != self.credentials.lifetime() {
+            tracing::info!(until = self.credentials.lifetime().end(), "another certificate is in force");
+        }
+        for setting in new.pending_restart.iter().filter(|name| !old.pending_restart.contains(name)) {
+            tracing::warn!(setting, "a changed setting takes effect at the next start");
+        }
+        for error in new.reload_errors.iter().filter(|error| !old.reload_errors.contains(error)) {
+            tracing::warn!("a changed file is not used, and the node goes on as before: {error}");
+        }
+    }
+
+    fn reload_config(&mut self) -> Result<(), String> {
+        if self.sources.file.as_deref().is_none_or(is_read_once) {
+            return Ok(());
+        }
+        let (settings, mut config) = self.sources.load()?;
+        if config.credentials.is_none() && self.config.credentials.is_some() {
+            return Err(
+                "ca, cert and key are missing: only a restart goes back to the development authority"
+                    .to_owned(),
+            );
+        }
+        self.log_filter.reload(log_filter(&config.log.level)?).map_err(|error| error.to_string())?;
+        config.node.secrets = std::mem::take(&mut self.config.node.secrets);
+        (self.settings, self.config) = (settings, config);
+        Ok(())
+    }
+
+    fn reload_credentials(&mut self) -> Result<(), String> {
+        if let Some(files) = &self.config.credentials
+            && !self.credential_files().any(|file| is_read_once(file))
+        {
+            self.credentials = loading::credentials_in(files, &self.started_with.1)?;
+        }
+        Ok(())
+    }
+
+    fn reload_secrets(&mut self) -> Result<(), String> {
+        let file = self.config.secrets.as_deref();
+        if !file.is_some_and(is_read_once) {
+            self.config.node.secrets = file.map(secrets::load).transpose()?.unwrap_or_default();
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self) {
+        let Some(node) = &self.node else { return };
+        self.errors.extend(node.set_credentials(&self.credentials).err().map(|error| error.to_string()));
+        node.reconfigure(&self.config, self.describe());
+    }
+
+    fn describe(&self) -> NodeSettings {
+        let mut values: BTreeMap<String, String> = self.started_with.1.start_settings();
+        let changed = self.config.start_settings().into_iter().filter(|(name, value)| values[name] != *value);
+        let own = self.settings.changed_own(&self.started_with.0).map(str::to_owned);
+        let pending_restart = own.chain(changed.map(|(name, _)| name)).collect();
+        values.extend(self.config.live_settings());
+        values.insert("ca".to_owned(), Vec::from_iter(self.credentials.authority_fingerprints()).join(" "));
+        values.insert("cert.issuer".to_owned(), self.credentials.issuer());
+        NodeSettings { values, pending_restart, reload_errors: self.errors.clone() }
+    }
+}

@@ -1,0 +1,68 @@
+//! Compares the settings of the nodes.
+
+use std::collections::BTreeMap;
+
+use futures_lite::future::block_on;
+use serde::Serialize;
+
+use super::Answers;
+use crate::client::Client;
+
+/// What is worth telling of the nodes' settings.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct SettingsReport {
+    /// For each setting that differs, its values, each with the nodes that have it.
+    settings_differing: BTreeMap<String, BTreeMap<String, Vec<String>>>,
+    /// By node.
+    settings_pending_restart: BTreeMap<String, Vec<String>>,
+    /// By node.
+    reload_errors: BTreeMap<String, Vec<String>>,
+}
+
+impl SettingsReport {
+    /// Asks the nodes that have answered. Those of earlier versions do not tell their settings.
+    pub(super) fn ask(client: &Client, answers: &Answers) -> SettingsReport {
+        let names = || answers.iter().filter(|(_, answer)| answer.is_ok()).map(|(name, _)| name);
+        let told = block_on(client.batch(names().map(|name| client.settings(name))));
+        let mut report = SettingsReport::default();
+        for (node, settings) in
+            names().zip(told).filter_map(|(node, told)| Some((node.to_string(), told.ok()?)))
+        {
+            for (setting, value) in settings.values {
+                report
+                    .settings_differing
+                    .entry(setting)
+                    .or_default()
+                    .entry(value)
+                    .or_default()
+                    .push(node.clone());
+            }
+            report.settings_pending_restart.insert(node.clone(), settings.pending_restart);
+            report.reload_errors.insert(node, settings.reload_errors);
+        }
+        report.settings_differing.retain(|_, values| values.len() > 1);
+        report.settings_pending_restart.retain(|_, settings| !settings.is_empty());
+        report.reload_errors.retain(|_, errors| !errors.is_empty());
+        report
+    }
+
+    /// For people; none if all is the same.
+    pub(super) fn lines(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (setting, values) in &self.settings_differing {
+            let values = values.iter().map(|(value, nodes)| format!("{value} on {}", nodes.join(", ")));
+            lines.push(format!("settings: {setting} is {}", Vec::from_iter(values).join("; ")));
+        }
+        for (node, settings) in &self.settings_pending_restart {
+            lines.push(format!("settings: {node} needs a restart for {}", settings.join(", ")));
+        }
+        for (node, errors) in &self.reload_errors {
+            lines.extend(
+                errors.iter().map(|error| {
+                    format!("settings: {node} does not use a changed file: {}", error.trim_end())
+                }),
+            );
+        }
+        lines
+    }
+}

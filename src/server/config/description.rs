@@ -1,0 +1,95 @@
+//! Settings by name, and which of them take effect without a restart.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use super::secrets::FOUNDING;
+use super::{ServerConfig, Settings};
+use crate::protocol::causality::ClusterSecret;
+use crate::protocol::config::NodeConfig;
+
+fn by_name(settings: &[(&str, &dyn Display)]) -> BTreeMap<String, String> {
+    settings.iter().map(|(name, value)| ((*name).to_owned(), value.to_string())).collect()
+}
+
+impl ServerConfig {
+    /// The settings that a running node takes over.
+    #[must_use]
+    pub fn live_settings(&self) -> BTreeMap<String, String> {
+        let ServerConfig {
+            node: NodeConfig { limits, replication, exchange, hints, secrets, .. },
+            disk,
+            log,
+            ..
+        } = self;
+        let secrets = if secrets.is_empty() { &[None] } else { &secrets[..] };
+        let secrets = secrets
+            .iter()
+            .map(|secret| secret.as_ref().map_or(FOUNDING.to_owned(), ClusterSecret::fingerprint));
+        by_name(&[
+            ("secrets", &Vec::from_iter(secrets).join(" ")),
+            ("log.level", &log.level),
+            ("disk.checkpoint_bytes", &disk.checkpoint_bytes),
+            ("disk.memtable_bytes", &disk.memtable_bytes),
+            ("disk.backlog_bytes_max", &disk.backlog_bytes_max),
+            ("disk.free_space_floor_bytes", &disk.free_space_floor),
+            ("disk.history_bytes", &disk.history_bytes),
+            ("disk.compact_percent", &disk.compact_percent),
+            ("disk.compact_floor_bytes", &disk.compact_floor_bytes),
+            ("disk.compact_bytes_per_second", &disk.compact_bytes_per_second),
+            ("limits.key_bytes_max", &limits.key_bytes_max),
+            ("limits.value_bytes_max", &limits.value_bytes_max),
+            ("limits.record_bytes_max", &limits.record_bytes_max),
+            ("limits.siblings_max", &limits.siblings_max),
+            ("limits.context_entries_max", &limits.context_entries_max),
+            ("replication.requests_max", &replication.requests_max),
+            ("replication.resend_after_ms", &replication.resend_after.as_millis()),
+            ("replication.hedge_min_ms", &replication.hedge_min.as_millis()),
+            ("replication.staleness_sample_per_mille", &replication.staleness_sample_per_mille),
+            ("exchange.keys_per_second", &exchange.keys_per_second),
+            ("exchange.bytes_per_second", &exchange.bytes_per_second),
+            ("hints.bytes_max", &hints.bytes_max),
+            ("hints.bytes_per_target_max", &hints.bytes_per_target_max),
+            ("hints.replay_every_ms", &hints.replay_every.as_millis()),
+            ("hints.replay_batch", &hints.replay_batch),
+        ])
+    }
+
+    /// The settings that are read at the start only, and are usually the same on all nodes.
+    #[must_use]
+    pub fn start_settings(&self) -> BTreeMap<String, String> {
+        let ServerConfig { node: NodeConfig { membership, exchange, .. }, disk, log, .. } = self;
+        by_name(&[
+            ("faults", &self.faults),
+            ("log.format", &format!("{:?}", log.format).to_lowercase()),
+            ("disk.segment_bytes", &disk.segment_bytes),
+            ("disk.checkpoint_interval_ms", &disk.checkpoint_interval.as_millis()),
+            ("disk.cache_bytes", &disk.cache_bytes),
+            ("disk.large_record_bytes", &disk.large_record_bytes),
+            ("disk.scrub_bytes_per_second", &disk.scrub_bytes_per_second),
+            ("membership.period_ms", &membership.period.as_millis()),
+            ("membership.observers", &membership.observers),
+            ("membership.silence_max_ms", &membership.silence_max.as_millis()),
+            ("membership.suspicion_ms", &membership.suspicion.as_millis()),
+            ("membership.book_max", &membership.book_max),
+            ("exchange.cycle_ms", &exchange.cycle.as_millis()),
+        ])
+    }
+}
+
+impl Settings {
+    /// Of the settings that belong to this node alone, those that a restart would change from `started`.
+    pub fn changed_own(&self, started: &Settings) -> impl Iterator<Item = &'static str> {
+        [
+            ("data", self.data != started.data),
+            ("listen", self.listen != started.listen),
+            ("advertise", self.advertise != started.advertise),
+            ("seeds", self.seeds != started.seeds),
+            ("join", self.join != started.join),
+            ("name", self.name != started.name),
+            ("cluster", self.cluster != started.cluster),
+        ]
+        .into_iter()
+        .filter_map(|(name, is_changed)| is_changed.then_some(name))
+    }
+}

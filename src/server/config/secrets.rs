@@ -1,0 +1,55 @@
+//! The file of the secrets that seal contexts. Each line is 64 hexadecimal digits, or `founding` for the secret that was
+//! drawn at the founding. The first one seals, and all open.
+
+use std::path::Path;
+
+use crate::protocol::causality::ClusterSecret;
+
+/// Stands for the secret of the founding.
+pub(super) const FOUNDING: &str = "founding";
+
+/// A node tries each secret on a context that is damaged.
+const SECRETS_MAX: usize = 8;
+
+/// Reads the file. Errors show none of its contents.
+pub fn load(path: &Path) -> Result<Vec<Option<ClusterSecret>>, String> {
+    let parsed =
+        std::fs::read_to_string(path).map_err(|error| error.to_string()).and_then(|text| parse(&text));
+    parsed.map_err(|why| format!("the secrets {} cannot be used: {why}", path.display()))
+}
+
+fn parse(text: &str) -> Result<Vec<Option<ClusterSecret>>, String> {
+    let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
+    let secret = |(number, line): (usize, &str)| match key_of(line) {
+        Some(key) => Ok(Some(ClusterSecret::new(key))),
+        None if line.eq_ignore_ascii_case(FOUNDING) => Ok(None),
+        None => Err(format!(
+            "line {number} is neither what `starling cert secret` prints nor the word {FOUNDING}"
+        )),
+    };
+    let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+    let secrets: Vec<_> = lines.map(secret).collect::<Result<_, _>>()?;
+    match secrets.len() {
+        1..=SECRETS_MAX => Ok(secrets),
+        count => Err(format!("the file has {count} secrets; write 1 to {SECRETS_MAX}")),
+    }
+}
+
+fn key_of(line: &str) -> Option<[u8; 32]> {
+    let digits: Vec<u32> = line.chars().map(|digit| digit.to_digit(16)).collect::<Option<_>>()?;
+    (digits.len() == 64).then(|| std::array::from_fn(|at| (16 * digits[2 * at] + digits[2 * at + 1]) as u8))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_is_read_as_editors_save_it_and_errors_reveal_nothing() {
+        let text = format!("\u{feff}# new\r\n {} \r\n\r\nFounding", "aB".repeat(32));
+        assert_eq!(parse(&text), Ok(vec![Some(ClusterSecret::new([0xab; 32])), None]));
+        for (text, why) in [("", "0 secrets"), (&"ab".repeat(31), "line 1"), (&"ü".repeat(32), "line 1")] {
+            assert!(parse(text).is_err_and(|error| error.contains(why) && !error.contains("abab")));
+        }
+    }
+}

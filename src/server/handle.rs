@@ -1,0 +1,53 @@
+//! What the rest of the process may do with a running node.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+
+use super::config::ServerConfig;
+use super::driver::Driver;
+use crate::protocol::input::Input;
+use crate::protocol::wire::client::NodeSettings;
+use crate::transport::{BindError, CloseCode, Credentials};
+
+/// A node of this process. It does not keep the node alive, and does nothing once the node has ended.
+#[derive(Clone, Debug)]
+pub struct NodeHandle {
+    driver: Weak<Driver>,
+    address: SocketAddr,
+}
+
+impl NodeHandle {
+    pub(super) fn new(driver: &Arc<Driver>) -> NodeHandle {
+        NodeHandle { driver: Arc::downgrade(driver), address: driver.peers().endpoint().local_address() }
+    }
+
+    /// Where the node listens.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Applies the settings that need no restart. `settings` is what clients are told from now on.
+    pub fn reconfigure(&self, config: &ServerConfig, settings: NodeSettings) {
+        if let Some(driver) = self.driver.upgrade() {
+            driver.handle([Input::Reconfigure(Box::new(config.node.clone()))]);
+            driver.reconfigure(&config.disk, settings);
+        }
+    }
+
+    /// Uses these credentials for new links. If they drop an authority, the links that rest on it are closed.
+    pub fn set_credentials(&self, credentials: &Credentials) -> Result<(), BindError> {
+        let Some(driver) = self.driver.upgrade() else { return Ok(()) };
+        let endpoint = driver.peers().endpoint();
+        let trusted_before = endpoint.credentials().authority_fingerprints();
+        endpoint.set_credentials(credentials)?;
+        if !trusted_before.is_subset(&credentials.authority_fingerprints()) {
+            let links = driver.clients().into_iter().chain(driver.peers().senders());
+            for link in links.filter(|link| !link.is_trusted_by(credentials)) {
+                // Not *forbidden*: the other side may have a new certificate by now, and should dial again.
+                link.close(CloseCode::DONE, "the authority of this connection is no longer trusted");
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,166 @@
+//! Accepts connections: limits, handshakes, and who may speak which protocol.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
+
+use async_io::Timer;
+use async_std::channel::{Sender, TrySendError};
+use quinn::Incoming;
+
+use super::greeting::{GreetingError, acceptor_greeting, close};
+use super::{EndpointOptions, NO_PROTOCOL_REASON, Refusal};
+use crate::transport::identity::Identity;
+use crate::transport::link::{CloseCode, Link, LinkParts, LinkSide};
+use crate::transport::tls::{self, Protocol};
+
+const TOO_BUSY_REASON: &str = "too busy to take the link";
+
+/// State shared by the accept loop and the handshakes.
+pub(super) struct Acceptor {
+    pub(super) own: Identity,
+    pub(super) refusal: Refusal,
+    pub(super) options: EndpointOptions,
+    /// Number of open links, plus handshakes that may become links.
+    pub(super) links: Arc<AtomicUsize>,
+    /// Number of handshakes in progress.
+    pub(super) handshakes: Arc<AtomicUsize>,
+    /// Established links that [`Endpoint::accept`](super::Endpoint::accept) has not returned yet.
+    pub(super) backlog: Sender<Link>,
+}
+
+/// Counts one link or handshake against its limit until it is dropped.
+struct Permit(Arc<AtomicUsize>);
+
+impl Permit {
+    fn take(count: &Arc<AtomicUsize>, max: usize) -> Option<Permit> {
+        // Above the limit the count is raised too, and lowered again when `permit` is dropped here.
+        let permit = Permit(Arc::clone(count));
+        (count.fetch_add(1, Ordering::Relaxed) < max).then_some(permit)
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Acceptor {
+    /// The accept loop. Handshakes run in their own tasks, so it never waits for a dialler.
+    pub(super) async fn run(self: Arc<Self>, endpoint: quinn::Endpoint) {
+        while let Some(incoming) = endpoint.accept().await {
+            let address = incoming.remote_address();
+            let must_validate =
+                self.handshakes.load(Ordering::Relaxed) >= self.options.handshakes_unproven_max;
+            if must_validate && incoming.may_retry() && !incoming.remote_address_validated() {
+                // The source address may be forged. Only the owner of the address receives the retry token and can
+                // return it.
+                if let Err(error) = incoming.retry() {
+                    tracing::debug!(%address, %error, "no retry");
+                }
+                continue;
+            }
+            let link = Permit::take(&self.links, self.options.links_max);
+            let handshake = Permit::take(&self.handshakes, self.options.handshakes_max);
+            let (Some(link), Some(handshake)) = (link, handshake) else {
+                tracing::debug!(%address, "refused: too many links or handshakes");
+                incoming.refuse();
+                continue;
+            };
+            let acceptor = Arc::clone(&self);
+            async_std::task::spawn(async move {
+                acceptor.accept_link(incoming, link).await;
+                drop(handshake);
+            });
+        }
+    }
+
+    /// Completes one handshake, or closes the connection at the deadline. `permit` counts the link against `links_max`.
+    async fn accept_link(&self, incoming: Incoming, permit: Permit) {
+        let deadline = Instant::now() + self.options.handshake_timeout;
+        let address = incoming.remote_address();
+        let connection = match until(deadline, async { incoming.await }).await {
+            Some(Ok(connection)) => connection,
+            Some(Err(error)) => {
+                tracing::debug!(%address, %error, "a handshake failed");
+                return;
+            }
+            None => {
+                tracing::debug!(%address, "a handshake took too long");
+                return;
+            }
+        };
+        let refuse = |code, reason: &str| {
+            tracing::info!(%address, reason, "refused a link");
+            close(&connection, code, reason);
+        };
+        let (identity, protocol, version) = match tls::peer_identity_and_protocol(&connection) {
+            Ok((identity, Some((protocol, version)))) => (identity, protocol, version),
+            Ok((_, None)) => return refuse(CloseCode::VIOLATION, NO_PROTOCOL_REASON),
+            Err(error) => return refuse(CloseCode::FORBIDDEN, &error.to_string()),
+        };
+        if let Err((code, reason)) = self.authorize(&identity, protocol) {
+            return refuse(code, &reason);
+        }
+        if let Some(reason) = self.refusal.get() {
+            return refuse(CloseCode::DONE, reason);
+        }
+        // Checked before the greeting, so that `connect` fails on the dialler's side.
+        if self.backlog.is_full() {
+            return refuse(CloseCode::BUSY, TOO_BUSY_REASON);
+        }
+        let Some(greeted) = until(deadline, acceptor_greeting(&connection)).await else {
+            return refuse(CloseCode::TOO_SLOW, "the link was not opened in time");
+        };
+        let streams = match greeted {
+            Ok(streams) => streams,
+            Err(GreetingError::Lost(error)) => return tracing::debug!(%address, %error, "no greeting"),
+            Err(GreetingError::Violation(rule)) => return tracing::info!(%address, rule, "refused a link"),
+        };
+        let link = Link::start(LinkParts {
+            connection,
+            streams,
+            identity,
+            protocol,
+            version,
+            side: LinkSide::Acceptor,
+            queued_bytes_max: self.options.queued_bytes_max,
+            permit,
+        });
+        match self.backlog.try_send(link) {
+            Ok(()) => {}
+            Err(TrySendError::Full(link)) => link.close(CloseCode::BUSY, TOO_BUSY_REASON),
+            Err(TrySendError::Closed(link)) => link.close(CloseCode::DONE, "the endpoint is gone"),
+        }
+    }
+
+    /// Checks whether this identity may use this protocol on this endpoint.
+    fn authorize(&self, identity: &Identity, protocol: Protocol) -> Result<(), (CloseCode, String)> {
+        match (protocol, identity, &self.own) {
+            (Protocol::Client, _, _) => Ok(()),
+            (Protocol::Peer, Identity::Client { .. }, _) => Err((
+                CloseCode::FORBIDDEN,
+                format!("the certificate is that of {identity}: only nodes speak {}", Protocol::Peer.name()),
+            )),
+            (Protocol::Peer, Identity::Node { cluster, .. }, Identity::Node { cluster: own, .. })
+                if cluster != own =>
+            {
+                Err((
+                    CloseCode::WRONG_CLUSTER,
+                    format!("the certificate is that of {identity}, and this node belongs to cluster {own}"),
+                ))
+            }
+            (Protocol::Peer, Identity::Node { .. }, _) => Ok(()),
+        }
+    }
+}
+
+/// Awaits `future` until `deadline`. Returns `None` when the deadline has passed.
+async fn until<T>(deadline: Instant, future: impl Future<Output = T>) -> Option<T> {
+    futures_lite::future::or(async { Some(future.await) }, async {
+        Timer::at(deadline).await;
+        None
+    })
+    .await
+}
