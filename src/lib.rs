@@ -43,7 +43,8 @@
 //! ```text
 //! server ──▶ protocol ◀── sim        sockets and disks; rules without I/O; a simulated network, disk and clock
 //! client ──▶ protocol::{wire, ring}  the library for programs
-//! cli    ──▶ {client, lab, sim, server}
+//! http   ──▶ {client, server}        the HTTP interface of a node
+//! cli    ──▶ {client, http, lab, sim, server}
 //! ```
 //!
 //! * `protocol` holds the rules of the store: causality, the ring, replication, gossip, repair. It has no clock,
@@ -66,6 +67,9 @@ pub mod cli;
 #[cfg(feature = "client")]
 #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "does real I/O")]
 pub mod client;
+#[cfg(feature = "cli")]
+#[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "does real I/O")]
+mod http;
 #[cfg(feature = "cli")]
 #[allow(clippy::disallowed_types, reason = "shows the times of the client library")]
 mod json;

@@ -42,6 +42,7 @@ fn launch(
         disk,
         credentials,
         faults: true,
+        http3: None,
         recovery: Default::default(),
     }
 }

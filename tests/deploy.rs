@@ -38,7 +38,11 @@ fn example_configuration_loads_and_comments_state_the_defaults() {
     // lists all fields of all tables.
     let shown = format!("{full:#?}");
     let unset: Vec<&str> = shown.lines().filter(|line| line.ends_with(": None,")).map(str::trim).collect();
-    assert_eq!(unset, ["ca: None,", "cert: None,", "key: None,", "secrets: None,"]);
+    assert_eq!(
+        unset,
+        ["ca", "cert", "key", "secrets", "listen", "listen_tls", "tokens"]
+            .map(|name| format!("{name}: None,"))
+    );
     let defaults = shown.lines().filter(|line| line.contains(": Some(")).count()
         - format!("{example:#?}").lines().filter(|line| line.contains(": Some(")).count();
     assert!(defaults > 20, "only {defaults} defaults are in comments: this test would prove little");

@@ -222,6 +222,7 @@ const WORLDS: &[(&str, &[&str])] = &[
     ("src/transport", &["protocol", "transport"]),
     ("src/server", &["protocol", "transport", "server"]),
     ("src/client", &["protocol", "transport", "client"]),
+    ("src/http", &["protocol", "transport", "server", "client", "http"]),
     ("src/lab", &["protocol", "transport", "client", "check", "lab"]),
 ];
 
@@ -259,7 +260,15 @@ fn libraries_stay_where_they_can_be_replaced() {
         ("sled", &["src/server/disk/sled.rs"]),
         (
             "async_std",
-            &["src/server/", "src/transport/", "src/client/", "src/cli/", "src/lab/", "src/main.rs"],
+            &[
+                "src/server/",
+                "src/transport/",
+                "src/client/",
+                "src/cli/",
+                "src/lab/",
+                "src/http/",
+                "src/main.rs",
+            ],
         ),
         ("quinn", &["src/transport/"]),
         ("rustls", &["src/transport/"]),

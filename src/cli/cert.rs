@@ -1,5 +1,6 @@
 //! `starling cert`: authorities and certificates for real clusters.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use super::failure::{CommandResult, Failure};
@@ -45,6 +46,9 @@ enum CertCommand {
         /// The node's name, as in `starling node --name`
         #[arg(long)]
         name: String,
+        /// The host names and IP addresses under which HTTP clients reach the node
+        #[arg(long = "host", value_name = "HOST,..", value_delimiter = ',', value_parser = parse_host)]
+        hosts: Vec<String>,
         /// Where to put ca.pem, NAME.pem and NAME.key
         #[arg(long, value_name = "DIR", default_value = ".")]
         out: PathBuf,
@@ -78,6 +82,17 @@ pub(super) fn parse_role(text: &str) -> Result<Role, String> {
     text.to_lowercase().parse().map_err(|error: crate::transport::identity::IdentityError| error.to_string())
 }
 
+fn parse_host(text: &str) -> Result<String, String> {
+    let host = text.trim().trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
+    let is_label = |label: &str| {
+        !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    if host.parse::<IpAddr>().is_ok() || host.strip_prefix("*.").unwrap_or(&host).split('.').all(is_label) {
+        return Ok(host);
+    }
+    Err("write an IP address or a name in ASCII, such as db1.example, without a scheme or a port".to_owned())
+}
+
 impl CertArgs {
     /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
@@ -97,8 +112,9 @@ impl CertArgs {
                     dir.display()
                 ));
             }
-            CertCommand::Node { authority, cluster, name, out, days } => {
-                let issued = load(&authority, days)?.issue_node(&cluster, &name).map_err(Failure::failed)?;
+            CertCommand::Node { authority, cluster, name, hosts, out, days } => {
+                let authority = load(&authority, days)?.issuing_for_hosts(hosts);
+                let issued = authority.issue_node(&cluster, &name).map_err(Failure::failed)?;
                 save(&issued, &out, &name)?;
             }
             CertCommand::Secret => {

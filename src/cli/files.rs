@@ -13,8 +13,12 @@ pub(super) fn partial(path: &Path) -> PathBuf {
 /// Gives a synced [`partial`] file its name, durably.
 pub(super) fn complete(path: &Path) -> io::Result<()> {
     fs::rename(partial(path), path)?;
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+    File::open(folder_of(path))?.sync_all()
+}
+
+/// The folder that a file lies in.
+pub(super) fn folder_of(path: &Path) -> &Path {
+    path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// Writes a small file. One that exists keeps its permissions, and its owner where this user may say so.

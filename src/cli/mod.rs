@@ -58,6 +58,7 @@ mod sim;
 mod soak;
 mod status;
 mod terminal;
+mod token;
 mod watch;
 mod words;
 
@@ -108,6 +109,7 @@ enum Command {
     Sim(sim::SimArgs),
     Soak(Box<soak::SoakArgs>),
     Cert(cert::CertArgs),
+    Token(token::TokenArgs),
     Completions(completions::CompletionsArgs),
     /// Sees that nothing outlives a lab
     #[command(name = crate::lab::supervisor::COMMAND, hide = true)]
@@ -156,7 +158,14 @@ fn is_put_value(arguments: impl Iterator<Item = OsString>) -> bool {
 impl Command {
     /// Whether the command opens QUIC connections.
     fn uses_network(&self) -> bool {
-        !matches!(self, Command::Sim(_) | Command::Cert(_) | Command::Completions(_) | Command::LabSupervisor)
+        !matches!(
+            self,
+            Command::Sim(_)
+                | Command::Cert(_)
+                | Command::Token(_)
+                | Command::Completions(_)
+                | Command::LabSupervisor
+        )
     }
 
     fn run(self) -> CommandResult {
@@ -181,6 +190,7 @@ impl Command {
             Command::Sim(args) => args.run(),
             Command::Soak(args) => args.run(),
             Command::Cert(args) => args.run(),
+            Command::Token(args) => args.run(),
             Command::Completions(args) => args.run(),
             Command::LabSupervisor => {
                 crate::lab::supervisor::run(std::io::stdin().lock());

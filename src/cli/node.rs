@@ -11,12 +11,12 @@ use std::path::PathBuf;
 
 use futures_lite::future::block_on;
 
-use self::loading::Sources;
+use self::loading::{Loaded, Sources};
 use self::reload::Reloader;
 use super::failure::{CommandResult, Failure};
-use crate::server::config::{JoinMode, LogFormat, LogSettings, ServerConfig, Settings, secrets};
+use crate::http::Gateway;
+use crate::server::config::{HttpSettings, JoinMode, LogFormat, LogSettings, Settings};
 use crate::server::{Recovery, ServerOptions};
-use crate::transport::certificate::Credentials;
 
 /// Run one node
 #[derive(Debug, clap::Args)]
@@ -32,6 +32,7 @@ Examples:
   starling node --data ./n1
   starling node --data ./n1 --name n1 --listen 10.0.0.1:7400 --found 3 --seed 10.0.0.2:7400 --seed 10.0.0.3:7400 \\
       --cluster prod --ca ca.pem --cert n1.pem --key n1.key
+  starling node --data ./n1 --http 127.0.0.1:7480 --tokens ./tokens
   starling node --config /etc/starling/node.toml")]
 pub(crate) struct NodeArgs {
     /// Settings in TOML
@@ -80,6 +81,15 @@ pub(crate) struct NodeArgs {
     /// The node's private key (PEM)
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
+    /// Serve HTTP/1.1 without TLS on this TCP address; the node's own port serves HTTP/3 [file: http.listen]
+    #[arg(long, value_name = "HOST:PORT")]
+    http: Option<String>,
+    /// The same with TLS [file: http.listen_tls]
+    #[arg(long, value_name = "HOST:PORT")]
+    https: Option<String>,
+    /// The bearer tokens of HTTP clients, from `starling token` [file: http.tokens]
+    #[arg(long, value_name = "FILE")]
+    tokens: Option<PathBuf>,
     /// The secrets that seal contexts, from `starling cert secret` [default: the secret of the founding]
     #[arg(long, value_name = "FILE")]
     secrets: Option<PathBuf>,
@@ -125,15 +135,13 @@ impl NodeArgs {
     pub(crate) fn run(self) -> CommandResult {
         let exit_with_stdin = self.exit_with_stdin;
         let sources = self.sources();
-        let (settings, mut config) = sources.load().map_err(Failure::Failed)?;
+        let (settings, config) = sources.load().map_err(Failure::Failed)?;
         let (_log, log_filter) = log::start_log(&config.log)?;
-        let credentials = loading::credentials(&config).map_err(Failure::Failed)?;
-        if let Some(file) = &config.secrets {
-            config.node.secrets = secrets::load(file).map_err(Failure::Failed)?;
-        }
-        let launch = launch(config.clone(), credentials.clone());
-        let reloader =
-            Reloader::start(sources, settings, config, credentials, log_filter).map_err(Failure::failed)?;
+        let loaded = Loaded::new(settings, config).map_err(Failure::Failed)?;
+        let gateway = Gateway::start(loaded.config.node.name.clone(), loaded.for_gateway(None))
+            .map_err(Failure::Failed)?;
+        let launch = launch(loaded.clone(), &gateway);
+        let reloader = Reloader::start(sources, loaded, log_filter, gateway).map_err(Failure::failed)?;
         let until = async move {
             if exit_with_stdin {
                 stdin_ended().await;
@@ -166,13 +174,19 @@ impl NodeArgs {
             key: self.key,
             secrets: self.secrets,
             log: LogSettings { format: self.log_format, level: self.log_level },
+            http: HttpSettings {
+                listen: self.http,
+                listen_tls: self.https,
+                tokens: self.tokens,
+                ..HttpSettings::default()
+            },
             ..Settings::default()
         };
         Sources { flags, file: self.config }
     }
 }
 
-fn launch(config: ServerConfig, credentials: Credentials) -> ServerOptions {
+fn launch(Loaded { config, credentials, .. }: Loaded, gateway: &Gateway) -> ServerOptions {
     ServerOptions {
         node: config.node,
         listen: config.listen,
@@ -181,6 +195,7 @@ fn launch(config: ServerConfig, credentials: Credentials) -> ServerOptions {
         disk: config.disk,
         credentials,
         faults: config.faults,
+        http3: gateway.http3.clone(),
         recovery: if config.recover { Recovery::Wanted } else { Recovery::Off },
     }
 }

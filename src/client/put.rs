@@ -188,7 +188,7 @@ impl Put {
     }
 
     /// Runs a write on a condition, or one that may meet a register.
-    pub(super) async fn decide(self) -> Result<Decided, WriteError> {
+    pub(crate) async fn decide(self) -> Result<Decided, WriteError> {
         match self.run_attempts().await {
             Ok((key, mut success)) => Ok(match success.value.found.take() {
                 Some(found) => Decided::NotDone((*found).into()),

@@ -19,6 +19,9 @@ pub const STOP_DEADLINE: Duration = Duration::from_secs(15);
 /// The exit code of a node that must not be started again: it has left the cluster, or was removed.
 const NO_MEMBER_CODE: i32 = 3;
 
+/// The bearer tokens of all nodes, in the directory of the lab.
+pub const TOKENS_FILE: &str = "tokens";
+
 /// The state of a node process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum State {
@@ -178,6 +181,9 @@ impl NodeProcess {
         command.arg("node").arg("--data").arg(data);
         command.args(["--name", &self.name, "--cluster", &record.cluster, "--faults", "--exit-with-stdin"]);
         command.args(["--listen", &address.to_string(), "--replicas", &record.replicas.to_string()]);
+        let tokens = self.directory.with_file_name(TOKENS_FILE);
+        File::options().create(true).append(true).open(&tokens).map_err(failed)?;
+        command.args(["--http", "127.0.0.1:0", "--tokens"]).arg(tokens);
         if record.nodes.iter().any(|node| node.name == self.name && !node.joined) {
             command.args(["--found", &record.founders().to_string()]);
         }

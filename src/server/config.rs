@@ -55,6 +55,28 @@ pub struct ServerConfig {
     pub disk: DiskOptions,
     /// Options of the log output.
     pub log: LogConfig,
+    /// Options of the HTTP interface.
+    pub http: HttpConfig,
+}
+
+/// Options of the HTTP interface.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HttpConfig {
+    /// Whether the node's own port serves HTTP/3. Default yes.
+    pub http3: bool,
+    /// The TCP address for HTTP/1.1 without TLS.
+    pub listen: Option<SocketAddr>,
+    /// The TCP address for HTTP/1.1 with TLS.
+    pub listen_tls: Option<SocketAddr>,
+    /// The file of the bearer tokens.
+    pub tokens: Option<PathBuf>,
+    /// Whether the TCP addresses serve `/metrics` without credentials. Default yes.
+    pub public_metrics: bool,
+    /// The origins of the web pages that may send requests, in lower case.
+    pub origins: Vec<String>,
+    /// Open connections of each of the three addresses, at most. Default 400, so that both TCP addresses together stay below
+    /// the usual limit of 1,024 open files.
+    pub connections_max: usize,
 }
 
 /// The PEM files of a node's credentials.
@@ -166,6 +188,9 @@ pub struct Settings {
     /// Hints for owners that cannot be reached.
     #[serde(default)]
     pub hints: HintSettings,
+    /// The HTTP interface.
+    #[serde(default)]
+    pub http: HttpSettings,
 }
 
 /// The configuration cannot be used. Nothing was started.
@@ -239,6 +264,7 @@ impl Settings {
             cert: self.cert.or(other.cert),
             key: self.key.or(other.key),
             secrets: self.secrets.or(other.secrets),
+            http: self.http.or(other.http),
             log: self.log.or(other.log),
             disk: self.disk.or(other.disk),
             limits: self.limits.or(other.limits),
@@ -254,7 +280,7 @@ impl Settings {
         let setting = |setting, reason: String| ConfigError::Setting { setting, reason };
         let data =
             self.data.ok_or_else(|| setting("data", "say where the data lives: --data DIR".to_owned()))?;
-        let listen = listen_address(self.listen.as_deref().unwrap_or(ADDRESS_DEFAULT))?;
+        let listen = listen_address("listen", self.listen.as_deref().unwrap_or(ADDRESS_DEFAULT))?;
         let advertise = self.advertise.unwrap_or_default();
         if listen.ip().is_unspecified() && advertise.is_empty() {
             let reason = format!("{listen} is no address that others can reach; add --advertise HOST:PORT");
@@ -314,6 +340,7 @@ impl Settings {
             secrets: self.secrets,
             faults: self.faults.unwrap_or(false),
             recover: self.recover.unwrap_or(false),
+            http: self.http.resolve()?,
             disk: self.disk.resolve()?,
             log: LogConfig {
                 format: self.log.format.unwrap_or(log.format),
@@ -324,8 +351,8 @@ impl Settings {
 }
 
 /// Resolves the `HOST:PORT` to listen on.
-fn listen_address(text: &str) -> Result<SocketAddr, ConfigError> {
-    let wrong = |reason| ConfigError::Setting { setting: "listen", reason };
+fn listen_address(setting: &'static str, text: &str) -> Result<SocketAddr, ConfigError> {
+    let wrong = |reason| ConfigError::Setting { setting, reason };
     let found =
         text.to_socket_addrs().map_err(|error| wrong(format!("{text:?} is no HOST:PORT: {error}")))?;
     let mut found: Vec<_> = found.collect();

@@ -8,11 +8,13 @@ use std::time::Duration;
 use async_std::channel::{Receiver, Sender, bounded};
 use event_listener::Event;
 use futures_lite::future;
+use prometheus::proto::MetricFamily;
 
 use super::RunError;
 use super::clock::Clock;
 use super::dialling::PROGRAM_VERSION;
 use super::disk::{Disk, DiskOptions, Poisoned};
+use super::metrics::{self, RequestMetrics};
 use super::peers::Peers;
 use super::process_status;
 use crate::protocol::id::{Incarnation, NodeId, SessionId};
@@ -23,7 +25,7 @@ use crate::protocol::ring::version::{RingStage, RingVersion, VersionedRing};
 use crate::protocol::storage::op::DiskReply;
 use crate::protocol::time::{Moment, Now};
 use crate::protocol::wire::client::{
-    Answer, AnswerFrame, Code, NodeProgram, NodeSettings, Problem, Program, Programs,
+    Answer, AnswerFrame, Code, NodeProgram, NodeSettings, Problem, Program, Programs, Status,
 };
 use crate::protocol::wire::peer::{Hello, PeerMessage};
 use crate::transport::link::{CloseCode, LinkSender, PushError};
@@ -61,6 +63,7 @@ struct DriverState {
     /// The deadline for which the timer's task sleeps now.
     timer_deadline: Moment,
     settings: NodeSettings,
+    requests: RequestMetrics,
 }
 
 impl Driver {
@@ -82,6 +85,7 @@ impl Driver {
             replies: Vec::new(),
             timer_deadline: Moment::NEVER,
             settings: NodeSettings::default(),
+            requests: RequestMetrics::new(),
         };
         let driver = Driver {
             state: Mutex::new(state),
@@ -103,8 +107,11 @@ impl Driver {
         let _panic_reporter = PanicReporter(self);
         // One time for the whole batch, which takes well under a millisecond.
         let now = self.clock.now();
-        let DriverState { node, outputs, .. } = &mut *state;
+        let DriverState { node, outputs, requests, .. } = &mut *state;
         for input in inputs {
+            if let Input::Client { session, id, request, .. } = &input {
+                requests.begin((*session, *id), request, now.monotonic);
+            }
             node.handle_in_batch(now, input, outputs);
         }
         self.process_outputs(&mut state, now);
@@ -166,6 +173,33 @@ impl Driver {
         let own = self.hello().map(|hello| (hello.node, own));
         let all = own.into_iter().chain(self.peers.programs());
         Programs { nodes: all.map(|(node, program)| NodeProgram { node, program }).collect() }
+    }
+
+    /// The state of the node and its process.
+    pub(super) fn status(&self) -> Option<Status> {
+        let state = self.lock_unless_poisoned()?;
+        let mut status = state.node.status(self.clock.now());
+        process_status::add_to(&mut status, state.disk.as_ref(), &self.peers);
+        Some(status)
+    }
+
+    /// Why clients should rather use another node.
+    pub(super) fn why_unready(&self) -> Option<String> {
+        let Some(state) = self.lock_unless_poisoned() else { return Some("the node has failed".to_owned()) };
+        let is_verifying = state.disk.as_ref().is_some_and(|disk| !disk.is_verified());
+        state
+            .node
+            .why_unready()
+            .or(is_verifying.then(|| "the node is comparing its store with its log".to_owned()))
+    }
+
+    /// All metrics of the node.
+    pub(super) fn metrics(&self) -> Vec<MetricFamily> {
+        let Some(status) = self.status() else { return Vec::new() };
+        let (is_ready, lifetime) = (self.why_unready().is_none(), self.peers.endpoint().lifetime());
+        let mut families = metrics::of_status(&status, &self.settings(), is_ready, lifetime);
+        families.extend(self.lock().requests.collect());
+        families
     }
 
     /// What clients are told of the settings.
@@ -326,6 +360,7 @@ impl Driver {
     }
 
     fn respond(&self, state: &mut DriverState, session: SessionId, id: u64, mut answer: Answer) {
+        state.requests.end((session, id), &answer, self.clock.now().monotonic);
         if let Answer::Status(status) = &mut answer {
             process_status::add_to(status, state.disk.as_ref(), &self.peers);
         }

@@ -3,10 +3,12 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
+use prometheus::proto::MetricFamily;
+
 use super::config::ServerConfig;
 use super::driver::Driver;
 use crate::protocol::input::Input;
-use crate::protocol::wire::client::NodeSettings;
+use crate::protocol::wire::client::{NodeSettings, Status};
 use crate::transport::{BindError, CloseCode, Credentials};
 
 /// A node of this process. It does not keep the node alive, and does nothing once the node has ended.
@@ -25,6 +27,24 @@ impl NodeHandle {
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// The state of the node.
+    #[must_use]
+    pub fn status(&self) -> Option<Status> {
+        self.driver.upgrade()?.status()
+    }
+
+    /// Why clients should rather use another node, for people; `None` if they need not.
+    #[must_use]
+    pub fn why_unready(&self) -> Option<String> {
+        self.driver.upgrade().map_or(Some("the node has stopped".to_owned()), |driver| driver.why_unready())
+    }
+
+    /// The node's metrics for Prometheus.
+    #[must_use]
+    pub fn metrics(&self) -> Vec<MetricFamily> {
+        self.driver.upgrade().map(|driver| driver.metrics()).unwrap_or_default()
     }
 
     /// Applies the settings that need no restart. `settings` is what clients are told from now on.

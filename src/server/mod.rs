@@ -14,7 +14,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_std::channel::bounded;
+use async_std::channel::{Sender, bounded};
 use bytes::Bytes;
 use futures_lite::future;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -33,6 +33,7 @@ use crate::transport::certificate::Credentials;
 use crate::transport::endpoint::{Endpoint, EndpointOptions};
 use crate::transport::error::BindError;
 use crate::transport::faults::Faults;
+use crate::transport::http3::Http3Connection;
 use crate::transport::identity::Identity;
 use crate::transport::tls::Protocol;
 
@@ -44,6 +45,7 @@ pub mod disk;
 mod driver;
 mod handle;
 pub mod host_names;
+mod metrics;
 mod peer_frames;
 mod peers;
 mod process_status;
@@ -88,6 +90,8 @@ pub struct ServerOptions {
     pub faults: bool,
     /// What to do if the data is missing or cannot be trusted.
     pub recovery: Recovery,
+    /// Gets the connections of HTTP/3 clients; `None` if the node serves none.
+    pub http3: Option<Sender<Http3Connection>>,
 }
 
 /// What a node does if its data directory is empty or cannot be trusted.
@@ -254,6 +258,7 @@ pub async fn run(
         credentials,
         faults,
         recovery,
+        http3,
     } = server_options;
     let mut signals = Signals::listen(&[SIGTERM, SIGINT]).map_err(RunError::Signals)?;
     let mut seed = [0; 32];
@@ -280,7 +285,8 @@ pub async fn run(
     }
     let faults = faults.then(|| Arc::new(Faults::new(rng.fork())));
     let reset_secret = reset_secret::load_or_create(&data);
-    let options = EndpointOptions { faults: faults.clone(), reset_secret, ..EndpointOptions::default() };
+    let options =
+        EndpointOptions { faults: faults.clone(), reset_secret, http3, ..EndpointOptions::default() };
     let endpoint = Endpoint::bind(listen, &credentials, options)?;
     let address = endpoint.local_address();
     for advertised in node.addresses.iter_mut().filter(|advertised| advertised.port() == 0) {

@@ -11,7 +11,7 @@ use crate::protocol::wire::client::{
 };
 use crate::protocol::wire::client_frame::{ReceivedRequest, unsupported};
 use crate::transport::faults::Faults;
-use crate::transport::identity::{Identity, Role};
+use crate::transport::identity::Role;
 use crate::transport::link::{CloseCode, Link, LinkSender};
 
 /// Handles administrative requests that concern the process and not the protocol.
@@ -25,11 +25,7 @@ pub(super) struct AdminHandler {
 
 /// Serves one client until its connection ends.
 pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler) {
-    let role = match link.identity() {
-        Identity::Client { role, .. } => *role,
-        // A node's certificate gives all permissions, since every node can read and change all data as a peer.
-        Identity::Node { .. } => Role::Admin,
-    };
+    let role = link.identity().role();
     let (sender, mut receiver) = (link.sender, link.receiver);
     let Some(strong) = driver.upgrade() else { return };
     let session = strong.open_session(sender.clone());

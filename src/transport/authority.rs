@@ -49,6 +49,8 @@ pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     validity: Validity,
     issued_days: i64,
+    /// Names and addresses for the certificates of nodes.
+    hosts: Vec<String>,
 }
 
 /// An authority could not be created, found or used. No certificate was issued.
@@ -127,6 +129,7 @@ impl Authority {
             issuer: Issuer::new(params, key),
             validity,
             issued_days: ISSUED_DAYS,
+            hosts: Vec::new(),
         })
     }
 
@@ -172,6 +175,7 @@ impl Authority {
                 .map_err(|error| damaged(error.to_string()))?,
             validity,
             issued_days: ISSUED_DAYS,
+            hosts: Vec::new(),
         })
     }
 
@@ -245,6 +249,12 @@ impl Authority {
         Authority { issued_days: days, ..self }
     }
 
+    /// Makes the certificates of nodes valid for these host names and IP addresses, too, which HTTP clients check.
+    #[must_use]
+    pub fn issuing_for_hosts(self, hosts: Vec<String>) -> Authority {
+        Authority { hosts, ..self }
+    }
+
     /// The authority's own certificate as PEM, for everybody who is to trust it.
     #[must_use]
     pub fn certificate_pem(&self) -> &str {
@@ -274,6 +284,7 @@ impl Authority {
         params.subject_alt_names.push(SanType::URI(identity.uri().try_into()?));
         if identity.is_node() {
             params.subject_alt_names.push(SanType::DnsName(NODE_SERVER_NAME.try_into()?));
+            params.subject_alt_names.extend(CertificateParams::new(self.hosts.clone())?.subject_alt_names);
         }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usages;

@@ -21,7 +21,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use async_std::channel::{Receiver, bounded};
+use async_std::channel::{Receiver, Sender, bounded};
 use quinn::{
     ClientConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig, TransportConfig, VarInt,
 };
@@ -32,6 +32,7 @@ use super::certificate::Credentials;
 use super::closed_connections::{RandomConnectionIds, ResetKey, ResetSecret};
 use super::error::{BindError, ConnectError};
 use super::faults::Faults;
+use super::http3::{self, Http3Connection};
 use super::identity::{Identity, NODE_SERVER_NAME};
 use super::link::{CloseCode, Link, LinkParts, LinkSide};
 use super::runtime::{AsyncStd, within};
@@ -113,6 +114,8 @@ pub struct EndpointOptions {
     /// The reset secret of the previous process at this address. With it the endpoint tells peers of that process that
     /// their connections are closed; without it they wait for their idle timeouts.
     pub reset_secret: Option<ResetSecret>,
+    /// Gets the connections of HTTP/3 clients. `None`: the protocol is not offered.
+    pub http3: Option<Sender<Http3Connection>>,
 }
 
 impl Default for EndpointOptions {
@@ -129,6 +132,7 @@ impl Default for EndpointOptions {
             newest_version: ProtocolVersion::V2,
             faults: None,
             reset_secret: None,
+            http3: None,
         }
     }
 }
@@ -150,10 +154,12 @@ impl EndpointOptions {
             LinkSide::Dialler => 0_u32,
             LinkSide::Acceptor => 1,
         };
+        let is_for_http3 = side == LinkSide::Acceptor && self.http3.is_some();
+        let unidirectional = if is_for_http3 { http3::UNIDIRECTIONAL_STREAMS } else { 0 };
         transport
             .max_concurrent_bidi_streams(streams.into())
             // Links between nodes later allow one stream, for bulk, when the protocol is known.
-            .max_concurrent_uni_streams(0_u32.into())
+            .max_concurrent_uni_streams(unidirectional.into())
             .stream_receive_window(RECEIVE_WINDOW_BYTES.into())
             .receive_window((2 * RECEIVE_WINDOW_BYTES).into())
             .send_window(SEND_WINDOW_BYTES)
@@ -408,7 +414,8 @@ impl fmt::Debug for Endpoint {
 }
 
 fn server_config(credentials: &Credentials, options: &EndpointOptions) -> Result<ServerConfig, BindError> {
-    let mut config = ServerConfig::with_crypto(tls::server(credentials, options.newest_version)?);
+    let mut config =
+        ServerConfig::with_crypto(tls::server(credentials, options.newest_version, options.http3.is_some())?);
     config
         .transport_config(Arc::new(options.transport(LinkSide::Acceptor)))
         .max_incoming(INCOMING_MAX)

@@ -167,6 +167,15 @@ impl Identity {
         }
     }
 
+    /// What the holder may do as a client. A node may do everything, since it can read and change all data as a peer.
+    #[must_use]
+    pub fn role(&self) -> Role {
+        match self {
+            Identity::Client { role, .. } => *role,
+            Identity::Node { .. } => Role::Admin,
+        }
+    }
+
     /// Whether this is a node.
     #[must_use]
     pub fn is_node(&self) -> bool {

@@ -21,6 +21,7 @@ mod delay;
 pub mod endpoint;
 pub mod error;
 pub mod faults;
+pub mod http3;
 pub mod identity;
 mod key_file;
 pub mod link;

@@ -16,7 +16,7 @@ use thiserror::Error;
 
 use super::certificate::{Credentials, FileRole, PeerCertificate};
 use super::identity::{Identity, IdentityError};
-use super::validity;
+use super::{http3, validity};
 use crate::protocol::wire::envelope::ProtocolVersion;
 
 /// The protocol of a link. Protocol and version are negotiated in the handshake (ALPN, RFC 7301).
@@ -93,24 +93,40 @@ pub(super) fn crypto_provider() -> Arc<CryptoProvider> {
     })
 }
 
-/// TLS configuration of the accepting side: requires a certificate and offers both protocols. Of the versions that both
-/// sides have, the newest is used.
+/// TLS configuration of the accepting side: offers both protocols. Of the versions that both sides have, the newest is
+/// used. Clients of HTTP/3 need no certificate, so with that protocol the endpoint has to demand one for the others.
 pub(super) fn server(
     credentials: &Credentials,
     newest: ProtocolVersion,
+    offers_http3: bool,
 ) -> Result<Arc<QuicServerConfig>, TlsError> {
+    let mut config = accepting(credentials, !offers_http3)?;
+    config.alpn_protocols = Protocol::Peer.offer(newest).chain(Protocol::Client.offer(newest)).collect();
+    config.alpn_protocols.extend(offers_http3.then(|| http3::ALPN.to_vec()));
+    Ok(Arc::new(QuicServerConfig::try_from(config).map_err(TlsError::new)?))
+}
+
+/// TLS configuration for HTTP/1.1 over TCP. Clients may show a certificate.
+pub fn https_server(credentials: &Credentials) -> Result<Arc<ServerConfig>, TlsError> {
+    let mut config = accepting(credentials, false)?;
+    config.alpn_protocols = vec![b"http/1.1".to_vec(), b"http/1.0".to_vec()];
+    Ok(Arc::new(config))
+}
+
+fn accepting(credentials: &Credentials, requires_certificate: bool) -> Result<ServerConfig, TlsError> {
+    let mut verifier = credentials.authorities.clone();
+    verifier.requires_certificate = requires_certificate;
     let mut config = ServerConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(TlsError::new)?
-        .with_client_cert_verifier(Arc::new(credentials.authorities.clone()))
+        .with_client_cert_verifier(Arc::new(verifier))
         .with_single_cert(credentials.chain.clone(), credentials.key.clone_key())
         .map_err(TlsError::new)?;
-    config.alpn_protocols = Protocol::Peer.offer(newest).chain(Protocol::Client.offer(newest)).collect();
     config.max_early_data_size = 0;
     // Session resumption is disabled because it would skip the certificate checks; links are long-lived, so it would
     // save little.
     config.send_tls13_tickets = 0;
-    Ok(Arc::new(QuicServerConfig::try_from(config).map_err(TlsError::new)?))
+    Ok(config)
 }
 
 /// TLS configuration of the dialling side, for one protocol.
@@ -171,6 +187,8 @@ pub(super) fn explain_certificate_error(error: &rustls::Error) -> String {
     }
 }
 
+pub(super) const NO_CERTIFICATE: &str = "no certificate was shown: give --ca, --cert and --key";
+
 const UNKNOWN_AUTHORITY: &str = "the certificate is signed by another authority than the one trusted here: \
     both sides need certificates of one authority (--ca, --cert, --key)";
 
@@ -178,9 +196,7 @@ const UNKNOWN_AUTHORITY: &str = "the certificate is signed by another authority 
 pub(super) fn explain_alert(alert: u8) -> Option<&'static str> {
     match AlertDescription::from(alert) {
         AlertDescription::UnknownCA | AlertDescription::DecryptError => Some(UNKNOWN_AUTHORITY),
-        AlertDescription::CertificateRequired => {
-            Some("no certificate was shown: give --ca, --cert and --key")
-        }
+        AlertDescription::CertificateRequired => Some(NO_CERTIFICATE),
         AlertDescription::BadCertificate
         | AlertDescription::UnsupportedCertificate
         | AlertDescription::CertificateUnknown

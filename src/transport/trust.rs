@@ -31,6 +31,8 @@ pub(super) struct Authorities {
     validities: Vec<Validity>,
     subjects: Vec<DistinguishedName>,
     provider: Arc<CryptoProvider>,
+    /// Whether the handshake of a dialler without a certificate fails.
+    pub(super) requires_certificate: bool,
 }
 
 /// Why a certificate is not trusted.
@@ -60,7 +62,13 @@ impl Authorities {
             validities.push(Validity::of(certificate)?);
         }
         let subjects = roots.subjects();
-        Ok(Authorities { roots: Arc::new(roots), validities, subjects, provider: crypto_provider() })
+        Ok(Authorities {
+            roots: Arc::new(roots),
+            validities,
+            subjects,
+            provider: crypto_provider(),
+            requires_certificate: true,
+        })
     }
 
     /// How long a certificate that is trusted now stays trusted: until the first end of a validity period after which
@@ -155,6 +163,10 @@ impl Authorities {
 }
 
 impl ClientCertVerifier for Authorities {
+    fn client_auth_mandatory(&self) -> bool {
+        self.requires_certificate
+    }
+
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &self.subjects
     }

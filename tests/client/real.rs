@@ -33,6 +33,7 @@ pub(super) async fn start(authority: &Authority, dir: &Path, node: &str, seeds: 
         disk,
         credentials,
         faults: true,
+        http3: None,
         recovery: Default::default(),
     };
     let ((told, heard), (stop, stopped)) = (bounded(1), bounded::<()>(1));

@@ -16,7 +16,7 @@ use super::super::session::{Session, ShownContexts};
 use super::super::words::{self, did_you_mean};
 use super::super::{ring, status, text};
 use super::events::{Origin, WebCommands};
-use super::{load, web};
+use super::{http, load, web};
 use crate::check::scenario::command::{Command, VERBS, node};
 use crate::lab::cluster::{Lab, NodeReport};
 use crate::lab::control::{ControlReply, ControlRequest};
@@ -58,6 +58,7 @@ pub(super) const WORDS: &[&str] = &[
     "list",
     "load",
     "web",
+    "http",
     "help",
 ];
 
@@ -73,6 +74,7 @@ const OTHERS: &[(&str, &str)] = &[
     ("ring [KEY]", "who owns what"),
     (load::USAGE, "read and write in the background, and count lost writes"),
     ("web [PORT]", "show the lab in a browser: prints the address"),
+    ("http", "a token and the addresses for curl, as variables for a shell"),
     ("help [COMMAND]", "this"),
 ];
 
@@ -94,6 +96,8 @@ pub(super) struct Interpreter {
     web_commands: WebCommands,
     /// The address of the web page, once it is served.
     web_address: Option<String>,
+    /// The bearer token, once it is issued.
+    http_token: Option<String>,
     load: Load,
     /// Set by Ctrl-C. The running operation then ends.
     interrupted: Option<Arc<AtomicBool>>,
@@ -137,6 +141,7 @@ impl Interpreter {
             web_contexts: ShownContexts::default(),
             web_commands,
             web_address: None,
+            http_token: None,
             load: Load::default(),
             interrupted,
             is_for_person: false,
@@ -243,12 +248,16 @@ impl Interpreter {
             ("ring", [key]) => self.ring(Some(text::parse_bytes(key, shown.base64)?.to_vec()), shown),
             ("load", words) => Ok(done("load", &self.load(words)?, shown)),
             ("web", [] | [_]) => Ok(done("web", &[self.web(rest.first().copied())?], shown)),
+            ("http", []) => {
+                let token = self.http_token.take().map_or_else(|| http::issue_token(&self.lab), Ok)?;
+                Ok(done("http", &http::describe(&mut self.lab, self.http_token.insert(token)), shown))
+            }
             ("help", []) => Ok(Outcome { out: help(None), ok: true }),
             ("help", [about]) if WORDS.contains(&about.to_lowercase().as_str()) => {
                 Ok(Outcome { out: help(Some(&about.to_lowercase())), ok: true })
             }
             ("exit" | "quit", []) => self.command(Command::Stop, "stop", shown),
-            ("members" | "ring" | "web" | "help" | "exit" | "quit", _) => {
+            ("members" | "ring" | "web" | "http" | "help" | "exit" | "quit", _) => {
                 Err(format!("too many words for {verb}"))
             }
             _ => {

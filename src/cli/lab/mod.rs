@@ -18,6 +18,7 @@ use crate::lab::record::LabRecord;
 
 mod detached;
 mod events;
+mod http;
 mod interpreter;
 mod load;
 mod web;

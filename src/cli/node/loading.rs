@@ -2,7 +2,10 @@
 
 use std::path::PathBuf;
 
-use crate::server::config::{CredentialFiles, ServerConfig, Settings};
+use crate::http::GatewayConfig;
+use crate::http::tokens::Tokens;
+use crate::server::NodeHandle;
+use crate::server::config::{CredentialFiles, ServerConfig, Settings, secrets};
 use crate::transport::{Authority, Credentials, Identity};
 
 /// Where the settings come from.
@@ -20,12 +23,55 @@ impl Sources {
     }
 }
 
+/// Settings, with the contents of the files that they name.
+#[derive(Clone)]
+pub(super) struct Loaded {
+    pub(super) settings: Settings,
+    pub(super) config: ServerConfig,
+    pub(super) credentials: Credentials,
+    pub(super) tokens: Tokens,
+}
+
+impl Loaded {
+    pub(super) fn new(settings: Settings, config: ServerConfig) -> Result<Loaded, String> {
+        let mut loaded =
+            Loaded { credentials: credentials(&config)?, tokens: Tokens::default(), settings, config };
+        loaded.read_secrets()?;
+        loaded.read_tokens()?;
+        Ok(loaded)
+    }
+
+    pub(super) fn read_secrets(&mut self) -> Result<(), String> {
+        self.config.node.secrets =
+            self.config.secrets.as_deref().map(secrets::load).transpose()?.unwrap_or_default();
+        Ok(())
+    }
+
+    pub(super) fn read_tokens(&mut self) -> Result<(), String> {
+        self.tokens = self.config.http.tokens.as_deref().map(Tokens::load).transpose()?.unwrap_or_default();
+        Ok(())
+    }
+
+    pub(super) fn for_gateway(&self, node: Option<NodeHandle>) -> GatewayConfig {
+        GatewayConfig {
+            http: self.config.http.clone(),
+            credentials: self.credentials.clone(),
+            tokens: self.tokens.clone(),
+            value_bytes_max: self.config.node.limits.value_bytes_max,
+            node,
+        }
+    }
+}
+
 /// Loads the credentials from their files, or has the development authority issue them.
-pub(super) fn credentials(config: &ServerConfig) -> Result<Credentials, String> {
+fn credentials(config: &ServerConfig) -> Result<Credentials, String> {
     if let Some(files) = &config.credentials {
         return credentials_in(files, config);
     }
-    let authority = Authority::load_or_create_development();
+    let addresses = config.node.addresses.iter().map(|address| address.ip().to_string());
+    let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into_iter().chain(addresses).collect();
+    let authority =
+        Authority::load_or_create_development().map(|authority| authority.issuing_for_hosts(hosts));
     let issued =
         authority.and_then(|authority| authority.issue_node(&config.cluster, config.node.name.as_str()));
     issued.map_err(|error| error.to_string())?.credentials().map_err(|error| error.to_string())

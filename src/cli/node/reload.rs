@@ -12,13 +12,12 @@ use signal_hook::consts::SIGHUP;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::expiry::ExpiryWarnings;
-use super::loading::{self, Sources};
+use super::loading::{self, Loaded, Sources};
 use super::log::{FilterHandle, log_filter};
+use crate::http::Gateway;
 use crate::protocol::wire::client::NodeSettings;
-use crate::server::config::{ServerConfig, Settings, secrets};
 use crate::server::signals::Signals;
 use crate::server::{NodeHandle, Observer};
-use crate::transport::Credentials;
 use crate::transport::pem::holds_private_key;
 
 /// How often the files are read. They count when they are the same twice in a row, so that a copy can finish.
@@ -33,11 +32,10 @@ pub(super) struct Reloader(Arc<Mutex<State>>);
 
 struct State {
     sources: Sources,
-    started_with: (Settings, ServerConfig),
-    /// The last settings that were valid.
-    settings: Settings,
-    config: ServerConfig,
-    credentials: Credentials,
+    at_start: Loaded,
+    /// The last contents of each file that were valid.
+    current: Loaded,
+    gateway: Arc<Gateway>,
     errors: Vec<String>,
     log_filter: FilterHandle,
     node: Option<NodeHandle>,
@@ -47,14 +45,12 @@ impl Reloader {
     /// Starts a thread that follows the files until the process ends.
     pub(super) fn start(
         sources: Sources,
-        settings: Settings,
-        config: ServerConfig,
-        credentials: Credentials,
+        current: Loaded,
         log_filter: FilterHandle,
+        gateway: Arc<Gateway>,
     ) -> io::Result<Reloader> {
-        let started_with = (settings.clone(), config.clone());
-        let (errors, node) = (Vec::new(), None);
-        let state = State { sources, started_with, settings, config, credentials, errors, log_filter, node };
+        let at_start = current.clone();
+        let state = State { sources, at_start, current, gateway, errors: Vec::new(), log_filter, node: None };
         let loaded = state.file_hashes();
         // On a terminal the signal means that the terminal is gone, and ends the node.
         let hangups = Signals::listen(if io::stderr().is_terminal() { &[] } else { &[SIGHUP] })?;
@@ -77,7 +73,7 @@ impl Reloader {
                 state.reload();
                 (loaded, loaded_at) = (seen.clone(), Instant::now());
             }
-            warnings.check(state.credentials.lifetime(), state.config.credentials.is_none());
+            warnings.check(state.current.credentials.lifetime(), state.current.config.credentials.is_none());
             drop(state);
             is_asked = block_on(timeout(POLL_INTERVAL, hangups.next())).is_ok();
         }
@@ -103,12 +99,14 @@ fn is_read_once(path: &Path) -> bool {
 
 impl State {
     fn credential_files(&self) -> impl Iterator<Item = &PathBuf> {
-        self.config.credentials.iter().flat_map(|files| [&files.ca, &files.certificate, &files.key])
+        self.current.config.credentials.iter().flat_map(|files| [&files.ca, &files.certificate, &files.key])
     }
 
     fn file_hashes(&self) -> Vec<Option<u64>> {
-        let files =
-            [&self.sources.file, &self.config.secrets].into_iter().flatten().chain(self.credential_files());
+        let files = [&self.sources.file, &self.current.config.secrets, &self.current.config.http.tokens]
+            .into_iter()
+            .flatten()
+            .chain(self.credential_files());
         files
             .filter(|file| !is_read_once(file))
             .map(|file| Some(xxh3_64(&std::fs::read(file).ok()?)))
@@ -116,8 +114,14 @@ impl State {
     }
 
     fn reload(&mut self) {
-        let (old, lifetime) = (self.describe(), self.credentials.lifetime());
-        let results = [self.reload_config(), self.reload_credentials(), self.reload_secrets()];
+        let (old, lifetime) = (self.describe(), self.current.credentials.lifetime());
+        let mut results = vec![self.reload_config(), self.reload_credentials()];
+        if !self.current.config.secrets.as_deref().is_some_and(is_read_once) {
+            results.push(self.current.read_secrets());
+        }
+        if !self.current.config.http.tokens.as_deref().is_some_and(is_read_once) {
+            results.push(self.current.read_tokens());
+        }
         let withheld = |error: String| {
             if holds_private_key(&error) { "a setting holds a private key".to_owned() } else { error }
         };
@@ -128,8 +132,11 @@ impl State {
         {
             tracing::info!(setting, value, "a setting has changed");
         }
-        if lifetime != self.credentials.lifetime() {
-            tracing::info!(until = self.credentials.lifetime().end(), "another certificate is in force");
+        if lifetime != self.current.credentials.lifetime() {
+            tracing::info!(
+                until = self.current.credentials.lifetime().end(),
+                "another certificate is in force"
+            );
         }
         for setting in new.pending_restart.iter().filter(|name| !old.pending_restart.contains(name)) {
             tracing::warn!(setting, "a changed setting takes effect at the next start");
@@ -144,49 +151,53 @@ impl State {
             return Ok(());
         }
         let (settings, mut config) = self.sources.load()?;
-        if config.credentials.is_none() && self.config.credentials.is_some() {
+        if config.credentials.is_none() && self.current.config.credentials.is_some() {
             return Err(
                 "ca, cert and key are missing: only a restart goes back to the development authority"
                     .to_owned(),
             );
         }
         self.log_filter.reload(log_filter(&config.log.level)?).map_err(|error| error.to_string())?;
-        config.node.secrets = std::mem::take(&mut self.config.node.secrets);
-        (self.settings, self.config) = (settings, config);
+        config.node.secrets = std::mem::take(&mut self.current.config.node.secrets);
+        (self.current.settings, self.current.config) = (settings, config);
         Ok(())
     }
 
     fn reload_credentials(&mut self) -> Result<(), String> {
-        if let Some(files) = &self.config.credentials
+        if let Some(files) = &self.current.config.credentials
             && !self.credential_files().any(|file| is_read_once(file))
         {
-            self.credentials = loading::credentials_in(files, &self.started_with.1)?;
-        }
-        Ok(())
-    }
-
-    fn reload_secrets(&mut self) -> Result<(), String> {
-        let file = self.config.secrets.as_deref();
-        if !file.is_some_and(is_read_once) {
-            self.config.node.secrets = file.map(secrets::load).transpose()?.unwrap_or_default();
+            self.current.credentials = loading::credentials_in(files, &self.at_start.config)?;
         }
         Ok(())
     }
 
     fn apply(&mut self) {
+        self.gateway.reconfigure(self.current.for_gateway(self.node.clone()));
         let Some(node) = &self.node else { return };
-        self.errors.extend(node.set_credentials(&self.credentials).err().map(|error| error.to_string()));
-        node.reconfigure(&self.config, self.describe());
+        self.errors
+            .extend(node.set_credentials(&self.current.credentials).err().map(|error| error.to_string()));
+        node.reconfigure(&self.current.config, self.describe());
     }
 
     fn describe(&self) -> NodeSettings {
-        let mut values: BTreeMap<String, String> = self.started_with.1.start_settings();
-        let changed = self.config.start_settings().into_iter().filter(|(name, value)| values[name] != *value);
-        let own = self.settings.changed_own(&self.started_with.0).map(str::to_owned);
+        let mut values: BTreeMap<String, String> = self.at_start.config.start_settings();
+        let changed =
+            self.current.config.start_settings().into_iter().filter(|(name, value)| values[name] != *value);
+        let own = self.current.settings.changed_own(&self.at_start.settings).map(str::to_owned);
         let pending_restart = own.chain(changed.map(|(name, _)| name)).collect();
-        values.extend(self.config.live_settings());
-        values.insert("ca".to_owned(), Vec::from_iter(self.credentials.authority_fingerprints()).join(" "));
-        values.insert("cert.issuer".to_owned(), self.credentials.issuer());
-        NodeSettings { values, pending_restart, reload_errors: self.errors.clone() }
+        values.extend(self.current.config.live_settings());
+        values.insert(
+            "ca".to_owned(),
+            Vec::from_iter(self.current.credentials.authority_fingerprints()).join(" "),
+        );
+        values.insert("cert.issuer".to_owned(), self.current.credentials.issuer());
+        values.insert("http.tokens".to_owned(), self.current.tokens.fingerprint());
+        NodeSettings {
+            http_urls: self.gateway.urls.clone(),
+            values,
+            pending_restart,
+            reload_errors: self.errors.clone(),
+        }
     }
 }

@@ -7,6 +7,7 @@ use crate::protocol::antientropy::Counts;
 use crate::protocol::id::NodeId;
 use crate::protocol::local_node::node_time;
 use crate::protocol::ring::entry::{Entry, Stage};
+use crate::protocol::ring::slot::Slot;
 use crate::protocol::ring::version::{RingStage, RingVersion, VersionedRing};
 use crate::protocol::time::Now;
 use crate::protocol::wire::client::{Status, Topology};
@@ -54,6 +55,33 @@ impl Node {
         }
     }
 
+    /// Why clients should rather use another node, for people; `None` if they need not.
+    #[must_use]
+    pub fn why_unready(&self) -> Option<String> {
+        let Some(view) = self.view.as_ref().filter(|_| self.is_serving()) else {
+            return Some(self.why_not_ready());
+        };
+        let members = view.ring().members().len();
+        let reached = members - self.unreachable_members().len();
+        if 2 * reached <= members {
+            return Some(format!("the node reaches {reached} of {members} members, which is no majority"));
+        }
+        let without_vote = self.recovery.slots().without_vote();
+        let slots = without_vote.iter().filter(|slot| view.slot(*slot).is_owner(self.id())).count();
+        (slots > 0)
+            .then(|| format!("the other owners have yet to confirm or refill {slots} slots of the node"))
+    }
+
+    /// The slots of which this node cannot reach a majority of the owners.
+    fn slots_without_quorum(&self) -> u64 {
+        let unreachable = self.unreachable_members();
+        let Some(view) = self.view.as_ref().filter(|_| !unreachable.is_empty()) else { return 0 };
+        let lacks_majority = |owners: &&[NodeId]| {
+            2 * owners.iter().filter(|owner| unreachable.contains(owner)).count() >= owners.len()
+        };
+        Slot::all().map(|slot| view.ring().owners(slot)).filter(lacks_majority).count() as u64
+    }
+
     pub(super) fn topology(&self, now: Now) -> Topology {
         let (mut members, mut version) = (self.membership.members(), self.membership.version());
         if let Some(ring) = self.ring().filter(|ring| ring.version() > RingVersion::FIRST) {
@@ -72,7 +100,9 @@ impl Node {
         }
     }
 
-    pub(super) fn status(&self, now: Now) -> Status {
+    /// The state of the node.
+    #[must_use]
+    pub fn status(&self, now: Now) -> Status {
         let slots_owned = self.view.as_ref().map_or(0, |view| view.ring().load(self.id()));
         let (exchange, hints) = (self.antientropy.counts(), self.hints.counts());
         let budget = self.antientropy.budget();
@@ -119,6 +149,7 @@ impl Node {
             ("slots_refilled", recovery.slots_refilled),
             ("slots_refilling", slots.incomplete().len() as u64),
             ("slots_synchronising", self.antientropy.unsynchronised().len() as u64),
+            ("slots_without_quorum", self.slots_without_quorum()),
             ("staleness_reads_compared", self.counts.staleness.compared),
             ("staleness_reads_stale", self.counts.staleness.stale),
             ("staleness_reads_unanswered", self.counts.staleness.unanswered),

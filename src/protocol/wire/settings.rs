@@ -18,4 +18,6 @@ pub struct NodeSettings {
     pub pending_restart: Vec<String>,
     /// Why files that have changed are not in force.
     pub reload_errors: Vec<String>,
+    /// Where the node serves HTTP/1.1.
+    pub http_urls: Vec<String>,
 }

@@ -28,6 +28,9 @@ impl ServerConfig {
             .map(|secret| secret.as_ref().map_or(FOUNDING.to_owned(), ClusterSecret::fingerprint));
         by_name(&[
             ("secrets", &Vec::from_iter(secrets).join(" ")),
+            ("http.public_metrics", &self.http.public_metrics),
+            ("http.origins", &format!("{:?}", self.http.origins)),
+            ("http.connections_max", &self.http.connections_max),
             ("log.level", &log.level),
             ("disk.checkpoint_bytes", &disk.checkpoint_bytes),
             ("disk.memtable_bytes", &disk.memtable_bytes),
@@ -60,6 +63,7 @@ impl ServerConfig {
     pub fn start_settings(&self) -> BTreeMap<String, String> {
         let ServerConfig { node: NodeConfig { membership, exchange, .. }, disk, log, .. } = self;
         by_name(&[
+            ("http.http3", &self.http.http3),
             ("faults", &self.faults),
             ("log.format", &format!("{:?}", log.format).to_lowercase()),
             ("disk.segment_bytes", &disk.segment_bytes),
@@ -81,6 +85,8 @@ impl Settings {
     /// Of the settings that belong to this node alone, those that a restart would change from `started`.
     pub fn changed_own(&self, started: &Settings) -> impl Iterator<Item = &'static str> {
         [
+            ("http.listen", self.http.listen != started.http.listen),
+            ("http.listen_tls", self.http.listen_tls != started.http.listen_tls),
             ("data", self.data != started.data),
             ("listen", self.listen != started.listen),
             ("advertise", self.advertise != started.advertise),

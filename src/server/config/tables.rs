@@ -1,10 +1,11 @@
 //! The tables of the configuration file: their settings, checks and defaults.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::{ConfigError, LogFormat};
+use super::{ConfigError, HttpConfig, LogFormat, listen_address};
 use crate::protocol::config::{ExchangeConfig, HintConfig, Limits, MembershipConfig, ReplicationConfig};
 use crate::server::disk::DiskOptions;
 
@@ -132,6 +133,53 @@ settings_table! {
         replay_every_ms: u64,
         /// Maximum number of hints replayed after each check.
         replay_batch: usize,
+    }
+}
+
+settings_table! {
+    /// The table `[http]`; see [`HttpConfig`].
+    HttpSettings {
+        /// Whether the node's own port serves HTTP/3.
+        http3: bool,
+        /// `HOST:PORT` for HTTP/1.1 without TLS.
+        listen: String,
+        /// `HOST:PORT` for HTTP/1.1 with TLS.
+        listen_tls: String,
+        /// The file of the bearer tokens.
+        tokens: PathBuf,
+        /// Whether the TCP addresses serve `/metrics` without credentials.
+        public_metrics: bool,
+        /// The origins of the web pages that may send requests.
+        origins: Vec<String>,
+        /// Open connections of each address, at most.
+        connections_max: usize,
+    }
+}
+
+impl HttpSettings {
+    pub(super) fn resolve(self) -> Result<HttpConfig, ConfigError> {
+        let wrong = |reason| ConfigError::Setting { setting: "http", reason };
+        if self.connections_max == Some(0) {
+            return Err(wrong("connections_max is at least 1".to_owned()));
+        }
+        let origin = |text: String| {
+            let origin = text.trim().trim_end_matches('/').to_ascii_lowercase();
+            let is_valid = origin
+                .split_once("://")
+                .is_some_and(|(_, host)| !host.is_empty() && !host.contains(['/', '*']));
+            is_valid
+                .then_some(origin)
+                .ok_or_else(|| wrong(format!("{text:?} is no origin such as https://app.example")))
+        };
+        Ok(HttpConfig {
+            http3: self.http3.unwrap_or(true),
+            listen: self.listen.map(|text| listen_address("http.listen", &text)).transpose()?,
+            listen_tls: self.listen_tls.map(|text| listen_address("http.listen_tls", &text)).transpose()?,
+            tokens: self.tokens,
+            public_metrics: self.public_metrics.unwrap_or(true),
+            origins: self.origins.into_iter().flatten().map(origin).collect::<Result<_, _>>()?,
+            connections_max: self.connections_max.unwrap_or(400),
+        })
     }
 }
 

@@ -10,6 +10,7 @@ use quinn::Incoming;
 
 use super::greeting::{GreetingError, acceptor_greeting, close};
 use super::{EndpointOptions, NO_PROTOCOL_REASON, Refusal};
+use crate::transport::http3::{self, Http3Connection};
 use crate::transport::identity::Identity;
 use crate::transport::link::{CloseCode, Link, LinkParts, LinkSide};
 use crate::transport::tls::{self, Protocol};
@@ -91,10 +92,21 @@ impl Acceptor {
                 return;
             }
         };
+        if let Some(http3) = &self.options.http3
+            && tls::alpn(&connection).as_deref() == Some(http3::ALPN)
+        {
+            // It no longer counts as a link, so clients without a certificate cannot use those up.
+            return http3
+                .try_send(Http3Connection(connection))
+                .unwrap_or_else(|full| full.into_inner().refuse());
+        }
         let refuse = |code, reason: &str| {
             tracing::info!(%address, reason, "refused a link");
             close(&connection, code, reason);
         };
+        if tls::peer_certificate(&connection).is_none() {
+            return close(&connection, CloseCode::FORBIDDEN, tls::NO_CERTIFICATE);
+        }
         let (identity, protocol, version) = match tls::peer_identity_and_protocol(&connection) {
             Ok((identity, Some((protocol, version)))) => (identity, protocol, version),
             Ok((_, None)) => return refuse(CloseCode::VIOLATION, NO_PROTOCOL_REASON),

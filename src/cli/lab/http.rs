@@ -1,0 +1,38 @@
+//! The command `http`: how to reach the nodes of a lab with an HTTP client.
+
+use futures_lite::future::block_on;
+
+use crate::cli::token;
+use crate::client::{Name, Role};
+use crate::lab::cluster::Lab;
+use crate::lab::process::TOKENS_FILE;
+
+const TOKEN_NAME: &str = "lab";
+
+/// Issues the token of this run of the lab, in place of that of the last one.
+pub(super) fn issue_token(lab: &Lab) -> Result<String, String> {
+    let file = lab.dir().join(TOKENS_FILE);
+    // There is none at first; `add` reports every other error.
+    let _ = token::remove(&file, TOKEN_NAME);
+    token::add(&file, TOKEN_NAME, Role::Writer)
+}
+
+/// Assignments for a shell: the token, the authority, and the addresses of the nodes that answer.
+pub(super) fn describe(lab: &mut Lab, token: &str) -> Vec<String> {
+    let ca = lab.record().environment().1.join("authority/ca.pem");
+    let mut lines =
+        vec![format!("TOKEN={token}"), format!("CA={}", shell_words::quote(&ca.to_string_lossy()))];
+    for (name, address) in lab.record().names().into_iter().zip(lab.record().addresses()) {
+        if let Some(url) = url_of(lab, &name) {
+            let variable = name.to_uppercase().replace(['-', '.'], "_");
+            lines.push(format!("{variable}={url} {variable}_H3=https://{address}"));
+        }
+    }
+    lines.push(r#"# curl --oauth2-bearer "$TOKEN" -X PUT -d apple "$N1/v1/keys/fruit""#.to_owned());
+    lines
+}
+
+fn url_of(lab: &mut Lab, name: &str) -> Option<String> {
+    let client = lab.client(name).ok()?;
+    block_on(client.settings(&Name::new(name).ok()?)).ok()?.http_urls.pop()
+}

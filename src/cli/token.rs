@@ -1,0 +1,107 @@
+//! `starling token`: bearer tokens for HTTP clients.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use super::cert::parse_role;
+use super::failure::{CommandResult, Failure};
+use super::files;
+use super::output::{self, Columns};
+use crate::http::tokens::{self, Tokens};
+use crate::transport::{Identity, Role};
+
+/// Issue and withdraw bearer tokens for HTTP
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+The file holds only hashes, so a token is shown once. Give every node a copy (starling node --tokens FILE); nodes follow \
+their files while they run.
+
+Examples:
+  TOKEN=$(starling token add app --role writer --file ./tokens)
+  starling token list --file ./tokens
+  starling token remove app --file ./tokens")]
+pub(crate) struct TokenArgs {
+    #[command(subcommand)]
+    what: TokenCommand,
+    /// The file of the tokens
+    #[arg(long, global = true, value_name = "FILE", default_value = "tokens")]
+    file: PathBuf,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum TokenCommand {
+    /// Issue a token and print it
+    Add {
+        /// Whose it is
+        name: String,
+        /// What it may do: reader, writer or admin
+        #[arg(long, default_value = "writer", value_parser = parse_role)]
+        role: Role,
+    },
+    /// Withdraw a token
+    Remove {
+        /// Whose it is
+        name: String,
+    },
+    /// Show the names and roles
+    List,
+}
+
+impl TokenArgs {
+    /// Runs it.
+    pub(crate) fn run(self) -> CommandResult {
+        match self.what {
+            TokenCommand::Add { name, role } => {
+                output::line(&add(&self.file, &name, role).map_err(Failure::Failed)?)
+            }
+            TokenCommand::Remove { name } => remove(&self.file, &name).map_err(Failure::Failed)?,
+            TokenCommand::List => {
+                let tokens = Tokens::load(&self.file).map_err(Failure::Failed)?;
+                let mut holders = Vec::from_iter(tokens.holders());
+                holders.sort();
+                let mut columns = Columns::new(&["name", "role"]);
+                holders.iter().for_each(|(name, role)| columns.row([name.clone(), role.to_string()]));
+                output::line(&columns.text());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Adds a token to the file, which is created if it is missing, and returns the token.
+pub(super) fn add(file: &Path, name: &str, role: Role) -> Result<String, String> {
+    Identity::client(role, name).map_err(|error| error.to_string())?;
+    let (token, line) = tokens::generate(name, role).map_err(|error| error.to_string())?;
+    edit(file, name, Some(&line)).map(|()| token)
+}
+
+/// Removes a token from the file.
+pub(super) fn remove(file: &Path, name: &str) -> Result<(), String> {
+    edit(file, name, None)
+}
+
+/// Adds the line of this name, or removes it. Comments stay.
+fn edit(file: &Path, name: &str, new: Option<&str>) -> Result<(), String> {
+    let failed = |error| format!("cannot change {}: {error}", file.display());
+    // Of two commands at once, neither may undo the other. The file itself is replaced, so its folder is locked.
+    let folder = File::open(files::folder_of(file)).map_err(failed)?;
+    folder.lock().map_err(failed)?;
+    let mut old = String::new();
+    if file.exists() {
+        Tokens::load(file)?;
+        old = fs::read_to_string(file).map_err(failed)?;
+    }
+    let (named, others): (Vec<&str>, Vec<&str>) =
+        old.lines().partition(|line| tokens::words(line).first() == Some(&name));
+    match (named.is_empty(), new) {
+        (true, None) => Err(format!("{} has no token named {name}", file.display())),
+        (false, Some(_)) => {
+            Err(format!("{} has a token named {name}: remove it, or take another name", file.display()))
+        }
+        _ => files::replace(
+            file,
+            &String::from_iter(others.into_iter().flat_map(|line| [line, "\n"]).chain(new)),
+        )
+        .map_err(failed),
+    }
+}

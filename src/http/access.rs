@@ -1,0 +1,123 @@
+//! Who sends a request, and whether they may.
+
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use hyper::StatusCode;
+
+use super::error::HttpError;
+use super::message::Request;
+use super::query::Query;
+use super::{Gateway, GatewayConfig, tokens};
+use crate::transport::certificate::PeerCertificate;
+use crate::transport::{Identity, Role};
+
+/// A token that was issued a moment ago may not be loaded yet. So an unknown one is looked up again after this time.
+const NEW_TOKEN_WAIT: Duration = Duration::from_millis(750);
+
+/// How requests arrive.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Carrier {
+    Tcp,
+    Tls,
+    Quic,
+}
+
+/// The client's side of a connection.
+pub(super) struct Peer {
+    pub(super) carrier: Carrier,
+    certificate: Option<PeerCertificate>,
+    /// The role of the certificate, and the configuration under which it was verified.
+    verified: Mutex<(Weak<GatewayConfig>, Option<Role>)>,
+}
+
+impl Peer {
+    pub(super) fn new(carrier: Carrier, certificate: Option<PeerCertificate>) -> Arc<Peer> {
+        Arc::new(Peer { carrier, certificate, verified: Mutex::default() })
+    }
+
+    fn role(&self, config: &Arc<GatewayConfig>) -> Option<Role> {
+        let certificate = self.certificate.as_ref()?;
+        let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        if verified.0.as_ptr() != Arc::as_ptr(config) {
+            *verified = (
+                Arc::downgrade(config),
+                config.credentials.identify(certificate).as_ref().map(Identity::role),
+            );
+        }
+        verified.1
+    }
+}
+
+/// The sender of one request. A token counts before a certificate.
+pub(super) struct Caller {
+    peer: Arc<Peer>,
+    token: Option<String>,
+}
+
+impl Caller {
+    pub(super) fn of(peer: &Arc<Peer>, request: &Request, query: &Query) -> Result<Caller, HttpError> {
+        let token = match request.header("authorization")?.map(|value| value.split_once(' ')) {
+            Some(Some((scheme, token))) if scheme.eq_ignore_ascii_case("bearer") => {
+                Some(token.trim().to_owned())
+            }
+            Some(_) => return Err(unauthorized("write the header as `Authorization: Bearer TOKEN`")),
+            None => query.parsed("access_token", |token| Ok(token.to_owned()))?,
+        };
+        Ok(Caller { peer: Arc::clone(peer), token })
+    }
+
+    /// Checks the role under the present tokens and authorities.
+    pub(super) async fn authorize(&self, needed: Role, gateway: &Gateway) -> Result<(), HttpError> {
+        let mut role = self.role(&gateway.config());
+        if role.is_err() && self.token.as_ref().is_some_and(|token| token.starts_with(tokens::PREFIX)) {
+            async_io::Timer::after(NEW_TOKEN_WAIT).await;
+            role = self.role(&gateway.config());
+        }
+        match role.map_err(unauthorized)? {
+            role if role >= needed => Ok(()),
+            role => Err(forbidden(format!("your role is {role}, and this needs the role {needed}"))),
+        }
+    }
+
+    fn role(&self, config: &Arc<GatewayConfig>) -> Result<Role, &'static str> {
+        match (&self.token, &self.peer.certificate) {
+            (Some(_), _) if config.http.tokens.is_none() => Err(
+                "the node takes no tokens: give it the file that `starling token add` writes (--tokens FILE)",
+            ),
+            (Some(token), _) => config.tokens.role_of(token).ok_or("the token is unknown to this node"),
+            (None, Some(_)) => self
+                .peer
+                .role(config)
+                .ok_or("the certificate is no longer trusted, or has no role: see `starling cert client`"),
+            (None, None) => {
+                Err("send `Authorization: Bearer TOKEN` (see `starling token`), or a client certificate")
+            }
+        }
+    }
+}
+
+/// The origin of the web page that sent the request, if one did. Other pages are refused, since a browser adds the user's
+/// client certificate to their requests, too.
+pub(super) fn check_origin(
+    request: &Request,
+    peer: &Peer,
+    config: &GatewayConfig,
+) -> Result<Option<String>, HttpError> {
+    let Some(origin) = request.header("origin")? else { return Ok(None) };
+    let host = request.head.uri.authority().map(|authority| authority.as_str()).or(request.header("host")?);
+    let scheme = if peer.carrier == Carrier::Tcp { "http" } else { "https" };
+    let own = host.map(|host| format!("{scheme}://{host}"));
+    if config.http.origins.iter().chain(&own).any(|allowed| allowed.eq_ignore_ascii_case(origin)) {
+        return Ok(Some(origin.to_owned()));
+    }
+    Err(forbidden(format!("pages of {origin} may not use this node: add it to http.origins")))
+}
+
+fn unauthorized(message: &str) -> HttpError {
+    HttpError::new(StatusCode::UNAUTHORIZED, "unauthorized", message)
+}
+
+fn forbidden(message: String) -> HttpError {
+    HttpError::new(StatusCode::FORBIDDEN, "forbidden", message)
+}

@@ -1,0 +1,116 @@
+//! HTTP/3 on the node's own port.
+
+mod bounded;
+
+use std::sync::Arc;
+
+use async_std::channel::Receiver;
+use async_std::future::timeout;
+use bytes::{Buf, Bytes};
+use futures_lite::future;
+use futures_lite::stream::{self, StreamExt};
+use h3::error::Code;
+use h3::quic::{RecvStream, SendStream};
+use h3::server::{RequestResolver, RequestStream};
+
+use self::bounded::{BoundedConnection, ReadBudget};
+use super::access::{Carrier, Peer};
+use super::limits::{BODY_TIMEOUT, HEAD_BYTES_MAX, IDLE_TIMEOUT, Limiter, READ_TIMEOUT};
+use super::message::{Body, Request, Response};
+use super::{Gateway, routes};
+use crate::transport::http3::Http3Connection;
+
+/// Empty DATA frames in a row that a body may have.
+const EMPTY_FRAMES_MAX: usize = 8;
+
+/// Serves the connections that the node's endpoint passes on.
+pub(super) async fn accept(gateway: Arc<Gateway>, connections: Receiver<Http3Connection>) {
+    let open = Limiter::default();
+    while let Ok(connection) = connections.recv().await {
+        let Some(permit) = open.take(gateway.config().http.connections_max) else {
+            connection.refuse();
+            continue;
+        };
+        let served = serve(Arc::clone(&gateway), connection);
+        async_std::task::spawn(async move {
+            served.await;
+            drop(permit);
+        });
+    }
+}
+
+/// Serves a connection to its end. `None` after an error, which concerns this client only.
+async fn serve(gateway: Arc<Gateway>, connection: Http3Connection) -> Option<()> {
+    let peer = Peer::new(Carrier::Quic, connection.certificate());
+    let (quic, budgets) = BoundedConnection::new(h3_quinn::Connection::new(connection.admit()));
+    let mut builder = h3::server::builder();
+    builder.max_field_section_size(HEAD_BYTES_MAX as u64).send_grease(false);
+    let mut connection = timeout(READ_TIMEOUT, builder.build(quic)).await.ok()?.ok()?;
+    let (running, mut was_idle) = (Limiter::default(), false);
+    loop {
+        // Idle at two checks in a row, so that the last response has had time to arrive.
+        let Ok(accepted) = timeout(IDLE_TIMEOUT / 2, connection.accept()).await else {
+            if std::mem::replace(&mut was_idle, running.is_idle()) {
+                return Some(());
+            }
+            continue;
+        };
+        was_idle = false;
+        let answered =
+            answer(Arc::clone(&gateway), Arc::clone(&peer), accepted.ok()??, budgets.try_iter().last()?);
+        let permit = running.take(usize::MAX);
+        async_std::task::spawn(async move {
+            answered.await;
+            drop(permit);
+        });
+    }
+}
+
+async fn answer(
+    gateway: Arc<Gateway>,
+    peer: Arc<Peer>,
+    resolver: RequestResolver<BoundedConnection, Bytes>,
+    budget: ReadBudget,
+) -> Option<()> {
+    let (head, stream) = timeout(READ_TIMEOUT, resolver.resolve_request()).await.ok()?.ok()?;
+    let (mut sending, receiving) = stream.split();
+    let body = stream::try_unfold((receiving, budget), next_chunk).fuse().boxed();
+    let mut request = Request { head: head.into_parts().0, body };
+    let response = routes::respond(&gateway, &peer, &mut request).await;
+    let (sent, ()) = future::zip(send(&mut sending, response), request.skip_body()).await;
+    if sent.is_none() {
+        // A stream that is only dropped would end like a complete response.
+        sending.stop_stream(Code::H3_REQUEST_CANCELLED);
+    }
+    sent
+}
+
+type Receiving<S> = (RequestStream<S, Bytes>, ReadBudget);
+
+async fn next_chunk<S: RecvStream>(
+    (mut stream, budget): Receiving<S>,
+) -> Result<Option<(Bytes, Receiving<S>)>, String> {
+    // h3 reports an empty DATA frame like the end of the body, so only the end of the stream counts.
+    for _ in 0..EMPTY_FRAMES_MAX {
+        let chunk = stream.recv_data().await.map_err(|error| error.to_string())?;
+        if let Some(chunk) = chunk.map(|mut chunk| chunk.copy_to_bytes(chunk.remaining())) {
+            budget.refund(chunk.len());
+            return Ok(Some((chunk, (stream, budget))));
+        }
+    }
+    // Fails unless the stream has ended.
+    stream.recv_trailers().await.map(|_| None).map_err(|error| error.to_string())
+}
+
+async fn send(stream: &mut RequestStream<impl SendStream<Bytes>, Bytes>, response: Response) -> Option<()> {
+    let (head, body) = response.into_parts();
+    timeout(BODY_TIMEOUT, stream.send_response(hyper::Response::from_parts(head, ()))).await.ok()?.ok()?;
+    let mut chunks = match body {
+        Body::Whole(content) => stream::once(content).filter(|content| !content.is_empty()).boxed(),
+        Body::Stream(chunks) => chunks,
+    };
+    while let Some(chunk) = chunks.next().await {
+        timeout(BODY_TIMEOUT, stream.send_data(chunk)).await.ok()?.ok()?;
+    }
+    stream.finish().await.ok()
+}

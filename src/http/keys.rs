@@ -1,0 +1,305 @@
+//! Reads, writes, counters and listings.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use hyper::StatusCode;
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use serde::Serialize;
+
+use super::Gateway;
+use super::error::HttpError;
+use super::limits::{DEADLINE_MAX, LISTED_KEYS_MAX, Permit, REQUESTS_MAX};
+use super::message::{Request, Response, TEXT, json, response, set_header};
+use super::query::Query;
+use crate::client::{
+    Client, Condition, Context, ContextToken, Deadlines, Decided, Found, Get, Level, Put, Receipt,
+};
+use crate::json::{ReadingJson, expires_at_ms};
+use crate::text::{self, Text};
+use crate::units::{self, Bare};
+
+/// Without a deadline of its own, a request waits this long for owners that cannot be reached.
+const WAIT_FOR_OWNERS: Duration = Duration::from_secs(1);
+
+const CONTEXT_HEADER: &str = "starling-context";
+
+/// A request that the node has room for.
+pub(super) struct KeyRequest<'a> {
+    client: Client,
+    key: Bytes,
+    query: &'a Query,
+    /// What the client has asked for.
+    deadline: Option<Duration>,
+    started: Instant,
+    _permit: Permit,
+}
+
+/// What a write replaces.
+enum Basis {
+    /// The values that the key has now.
+    Current,
+    /// The values that this context covers.
+    Context(Option<ContextToken>),
+    /// The value, if this holds.
+    Condition(Condition),
+    /// The value, if there is one.
+    Present,
+}
+
+#[derive(Serialize)]
+struct WrittenJson {
+    outcome: &'static str,
+    context: String,
+    version: Option<String>,
+    siblings: u32,
+}
+
+#[derive(Serialize)]
+struct NotDoneJson {
+    #[serde(flatten)]
+    error: HttpError,
+    values: Vec<Text>,
+    version: Option<String>,
+}
+
+#[derive(Serialize)]
+struct PageJson {
+    keys: Vec<Text>,
+    /// Path and query of the next page.
+    next: Option<String>,
+}
+
+impl KeyRequest<'_> {
+    pub(super) async fn admit<'a>(
+        gateway: &Gateway,
+        key: Bytes,
+        query: &'a Query,
+    ) -> Result<KeyRequest<'a>, HttpError> {
+        let _permit = gateway
+            .requests
+            .take(REQUESTS_MAX)
+            .ok_or_else(|| HttpError::too_many("requests", REQUESTS_MAX))?;
+        let deadline = query.parsed("deadline", |text| match units::span(text, Bare::Refused)? {
+            span if span.is_zero() || span > DEADLINE_MAX => {
+                Err(format!("write 1ms to {}s", DEADLINE_MAX.as_secs()))
+            }
+            span => Ok(span),
+        })?;
+        Ok(KeyRequest {
+            client: gateway.client().await?,
+            key,
+            query,
+            deadline,
+            started: Instant::now(),
+            _permit,
+        })
+    }
+
+    fn time_left(&self) -> Duration {
+        self.deadline.unwrap_or(Deadlines::default().request).saturating_sub(self.started.elapsed())
+    }
+
+    fn wait_for_owners(&self) -> Duration {
+        self.deadline.unwrap_or(WAIT_FOR_OWNERS)
+    }
+
+    fn level(&self, name: &str) -> Result<Level, HttpError> {
+        Ok(self.query.parsed(name, text::parse_level)?.unwrap_or_default())
+    }
+
+    fn read(&self) -> Get {
+        self.client.get(&self.key).deadline(self.time_left()).wait_for_owners(self.wait_for_owners())
+    }
+
+    pub(super) async fn get(self) -> Result<Response, HttpError> {
+        let (is_json, takes_latest) = (self.query.flag("json")?, self.query.flag("latest")?);
+        if is_json && takes_latest {
+            return Err(HttpError::bad_request(
+                "json shows all values, the latest one last: leave out latest",
+            ));
+        }
+        let get = self.read().r(self.level("r")?);
+        let reading = if self.query.flag("atomic")? { get.atomic() } else { get }.await?;
+        let mut response = match reading.values() {
+            [] => HttpError::new(StatusCode::NOT_FOUND, "not_found", "the key has no value").into_response(),
+            _ if is_json => json(StatusCode::OK, &ReadingJson::of(&reading, false)),
+            [_, _, ..] if !takes_latest => {
+                json(StatusCode::MULTIPLE_CHOICES, &ReadingJson::of(&reading, false))
+            }
+            [.., value] if str::from_utf8(value).is_ok() => response(StatusCode::OK, TEXT, value.clone()),
+            [.., value] => response(StatusCode::OK, "application/octet-stream", value.clone()),
+        };
+        set_header(&mut response, "etag", reading.version().map(entity_tag));
+        set_header(&mut response, CONTEXT_HEADER, Some(context_text(reading.context())));
+        set_header(&mut response, "starling-siblings", Some(reading.values().len()));
+        set_header(&mut response, "starling-expires-at-ms", expires_at_ms(&reading));
+        Ok(response)
+    }
+
+    pub(super) async fn put(self, request: &mut Request, bytes_max: usize) -> Result<Response, HttpError> {
+        let value = request.read_body(bytes_max).await?;
+        KeyRequest { started: Instant::now(), ..self }.write(request, Some(value)).await
+    }
+
+    /// Puts a value, or deletes.
+    pub(super) async fn write(
+        self,
+        request: &mut Request,
+        value: Option<Bytes>,
+    ) -> Result<Response, HttpError> {
+        let (ttl, w) = (self.query.parsed("ttl", text::parse_ttl)?, self.level("w")?);
+        let is_sloppy = self.query.flag("sloppy")?;
+        let context = |token| Context::from_token(&self.key, token);
+        let put = match (self.basis(request)?, value) {
+            (Basis::Condition(_) | Basis::Present, _) if is_sloppy || w != Level::Majority => {
+                return Err(HttpError::bad_request(
+                    "a majority decides a write on a condition: leave out w and sloppy",
+                ));
+            }
+            (Basis::Condition(condition), value) => return self.write_if(Some(condition), value, ttl).await,
+            (Basis::Present, value) => return self.write_if(None, value, ttl).await,
+            (Basis::Context(token), Some(value)) => self.client.put_with(&context(token), value),
+            (Basis::Context(token), None) => self.client.delete_with(&context(token)),
+            (Basis::Current, None) => self.client.delete(&self.key),
+            (Basis::Current, Some(value)) => {
+                // The read must not need more owners than the write.
+                let seen = self.read().r(if is_sloppy { Level::One } else { w }).await?;
+                self.client.put_with(seen.context(), value)
+            }
+        };
+        let put = ttl.into_iter().fold(put, Put::ttl);
+        self.commit(if is_sloppy { put.sloppy() } else { put }).await
+    }
+
+    async fn commit(&self, put: Put) -> Result<Response, HttpError> {
+        let put = put.w(self.level("w")?).deadline(self.time_left()).wait_for_owners(self.wait_for_owners());
+        Ok(match put.decide().await? {
+            Decided::Done(receipt) => committed(&receipt),
+            Decided::NotDone(found) => {
+                let message =
+                    "the key is written on conditions, and has a value that this write has not seen";
+                not_done(HttpError::new(StatusCode::CONFLICT, "conflict", message), &found)
+            }
+        })
+    }
+
+    /// Without a condition, any value has to be there.
+    async fn write_if(
+        &self,
+        condition: Option<Condition>,
+        value: Option<Bytes>,
+        ttl: Option<Duration>,
+    ) -> Result<Response, HttpError> {
+        let mut found = Found { values: Vec::new(), version: None };
+        let mut next = match &condition {
+            Some(condition) => Some(condition.clone()),
+            None => self.read().await?.version().map(Condition::Version),
+        };
+        while let Some(tried) = next {
+            let put = match &value {
+                Some(value) => self.client.put_if(&self.key, tried.clone(), value.clone()),
+                None => self.client.delete_if(&self.key, tried.clone()),
+            };
+            let put = ttl.into_iter().fold(put, |put, ttl| put.ttl(ttl));
+            found = match put.deadline(self.time_left()).wait_for_owners(self.wait_for_owners()).await? {
+                Decided::Done(receipt) => return Ok(committed(&receipt)),
+                Decided::NotDone(found) => found,
+            };
+            next = found.version.map(Condition::Version).filter(|next| condition.is_none() && *next != tried);
+        }
+        Ok(not_done(
+            HttpError::new(
+                StatusCode::PRECONDITION_FAILED,
+                "condition_failed",
+                "the condition does not hold",
+            ),
+            &found,
+        ))
+    }
+
+    fn basis(&self, request: &Request) -> Result<Basis, HttpError> {
+        let headers =
+            (request.header("if-match")?, request.header("if-none-match")?, request.header(CONTEXT_HEADER)?);
+        let basis = match (headers, self.query.flag("blind")?) {
+            ((None, None, None), false) => Ok(Basis::Current),
+            ((None, None, None), true) | ((None, None, Some(NO_CONTEXT)), false) => Ok(Basis::Context(None)),
+            ((None, None, Some(text)), false) => {
+                text::parse_context(text).map(|token| Basis::Context(Some(token)))
+            }
+            ((Some("*"), None, None), false) => Ok(Basis::Present),
+            ((Some(tag), None, None), false) => match tag.trim_matches('"').parse() {
+                Ok(version) => Ok(Basis::Condition(Condition::Version(version))),
+                Err(_) => Err("If-Match takes * or one ETag, as a GET or a PUT returned it".to_owned()),
+            },
+            ((None, Some("*"), None), false) => Ok(Basis::Condition(Condition::Absent)),
+            ((None, Some(_), None), false) => Err("If-None-Match takes only *".to_owned()),
+            _ => Err("give only one of If-Match, If-None-Match, Starling-Context and blind".to_owned()),
+        };
+        basis.map_err(HttpError::bad_request)
+    }
+
+    pub(super) async fn increment(self, request: &mut Request) -> Result<Response, HttpError> {
+        if !matches!(self.basis(request)?, Basis::Current) || request.read_body(0).await.is_err() {
+            return Err(HttpError::bad_request(
+                "an addition has no body, condition or context: write ?by=NUMBER",
+            ));
+        }
+        let number = self.query.parsed("by", text::parse_number)?.unwrap_or(1);
+        self.commit(self.client.increment(&self.key, number)).await
+    }
+
+    pub(super) async fn list(self) -> Result<Response, HttpError> {
+        let query = self.query;
+        let limit = query.parsed("limit", |text| match text.parse() {
+            Ok(limit @ 1..=LISTED_KEYS_MAX) => Ok(limit),
+            _ => Err(format!("write a number from 1 to {LISTED_KEYS_MAX}")),
+        })?;
+        let key = |name| query.bytes(name).unwrap_or_default();
+        let list = self.client.list(key("prefix")).from(key("from")).after(key("after"));
+        let list = query.bytes("to").into_iter().fold(list, |list, end| list.to(end));
+        let list = limit.into_iter().fold(list, |list, limit| list.limit(limit));
+        let page = list.deadline(self.time_left()).wait_for_owners(self.wait_for_owners()).await?;
+        let next = page.next.map(|after| {
+            let kept = ["prefix", "to", "limit", "deadline"]
+                .into_iter()
+                .filter_map(|name| Some((name, query.bytes(name)?)));
+            let pair =
+                |(name, value): (&str, Bytes)| format!("{name}={}", percent_encode(&value, NON_ALPHANUMERIC));
+            format!("/v1/keys?{}", Vec::from_iter(kept.chain([("after", after)]).map(pair)).join("&"))
+        });
+        Ok(json(
+            StatusCode::OK,
+            &PageJson { keys: page.keys.iter().map(|key| Text::of(key, false)).collect(), next },
+        ))
+    }
+}
+
+/// The context of a key of which nothing was seen. A write without the header would replace what came meanwhile.
+const NO_CONTEXT: &str = "none";
+
+fn context_text(context: &Context) -> String {
+    context.token().map_or(NO_CONTEXT.to_owned(), text::context_text)
+}
+
+fn entity_tag(version: u64) -> String {
+    format!("\"{version}\"")
+}
+
+fn committed(receipt: &Receipt) -> Response {
+    let (context, version) =
+        (context_text(&receipt.context), receipt.version().map(|version| version.to_string()));
+    let written = WrittenJson { outcome: "committed", context, version, siblings: receipt.siblings };
+    let mut response = json(StatusCode::OK, &written);
+    set_header(&mut response, "etag", receipt.version().map(entity_tag));
+    set_header(&mut response, CONTEXT_HEADER, Some(written.context));
+    response
+}
+
+fn not_done(error: HttpError, found: &Found) -> Response {
+    let values = found.values.iter().map(|value| Text::of(value, false)).collect();
+    let version = found.version.map(|version| version.to_string());
+    let mut response = json(error.status, &NotDoneJson { error, values, version });
+    set_header(&mut response, "etag", found.version.map(entity_tag));
+    response
+}

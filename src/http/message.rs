@@ -1,0 +1,122 @@
+//! Requests and responses, whatever version of HTTP carries them.
+
+use bytes::Bytes;
+use futures_lite::stream::{Boxed, StreamExt};
+use hyper::StatusCode;
+use hyper::header::{self, HeaderValue};
+use hyper::http::request::Parts;
+use serde::Serialize;
+
+use super::error::HttpError;
+use super::limits::BODY_TIMEOUT;
+use crate::client::{Code, Problem};
+use crate::json::to_line;
+
+/// The type of text.
+pub(super) const TEXT: &str = "text/plain; charset=utf-8";
+
+/// The type of JSON.
+pub(super) const JSON: &str = "application/json";
+
+/// The body of a refused request is skipped up to this size.
+const SKIPPED_BYTES_MAX: usize = 16 << 20;
+
+/// A request whose body is not read yet.
+pub(super) struct Request {
+    pub(super) head: Parts,
+    /// An error says why the body is incomplete.
+    pub(super) body: Boxed<Result<Bytes, String>>,
+}
+
+/// A response.
+pub(super) type Response = hyper::Response<Body>;
+
+/// The body of a response.
+pub(super) enum Body {
+    Whole(Bytes),
+    Stream(Boxed<Bytes>),
+}
+
+impl Request {
+    /// A header field that may occur once.
+    pub(super) fn header(&self, name: &str) -> Result<Option<&str>, HttpError> {
+        let mut values = self.head.headers.get_all(name).iter();
+        match (values.next().map(HeaderValue::to_str), values.next()) {
+            (None, _) => Ok(None),
+            (Some(Ok(value)), None) => Ok(Some(value.trim())),
+            _ => Err(HttpError::bad_request(format!("send the header {name} once, in ASCII"))),
+        }
+    }
+
+    /// Reads the whole body.
+    pub(super) async fn read_body(&mut self, bytes_max: usize) -> Result<Bytes, HttpError> {
+        let is_encoded =
+            self.header("content-encoding")?.is_some_and(|coding| !coding.eq_ignore_ascii_case("identity"));
+        if is_encoded || self.header("content-range")?.is_some() {
+            return Err(HttpError::bad_request(
+                "a body is stored as it is: send it without Content-Encoding and Content-Range",
+            ));
+        }
+        let too_large =
+            || Problem::new(Code::ValueTooLarge, format!("the body has more than {bytes_max} bytes")).into();
+        let announced = self.header("content-length")?.and_then(|length| length.parse::<usize>().ok());
+        if announced > Some(bytes_max) {
+            return Err(too_large());
+        }
+        let incomplete = |why: String| HttpError::bad_request(format!("the body is incomplete: {why}"));
+        let read = async {
+            let mut body = Vec::new();
+            while let Some(chunk) = self.body.try_next().await.map_err(incomplete)? {
+                if body.len() + chunk.len() > bytes_max {
+                    return Err(too_large());
+                }
+                body.extend_from_slice(&chunk);
+            }
+            match announced.filter(|announced| *announced != body.len()) {
+                Some(announced) => Err(incomplete(format!("it has {} of {announced} bytes", body.len()))),
+                None => Ok(body.into()),
+            }
+        };
+        async_std::future::timeout(BODY_TIMEOUT, read).await.unwrap_or_else(|_| {
+            let message = format!("the body did not arrive within {} s", BODY_TIMEOUT.as_secs());
+            Err(HttpError::new(StatusCode::REQUEST_TIMEOUT, "request_timeout", message))
+        })
+    }
+
+    /// Reads what is left of the body. A client that is cut off while it sends reports a reset, and not the response.
+    pub(super) async fn skip_body(mut self) {
+        let skip = async {
+            let mut skipped = 0;
+            while skipped < SKIPPED_BYTES_MAX
+                && let Some(Ok(chunk)) = self.body.next().await
+            {
+                skipped += chunk.len();
+            }
+        };
+        let _ = async_std::future::timeout(BODY_TIMEOUT, skip).await;
+    }
+}
+
+/// A response with this content.
+pub(super) fn response(
+    status: StatusCode,
+    content_type: &'static str,
+    content: impl Into<Bytes>,
+) -> Response {
+    let mut response = Response::new(Body::Whole(content.into()));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}
+
+/// A response of one line of JSON.
+pub(super) fn json(status: StatusCode, content: &impl Serialize) -> Response {
+    response(status, JSON, to_line(content) + "\n")
+}
+
+/// Sets a header field, if there is a value.
+pub(super) fn set_header(response: &mut Response, name: &'static str, value: Option<impl ToString>) {
+    if let Some(Ok(value)) = value.map(|value| HeaderValue::try_from(value.to_string())) {
+        response.headers_mut().insert(name, value);
+    }
+}

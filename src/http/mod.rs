@@ -1,0 +1,135 @@
+//! The HTTP interface of a node.
+//!
+//! ```text
+//! http3 (the node's UDP port) ─┐                      ┌─▶ keys, watch ──▶ client library ══ loopback ══ this node
+//!                              ├─▶ routes ─▶ access ──┤
+//! http1 (TCP, perhaps TLS) ────┘                      └─▶ monitoring ───▶ NodeHandle
+//! ```
+//!
+//! Requests for keys go through the client library, so they get its retries, operation ids and outcomes.
+
+mod access;
+mod error;
+mod http1;
+mod http3;
+mod keys;
+mod limits;
+mod message;
+mod monitoring;
+mod query;
+mod routes;
+pub(crate) mod tokens;
+mod watch;
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use async_std::channel::Sender;
+
+use self::error::HttpError;
+use self::limits::Limiter;
+use self::monitoring::ResponseCounts;
+use self::tokens::Tokens;
+use crate::client::{Client, Code, ConnectOptions, Name, Problem};
+use crate::server::NodeHandle;
+use crate::server::config::HttpConfig;
+use crate::transport::Credentials;
+use crate::transport::http3::Http3Connection;
+
+const OPENING: &str = "the node is opening its data";
+
+/// What the interface works with. All of it may change while the node runs.
+pub(crate) struct GatewayConfig {
+    pub(crate) http: HttpConfig,
+    pub(crate) credentials: Credentials,
+    pub(crate) tokens: Tokens,
+    pub(crate) value_bytes_max: usize,
+    /// `None` while the node opens its data.
+    pub(crate) node: Option<NodeHandle>,
+}
+
+/// Answers HTTP requests for the node of this process.
+pub(crate) struct Gateway {
+    name: Name,
+    config: Mutex<Arc<GatewayConfig>>,
+    /// Connected by the first request that needs it.
+    client: async_std::sync::Mutex<Option<Client>>,
+    requests: Limiter,
+    watches: Limiter,
+    responses: ResponseCounts,
+    /// The addresses of HTTP/1.1.
+    pub(crate) urls: Vec<String>,
+    /// Takes the connections of HTTP/3 clients, if they are served.
+    pub(crate) http3: Option<Sender<Http3Connection>>,
+}
+
+impl Gateway {
+    /// Opens the TCP addresses, and serves until the process ends.
+    pub(crate) fn start(name: Name, config: GatewayConfig) -> Result<Arc<Gateway>, String> {
+        let addresses = [(config.http.listen, false), (config.http.listen_tls, true)].into_iter();
+        let listeners =
+            addresses.filter_map(|(address, has_tls)| Some(http1::Listener::bind(address?, has_tls)));
+        let listeners: Vec<http1::Listener> = listeners.collect::<Result<_, _>>()?;
+        let (sender, connections) = async_std::channel::bounded(limits::BACKLOG_MAX);
+        let gateway = Arc::new(Gateway {
+            name,
+            urls: listeners.iter().map(|listener| listener.url.clone()).collect(),
+            http3: config.http.http3.then_some(sender),
+            config: Mutex::new(Arc::new(config)),
+            client: async_std::sync::Mutex::default(),
+            requests: Limiter::default(),
+            watches: Limiter::default(),
+            responses: ResponseCounts::new(),
+        });
+        for listener in listeners {
+            tracing::info!(url = listener.url, "listening for HTTP/1.1");
+            async_std::task::spawn(listener.accept(Arc::clone(&gateway)));
+        }
+        async_std::task::spawn(http3::accept(Arc::clone(&gateway), connections));
+        Ok(gateway)
+    }
+
+    /// Applies to all further requests, also on connections that are open.
+    pub(crate) fn reconfigure(self: &Arc<Gateway>, config: GatewayConfig) {
+        *self.lock() = Arc::new(config);
+        let gateway = Arc::clone(self);
+        async_std::task::spawn(async move {
+            let mut client = gateway.client.lock().await;
+            client.take_if(|client| client.use_credentials(&gateway.config().credentials).is_err());
+        });
+    }
+
+    fn config(&self) -> Arc<GatewayConfig> {
+        Arc::clone(&self.lock())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Arc<GatewayConfig>> {
+        self.config.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn node(&self) -> Result<NodeHandle, HttpError> {
+        self.config().node.clone().ok_or_else(|| not_ready(OPENING))
+    }
+
+    /// A client whose requests all go to this node.
+    async fn client(&self) -> Result<Client, HttpError> {
+        let waited = async_std::future::timeout(limits::READ_TIMEOUT, self.client.lock()).await;
+        let mut client = waited.map_err(|_| not_ready("the node does not answer"))?;
+        if let Some(client) = &*client {
+            return Ok(client.clone());
+        }
+        let mut address = self.node()?.address();
+        match address.ip() {
+            IpAddr::V4(Ipv4Addr::UNSPECIFIED) => address.set_ip(Ipv4Addr::LOCALHOST.into()),
+            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => address.set_ip(Ipv6Addr::LOCALHOST.into()),
+            _ => {}
+        }
+        let options =
+            ConnectOptions::new([address], self.config().credentials.clone()).via(self.name.clone());
+        Ok(client.insert(Client::connect(options).await.map_err(not_ready)?).clone())
+    }
+}
+
+fn not_ready(why: impl ToString) -> HttpError {
+    Problem::new(Code::NotReady, why.to_string()).into()
+}

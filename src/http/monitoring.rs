@@ -1,0 +1,57 @@
+//! Health, readiness, status and metrics. None of them waits for another node.
+
+use hyper::StatusCode;
+use prometheus::core::Collector;
+use prometheus::{IntCounterVec, Opts, TEXT_FORMAT, TextEncoder};
+use serde_json::json;
+
+use super::access::Carrier;
+use super::error::HttpError;
+use super::message::{Response, json, response};
+use super::{Gateway, OPENING, not_ready};
+use crate::json::StatusJson;
+
+/// Counts responses by version of HTTP and status.
+pub(super) struct ResponseCounts(IntCounterVec);
+
+impl ResponseCounts {
+    pub(super) fn new() -> ResponseCounts {
+        let about = Opts::new("starling_http_responses_total", "Responses to HTTP requests.");
+        let counts = IntCounterVec::new(about, &["protocol", "code"]).expect("the names are valid");
+        // The encoder refuses a metric without a series.
+        counts.with_label_values(&["http/1.1", "200"]).reset();
+        ResponseCounts(counts)
+    }
+
+    pub(super) fn count(&self, carrier: Carrier, status: StatusCode) {
+        let protocol = if carrier == Carrier::Quic { "h3" } else { "http/1.1" };
+        self.0.with_label_values(&[protocol, status.as_str()]).inc();
+    }
+}
+
+/// That it is answered shows that the node's executor runs. A node whose disk has failed ends by itself.
+pub(super) fn health() -> Response {
+    json(StatusCode::OK, &json!({"alive": true}))
+}
+
+pub(super) fn ready(gateway: &Gateway) -> Response {
+    let reason = gateway.node().map_or(Some(OPENING.to_owned()), |node| node.why_unready());
+    let status = if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    json(status, &json!({"ready": reason.is_none(), "reason": reason}))
+}
+
+pub(super) fn status(gateway: &Gateway) -> Result<Response, HttpError> {
+    let status = gateway.node()?.status().ok_or_else(|| not_ready("the node has stopped"))?;
+    Ok(json(StatusCode::OK, &StatusJson::of(&gateway.name, &Ok(status))))
+}
+
+pub(super) fn metrics(gateway: &Gateway) -> Result<Response, HttpError> {
+    let mut families = gateway.node()?.metrics();
+    families.extend(gateway.responses.0.collect());
+    families.sort_by(|one, other| one.name().cmp(other.name()));
+    Ok(response(
+        StatusCode::OK,
+        TEXT_FORMAT,
+        TextEncoder::new().encode_to_string(&families).map_err(not_ready)?,
+    ))
+}

@@ -1,0 +1,78 @@
+//! The parameters of a request. Their values are bytes, since keys are.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use percent_encoding::percent_decode_str;
+
+use super::error::HttpError;
+
+/// The parameters of one request.
+#[derive(Debug)]
+pub(super) struct Query(BTreeMap<&'static str, Bytes>);
+
+impl Query {
+    /// Refuses unknown parameters: a misspelt `ttl` would store a value for ever.
+    pub(super) fn parse(text: &str, known: &[&'static str]) -> Result<Query, HttpError> {
+        let mut values = BTreeMap::new();
+        for pair in text.split('&').filter(|pair| !pair.is_empty()) {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            let Some(name) = known.iter().find(|known| known.eq_ignore_ascii_case(name)) else {
+                let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+                return Err(HttpError::bad_request(format!(
+                    "{name:?} is no parameter of this request; it takes {known}"
+                )));
+            };
+            if values.insert(*name, percent_decode_str(&value.replace('+', " ")).collect()).is_some() {
+                return Err(HttpError::bad_request(format!("the parameter {name} is given twice")));
+            }
+        }
+        Ok(Query(values))
+    }
+
+    pub(super) fn bytes(&self, name: &str) -> Option<Bytes> {
+        self.0.get(name).cloned()
+    }
+
+    pub(super) fn parsed<T>(
+        &self,
+        name: &str,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Result<Option<T>, HttpError> {
+        let parsed = self.0.get(name).map(|value| parse(&String::from_utf8_lossy(value))).transpose();
+        parsed.map_err(|why| HttpError::bad_request(format!("{name}: {why}")))
+    }
+
+    /// Whether a switch is on. Its name alone turns it on.
+    pub(super) fn flag(&self, name: &str) -> Result<bool, HttpError> {
+        let parse = |text: &str| match text.to_ascii_lowercase().as_str() {
+            "" | "true" | "1" | "yes" => Ok(true),
+            "false" | "0" | "no" => Ok(false),
+            _ => Err(format!("{text:?} is neither true nor false")),
+        };
+        Ok(self.parsed(name, parse)?.unwrap_or(false))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+
+    use super::*;
+    use crate::protocol::rng::Rng;
+
+    #[test]
+    fn any_bytes_survive_and_no_text_panics() {
+        let mut rng = Rng::from_number(1);
+        for _ in 0..5_000 {
+            let bytes: Vec<u8> = (0..rng.below(12)).map(|_| rng.bits() as u8).collect();
+            let text = format!("&A={}&b", percent_encode(&bytes, NON_ALPHANUMERIC)).replace("%20", "+");
+            let query = Query::parse(&text, &["a", "b"]).unwrap();
+            assert!(query.bytes("a").unwrap() == bytes && query.flag("b").unwrap());
+            let noise: String =
+                bytes.iter().map(|byte| ['a', '=', '&', '%', '+', 'f', 'ü'][*byte as usize % 7]).collect();
+            let _ = Query::parse(&noise, &["a"]).and_then(|query| query.flag("a"));
+        }
+        assert!(Query::parse("a=1&a=2", &["a"]).is_err() && Query::parse("tll=1s", &["ttl"]).is_err());
+    }
+}

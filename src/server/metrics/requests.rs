@@ -1,0 +1,101 @@
+//! Counts the requests of clients, and measures the time from their arrival to their answers.
+
+use std::collections::HashMap;
+
+use prometheus::core::Collector;
+use prometheus::proto::MetricFamily;
+use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts};
+
+use crate::protocol::id::SessionId;
+use crate::protocol::time::Moment;
+use crate::protocol::wire::client::{Answer, Code, Outcome, Request, Write};
+
+/// The bounds of the histogram, in seconds.
+const BUCKETS: [f64; 16] =
+    [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+
+/// The label of each [`Operation`], in their order.
+const LABELS: [&str; 7] = ["get", "put", "delete", "increment", "conditional", "list", "watch"];
+
+#[derive(Clone, Copy)]
+enum Operation {
+    Get,
+    Put,
+    Delete,
+    Increment,
+    Conditional,
+    List,
+    Watch,
+}
+
+/// The metrics of requests. Each attempt of a client counts.
+pub(in crate::server) struct RequestMetrics {
+    in_flight: HashMap<(SessionId, u64), (Operation, Moment)>,
+    results: IntCounterVec,
+    quorum_failures: IntCounterVec,
+    durations: HistogramVec,
+    /// The series of each operation that need no lookup: successes, quorum failures, durations.
+    series: [(IntCounter, IntCounter, Histogram); LABELS.len()],
+}
+
+impl RequestMetrics {
+    pub(in crate::server) fn new() -> RequestMetrics {
+        let counter = |name, help, labels| {
+            IntCounterVec::new(Opts::new(name, help), labels).expect("the names are valid")
+        };
+        let results =
+            counter("starling_requests_total", "Answered requests of clients.", &["operation", "result"]);
+        let quorum_failures = counter(
+            "starling_quorum_failures_total",
+            "Requests that too few owners answered.",
+            &["operation"],
+        );
+        let about =
+            HistogramOpts::new("starling_request_duration_seconds", "Time from a request to its answer.");
+        let durations =
+            HistogramVec::new(about.buckets(BUCKETS.to_vec()), &["operation"]).expect("the names are valid");
+        let series = LABELS.map(|label| {
+            let successes = results.with_label_values(&[label, "ok"]);
+            (successes, quorum_failures.with_label_values(&[label]), durations.with_label_values(&[label]))
+        });
+        RequestMetrics { in_flight: HashMap::new(), results, quorum_failures, durations, series }
+    }
+
+    pub(in crate::server) fn begin(&mut self, id: (SessionId, u64), request: &Request, now: Moment) {
+        let operation = match request {
+            Request::Read(_) => Operation::Get,
+            Request::Write(Write { condition: Some(_), .. }) => Operation::Conditional,
+            Request::Write(Write { adds: Some(_), .. }) => Operation::Increment,
+            Request::Write(Write { value: Some(_), .. }) => Operation::Put,
+            Request::Write(_) => Operation::Delete,
+            Request::ListKeys(_) => Operation::List,
+            Request::PollChanges(_) => Operation::Watch,
+            _ => return,
+        };
+        self.in_flight.insert(id, (operation, now));
+    }
+
+    pub(in crate::server) fn end(&mut self, id: (SessionId, u64), answer: &Answer, now: Moment) {
+        let Some((operation, began)) = self.in_flight.remove(&id) else { return };
+        let (successes, quorum_failures, durations) = &self.series[operation as usize];
+        durations.observe(now.since(began).as_secs_f64());
+        let problem = match answer {
+            Answer::Refused(problem) => Some(problem),
+            Answer::Read(read) => read.problem.as_ref(),
+            // That a condition does not hold is an answer, and no failure.
+            Answer::Written(written) if written.outcome != Outcome::Committed && written.found.is_none() => {
+                written.problem.as_ref()
+            }
+            _ => None,
+        };
+        let Some(problem) = problem else { return successes.inc() };
+        self.results.with_label_values(&[LABELS[operation as usize], problem.code.name()]).inc();
+        if matches!(problem.code, Code::Unavailable | Code::Timeout | Code::RecordLost) {
+            quorum_failures.inc();
+        }
+    }
+
+    pub(in crate::server) fn collect(&self) -> Vec<MetricFamily> {
+        [self.results.collect(), self.quorum_failures.collect(), self.durations.collect()].concat()
+    }
+}

@@ -1,0 +1,46 @@
+//! Connections of HTTP/3 clients, which share a node's port with its links.
+
+use quinn::{Connection, VarInt};
+
+use super::certificate::PeerCertificate;
+use super::tls;
+
+/// The name of the protocol in the handshake.
+pub(super) const ALPN: &[u8] = b"h3";
+
+/// A client opens a control stream and two for header compression, and must be allowed to from the start (RFC 9114, 6.2).
+pub(super) const UNIDIRECTIONAL_STREAMS: u32 = 3;
+
+/// Requests of one connection at a time; RFC 9114, 6.1, recommends no fewer.
+const REQUEST_STREAMS: u32 = 100;
+
+/// Bytes that one connection buffers until they are read.
+const RECEIVE_WINDOW_BYTES: u32 = 1 << 20;
+
+/// `H3_EXCESSIVE_LOAD` (RFC 9114, 8.1).
+const EXCESSIVE_LOAD: VarInt = VarInt::from_u32(0x107);
+
+/// A connection whose handshake is complete. The client need not have shown a certificate.
+#[derive(Debug)]
+pub struct Http3Connection(pub(super) Connection);
+
+impl Http3Connection {
+    /// The client's certificate.
+    #[must_use]
+    pub fn certificate(&self) -> Option<PeerCertificate> {
+        tls::peer_certificate(&self.0)
+    }
+
+    /// Closes the connection, because there are too many.
+    pub fn refuse(self) {
+        self.0.close(EXCESSIVE_LOAD, b"too many connections");
+    }
+
+    /// Lets the client send requests.
+    #[must_use]
+    pub fn admit(self) -> Connection {
+        self.0.set_max_concurrent_bi_streams(REQUEST_STREAMS.into());
+        self.0.set_receive_window(RECEIVE_WINDOW_BYTES.into());
+        self.0
+    }
+}
