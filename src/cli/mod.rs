@@ -21,6 +21,7 @@ macro_rules! eprintln {
 }
 
 mod answer;
+mod backup;
 mod bench;
 mod cert;
 mod completion;
@@ -101,6 +102,8 @@ enum Command {
     Shell(shell::ShellArgs),
     Import(import::ImportArgs),
     Export(export::ExportArgs),
+    Backup(backup::BackupArgs),
+    Restore(backup::RestoreArgs),
     Members(members::MembersArgs),
     Ring(ring::RingArgs),
     Status(status::StatusArgs),
@@ -182,6 +185,8 @@ impl Command {
             Command::Shell(args) => args.run(),
             Command::Import(args) => args.run(),
             Command::Export(args) => args.run(),
+            Command::Backup(args) => args.run(),
+            Command::Restore(args) => args.run(),
             Command::Members(args) => args.run(),
             Command::Ring(args) => args.run(),
             Command::Status(args) => args.run(),

@@ -165,7 +165,7 @@ fn not_valid_yet_message(what: &str, now: i64, begin: i64) -> String {
 }
 
 /// Formats a time in seconds since 1970, in UTC.
-pub(super) fn format_utc(seconds: i64) -> String {
+pub(crate) fn format_utc(seconds: i64) -> String {
     match OffsetDateTime::from_unix_timestamp(seconds) {
         Ok(at) => format!(
             "{}-{:02}-{:02} {:02}:{:02}:{:02} UTC",

@@ -1,0 +1,78 @@
+//! Goes through the keys of a backup and those of the cluster side by side (a merge join).
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_lite::future::block_on;
+
+use super::directory::Chain;
+use super::file::Record;
+use crate::cli::failure::Failure;
+use crate::client::Client;
+
+/// Keys in a batch. Bounds the values in memory.
+const BATCH_KEYS: usize = 256;
+
+/// A key of the backup, of the cluster, or of both.
+pub(super) struct Pair {
+    pub(super) key: Bytes,
+    pub(super) saved: Option<Record>,
+}
+
+/// The keys of both sides, in order.
+pub(super) struct Comparison<'a> {
+    client: &'a Client,
+    prefix: &'a str,
+    patience: Duration,
+    chain: Option<Chain>,
+    /// The next record of the backup.
+    saved: Option<Record>,
+    /// The next keys of the cluster.
+    listed: VecDeque<Bytes>,
+    /// Where the listing goes on; `None` at its end.
+    list_after: Option<Bytes>,
+}
+
+impl<'a> Comparison<'a> {
+    pub(super) fn new(client: &'a Client, prefix: &'a str, patience: Duration, chain: Option<Chain>) -> Self {
+        Comparison {
+            client,
+            prefix,
+            patience,
+            chain,
+            saved: None,
+            listed: VecDeque::new(),
+            list_after: Some(Bytes::new()),
+        }
+    }
+
+    /// The next keys; `None` when both sides were read to their ends.
+    pub(super) fn next_batch(&mut self) -> Result<Option<Vec<Pair>>, Failure> {
+        let pairs = std::iter::from_fn(|| self.next().transpose()).take(BATCH_KEYS);
+        Ok(Some(pairs.collect::<Result<Vec<_>, _>>()?).filter(|pairs| !pairs.is_empty()))
+    }
+
+    fn next(&mut self) -> Result<Option<Pair>, Failure> {
+        while self.listed.is_empty()
+            && let Some(after) = &self.list_after
+        {
+            let list = self.client.list(self.prefix).after(after).deadline(self.patience);
+            let page = block_on(list.into_future()).map_err(|error| {
+                Failure::Failed(format!("the keys cannot be listed: {}", error.problem()))
+            })?;
+            (self.listed, self.list_after) = (page.keys.into(), page.next);
+        }
+        while self.saved.is_none()
+            && let Some(chain) = &mut self.chain
+            && let Some(record) = chain.next()?
+        {
+            self.saved = record.key.starts_with(self.prefix.as_bytes()).then_some(record);
+        }
+        let first = self.saved.iter().map(|record| &record.key).chain(self.listed.front()).min().cloned();
+        Ok(first.map(|key| {
+            self.listed.pop_front_if(|listed| *listed == key);
+            Pair { saved: self.saved.take_if(|record| record.key == key), key }
+        }))
+    }
+}

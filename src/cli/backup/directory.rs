@@ -1,0 +1,102 @@
+//! A directory of numbered backups. An incremental one needs all before it, back to the last full one.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use super::file::{Header, REMEDY, Reader, Record};
+use crate::cli::failure::Failure;
+
+const FULL: &str = "full.jsonl.gz";
+const INCREMENTAL: &str = "incremental.jsonl.gz";
+
+pub(super) struct Directory {
+    path: PathBuf,
+    /// The complete backups, by number.
+    pub(super) files: BTreeMap<u32, PathBuf>,
+}
+
+impl Directory {
+    pub(super) fn open(path: &Path) -> Result<Directory, Failure> {
+        let failed =
+            |error| Failure::Failed(format!("{} is no directory of backups: {error}", path.display()));
+        let mut files = BTreeMap::new();
+        for entry in path.read_dir().map_err(failed)? {
+            let entry = entry.map_err(failed)?;
+            if let Some((number, FULL | INCREMENTAL)) = entry.file_name().to_string_lossy().split_once('-')
+                && let Ok(number) = number.parse()
+                && files.insert(number, entry.path()).is_some()
+            {
+                return Err(Failure::Failed(format!(
+                    "{} has two backups numbered {number}: move one away",
+                    path.display()
+                )));
+            }
+        }
+        Ok(Directory { path: path.to_owned(), files })
+    }
+
+    pub(super) fn newest(&self) -> Result<u32, Failure> {
+        let none = || Failure::Failed(format!("{} holds no complete backup", self.path.display()));
+        self.files.keys().next_back().copied().ok_or_else(none)
+    }
+
+    pub(super) fn path_of(&self, number: u32, is_full: bool) -> PathBuf {
+        self.path.join(format!("{number:06}-{}", if is_full { FULL } else { INCREMENTAL }))
+    }
+
+    /// Opens a backup with those that it builds on.
+    pub(super) fn chain(&self, number: u32) -> Result<Chain, Failure> {
+        let missing = || {
+            Failure::Failed(format!(
+                "{} has no backup {number}; `starling backup DIR --check` lists them",
+                self.path.display()
+            ))
+        };
+        let (header, mut reader) = Reader::open(self.files.get(&number).ok_or_else(missing)?)?;
+        let (mut base, mut files) = (header.base.clone(), vec![(reader.next()?, reader)]);
+        let mut earlier = self.files.range(..number).rev();
+        while let Some(id) = base {
+            let opened = earlier.next().map(|(_, path)| Reader::open(path)).transpose()?;
+            let Some((header, mut reader)) = opened.filter(|(header, _)| header.id == id) else {
+                let needed = number.saturating_sub(files.len() as u32);
+                return Err(Failure::Failed(format!(
+                    "backup {number} builds on backup {needed}, which is missing. {REMEDY}"
+                )));
+            };
+            files.push((reader.next()?, reader));
+            base = header.base;
+        }
+        Ok(Chain { header, files })
+    }
+}
+
+/// The keys of a backup in order, merged from its files.
+pub(super) struct Chain {
+    /// Of the newest file.
+    pub(super) header: Header,
+    /// Newest first, each with its next record.
+    files: Vec<(Option<Record>, Reader)>,
+}
+
+impl Chain {
+    pub(super) fn file_count(&self) -> usize {
+        self.files.len()
+    }
+
+    pub(super) fn next(&mut self) -> Result<Option<Record>, Failure> {
+        // Of equal keys `min_by_key` takes the first, which is the newest.
+        while let Some(newest) =
+            self.files.iter().flat_map(|(next, _)| next).min_by_key(|record| &record.key).cloned()
+        {
+            for (next, reader) in &mut self.files {
+                if next.as_ref().is_some_and(|record| record.key == newest.key) {
+                    *next = reader.next()?;
+                }
+            }
+            if !newest.values.is_empty() {
+                return Ok(Some(newest));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,246 @@
+//! One file of a backup: JSON lines in gzip.
+//!
+//! ```text
+//! {"starling_backup":1,"id":…,"base":…,"cluster":…,"prefix":…,"started_ms":…}
+//! {"key":…,"values":[…],"expires_at_ms":…}      in the order of the keys; no values: deleted since the base
+//! {"end":{"keys":…,"records":…,"checksum":…}}   xxh3-128 of all lines before it
+//! ```
+
+use std::fmt::Display;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::read::MultiGzDecoder;
+use flate2::write::GzEncoder;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::cli::failure::Failure;
+use crate::cli::files;
+use crate::client::Reading;
+use crate::json::{expires_at_ms, to_line};
+use crate::text::Text;
+
+/// The format that this program writes and reads.
+pub(super) const FORMAT: u32 = 1;
+
+/// The largest record, with each of its bytes escaped, is shorter.
+const LINE_BYTES_MAX: u64 = 256 << 20;
+
+/// The first line.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Header {
+    #[serde(rename = "starling_backup")]
+    pub(super) format: u32,
+    /// Random.
+    pub(super) id: String,
+    /// The id of the backup before it, if it has only the differences from that one.
+    pub(super) base: Option<String>,
+    pub(super) cluster: String,
+    pub(super) prefix: String,
+    pub(super) started_ms: u64,
+}
+
+/// The last line.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Summary {
+    /// The keys of the cluster.
+    pub(super) keys: u64,
+    /// Those in this file.
+    pub(super) records: u64,
+    checksum: String,
+}
+
+/// A key as clients see it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Record {
+    pub(super) key: Bytes,
+    /// Oldest first.
+    pub(super) values: Vec<Bytes>,
+    /// Of the newest value.
+    pub(super) expires_at_ms: Option<u64>,
+}
+
+impl From<&Reading> for Record {
+    fn from(reading: &Reading) -> Record {
+        Record {
+            key: reading.key().clone(),
+            values: reading.values().to_vec(),
+            expires_at_ms: expires_at_ms(reading),
+        }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct RecordLine {
+    key: Text,
+    values: Vec<Text>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at_ms: Option<u64>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct EndLine {
+    end: Summary,
+}
+
+/// Writes a file. It gets its name when it is complete.
+pub(super) struct Writer {
+    path: PathBuf,
+    out: BufWriter<GzEncoder<File>>,
+    hash: Xxh3,
+    records: u64,
+}
+
+impl Writer {
+    pub(super) fn create(path: &Path, header: &Header) -> io::Result<Writer> {
+        let file =
+            File::options().write(true).create(true).truncate(true).mode(0o600).open(files::partial(path))?;
+        let out = BufWriter::with_capacity(64 << 10, GzEncoder::new(file, Compression::fast()));
+        let mut writer = Writer { path: path.to_owned(), out, hash: Xxh3::new(), records: 0 };
+        writer.line(header)?;
+        Ok(writer)
+    }
+
+    pub(super) fn push(&mut self, record: &Record) -> io::Result<()> {
+        self.records += 1;
+        let values = record.values.iter().map(|value| Text::of(value, false)).collect();
+        self.line(&RecordLine {
+            key: Text::of(&record.key, false),
+            values,
+            expires_at_ms: record.expires_at_ms,
+        })
+    }
+
+    pub(super) fn finish(mut self, keys: u64) -> io::Result<Summary> {
+        let end = Summary { keys, records: self.records, checksum: checksum(&self.hash) };
+        self.line(&EndLine { end: end.clone() })?;
+        self.out.into_inner()?.finish()?.sync_all()?;
+        files::complete(&self.path).map(|()| end)
+    }
+
+    fn line(&mut self, content: &impl Serialize) -> io::Result<()> {
+        let line = to_line(content) + "\n";
+        self.hash.update(line.as_bytes());
+        self.out.write_all(line.as_bytes())
+    }
+}
+
+/// Reads a file. Its records can be trusted once its end was read.
+pub(super) struct Reader {
+    path: PathBuf,
+    input: BufReader<MultiGzDecoder<File>>,
+    /// Of the lines before `line`.
+    hash: Xxh3,
+    line: Vec<u8>,
+    /// Set at the end.
+    summary: Option<Summary>,
+}
+
+impl Reader {
+    pub(super) fn open(path: &Path) -> Result<(Header, Reader), Failure> {
+        let file = File::open(path)
+            .map_err(|error| Failure::Failed(format!("cannot read {}: {error}", path.display())))?;
+        let input = BufReader::new(MultiGzDecoder::new(file));
+        let mut reader =
+            Reader { path: path.to_owned(), input, hash: Xxh3::new(), line: Vec::new(), summary: None };
+        reader.read_line()?;
+        if reader.parse::<serde_json::Value>()?["starling_backup"].as_u64() > Some(FORMAT.into()) {
+            return Err(Failure::Failed(format!("{} needs a later version of Starling", path.display())));
+        }
+        Ok((reader.parse()?, reader))
+    }
+
+    pub(super) fn next(&mut self) -> Result<Option<Record>, Failure> {
+        self.read_line()?;
+        if !self.line.starts_with(b"{\"end\"") {
+            let RecordLine { key, values, expires_at_ms } = self.parse()?;
+            let bytes = |text: Text| text.into_bytes().map_err(|_| self.damaged("a line is not understood"));
+            let values = values.into_iter().map(bytes).collect::<Result<_, _>>()?;
+            return Ok(Some(Record { key: bytes(key)?, values, expires_at_ms }));
+        }
+        let EndLine { end } = self.parse()?;
+        let is_right = end.checksum == checksum(&self.hash);
+        // At the end of the file gzip checks its own sum, which covers the last line, too.
+        self.read_line()?;
+        if !is_right || !self.line.is_empty() {
+            return Err(self.damaged("its checksum is wrong"));
+        }
+        self.summary = Some(end);
+        Ok(None)
+    }
+
+    /// Reads all records.
+    pub(super) fn check(mut self) -> Result<Summary, Failure> {
+        while self.next()?.is_some() {}
+        Ok(self.summary.unwrap_or_default())
+    }
+
+    fn read_line(&mut self) -> Result<(), Failure> {
+        self.hash.update(&self.line);
+        self.line.clear();
+        let read = (&mut self.input).take(LINE_BYTES_MAX).read_until(b'\n', &mut self.line);
+        read.map(drop).map_err(|error| self.damaged(error))
+    }
+
+    fn parse<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+        let why = if self.line.ends_with(b"\n") { "a line is not understood" } else { "it is cut off" };
+        serde_json::from_slice(&self.line).map_err(|_| self.damaged(why))
+    }
+
+    fn damaged(&self, why: impl Display) -> Failure {
+        Failure::Failed(format!("{} is damaged: {why}. {REMEDY}", self.path.display()))
+    }
+}
+
+/// What to do about a file that is damaged or missing.
+pub(super) const REMEDY: &str =
+    "Put a copy in its place, restore an earlier backup (--number), or make a new one with --full";
+
+fn checksum(hash: &Xxh3) -> String {
+    format!("{:032x}", hash.digest128())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_flipped_bit_and_no_cut_yields_other_records() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        let header = Header {
+            format: FORMAT,
+            id: "a".into(),
+            base: None,
+            cluster: "c".into(),
+            prefix: String::new(),
+            started_ms: 1,
+        };
+        let values = vec!["".into(), "\n{\"end\"".into(), vec![0xff].into()];
+        let record = Record { key: vec![0xfe].into(), values, expires_at_ms: Some(7) };
+        let mut writer = Writer::create(&path, &header).unwrap();
+        writer.push(&record).unwrap();
+        assert!(!path.exists());
+        writer.finish(1).unwrap();
+        let whole = std::fs::read(&path).unwrap();
+        let read = |bytes: &[u8]| {
+            std::fs::write(&path, bytes).unwrap();
+            let (_, mut reader) = Reader::open(&path)?;
+            std::iter::from_fn(|| reader.next().transpose()).collect::<Result<Vec<_>, _>>()
+        };
+        assert_eq!(read(&whole), Ok(vec![record.clone()]));
+        for bit in 0..8 * whole.len() {
+            let mut damaged = whole.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            // Some bits of gzip's header mean nothing.
+            assert!(read(&damaged).ok().is_none_or(|records| records == [record.clone()]));
+            assert!(read(&whole[..bit / 8]).is_err());
+        }
+    }
+}

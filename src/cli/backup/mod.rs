@@ -1,0 +1,240 @@
+//! `starling backup`, and `starling restore`.
+
+mod comparison;
+mod directory;
+mod file;
+mod restore;
+
+use std::fs::{self, File, TryLockError};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use futures_lite::future::block_on;
+use indicatif::HumanBytes;
+use serde::Serialize;
+
+use self::comparison::Comparison;
+use self::directory::{Chain, Directory};
+use self::file::{FORMAT, Header, Reader, Record, Summary, Writer};
+pub(super) use self::restore::RestoreArgs;
+use super::connection::ConnectionArgs;
+use super::failure::{CommandResult, Failure};
+use super::session::Session;
+use super::{files, operation, output};
+use crate::client::Client;
+use crate::json::to_line;
+use crate::text;
+use crate::transport::validity::format_utc;
+
+/// A backup is full if it would otherwise need more files than this.
+const CHAIN_FILES_MAX: usize = 30;
+
+/// Copy all keys into a directory, while the cluster serves
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Each key is saved as a majority read returns it at some moment of the backup, with all of its concurrent values. So the \
+backup has every write that a majority had when it began. It is no snapshot of one moment across keys.
+
+The first backup in a directory is full, and so is every thirtieth. The others read all keys, too, and store only what \
+differs. A backup that fails or is killed leaves the earlier ones as they are.
+
+Examples:
+  starling backup ./backups --lab ./lab
+  starling backup ./users --prefix user: --full --lab ./lab
+  starling backup ./backups --check")]
+pub(crate) struct BackupArgs {
+    /// The directory of the backups; created if it is missing
+    dir: PathBuf,
+    /// Only keys that begin like this
+    #[arg(long, default_value = "", hide_default_value = true)]
+    prefix: String,
+    /// Store all keys, so that the earlier backups are not needed for this one
+    #[arg(long)]
+    full: bool,
+    /// Make no backup: list those in the directory, and verify their checksums
+    #[arg(long, alias = "list", alias = "verify", conflicts_with_all = ["full", "prefix"])]
+    check: bool,
+    /// How long to go on trying when keys cannot be read
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = operation::parse_wait)]
+    patience: Duration,
+    /// Print one JSON object per backup
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+#[derive(Serialize)]
+struct BackupJson {
+    number: u32,
+    file: String,
+    full: bool,
+    started_ms: u64,
+    keys: u64,
+    records: u64,
+    bytes: u64,
+}
+
+impl BackupArgs {
+    /// Runs it.
+    pub(crate) fn run(self) -> CommandResult {
+        if self.check {
+            return self.check();
+        }
+        let session = Session::connect(&self.connection)?;
+        let topology = block_on(session.client().topology()).map_err(Failure::failed)?;
+        let cluster =
+            topology.cluster.ok_or_else(|| Failure::failed("the cluster is not founded yet"))?.to_string();
+        let _lock = self.lock()?;
+        let directory = Directory::open(&self.dir)?;
+        let base = self.base(&directory, &cluster)?;
+        let header = Header {
+            format: FORMAT,
+            id: format!("{:016x}", getrandom::u64().map_err(Failure::failed)?),
+            base: base.as_ref().map(|base| base.header.id.clone()),
+            cluster,
+            prefix: self.prefix.clone(),
+            started_ms: topology.time.0,
+        };
+        let number = directory.newest().unwrap_or(0) + 1;
+        let path = directory.path_of(number, base.is_none());
+        let copied = self.copy(session.client(), base, &header, &path);
+        for is_full in [true, false] {
+            // Of this run if it has failed, or of one that was killed.
+            let _ = fs::remove_file(files::partial(&directory.path_of(number, is_full)));
+        }
+        self.show(number, &path, &header, &copied?);
+        Ok(())
+    }
+
+    fn lock(&self) -> Result<File, Failure> {
+        let failed = |error| Failure::Failed(format!("cannot write to {}: {error}", self.dir.display()));
+        fs::create_dir_all(&self.dir).map_err(failed)?;
+        let lock = File::options().create(true).append(true).open(self.dir.join(".lock")).map_err(failed)?;
+        match lock.try_lock() {
+            Ok(()) => Ok(lock),
+            Err(TryLockError::WouldBlock) => {
+                Err(Failure::Failed(format!("another backup into {} is running", self.dir.display())))
+            }
+            Err(TryLockError::Error(error)) => Err(failed(error)),
+        }
+    }
+
+    /// The backup that the new one builds on.
+    fn base(&self, directory: &Directory, cluster: &str) -> Result<Option<Chain>, Failure> {
+        let Some(newest) = directory.newest().ok().filter(|_| !self.full) else { return Ok(None) };
+        let chain = directory.chain(newest)?;
+        // Otherwise the scheduled backup of a new, empty cluster would become the one that is restored.
+        if chain.header.cluster != cluster || chain.header.prefix != self.prefix {
+            let what = if chain.header.cluster == cluster { "prefix" } else { "cluster" };
+            return Err(Failure::Failed(format!(
+                "backup {newest} in {} is of another {what}: take another directory, or add --full",
+                self.dir.display()
+            )));
+        }
+        Ok(Some(chain).filter(|chain| chain.file_count() < CHAIN_FILES_MAX))
+    }
+
+    fn copy(
+        &self,
+        client: &Client,
+        base: Option<Chain>,
+        header: &Header,
+        path: &Path,
+    ) -> Result<Summary, Failure> {
+        let failed = |error| Failure::Failed(format!("cannot write {}: {error}", path.display()));
+        let mut writer = Writer::create(path, header).map_err(failed)?;
+        let mut comparison = Comparison::new(client, &self.prefix, self.patience, base);
+        let (mut progress, mut keys) = (Progress::new(), 0);
+        while let Some(pairs) = comparison.next_batch()? {
+            let readings = block_on(
+                client.batch(pairs.iter().map(|pair| client.get(&pair.key).deadline(self.patience))),
+            );
+            for (pair, reading) in pairs.into_iter().zip(readings) {
+                let unread =
+                    |error| format!("no backup was made: {}: {error}", text::shown(&pair.key, false));
+                let record = Record::from(&reading.map_err(unread).map_err(Failure::Failed)?);
+                let present = Some(&record).filter(|record| !record.values.is_empty());
+                keys += u64::from(present.is_some());
+                if present != pair.saved.as_ref() {
+                    writer.push(&record).map_err(failed)?;
+                }
+            }
+            progress.show(format!("{keys} keys read"));
+        }
+        writer.finish(keys).map_err(failed)
+    }
+
+    fn check(&self) -> CommandResult {
+        let directory = Directory::open(&self.dir)?;
+        directory.newest()?;
+        let (mut result, mut last_sound) = (Ok(()), None);
+        for (number, path) in &directory.files {
+            let mut progress = Progress::new();
+            progress.show(format!("checking backup {number}"));
+            let checked = Reader::open(path).and_then(|(header, reader)| {
+                if header.base.is_some() && header.base != last_sound {
+                    return Err(Failure::Failed(format!(
+                        "backup {number} builds on one that is missing or damaged"
+                    )));
+                }
+                Ok((header, reader.check()?))
+            });
+            drop(progress);
+            match checked {
+                Ok((header, summary)) => {
+                    self.show(*number, path, &header, &summary);
+                    last_sound = Some(header.id);
+                }
+                Err(failure) => {
+                    failure.report();
+                    result = Err(Failure::AlreadyReported);
+                }
+            }
+        }
+        result
+    }
+
+    fn show(&self, number: u32, path: &Path, header: &Header, &Summary { keys, records, .. }: &Summary) {
+        let (full, started_ms) = (header.base.is_none(), header.started_ms);
+        let bytes = path.metadata().map_or(0, |about| about.len());
+        if self.json {
+            let file = path.display().to_string();
+            return output::line(&to_line(&BackupJson {
+                number,
+                file,
+                full,
+                started_ms,
+                keys,
+                records,
+                bytes,
+            }));
+        }
+        let kind = if full { "full".to_owned() } else { format!("incremental, {records} changed") };
+        output::line(&format!("{}: {keys} keys; {kind}, {}", title(number, header), HumanBytes(bytes)));
+    }
+}
+
+fn title(number: u32, header: &Header) -> String {
+    format!("backup {number} of {}", format_utc((header.started_ms / 1_000) as i64))
+}
+
+/// A spinner on a terminal, and a line every ten seconds elsewhere.
+struct Progress {
+    spinner: indicatif::ProgressBar,
+    printed_at: Instant,
+}
+
+impl Progress {
+    fn new() -> Progress {
+        Progress { spinner: output::spinner(""), printed_at: Instant::now() }
+    }
+
+    fn show(&mut self, message: String) {
+        if self.spinner.is_hidden() && self.printed_at.elapsed() > Duration::from_secs(10) {
+            self.printed_at = Instant::now();
+            eprintln!("{message}");
+        }
+        self.spinner.set_message(message);
+    }
+}

@@ -1,0 +1,224 @@
+//! `starling restore`. It writes as any client does: the old versions would lose against every later write and delete.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use futures_lite::future::block_on;
+
+use super::comparison::{Comparison, Pair};
+use super::directory::Directory;
+use super::file::Record;
+use super::{Progress, title};
+use crate::cli::connection::ConnectionArgs;
+use crate::cli::failure::{CommandResult, Failure};
+use crate::cli::session::Session;
+use crate::cli::{operation, output};
+use crate::client::{Client, Code, Context, Problem, Put, Reading, WriteError};
+use crate::json::to_line;
+use crate::text;
+
+/// Keys that are named when they differ or are refused.
+const NAMED_KEYS_MAX: u64 = 10;
+
+/// Write a backup into the same cluster, or into another one of any size
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+The backup is verified before anything is written. By default only keys that the cluster lacks are written; if others \
+differ, they stay as they are, and the exit code is 1. A restore that was interrupted is completed by the same command.
+
+Examples:
+  starling restore ./backups --lab ./lab
+  starling restore ./backups --dry-run --lab ./lab                   compare every key
+  starling restore ./backups --number 3 --prefix user: --overwrite --lab ./lab
+  starling restore ./backups --overwrite --prune --lab ./lab         exactly the keys of the backup")]
+pub(crate) struct RestoreArgs {
+    /// The directory of the backups
+    dir: PathBuf,
+    /// Which backup [default: the newest]
+    #[arg(long)]
+    number: Option<u32>,
+    /// Only keys that begin like this
+    #[arg(long, default_value = "", hide_default_value = true)]
+    prefix: String,
+    /// Replace values that differ from the backup
+    #[arg(long)]
+    overwrite: bool,
+    /// Delete the keys that the backup lacks
+    #[arg(long)]
+    prune: bool,
+    /// Change nothing, and say what would be done
+    #[arg(long)]
+    dry_run: bool,
+    /// How long to go on trying when a key cannot be read or written
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = operation::parse_wait)]
+    patience: Duration,
+    /// Print the counts as one JSON object
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+/// What becomes of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Verdict {
+    Equal,
+    Added,
+    Overwritten,
+    Differing,
+    Deleted,
+    Extra,
+    Expired,
+    Refused,
+}
+
+/// Each verdict in JSON and for people.
+const NAMES: [(Verdict, &str, &str); 8] = [
+    (Verdict::Equal, "equal", "equal"),
+    (Verdict::Added, "added", "added"),
+    (Verdict::Overwritten, "overwritten", "overwritten"),
+    (Verdict::Differing, "differing", "with other values left (--overwrite replaces them)"),
+    (Verdict::Deleted, "deleted", "deleted"),
+    (Verdict::Extra, "extra", "only in the cluster (--prune deletes them)"),
+    (Verdict::Expired, "expired", "expired"),
+    (Verdict::Refused, "refused", "refused"),
+];
+
+impl RestoreArgs {
+    /// Runs it.
+    pub(crate) fn run(self) -> CommandResult {
+        let directory = Directory::open(&self.dir)?;
+        let number = self.number.map_or_else(|| directory.newest(), Ok)?;
+        let mut chain = directory.chain(number)?;
+        let header = chain.header.clone();
+        // The narrower one, so that nothing is pruned which the backup never covered.
+        let prefix = match (&self.prefix, &header.prefix) {
+            (narrow, wide) | (wide, narrow) if narrow.starts_with(wide) => narrow,
+            _ => {
+                return Err(Failure::Failed(format!(
+                    "the backup has only keys that begin with {:?}",
+                    header.prefix
+                )));
+            }
+        };
+        let session = Session::connect(&self.connection)?;
+        let (client, mut progress) = (session.client(), Progress::new());
+        progress.show("verifying the backup".to_owned());
+        let (mut all, mut done) = (0, 0);
+        while let Some(record) = chain.next()? {
+            all += u64::from(record.key.starts_with(prefix.as_bytes()));
+        }
+        let mut comparison = Comparison::new(client, prefix, self.patience, Some(directory.chain(number)?));
+        let mut counts: BTreeMap<Verdict, u64> = NAMES.map(|(verdict, ..)| (verdict, 0)).into();
+        while let Some(pairs) = comparison.next_batch()? {
+            let results = block_on(client.batch(pairs.iter().map(|pair| self.restore_key(client, pair))));
+            for (pair, result) in pairs.iter().zip(results) {
+                let key = || text::shown(&pair.key, false);
+                let (verdict, note) = match result {
+                    Ok(Verdict::Differing) => (Verdict::Differing, Some("has other values".to_owned())),
+                    Ok(verdict) => (verdict, None),
+                    Err(problem) if is_about_key(&problem) => (Verdict::Refused, Some(problem.message)),
+                    Err(problem) => {
+                        return Err(Failure::Failed(format!(
+                            "stopped after {done} of {all} keys, at {}: {problem}. The same command completes it",
+                            key()
+                        )));
+                    }
+                };
+                *counts.entry(verdict).or_default() += 1;
+                done += u64::from(pair.saved.is_some());
+                if let Some(note) = note.filter(|_| counts[&verdict] <= NAMED_KEYS_MAX) {
+                    progress.spinner.suspend(|| eprintln!("{}: {note}", key()));
+                }
+            }
+            progress.show(format!("{done} of {all} keys"));
+        }
+        drop(progress);
+        self.show(&title(number, &header), &counts);
+        if counts[&Verdict::Differing] + counts[&Verdict::Refused] > 0 {
+            Err(Failure::AlreadyReported)
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn restore_key(&self, client: &Client, pair: &Pair) -> Result<Verdict, Problem> {
+        if pair.saved.is_none() && !self.prune {
+            return Ok(Verdict::Extra);
+        }
+        let reading =
+            client.get(&pair.key).deadline(self.patience).await.map_err(|error| error.problem().clone())?;
+        let (verdict, writes) = self.plan(client, &reading, pair.saved.clone().map(without_expired));
+        for write in writes.into_iter().filter(|_| !self.dry_run) {
+            write.deadline(self.patience).await.map_err(|error: WriteError| error.problem().clone())?;
+        }
+        Ok(verdict)
+    }
+
+    /// The writes that give a key its saved values. They share one context, so none replaces another.
+    fn plan(&self, client: &Client, reading: &Reading, saved: Option<Record>) -> (Verdict, Vec<Put>) {
+        let present = Record::from(reading);
+        let Some(saved) = saved.as_ref().filter(|saved| !saved.values.is_empty()) else {
+            return match (reading.is_absent(), self.prune) {
+                (true, _) => (if saved.is_some() { Verdict::Expired } else { Verdict::Deleted }, Vec::new()),
+                (false, true) => (Verdict::Deleted, vec![client.delete_with(reading.context())]),
+                (false, false) => (Verdict::Extra, Vec::new()),
+            };
+        };
+        let put = |context: &Context, value: &Bytes| {
+            let expiry = saved.expires_at_ms.filter(|_| saved.values.last() == Some(value)).map(moment);
+            expiry.into_iter().fold(client.put_with(context, value.clone()), Put::expires_at)
+        };
+        // The order of concurrent values follows the clocks of their coordinators.
+        let has_values = present.values.len() == saved.values.len()
+            && present.values.iter().all(|value| saved.values.contains(value));
+        let has_other_expiry =
+            present.values.last() == saved.values.last() && present.expires_at_ms != saved.expires_at_ms;
+        let replace_all = || saved.values.iter().map(|value| put(reading.context(), value)).collect();
+        match saved.values.strip_prefix(&present.values[..]) {
+            _ if has_values && !has_other_expiry => (Verdict::Equal, Vec::new()),
+            _ if reading.is_absent() => (Verdict::Added, replace_all()),
+            _ if self.overwrite => (Verdict::Overwritten, replace_all()),
+            // What an interrupted restore leaves of concurrent values.
+            Some(rest @ [_, ..]) => {
+                let nothing = Context::from_token(&saved.key, None);
+                (Verdict::Added, rest.iter().map(|value| put(&nothing, value)).collect())
+            }
+            _ => (Verdict::Differing, Vec::new()),
+        }
+    }
+
+    fn show(&self, title: &str, counts: &BTreeMap<Verdict, u64>) {
+        if self.json {
+            return output::line(&to_line(&BTreeMap::from(
+                NAMES.map(|(verdict, name, _)| (name, counts[&verdict])),
+            )));
+        }
+        let named = NAMES.iter().filter(|(verdict, ..)| counts[verdict] > 0 || *verdict == Verdict::Equal);
+        let parts = Vec::from_iter(named.map(|(verdict, _, name)| format!("{} {name}", counts[verdict])));
+        let note = if self.dry_run { "; a dry run, nothing was changed" } else { "" };
+        output::line(&format!("{title}: {}{note}", parts.join(", ")));
+    }
+}
+
+/// Whether the other keys can be restored all the same.
+fn is_about_key(problem: &Problem) -> bool {
+    use Code::{BadKey, BadRequest, ContextTooLong, RecordTooLarge, TooManySiblings, ValueTooLarge};
+    matches!(
+        problem.code,
+        BadKey | BadRequest | ContextTooLong | RecordTooLarge | TooManySiblings | ValueTooLarge
+    )
+}
+
+fn moment(millis: u64) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(millis)
+}
+
+fn without_expired(mut record: Record) -> Record {
+    if record.expires_at_ms.take_if(|at| moment(*at) <= SystemTime::now()).is_some() {
+        record.values.pop();
+    }
+    record
+}
