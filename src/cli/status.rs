@@ -4,7 +4,7 @@ mod health;
 mod settings;
 
 use std::io::IsTerminal;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 use serde::Serialize;
@@ -13,13 +13,14 @@ use self::health::ClusterHealth;
 use self::settings::SettingsReport;
 use super::answer::to_line;
 use super::connection::ConnectionArgs;
-use super::failure::CommandResult;
+use super::failure::{CommandResult, Failure};
 use super::members::{CopyProgress, change_text, natural_order};
+use super::operation::parse_wait;
 use super::output::{self, Columns, coloured};
 use super::session::{Session, ask_problem};
-use crate::client::Client;
+use crate::client::{Client, ConnectOptions};
 use crate::json::StatusJson;
-use crate::protocol::ring::entry::Name;
+use crate::protocol::ring::entry::{Name, Stage};
 use crate::protocol::wire::client::{Problem, Status};
 
 /// Show how every node is, and the cluster as a whole
@@ -33,6 +34,7 @@ node is asked, and nothing is said of the cluster.
 Examples:
   starling status --lab ./lab
   starling status --watch --lab ./lab          again every second, with the progress of repairs, until Ctrl-C
+  starling status --wait 5m --lab ./lab        between two restarts
   starling status --json --lab ./lab | jq 'select(.node) | {node, cpu: .counts.cpu_micros}'
   starling status --json --lab ./lab | jq 'select(.node == null) | .slots_dirty'")]
 pub(crate) struct StatusArgs {
@@ -43,6 +45,9 @@ pub(crate) struct StatusArgs {
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "1",
         value_parser = clap::value_parser!(u64).range(1..=3_600))]
     watch: Option<u64>,
+    /// First wait until another node may be stopped: all serve, and every slot is fully replicated. Fails after TIME
+    #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "10m", value_parser = parse_wait)]
+    wait: Option<Duration>,
     #[command(flatten)]
     connection: ConnectionArgs,
 }
@@ -52,6 +57,14 @@ impl StatusArgs {
     pub(crate) fn run(self) -> CommandResult {
         let mut options = self.connection.clone().or_defaults()?.options()?;
         options.deadlines.request = self.connection.deadline.unwrap_or(Duration::from_secs(2));
+        if let Some(span) = self.wait {
+            let spinner = output::spinner("");
+            wait_until_replicated(&options, span, |why| {
+                spinner.set_message(why.to_owned());
+                true
+            })
+            .map_err(Failure::Failed)?;
+        }
         let session = Session::open(options)?;
         let Some(pause) = self.watch else {
             output::line(&self.report(session.client(), &mut 0));
@@ -91,6 +104,51 @@ impl StatusArgs {
         lines.extend(certificates_line(&answers));
         lines.extend(settings.lines());
         lines.join("\n")
+    }
+}
+
+/// Waits until all nodes serve and reach each other, and all owners are equal. `goes_on` is told what is missing.
+pub(crate) fn wait_until_replicated(
+    options: &ConnectOptions,
+    span: Duration,
+    mut goes_on: impl FnMut(&str) -> bool,
+) -> Result<(), String> {
+    let (began, mut connected) = (Instant::now(), None);
+    loop {
+        let client = connected.take().map_or_else(|| block_on(Client::connect(options.clone())), Ok);
+        let checked = client
+            .map_err(|error| error.to_string())
+            .and_then(|client| check_replicated(connected.insert(client)));
+        match checked {
+            Ok(()) => return Ok(()),
+            Err(why) if began.elapsed() < span && goes_on(&why) => {
+                std::thread::sleep(Duration::from_millis(200))
+            }
+            Err(why) => return Err(format!("after {} s {why}", began.elapsed().as_secs())),
+        }
+    }
+}
+
+fn check_replicated(client: &Client) -> Result<(), String> {
+    let topology = block_on(client.topology()).map_err(|error| error.to_string())?;
+    // A node that owns nothing may be gone for good, and is not missed.
+    let owners = topology.members.iter().filter(|member| member.entry.phase.stage == Stage::Active);
+    let answers = ask_nodes(client, owners.map(|member| member.entry.name.clone()).collect());
+    for (name, answer) in &answers {
+        match answer {
+            Err(_) => return Err(format!("{name} does not answer")),
+            Ok(status) if !is_well(status) => return Err(format!("{name} is not ready: {}", state(status))),
+            Ok(status) if !status.unreachable.is_empty() => {
+                return Err(format!("{name} does not reach all members"));
+            }
+            Ok(_) => {}
+        }
+    }
+    let health = ClusterHealth::of(&topology, &answers).ok_or("the cluster is not founded")?;
+    match health.slots.all - health.slots.fully_replicated {
+        0 if health.repair.is_ring_changing => Err("the ring is changing".to_owned()),
+        0 => Ok(()),
+        slots => Err(format!("{slots} slots are not fully replicated")),
     }
 }
 

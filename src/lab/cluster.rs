@@ -233,7 +233,9 @@ impl Lab {
         LabError::Process(format!("{} {how}\n{}", node.name, node.log_tail()))
     }
 
-    fn is_interrupted(&self) -> bool {
+    /// Whether Ctrl-C was pressed during the current command.
+    #[must_use]
+    pub fn is_interrupted(&self) -> bool {
         self.interrupted.load(Ordering::Relaxed)
     }
 

@@ -16,7 +16,7 @@ use super::super::session::{Session, ShownContexts};
 use super::super::words::{self, did_you_mean};
 use super::super::{ring, status, text};
 use super::events::{Origin, WebCommands};
-use super::{http, load, web};
+use super::{http, load, rolling_restart, web};
 use crate::check::scenario::command::{Command, VERBS, node};
 use crate::lab::cluster::{Lab, NodeReport};
 use crate::lab::control::{ControlReply, ControlRequest};
@@ -40,6 +40,7 @@ pub(super) const WORDS: &[&str] = &[
     "backup",
     "restore",
     "restart",
+    "rolling-restart",
     "pause",
     "resume",
     "add",
@@ -64,6 +65,7 @@ pub(super) const WORDS: &[&str] = &[
 
 /// Usage and meaning of the commands that are no [`Command`].
 const OTHERS: &[(&str, &str)] = &[
+    ("rolling-restart", "restart one node after the other, each when all slots are fully replicated"),
     ("put KEY VALUE [w=one] [via=n1] [ttl=10m] [if-absent|if-value=OLD] ..", "write, as in starling shell"),
     ("get KEY [r=one] [via=n1] ..", "read"),
     ("delete KEY ..", "delete"),
@@ -252,12 +254,13 @@ impl Interpreter {
                 let token = self.http_token.take().map_or_else(|| http::issue_token(&self.lab), Ok)?;
                 Ok(done("http", &http::describe(&mut self.lab, self.http_token.insert(token)), shown))
             }
+            ("rolling-restart", []) => Ok(done(&verb, &rolling_restart::run(&mut self.lab)?, shown)),
             ("help", []) => Ok(Outcome { out: help(None), ok: true }),
             ("help", [about]) if WORDS.contains(&about.to_lowercase().as_str()) => {
                 Ok(Outcome { out: help(Some(&about.to_lowercase())), ok: true })
             }
             ("exit" | "quit", []) => self.command(Command::Stop, "stop", shown),
-            ("members" | "ring" | "web" | "http" | "help" | "exit" | "quit", _) => {
+            ("members" | "ring" | "web" | "http" | "rolling-restart" | "help" | "exit" | "quit", _) => {
                 Err(format!("too many words for {verb}"))
             }
             _ => {

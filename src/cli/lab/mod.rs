@@ -21,6 +21,7 @@ mod events;
 mod http;
 mod interpreter;
 mod load;
+mod rolling_restart;
 mod web;
 
 pub(crate) use detached::{COMMAND as DETACHED_LAB_COMMAND, DetachedLabArgs};

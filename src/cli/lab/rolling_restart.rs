@@ -1,0 +1,43 @@
+//! The command `rolling-restart`.
+
+use std::time::{Duration, Instant};
+
+use crate::cli::output;
+use crate::cli::status::wait_until_replicated;
+use crate::lab::cluster::Lab;
+
+/// How long the cluster may take to be fully replicated before the first restart, and after each.
+const WAIT: (Duration, Duration) = (Duration::from_secs(20), Duration::from_secs(600));
+
+/// Restarts one node after the other, each when the cluster can do without it.
+pub(super) fn run(lab: &mut Lab) -> Result<Vec<String>, String> {
+    if let Some(name) = absent_member(lab) {
+        return Err(format!("{name} does not run: restart it first, or two nodes would be down at once"));
+    }
+    wait(lab, WAIT.0).map_err(|why| format!("no node was restarted: {why}"))?;
+    let mut said = Vec::new();
+    for name in lab.members() {
+        if lab.is_interrupted() {
+            return Err(format!("interrupted before the restart of {name}"));
+        }
+        let began = Instant::now();
+        lab.restart(std::slice::from_ref(&name))?;
+        wait(lab, WAIT.1).map_err(|why| format!("stopped after the restart of {name}: {why}"))?;
+        said.push(format!("{name} restarted; fully replicated after {:.1} s", began.elapsed().as_secs_f64()));
+    }
+    Ok(said)
+}
+
+fn wait(lab: &mut Lab, span: Duration) -> Result<(), String> {
+    let (options, spinner) = (lab.connect_options(lab.record().addresses())?, output::spinner(""));
+    wait_until_replicated(&options, span, |why| {
+        spinner.set_message(why.to_owned());
+        lab.publish_layout();
+        !lab.is_interrupted() && absent_member(lab).is_none()
+    })
+}
+
+fn absent_member(lab: &mut Lab) -> Option<String> {
+    let down = lab.down();
+    lab.members().into_iter().find(|name| down.contains(name))
+}
