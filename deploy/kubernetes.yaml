@@ -1,0 +1,143 @@
+# Three nodes. docs/containers.md says how to make the secret `starling`, and how to add and remove nodes.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: starling
+data:
+  node.toml: |
+    data = "/var/lib/starling/data"
+    listen = "0.0.0.0:7400"
+    seeds = ["starling-0.starling-nodes:7400", "starling-1.starling-nodes:7400", "starling-2.starling-nodes:7400"]
+    found = 3
+    ca = "/etc/starling/ca.pem"
+
+    [http]
+    listen = "0.0.0.0:7480"
+    listen_tls = "0.0.0.0:7443"
+    tokens = "/etc/starling/tokens"
+
+    [log]
+    format = "json"
+---
+# The names by which nodes, the command line and the client library reach each node.
+apiVersion: v1
+kind: Service
+metadata:
+  name: starling-nodes
+spec:
+  clusterIP: None
+  # A node is ready only after it has reached the others.
+  publishNotReadyAddresses: true
+  selector: { app.kubernetes.io/name: starling }
+  ports:
+    - { name: quic, port: 7400, protocol: UDP }
+---
+# For HTTP clients: any node that is ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: starling
+spec:
+  selector: { app.kubernetes.io/name: starling }
+  ports:
+    - { name: https, port: 443, targetPort: https }
+    - { name: http3, port: 7400, protocol: UDP }
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: starling
+spec:
+  serviceName: starling-nodes
+  replicas: 3
+  # The founders wait for each other. Updates still replace one pod at a time.
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  selector:
+    matchLabels: { app.kubernetes.io/name: starling }
+  template:
+    metadata:
+      labels: { app.kubernetes.io/name: starling }
+      annotations: { prometheus.io/scrape: "true", prometheus.io/port: "7480" }
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: { app.kubernetes.io/name: starling }
+      containers:
+        - name: starling
+          image: starling:latest
+          imagePullPolicy: IfNotPresent
+          args:
+            - node
+            - --config=/etc/starling/node.toml
+            - --name=$(POD)
+            - --advertise=$(POD).starling-nodes:7400
+            - --cert=/etc/starling/$(POD).pem
+            - --key=/etc/starling/$(POD).key
+          env:
+            - { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            # For `kubectl exec starling-0 -- starling status`.
+            - { name: STARLING_CA, value: /etc/starling/ca.pem }
+            - { name: STARLING_CERT, value: /etc/starling/$(POD).pem }
+            - { name: STARLING_KEY, value: /etc/starling/$(POD).key }
+          ports:
+            - { name: quic, containerPort: 7400, protocol: UDP }
+            - { name: https, containerPort: 7443 }
+            - { name: monitoring, containerPort: 7480 }
+          readinessProbe:
+            httpGet: { path: /ready, port: monitoring }
+            periodSeconds: 2
+            timeoutSeconds: 2
+          # Also answers while the node replays its log, so there is no startup probe.
+          livenessProbe:
+            httpGet: { path: /health, port: monitoring }
+            timeoutSeconds: 5
+            failureThreshold: 6
+          # Lets the service drop the pod before it stops.
+          lifecycle:
+            preStop: { sleep: { seconds: 5 } }
+          resources:
+            requests: { cpu: "1", memory: 2Gi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/starling }
+            # Without subPath, so that changes reach the running node.
+            - { name: config, mountPath: /etc/starling, readOnly: true }
+      volumes:
+        - name: config
+          projected:
+            defaultMode: 0440
+            sources:
+              - configMap: { name: starling }
+              - secret: { name: starling }
+  volumeClaimTemplates:
+    - metadata: { name: data }
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: { storage: 20Gi }
+---
+# Any two nodes share some keys, and those have no majority without both.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: starling
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app.kubernetes.io/name: starling }
