@@ -190,3 +190,15 @@ pub(crate) fn runs(pid: u64) -> bool {
 pub(crate) fn signal(pid: u64, signal: &str) {
     assert!(Command::new("kill").args([signal, &pid.to_string()]).status().unwrap().success());
 }
+
+/// Whether a command of another program succeeds. If not, the test is left out, unless `STARLING_TOOLS` is `required`.
+pub(crate) fn is_installed(command: &[&str], remedy: &str) -> bool {
+    let works = Command::new(command[0]).args(&command[1..]).output().is_ok_and(|ran| ran.status.success());
+    if !works {
+        let why = format!("a test needs {}: {remedy}", command[0]);
+        assert!(!std::env::var("STARLING_TOOLS").is_ok_and(|value| value == "required"), "{why}");
+        // The test runner would hide `eprintln!`.
+        writeln!(std::io::stderr().lock(), "NOT RUN: {why}").unwrap();
+    }
+    works
+}

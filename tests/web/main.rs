@@ -6,6 +6,7 @@
     reason = "tests wait with real deadlines and may panic"
 )]
 
+#[path = "../support/browser.rs"]
 mod browser;
 mod live;
 mod pictures;

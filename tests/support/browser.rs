@@ -1,6 +1,7 @@
 //! A headless Chromium, driven through ChromeDriver (W3C WebDriver).
+#![allow(dead_code, reason = "not every test file uses all of it")]
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader};
 use std::os::unix::fs::MetadataExt;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -8,7 +9,7 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use serde_json::{Value, json};
 
-use crate::program::{PATIENCE, Place};
+use crate::program::{PATIENCE, Place, is_installed};
 
 /// The codes of WebDriver for keys.
 pub(crate) const TAB: &str = "\u{e004}";
@@ -29,17 +30,18 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    /// `None` on a machine without ChromeDriver, unless `STARLING_BROWSER` is `required`.
+    /// `None` on a machine without ChromeDriver.
     pub(crate) fn start() -> Option<Browser> {
-        let driver =
-            Command::new("chromedriver").arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-        let Ok(mut driver) = driver else {
-            let why = "a test of the web page needs chromedriver: apt install chromium chromium-driver";
-            assert!(!std::env::var("STARLING_BROWSER").is_ok_and(|value| value == "required"), "{why}");
-            // The test runner would hide `eprintln!`.
-            writeln!(std::io::stderr().lock(), "NOT RUN: {why}").unwrap();
+        Browser::start_with(&["--disable-quic"])
+    }
+
+    /// The same with these flags for Chromium.
+    pub(crate) fn start_with(flags: &[&str]) -> Option<Browser> {
+        if !is_installed(&["chromedriver", "--version"], "apt install chromium chromium-driver") {
             return None;
-        };
+        }
+        let mut driver = Command::new("chromedriver");
+        let mut driver = driver.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         let mut lines = BufReader::new(driver.stdout.take().unwrap()).lines().map_while(Result::ok);
         let port = lines
             .find_map(|line| Some(line.split_once("successfully on port ")?.1.replace('.', "")))
@@ -50,7 +52,6 @@ impl Browser {
         let mut args = vec![
             "--headless",
             "--disable-gpu",
-            "--disable-quic",
             "--no-first-run",
             "--disable-background-networking",
             "--disable-component-update",
@@ -60,6 +61,7 @@ impl Browser {
             "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
             &directory,
         ];
+        args.extend(flags);
         // Chromium's sandbox refuses root.
         if profile.path("").metadata().unwrap().uid() == 0 {
             args.push("--no-sandbox");

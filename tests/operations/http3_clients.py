@@ -1,0 +1,120 @@
+"""HTTP/3 with two independent implementations. Arguments: port, token, and the files of a client certificate."""
+
+import asyncio
+import sys
+
+from aioquic.asyncio import QuicConnectionProtocol, connect
+from aioquic.h3.connection import H3Connection
+from aioquic.h3.events import DataReceived, HeadersReceived
+from aioquic.quic.configuration import QuicConfiguration
+from curl_cffi import CurlHttpVersion, requests
+from jsonschema import validate
+from openapi_spec_validator import validate as validate_document
+
+PORT, TOKEN, CA, CERTIFICATE, KEY = sys.argv[1:]
+LARGEST = bytes(range(256)) * 4096
+
+
+def with_curl():
+    def session(**credentials):
+        url = f"https://127.0.0.1:{PORT}"
+        return requests.Session(
+            base_url=url,
+            verify=CA,
+            http_version=CurlHttpVersion.V3ONLY,
+            allow_redirects=False,
+            timeout=60,
+            **credentials,
+        )
+
+    anonymous = session()
+    assert [anonymous.get(path).status_code for path in ["/ready", "/metrics", "/v1/keys"]] == [200, 401, 401]
+    document = anonymous.get("/v1/openapi.json").json()
+    validate_document(document)
+
+    def conforms(response, status, schema):
+        assert response.status_code == status, response.text
+        validate(response.json(), {**document, "$ref": f"#/components/schemas/{schema}"})
+
+    for client in [session(headers={"Authorization": f"Bearer {TOKEN}"}), session(cert=(CERTIFICATE, KEY))]:
+        conforms(client.put("/v1/keys/large", data=LARGEST), 200, "Written")
+        conforms(client.put("/v1/keys/large", data=LARGEST * 3), 413, "Error")
+        read = client.get("/v1/keys/large")
+        assert (read.content, read.http_version) == (LARGEST, CurlHttpVersion.V3)
+        assert client.head("/v1/keys/large").headers["content-length"] == str(len(LARGEST))
+        conforms(client.put("/v1/keys/large?blind", data=b"second"), 200, "Written")
+        conforms(client.get("/v1/keys/large"), 300, "Reading")
+        conforms(client.put("/v1/keys/large", data=b"x", headers={"If-None-Match": "*"}), 412, "Error")
+        conforms(client.delete("/v1/keys/large"), 200, "Written")
+
+
+class Client(QuicConnectionProtocol):
+    def __init__(self, *arguments, **options):
+        super().__init__(*arguments, **options)
+        self.http = H3Connection(self._quic)
+        self.events = {}
+
+    def quic_event_received(self, event):
+        for received in self.http.handle_event(event):
+            self.events[received.stream_id].put_nowait(received)
+
+    def send(self, method, path, chunks=(), headers=()):
+        stream = self._quic.get_next_available_stream_id()
+        self.events[stream] = asyncio.Queue()
+        fields = [
+            (":method", method),
+            (":scheme", "https"),
+            (":authority", "localhost"),
+            (":path", path),
+            *headers,
+        ]
+        self.http.send_headers(stream, [(name.encode(), value.encode()) for name, value in fields])
+        for chunk in chunks:
+            self.http.send_data(stream, chunk, end_stream=False)
+        self.http.send_data(stream, b"", end_stream=True)
+        self.transmit()
+        return self.events[stream]
+
+    async def request(self, *arguments):
+        events, status, body = self.send(*arguments), None, b""
+        while True:
+            event = await events.get()
+            if isinstance(event, HeadersReceived):
+                status = int(dict(event.headers)[b":status"])
+            elif isinstance(event, DataReceived):
+                body += event.data
+            if event.stream_ended:
+                return status, body
+
+
+async def with_aioquic():
+    configuration = QuicConfiguration(alpn_protocols=["h3"], cafile=CA, server_name="localhost")
+    configuration.load_cert_chain(CERTIFICATE, KEY)
+    async with connect("127.0.0.1", int(PORT), configuration=configuration, create_protocol=Client) as client:
+        watch = client.send("GET", "/v1/watch?prefix=fruit")
+        await watch.get()
+        assert (await client.request("PUT", "/v1/keys/fruit", [b"ap", b"", b"ple"]))[0] == 200
+        assert (await client.request("PUT", "/v1/keys/fruit", [b"half"], [("content-length", "9")]))[0] == 400
+        assert (await client.request("PUT", "/v1/keys/fruit", [LARGEST, b"x"]))[0] == 413
+        assert (await client.request("PUT", "/v1/keys/fruit", [], [("accept", "*/*")] * 1500))[0] == 431
+        assert await client.request("GET", "/v1/keys/fruit") == (200, b"apple")
+        seen = b""
+        while b'"values":["apple"]' not in seen:
+            seen += (await watch.get()).data
+        await asyncio.gather(*(client.request("POST", "/v1/counters/n") for _ in range(250)))
+        assert await client.request("GET", "/v1/keys/n") == (200, b"250")
+
+        # A head that claims a gigabyte: the node stops reading, so flow control stops the sender.
+        quic = client._quic
+        stream = quic.get_next_available_stream_id()
+        quic.send_stream_data(stream, b"\x01\xbf\xff\xff\xff" + LARGEST * 4)
+        sender, sent = quic._streams[stream].sender, -1
+        while sent != sender.highest_offset:
+            sent = sender.highest_offset
+            for _ in range(5):
+                await client.ping()
+        assert sent < 2 * len(LARGEST), sent
+
+
+with_curl()
+asyncio.run(asyncio.wait_for(with_aioquic(), 120))
