@@ -1,6 +1,6 @@
 //! Watches: a stream of the changes of keys.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::pin::Pin;
 use std::str::FromStr;
@@ -28,8 +28,11 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_mi
 /// Without changes, the cursor is reported this often. It moves on with the writes of other keys.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Keys that are read at a time. Bounds the values in memory.
-const READ_BATCH: usize = 64;
+/// The most keys that are read at a time, and about how many bytes.
+const READ_BATCH: (usize, usize) = (64, 1 << 20);
+
+/// Undecided keys wait until the watch has caught up, since a read jumps ahead of their changes; unless they are so many.
+const UNREAD_MAX: usize = 4_096;
 
 /// A watch to be awaited, after its options are set. See [`Client::watch`].
 #[derive(Clone, Debug)]
@@ -101,7 +104,9 @@ impl Watch {
             cursor: self.after.map(|cursor| cursor.0),
             filter: DuplicateFilter::default(),
             events: VecDeque::new(),
-            unread: VecDeque::new(),
+            unread: BTreeSet::new(),
+            read_batch: 1,
+            polled_at: clock::now(),
             list_after: None,
             checkpoint_at: clock::now(),
             pause: Duration::ZERO,
@@ -157,25 +162,34 @@ struct Watcher {
     filter: DuplicateFilter,
     events: VecDeque<WatchEvent>,
     /// Keys to be read and reported.
-    unread: VecDeque<Bytes>,
+    unread: BTreeSet<Bytes>,
+    /// How many of them are read next.
+    read_batch: usize,
+    polled_at: Instant,
     /// During a reset, the last key that was listed; empty at first.
     list_after: Option<Bytes>,
     checkpoint_at: Instant,
-    /// Before the next poll.
+    /// Before the next poll; zero while the watch is behind.
     pause: Duration,
 }
 
 impl Watcher {
     async fn next(&mut self) -> Result<WatchEvent, ReadError> {
         loop {
+            let has_work = !self.unread.is_empty() || self.list_after.is_some();
+            // A long listing must not outlast the history.
+            let is_poll_due = self.pause.is_zero() || clock::now() - self.polled_at > PAUSE.1;
             if let Some(event) = self.events.pop_front() {
                 self.checkpoint_at = clock::now();
                 return Ok(event);
-            } else if !self.unread.is_empty() {
+            } else if has_work && is_poll_due && self.unread.len() < UNREAD_MAX {
+                self.poll().await?;
+                // Also a reader that is slower than `PAUSE` gets on with its keys.
+                if !self.pause.is_zero() {
+                    self.read().await?;
+                }
+            } else if has_work {
                 self.read().await?;
-            } else if let Some(after) = &self.list_after {
-                let page = self.client.list(&self.prefix).after(after).await?;
-                (self.unread, self.list_after) = (page.keys.into(), page.next);
             } else if let Some(cursor) = self.cursor.as_ref().filter(|_| self.checkpoint_at <= clock::now()) {
                 self.checkpoint_at = clock::now() + CHECKPOINT_INTERVAL;
                 return Ok(WatchEvent::Checkpoint(Cursor(cursor.clone())));
@@ -204,7 +218,8 @@ impl Watcher {
             let (key, state) = change.into_parts();
             self.report(key, state, coordinator);
         }
-        (self.unread, self.cursor) = (page.undecided.into(), Some(page.cursor));
+        self.unread.extend(page.undecided);
+        (self.cursor, self.polled_at) = (Some(page.cursor), clock::now());
         Ok(())
     }
 
@@ -214,13 +229,22 @@ impl Watcher {
         self.list_after = Some(Bytes::new());
     }
 
+    /// Reads and reports the next keys.
     async fn read(&mut self) -> Result<(), ReadError> {
-        let gets: Vec<_> = self.unread.iter().take(READ_BATCH).map(|key| self.client.get(key)).collect();
+        if let Some(after) = self.list_after.as_ref().filter(|_| self.unread.len() < READ_BATCH.0) {
+            let page = self.client.list(&self.prefix).after(after).await?;
+            self.unread.extend(page.keys);
+            self.list_after = page.next;
+        }
+        let gets: Vec<_> = self.unread.iter().take(self.read_batch).map(|key| self.client.get(key)).collect();
+        self.read_batch = (2 * self.read_batch).min(READ_BATCH.0);
         for reading in self.client.batch(gets).await {
             let reading = reading?;
+            let bytes: usize = reading.values().iter().map(Bytes::len).sum();
+            self.read_batch = self.read_batch.min(1 + READ_BATCH.1 / (1 + bytes));
             let (key, coordinator) = (reading.key().clone(), reading.coordinator());
+            self.unread.remove(&key);
             self.report(key, reading.into(), coordinator);
-            self.unread.pop_front();
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! The latest changes of a node's records, in the order of its log. Watches read them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -186,9 +186,14 @@ impl ChangeHistory {
     /// The records at a position of those keys that have changed since; `None` if the history does not reach back to it.
     pub(super) fn replaced_since(&self, position: Lsn, keys: &[Bytes]) -> Option<BTreeMap<&Bytes, Record>> {
         let slots: SlotSet = keys.iter().map(|key| Slot::of_key(key)).collect();
-        let mut replaced = BTreeMap::new();
+        let (mut wanted, mut replaced) = (BTreeSet::from_iter(keys), BTreeMap::new());
         for change in self.after(position).filter(|change| slots.contains(change.slot)) {
-            replaced.entry(&change.key).or_insert_with(|| change.old.clone().unwrap_or_default());
+            if wanted.remove(&change.key) {
+                replaced.insert(&change.key, change.old.clone().unwrap_or_default());
+            }
+            if wanted.is_empty() {
+                break;
+            }
         }
         (position >= self.floor).then_some(replaced)
     }

@@ -65,7 +65,8 @@ pub(super) fn advance(
     let is_unreadable = |(member, was): &(&NodeId, &LogCursor)| {
         !is_whole(**member) || (was.directory.is_some() && was.directory != logs[*member].directory)
     };
-    if is_long_ago(old.caught_up_at) && old.logs.iter().filter(is_unreadable).count() >= view.fewest_owners()
+    if is_long_ago(old.caught_up_at)
+        && old.logs.iter().filter(is_unreadable).count() > view.fewest_owners() / 2
     {
         return None;
     }

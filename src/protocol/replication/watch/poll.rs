@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::super::coordinator::{Event, Operation, Progress};
 use super::super::env::{Origin, ReplicationEnv};
-use super::super::get::shown;
+use super::super::get::{check_key, shown};
 use super::cursor::{self, Pages};
 use super::read_history;
 use super::versions::{KeyVersions, written_at};
@@ -43,6 +43,7 @@ pub(in super::super) struct Poll {
     /// The questions of this round that have no answer yet.
     open: BTreeMap<NodeId, (Option<Incarnation>, HistoryQuery)>,
     quorum: RingQuorum,
+    asked_at: Moment,
     resend_at: Moment,
     pages: Pages,
     /// The cursor of the answer; `None` in the first round.
@@ -59,6 +60,12 @@ impl Poll {
         deadline: Moment,
         env: &mut ReplicationEnv<'_>,
     ) -> Option<Poll> {
+        if !prefix.is_empty()
+            && let Err(problem) = check_key(&prefix, env.limits.key_bytes_max)
+        {
+            env.answer(origin, Answer::Refused(problem));
+            return None;
+        }
         let view = env.node.slots.view.clone();
         if cursor
             .as_ref()
@@ -84,6 +91,7 @@ impl Poll {
             quorum: RingQuorum::new(view.owner_sets()),
             view,
             cursor,
+            asked_at: Moment::NEVER,
             resend_at: Moment::NEVER,
             pages: Pages::new(),
             next: None,
@@ -97,7 +105,7 @@ impl Poll {
         if !self.quorum.is_possible(|member| self.open.contains_key(&member) && env.node.can_reach(member)) {
             return self.fail(Code::Unavailable, env);
         }
-        self.resend_at = env.recheck_at();
+        (self.asked_at, self.resend_at) = (env.node.now.monotonic, env.recheck_at());
         let request = self.request;
         for (member, (directory, query)) in self.open.clone() {
             if member == env.node.id {
@@ -134,6 +142,11 @@ impl Poll {
         }
         self.open.remove(&from);
         self.quorum.accept(from);
+        if self.quorum.is_reached() && self.has_more() {
+            // The watch is behind, and a silent member must not set its pace.
+            let now = env.node.now.monotonic;
+            self.resend_at = self.resend_at.min(now + now.since(self.asked_at).max(env.config.hedge_min));
+        }
         let awaits_others = self.open.keys().any(|member| env.node.can_reach(*member));
         if self.quorum.is_reached() && !awaits_others { self.end_round(env) } else { Progress::Pending }
     }
@@ -142,7 +155,13 @@ impl Poll {
         if let Some(next) = self.next.take() {
             return self.report(next, env);
         }
-        align(&mut self.pages);
+        // Complete pages of a majority have every committed write. The copies of a new member must not hold them up.
+        let is_complete = |member| {
+            self.pages.get(&member).is_some_and(|(_, page)| page.through == page.end && !page.has_gap)
+        };
+        if !RingQuorum::new(self.view.owner_sets()).is_possible(is_complete) {
+            align(&mut self.pages);
+        }
         let advance = |old| cursor::advance(old, &self.view, &self.pages, self.started);
         let Some(next) = self.cursor.as_ref().and_then(advance) else {
             let page = ChangePage {
@@ -198,7 +217,8 @@ impl Poll {
         };
         let (mut changes, mut undecided, mut bytes) = (Vec::new(), Vec::new(), 0);
         for (key, versions) in std::mem::take(&mut self.keys) {
-            let mut report = versions.report(self.view.ring().owners(Slot::of_key(&key)), has_gap);
+            let mut report =
+                versions.report(self.view.ring().owners(Slot::of_key(&key)), has_gap, self.started);
             let mut at = Timestamp::default();
             for state in report.states {
                 bytes += key.len() as u64 + state.encoded_len();
@@ -216,12 +236,16 @@ impl Poll {
         // Stable, so the states of one key keep their order.
         changes.sort_by_key(|(at, _)| *at);
         let changes = changes.into_iter().map(|(_, change)| change).collect();
-        let has_more = self.pages.values().any(|(_, page)| page.through < page.end);
+        let has_more = self.has_more();
         env.answer(
             self.origin,
             Answer::Changes(ChangePage { changes, undecided, cursor, is_reset: false, has_more }),
         );
         Progress::Done
+    }
+
+    fn has_more(&self) -> bool {
+        self.pages.values().any(|(_, page)| page.through < page.end)
     }
 
     fn fail(&self, code: Code, env: &mut ReplicationEnv<'_>) -> Progress {

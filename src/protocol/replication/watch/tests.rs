@@ -46,7 +46,7 @@ fn report(before: &[&Record], logged: &[(NodeId, &Record)]) -> String {
         before: owners.into_iter().zip(before.iter().copied().cloned()).collect(),
         logged: logged.iter().map(|(node, record)| (*node, (*record).clone())).collect(),
     };
-    let report = versions.report(&owners, |_| false);
+    let report = versions.report(&owners, |_| false, WallTime(0));
     let states = report.states.iter().map(|state| String::from_utf8(state.values().join(&b'+')).unwrap());
     states.chain(report.is_undecided.then(|| "?".to_owned())).collect::<Vec<_>>().join(" ")
 }
@@ -72,6 +72,11 @@ fn only_chosen_states_of_a_register_are_reported() {
     let fourth = &swap(third, 4);
     let late_vote = &dropped.merged(&Record::promise(ballot(3), ReapEpoch::default()));
     assert_eq!(report(&[first; 3], &[(OWN, dropped)]), "");
+    assert_eq!(
+        report(&[third, third, first], &[(C, third)]),
+        "3",
+        "B may have logged it before it was an owner"
+    );
     assert_eq!(report(&[first; 2], &[(OWN, dropped)]), "?", "the silent owner may have voted");
     assert_eq!(report(&[first; 3], &[(OWN, dropped), (B, late_vote)]), "?");
     assert_eq!(report(&[first; 3], &[(OWN, dropped), (B, third), (B, fourth), (C, fourth)]), "3 4");

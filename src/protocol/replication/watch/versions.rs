@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::protocol::causality::Record;
+use crate::protocol::causality::{OPERATION_LIFETIME, Record};
 use crate::protocol::consensus::Ballot;
 use crate::protocol::id::NodeId;
 #[cfg(test)]
@@ -33,7 +33,12 @@ pub(super) struct Report {
 
 impl KeyVersions {
     /// `has_gap` says whether the watch has skipped changes of an owner, so that it may not know what that one held.
-    pub(super) fn report(mut self, owners: &[NodeId], has_gap: impl Fn(NodeId) -> bool) -> Report {
+    pub(super) fn report(
+        mut self,
+        owners: &[NodeId],
+        has_gap: impl Fn(NodeId) -> bool,
+        now: WallTime,
+    ) -> Report {
         let majority = owners.len() / 2 + 1;
         if self.before.len() < majority {
             return Report { states: Vec::new(), is_undecided: true };
@@ -41,9 +46,16 @@ impl KeyVersions {
         if self.before.keys().filter(|owner| !has_gap(**owner)).count() >= majority {
             self.before.retain(|owner, _| !has_gap(*owner));
         }
-        let is_news = |record: &&Record| {
-            let knew = self.before.iter().filter(|(owner, held)| !has_gap(**owner) && covers(held, record));
-            knew.count() < majority
+        let held_before = |holds: &dyn Fn(&Record) -> bool| {
+            self.before.iter().filter(|(owner, held)| !has_gap(**owner) && holds(held)).count()
+        };
+        let is_news = |record: &&Record| match record.accepted() {
+            None => held_before(&|held| covers(held, record)) < majority,
+            // Those who are a majority now may not have been one when they logged it, and then it was not reported.
+            ballot => {
+                held_before(&|held| held.accepted() > ballot) < majority
+                    && held_before(&|held| covers(held, record)) < owners.len()
+            }
         };
         // Hints, and what former owners have logged, may be older than a tombstone that the owners have reaped.
         let is_at_owners = |record: &&Record| self.of_owners(owners).any(|(_, held)| covers(held, record));
@@ -57,7 +69,12 @@ impl KeyVersions {
             Some(first) => self.of_register(news, first, owners),
             None => Report { states: self.merged(&news), is_undecided: false },
         };
-        report.is_undecided |= !elsewhere.is_empty();
+        // So may what the watch reads late in the log of one owner.
+        let is_lone = self.logged.iter().map(|(node, _)| node).collect::<BTreeSet<_>>().len() < majority;
+        let is_old =
+            report.states.last().is_some_and(|last| written_at(last).millis().plus(OPERATION_LIFETIME) < now);
+        report.is_undecided |= !elsewhere.is_empty()
+            || (is_lone && is_old && held_before(&|held| held.context().is_empty()) >= majority);
         report
     }
 
