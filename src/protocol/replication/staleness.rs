@@ -6,7 +6,7 @@ use super::coordinator::{Event, Operation, Progress};
 use super::env::ReplicationEnv;
 use super::quorum::QuorumStatus;
 use super::quorum_read::QuorumRead;
-use crate::protocol::causality::{Record, VersionVector};
+use crate::protocol::causality::Record;
 use crate::protocol::id::RequestId;
 use crate::protocol::time::{Moment, WallTime};
 use crate::protocol::wire::client::Level;
@@ -28,8 +28,8 @@ pub struct Staleness {
 #[derive(Debug)]
 pub(super) struct StalenessCheck {
     read: QuorumRead,
-    /// The writes that the answer covered.
-    shown: VersionVector,
+    /// What the answer was made of.
+    shown: Record,
     /// When the client's read began, in node time.
     started: WallTime,
     deadline: Moment,
@@ -48,7 +48,7 @@ impl StalenessCheck {
         env.staleness.due = env.staleness.due.checked_sub(1_000)?;
         let read = QuorumRead::start(request, key, Level::Majority, env);
         let read = read.inspect_err(|_| env.staleness.unanswered += 1).ok()?;
-        let shown = shown.map(|record| record.context().clone()).unwrap_or_default();
+        let shown = shown.cloned().unwrap_or_default();
         let deadline = env.node.now.monotonic + env.config.resend_after.saturating_mul(4);
         Some(StalenessCheck { read, shown, started, deadline })
     }
@@ -56,7 +56,8 @@ impl StalenessCheck {
     fn lacked_write_of(&self, record: &Record) -> bool {
         // The context has only the newest write of each actor, which may be younger than the read.
         let mut dots = record.context().iter().chain(record.operations().iter().map(|mark| mark.dot));
-        dots.any(|dot| dot.at.millis() < self.started && !self.shown.covers(dot))
+        dots.any(|dot| dot.at.millis() < self.started && !self.shown.context().covers(dot))
+            && self.shown.values() != record.values()
     }
 }
 
