@@ -2,15 +2,17 @@
 
 mod health;
 mod settings;
+mod wait;
 
 use std::io::IsTerminal;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_lite::future::block_on;
 use serde::Serialize;
 
 use self::health::ClusterHealth;
 use self::settings::SettingsReport;
+pub(crate) use self::wait::wait_until_caught_up;
 use super::answer::to_line;
 use super::connection::ConnectionArgs;
 use super::failure::{CommandResult, Failure};
@@ -18,9 +20,9 @@ use super::members::{CopyProgress, change_text, natural_order};
 use super::operation::parse_wait;
 use super::output::{self, Columns, coloured};
 use super::session::{Session, ask_problem};
-use crate::client::{Client, ConnectOptions};
+use crate::client::Client;
 use crate::json::StatusJson;
-use crate::protocol::ring::entry::{Name, Stage};
+use crate::protocol::ring::entry::Name;
 use crate::protocol::wire::client::{Problem, Status};
 
 /// Show how every node is, and the cluster as a whole
@@ -45,7 +47,7 @@ pub(crate) struct StatusArgs {
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "1",
         value_parser = clap::value_parser!(u64).range(1..=3_600))]
     watch: Option<u64>,
-    /// First wait until another node may be stopped: all serve, and every slot is fully replicated. Fails after TIME
+    /// First wait until another node may be stopped: all are ready, and have caught up. Fails after TIME
     #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "10m", value_parser = parse_wait)]
     wait: Option<Duration>,
     #[command(flatten)]
@@ -59,7 +61,7 @@ impl StatusArgs {
         options.deadlines.request = self.connection.deadline.unwrap_or(Duration::from_secs(2));
         if let Some(span) = self.wait {
             let spinner = output::spinner("");
-            wait_until_replicated(&options, span, |why| {
+            wait_until_caught_up(&options, span, |why| {
                 spinner.set_message(why.to_owned());
                 true
             })
@@ -104,51 +106,6 @@ impl StatusArgs {
         lines.extend(certificates_line(&answers));
         lines.extend(settings.lines());
         lines.join("\n")
-    }
-}
-
-/// Waits until all nodes serve and reach each other, and all owners are equal. `goes_on` is told what is missing.
-pub(crate) fn wait_until_replicated(
-    options: &ConnectOptions,
-    span: Duration,
-    mut goes_on: impl FnMut(&str) -> bool,
-) -> Result<(), String> {
-    let (began, mut connected) = (Instant::now(), None);
-    loop {
-        let client = connected.take().map_or_else(|| block_on(Client::connect(options.clone())), Ok);
-        let checked = client
-            .map_err(|error| error.to_string())
-            .and_then(|client| check_replicated(connected.insert(client)));
-        match checked {
-            Ok(()) => return Ok(()),
-            Err(why) if began.elapsed() < span && goes_on(&why) => {
-                std::thread::sleep(Duration::from_millis(200))
-            }
-            Err(why) => return Err(format!("after {} s {why}", began.elapsed().as_secs())),
-        }
-    }
-}
-
-fn check_replicated(client: &Client) -> Result<(), String> {
-    let topology = block_on(client.topology()).map_err(|error| error.to_string())?;
-    // A node that owns nothing may be gone for good, and is not missed.
-    let owners = topology.members.iter().filter(|member| member.entry.phase.stage == Stage::Active);
-    let answers = ask_nodes(client, owners.map(|member| member.entry.name.clone()).collect());
-    for (name, answer) in &answers {
-        match answer {
-            Err(_) => return Err(format!("{name} does not answer")),
-            Ok(status) if !is_well(status) => return Err(format!("{name} is not ready: {}", state(status))),
-            Ok(status) if !status.unreachable.is_empty() => {
-                return Err(format!("{name} does not reach all members"));
-            }
-            Ok(_) => {}
-        }
-    }
-    let health = ClusterHealth::of(&topology, &answers).ok_or("the cluster is not founded")?;
-    match health.slots.all - health.slots.fully_replicated {
-        0 if health.repair.is_ring_changing => Err("the ring is changing".to_owned()),
-        0 => Ok(()),
-        slots => Err(format!("{slots} slots are not fully replicated")),
     }
 }
 

@@ -179,25 +179,20 @@ impl Driver {
     pub(super) fn status(&self) -> Option<Status> {
         let state = self.lock_unless_poisoned()?;
         let mut status = state.node.status(self.clock.now());
-        process_status::add_to(&mut status, state.disk.as_ref(), &self.peers);
+        process_status::add_to(&mut status, &state.node, state.disk.as_ref(), &self.peers);
         Some(status)
     }
 
     /// Why clients should rather use another node.
     pub(super) fn why_unready(&self) -> Option<String> {
         let Some(state) = self.lock_unless_poisoned() else { return Some("the node has failed".to_owned()) };
-        let is_verifying = state.disk.as_ref().is_some_and(|disk| !disk.is_verified());
-        state
-            .node
-            .why_unready()
-            .or(is_verifying.then(|| "the node is comparing its store with its log".to_owned()))
+        process_status::why_unready(&state.node, state.disk.as_ref())
     }
 
     /// All metrics of the node.
     pub(super) fn metrics(&self) -> Vec<MetricFamily> {
         let Some(status) = self.status() else { return Vec::new() };
-        let (is_ready, lifetime) = (self.why_unready().is_none(), self.peers.endpoint().lifetime());
-        let mut families = metrics::of_status(&status, &self.settings(), is_ready, lifetime);
+        let mut families = metrics::of_status(&status, &self.settings(), self.peers.endpoint().lifetime());
         families.extend(self.lock().requests.collect());
         families
     }
@@ -362,7 +357,7 @@ impl Driver {
     fn respond(&self, state: &mut DriverState, session: SessionId, id: u64, mut answer: Answer) {
         state.requests.end((session, id), &answer, self.clock.now().monotonic);
         if let Answer::Status(status) = &mut answer {
-            process_status::add_to(status, state.disk.as_ref(), &self.peers);
+            process_status::add_to(status, &state.node, state.disk.as_ref(), &self.peers);
         }
         let Some(link) = state.sessions.get(&session) else { return };
         let frame = AnswerFrame { id, answer };

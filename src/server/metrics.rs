@@ -27,6 +27,7 @@ const COUNTS: &[(&str, &str, &str)] = &[
     ("exchange_bytes_sent", "exchange_sent_bytes_total", "Bytes sent in exchanges."),
     ("exchange_keys_received", "exchange_keys_received_total", "Records received in exchanges."),
     ("exchange_keys_sent", "exchange_keys_sent_total", "Records sent in exchanges."),
+    ("exchange_peers_pending", "exchange_peers_pending", "Owners not compared since a restart or absence."),
     ("exchange_rounds", "exchange_rounds_total", "Exchanges that this node initiated and completed."),
     ("exchange_rounds_equal", "exchange_rounds_equal_total", "Exchanges that found no difference."),
     ("exchange_slots_compared", "exchange_slots_compared_total", "Slots compared one by one."),
@@ -76,7 +77,6 @@ const COUNTS: &[(&str, &str, &str)] = &[
 pub(super) fn of_status(
     status: &Status,
     settings: &NodeSettings,
-    is_ready: bool,
     certificate: Lifetime,
 ) -> Vec<MetricFamily> {
     let count = |name: &str| {
@@ -94,7 +94,7 @@ pub(super) fn of_status(
             status.clock_offset_ms as f64 / 1e3,
         ),
         ("members_unreachable", "Owners that the node cannot reach.", status.unreachable.len() as f64),
-        ("ready", "1 if /ready answers 200.", f64::from(is_ready)),
+        ("ready", "1 if /ready answers 200.", count("ready")),
         ("reload_errors", "Changed files that are not in force.", settings.reload_errors.len() as f64),
         (
             "repair_rate_ratio",

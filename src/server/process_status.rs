@@ -4,11 +4,12 @@ use nix::sys::resource::{UsageWho, getrusage};
 
 use super::disk::Disk;
 use super::peers::Peers;
+use crate::protocol::node::Node;
 use crate::protocol::wire::client::Status;
 
 /// Adds CPU time, memory, disk figures, the number of connections, and the days until the node's certificate expires.
 /// Sorts all counts by name.
-pub(super) fn add_to(status: &mut Status, disk: Option<&Disk>, peers: &Peers) {
+pub(super) fn add_to(status: &mut Status, node: &Node, disk: Option<&Disk>, peers: &Peers) {
     let mut add = |name: &str, count: u64| status.counts.push((name.to_owned(), count));
     if let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) {
         let micros = |time: nix::sys::time::TimeVal| time.tv_sec() as u64 * 1_000_000 + time.tv_usec() as u64;
@@ -17,6 +18,7 @@ pub(super) fn add_to(status: &mut Status, disk: Option<&Disk>, peers: &Peers) {
     if let Some(bytes) = resident_bytes() {
         add("memory_bytes", bytes);
     }
+    add("ready", u64::from(why_unready(node, disk).is_none()));
     add("peer_links", peers.links() as u64);
     add("certificate_days_left", u64::try_from(peers.endpoint().lifetime().days_left()).unwrap_or(0));
     if let Some(disk) = disk {
@@ -27,6 +29,12 @@ pub(super) fn add_to(status: &mut Status, disk: Option<&Disk>, peers: &Peers) {
         status.add_dirty(disk.untrusted_slots().iter().copied());
     }
     status.counts.sort();
+}
+
+/// Why clients should rather use another node; `None` if they need not.
+pub(super) fn why_unready(node: &Node, disk: Option<&Disk>) -> Option<String> {
+    let is_verifying = disk.is_some_and(|disk| !disk.is_verified());
+    node.why_unready().or(is_verifying.then(|| "the node is comparing its store with its log".to_owned()))
 }
 
 /// The resident set size in bytes; `None` on systems without `/proc`.

@@ -65,7 +65,7 @@ pub(super) const WORDS: &[&str] = &[
 
 /// Usage and meaning of the commands that are no [`Command`].
 const OTHERS: &[(&str, &str)] = &[
-    ("rolling-restart", "restart one node after the other, each when all slots are fully replicated"),
+    ("rolling-restart", "restart one node after the other, each when the last one has caught up"),
     ("put KEY VALUE [w=one] [via=n1] [ttl=10m] [if-absent|if-value=OLD] ..", "write, as in starling shell"),
     ("get KEY [r=one] [via=n1] ..", "read"),
     ("delete KEY ..", "delete"),

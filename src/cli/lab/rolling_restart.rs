@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use crate::cli::output;
-use crate::cli::status::wait_until_replicated;
+use crate::cli::status::wait_until_caught_up;
 use crate::lab::cluster::Lab;
 
-/// How long the cluster may take to be fully replicated before the first restart, and after each.
+/// How long the cluster may take to catch up before the first restart, and after each.
 const WAIT: (Duration, Duration) = (Duration::from_secs(20), Duration::from_secs(600));
 
 /// Restarts one node after the other, each when the cluster can do without it.
@@ -23,14 +23,14 @@ pub(super) fn run(lab: &mut Lab) -> Result<Vec<String>, String> {
         let began = Instant::now();
         lab.restart(std::slice::from_ref(&name))?;
         wait(lab, WAIT.1).map_err(|why| format!("stopped after the restart of {name}: {why}"))?;
-        said.push(format!("{name} restarted; fully replicated after {:.1} s", began.elapsed().as_secs_f64()));
+        said.push(format!("{name} restarted; caught up after {:.1} s", began.elapsed().as_secs_f64()));
     }
     Ok(said)
 }
 
 fn wait(lab: &mut Lab, span: Duration) -> Result<(), String> {
     let (options, spinner) = (lab.connect_options(lab.record().addresses())?, output::spinner(""));
-    wait_until_replicated(&options, span, |why| {
+    wait_until_caught_up(&options, span, |why| {
         spinner.set_message(why.to_owned());
         lab.publish_layout();
         !lab.is_interrupted() && absent_member(lab).is_none()

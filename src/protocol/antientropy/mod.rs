@@ -41,7 +41,7 @@ use self::schedule::ExchangeSchedule;
 use self::tree::SlotSums;
 use crate::protocol::causality::Applied;
 use crate::protocol::config::ExchangeConfig;
-use crate::protocol::id::NodeId;
+use crate::protocol::id::{Incarnation, NodeId};
 use crate::protocol::peers::Peers;
 use crate::protocol::repair_budget::RepairBudget;
 use crate::protocol::ring::shared_slots::{PairDigest, SharedSlots};
@@ -566,6 +566,11 @@ impl AntiEntropy {
     #[must_use]
     pub fn dirty(&self) -> BTreeSet<Slot> {
         self.schedule.dirty().chain(self.initiator.iter().flat_map(Initiator::dirty)).collect()
+    }
+
+    /// See [`ExchangeSchedule::compared`].
+    pub fn compared(&self) -> impl Iterator<Item = (NodeId, Option<Incarnation>)> {
+        self.schedule.compared()
     }
 
     /// Estimated number of records that the current exchange still has to move.

@@ -48,6 +48,10 @@ struct PeerState {
     retry: Duration,
     /// The peer's incarnation if it is reachable.
     incarnation: Option<Incarnation>,
+    /// That incarnation, if an exchange has begun since the peer returned.
+    begun_with: Option<Incarnation>,
+    /// That incarnation, if such an exchange was completed.
+    compared_with: Option<Incarnation>,
     /// Slots with a write that one of the two could not deliver to the other.
     missed: BTreeSet<Slot>,
     /// Slots that differed in the last completed exchange.
@@ -82,6 +86,8 @@ impl ExchangeSchedule {
                     retry: RETRY_MIN,
                     // A reachable peer then counts as returned, and is compared soon.
                     incarnation: None,
+                    begun_with: None,
+                    compared_with: None,
                     missed,
                     differing: 0,
                     dirty: BTreeSet::new(),
@@ -127,6 +133,9 @@ impl ExchangeSchedule {
             if incarnation.is_some() && incarnation != peer.incarnation {
                 peer.retry = RETRY_MIN;
                 peer.due = now + millis(AFTER_RETURN_MS, rng);
+            }
+            if incarnation != peer.incarnation {
+                (peer.begun_with, peer.compared_with) = (None, None);
             }
             peer.incarnation = incarnation;
         }
@@ -189,6 +198,7 @@ impl ExchangeSchedule {
     /// An exchange begins. Returns the shared slots and those with undelivered writes.
     pub(super) fn begin(&mut self, node: NodeId) -> Option<(Arc<SharedSlots>, BTreeSet<Slot>)> {
         let peer = self.peers.get_mut(&node)?;
+        peer.begun_with = peer.incarnation;
         Some((Arc::clone(&peer.shared), std::mem::take(&mut peer.missed)))
     }
 
@@ -206,6 +216,7 @@ impl ExchangeSchedule {
         if matches!(end, ExchangeResult::Failed | ExchangeResult::Busy) {
             peer.dirty.extend(dirty);
         } else {
+            peer.compared_with = peer.begun_with;
             peer.differing = differing;
             peer.dirty = dirty;
             peer.retry = RETRY_MIN;
@@ -225,6 +236,14 @@ impl ExchangeSchedule {
             }
         };
         peer.due = now + pause;
+    }
+
+    /// The peers with which this node initiates, each with its incarnation if an exchange was completed since it returned.
+    pub(super) fn compared(&self) -> impl Iterator<Item = (NodeId, Option<Incarnation>)> {
+        self.peers
+            .iter()
+            .filter(|(_, peer)| peer.is_initiator)
+            .map(|(node, peer)| (*node, peer.compared_with))
     }
 
     /// Slots that may differ between this node and a peer.

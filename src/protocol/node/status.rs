@@ -109,12 +109,16 @@ impl Node {
         let (repairs, (keys_per_second, bytes_per_second)) = (budget.read_repairs(), budget.rates());
         let (reaping, recovery) = (self.reaper.counts(), self.recovery.counts());
         let slots = self.recovery.slots();
+        let incarnation_of = |peer| self.membership.entry(peer).map(|entry| entry.incarnation);
+        let pending =
+            self.antientropy.compared().filter(|(peer, compared)| *compared != incarnation_of(*peer));
         let counts = [
             ("actor_changes", self.counts.actor_changes),
             ("exchange_bytes_received", exchange.bytes_received),
             ("exchange_bytes_sent", exchange.bytes_sent),
             ("exchange_keys_received", exchange.keys_received),
             ("exchange_keys_sent", exchange.keys_sent),
+            ("exchange_peers_pending", pending.count() as u64),
             ("exchange_rounds", exchange.rounds),
             ("exchange_rounds_equal", exchange.rounds_equal),
             ("exchange_slots_compared", exchange.slots_compared),
