@@ -129,6 +129,7 @@ impl Answer {
                 replies: Vec::new(),
                 problem: Some(problem),
                 expires: None,
+                others_expire: Vec::new(),
             }),
             Action::Explain => Answer::Explained(Err(problem)),
             Action::List => Answer::Listed(Err(problem)),

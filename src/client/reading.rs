@@ -26,6 +26,7 @@ pub struct Reading {
     replies: Vec<NodeId>,
     coordinator: NodeId,
     expires: Option<WallTime>,
+    others_expire: Vec<Option<WallTime>>,
 }
 
 /// The answer of the nodes to a read, for programs that pass answers on. Its fields are those of the first release, since
@@ -62,6 +63,7 @@ impl Reading {
             replies: answer.replies,
             coordinator,
             expires: answer.expires,
+            others_expire: answer.others_expire,
         }
     }
 
@@ -129,6 +131,14 @@ impl Reading {
         SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(self.expires?.0))
     }
 
+    /// When each of the values expires.
+    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only backups need it"))]
+    pub(crate) fn expiries(&self) -> impl Iterator<Item = Option<WallTime>> {
+        let others =
+            (1..self.values.len()).map(|number| self.others_expire.get(number - 1).copied().flatten());
+        others.chain([self.expires]).take(self.values.len())
+    }
+
     /// The context for the write that replaces these values.
     #[must_use]
     pub fn context(&self) -> &Context {
@@ -164,6 +174,7 @@ impl From<Reading> for client::ReadAnswer {
             replies: reading.replies,
             problem: None,
             expires: reading.expires,
+            others_expire: reading.others_expire,
         }
     }
 }
@@ -195,6 +206,7 @@ mod tests {
             replies: vec![],
             problem: None,
             expires: None,
+            others_expire: Vec::new(),
         };
         Reading::new(Bytes::from("k"), answer, NodeId(1))
     }
@@ -220,6 +232,7 @@ mod tests {
             replies: vec![NodeId(1), NodeId(3)],
             problem: None,
             expires: Some(WallTime(61_000)),
+            others_expire: Vec::new(),
         };
         let reading = Reading::new(Bytes::from("k"), answer.clone(), NodeId(1));
         assert_eq!(reading.expires(), Some(SystemTime::UNIX_EPOCH + Duration::from_secs(61)));

@@ -339,6 +339,7 @@ pub(crate) fn found(siblings: &[Sibling]) -> Answer {
         replies: vec![NodeId(1), NodeId(2)],
         problem: None,
         expires: None,
+        others_expire: Vec::new(),
     })
 }
 

@@ -72,7 +72,8 @@ fn every_record_reaches_a_cluster_of_another_size_despite_writes_and_kills() {
         wait(restored.get("k1")).is_ok_and(|reading| !reading.is_absent())
     });
     drop(killed);
-    target.run(&["restore", dir]).ok();
+    target.run(&["restore", dir, "--prune"]).failed(1, "--other-cluster");
+    target.run(&["restore", dir, "--overwrite"]).ok();
     let (mut expected, found) = (contents(&client), contents(&restored));
     let is_later = |key: &[u8]| {
         key.strip_prefix(b"w")
@@ -127,6 +128,26 @@ fn restore_goes_back_to_any_backup_only_as_far_as_told_and_refuses_damage() {
     cluster.run("restore @b --overwrite").failed(1, "backup 2, which is missing");
     assert_eq!(contents(&client), first);
     cluster.run("backup @b --full").ok();
+}
+
+#[test]
+fn concurrent_values_keep_their_expiries_and_do_not_undo_a_merge() {
+    let cluster = Cluster::start(1, "");
+    for line in ["put k brief --ttl 1h", "put k lasting", "put z v", "backup @b", "delete k", "restore @b"] {
+        cluster.run(line).ok();
+    }
+    assert_eq!(cluster.run("backup @b --json").json()["records"], 0);
+    let file = fs::File::open(cluster.place.path("b/000001-full.jsonl.gz")).unwrap();
+    assert!(std::io::read_to_string(flate2::read::GzDecoder::new(file)).unwrap().contains(",null]}"));
+
+    wait(cluster.client().update("k", |_| "brief")).unwrap();
+    cluster.run("restore @b").failed(1, "k: has other values");
+    for line in ["put k x --if-value brief", "delete z"] {
+        cluster.run(line).ok();
+    }
+    assert!(
+        cluster.run("restore @b --overwrite").failed(1, "on conditions").out.contains("1 added, 1 refused")
+    );
 }
 
 #[test]

@@ -44,6 +44,7 @@ fn read(values: Vec<Sibling>) -> ReadAnswer {
         replies: vec![NodeId(1), NodeId(0xff)],
         problem: None,
         expires: None,
+        others_expire: Vec::new(),
     }
 }
 

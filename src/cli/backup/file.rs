@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! {"starling_backup":1,"id":…,"base":…,"cluster":…,"prefix":…,"started_ms":…}
-//! {"key":…,"values":[…],"expires_at_ms":…}      in the order of the keys; no values: deleted since the base
+//! {"key":…,"values":[…],"expires_at_ms":[…]}    in the order of the keys; no values: deleted since the base
 //! {"end":{"keys":…,"records":…,"checksum":…}}   xxh3-128 of all lines before it
 //! ```
 
@@ -23,7 +23,7 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::cli::failure::Failure;
 use crate::cli::files;
 use crate::client::Reading;
-use crate::json::{expires_at_ms, to_line};
+use crate::json::to_line;
 use crate::text::Text;
 
 /// The format that this program writes and reads.
@@ -60,18 +60,16 @@ pub(super) struct Summary {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) key: Bytes,
-    /// Oldest first.
-    pub(super) values: Vec<Bytes>,
-    /// Of the newest value.
-    pub(super) expires_at_ms: Option<u64>,
+    /// Oldest first, each with the time at which it expires, in milliseconds since 1970.
+    pub(super) values: Vec<(Bytes, Option<u64>)>,
 }
 
 impl From<&Reading> for Record {
     fn from(reading: &Reading) -> Record {
+        let expiries = reading.expiries().map(|at| at.map(|at| at.0));
         Record {
             key: reading.key().clone(),
-            values: reading.values().to_vec(),
-            expires_at_ms: expires_at_ms(reading),
+            values: reading.values().iter().cloned().zip(expiries).collect(),
         }
     }
 }
@@ -80,8 +78,12 @@ impl From<&Reading> for Record {
 struct RecordLine {
     key: Text,
     values: Vec<Text>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    expires_at_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "none_expires")]
+    expires_at_ms: Vec<Option<u64>>,
+}
+
+fn none_expires(expiries: &[Option<u64>]) -> bool {
+    expiries.iter().all(Option::is_none)
 }
 
 #[derive(Serialize, Deserialize)]
@@ -109,12 +111,9 @@ impl Writer {
 
     pub(super) fn push(&mut self, record: &Record) -> io::Result<()> {
         self.records += 1;
-        let values = record.values.iter().map(|value| Text::of(value, false)).collect();
-        self.line(&RecordLine {
-            key: Text::of(&record.key, false),
-            values,
-            expires_at_ms: record.expires_at_ms,
-        })
+        let (values, expires_at_ms) =
+            record.values.iter().map(|(value, at)| (Text::of(value, false), *at)).unzip();
+        self.line(&RecordLine { key: Text::of(&record.key, false), values, expires_at_ms })
     }
 
     pub(super) fn finish(mut self, keys: u64) -> io::Result<Summary> {
@@ -161,8 +160,10 @@ impl Reader {
         if !self.line.starts_with(b"{\"end\"") {
             let RecordLine { key, values, expires_at_ms } = self.parse()?;
             let bytes = |text: Text| text.into_bytes().map_err(|_| self.damaged("a line is not understood"));
-            let values = values.into_iter().map(bytes).collect::<Result<_, _>>()?;
-            return Ok(Some(Record { key: bytes(key)?, values, expires_at_ms }));
+            let values: Vec<Bytes> = values.into_iter().map(bytes).collect::<Result<_, _>>()?;
+            let values =
+                values.into_iter().zip(expires_at_ms.into_iter().chain(std::iter::repeat(None))).collect();
+            return Ok(Some(Record { key: bytes(key)?, values }));
         }
         let EndLine { end } = self.parse()?;
         let is_right = end.checksum == checksum(&self.hash);
@@ -222,8 +223,8 @@ mod tests {
             prefix: String::new(),
             started_ms: 1,
         };
-        let values = vec!["".into(), "\n{\"end\"".into(), vec![0xff].into()];
-        let record = Record { key: vec![0xfe].into(), values, expires_at_ms: Some(7) };
+        let values = vec![("".into(), None), ("\n{\"end\"".into(), Some(7)), (vec![0xff].into(), None)];
+        let record = Record { key: vec![0xfe].into(), values };
         let mut writer = Writer::create(&path, &header).unwrap();
         writer.push(&record).unwrap();
         assert!(!path.exists());

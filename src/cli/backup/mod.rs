@@ -68,6 +68,8 @@ pub(crate) struct BackupArgs {
 struct BackupJson {
     number: u32,
     file: String,
+    cluster: String,
+    prefix: String,
     full: bool,
     started_ms: u64,
     keys: u64,
@@ -199,10 +201,12 @@ impl BackupArgs {
         let (full, started_ms) = (header.base.is_none(), header.started_ms);
         let bytes = path.metadata().map_or(0, |about| about.len());
         if self.json {
-            let file = path.display().to_string();
+            let (file, Header { cluster, prefix, .. }) = (path.display().to_string(), header.clone());
             return output::line(&to_line(&BackupJson {
                 number,
                 file,
+                cluster,
+                prefix,
                 full,
                 started_ms,
                 keys,
@@ -216,7 +220,9 @@ impl BackupArgs {
 }
 
 fn title(number: u32, header: &Header) -> String {
-    format!("backup {number} of {}", format_utc((header.started_ms / 1_000) as i64))
+    let part =
+        if header.prefix.is_empty() { String::new() } else { format!(", only keys {:?}…", header.prefix) };
+    format!("backup {number} of {}{part}", format_utc((header.started_ms / 1_000) as i64))
 }
 
 /// A spinner on a terminal, and a line every ten seconds elsewhere.

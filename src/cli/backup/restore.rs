@@ -1,10 +1,9 @@
 //! `starling restore`. It writes as any client does: the old versions would lose against every later write and delete.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use bytes::Bytes;
 use futures_lite::future::block_on;
 
 use super::comparison::{Comparison, Pair};
@@ -15,7 +14,7 @@ use crate::cli::connection::ConnectionArgs;
 use crate::cli::failure::{CommandResult, Failure};
 use crate::cli::session::Session;
 use crate::cli::{operation, output};
-use crate::client::{Client, Code, Context, Problem, Put, Reading, WriteError};
+use crate::client::{Client, Code, Problem, Put, Reading};
 use crate::json::to_line;
 use crate::text;
 
@@ -26,7 +25,8 @@ const NAMED_KEYS_MAX: u64 = 10;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The backup is verified before anything is written. By default only keys that the cluster lacks are written; if others \
-differ, they stay as they are, and the exit code is 1. A restore that was interrupted is completed by the same command.
+differ, they stay as they are, and the exit code is 1. A restore that was interrupted is completed by the same command; \
+keys that got only some of their concurrent values then need --overwrite.
 
 Examples:
   starling restore ./backups --lab ./lab
@@ -48,6 +48,9 @@ pub(crate) struct RestoreArgs {
     /// Delete the keys that the backup lacks
     #[arg(long)]
     prune: bool,
+    /// Allow --prune in another cluster than the one that the backup is of
+    #[arg(long)]
+    other_cluster: bool,
     /// Change nothing, and say what would be done
     #[arg(long)]
     dry_run: bool,
@@ -105,10 +108,19 @@ impl RestoreArgs {
         };
         let session = Session::connect(&self.connection)?;
         let (client, mut progress) = (session.client(), Progress::new());
+        let cluster = block_on(client.topology()).map_err(Failure::failed)?.cluster.map(|id| id.to_string());
+        if self.prune && !self.dry_run && !self.other_cluster && cluster.as_ref() != Some(&header.cluster) {
+            return Err(Failure::failed(
+                "the backup is of another cluster. If this is the one to prune, add --other-cluster",
+            ));
+        }
         progress.show("verifying the backup".to_owned());
         let (mut all, mut done) = (0, 0);
         while let Some(record) = chain.next()? {
             all += u64::from(record.key.starts_with(prefix.as_bytes()));
+        }
+        if all == 0 && !self.prefix.is_empty() {
+            return Err(Failure::Failed(format!("no key of the backup begins with {prefix:?}")));
         }
         let mut comparison = Comparison::new(client, prefix, self.patience, Some(directory.chain(number)?));
         let mut counts: BTreeMap<Verdict, u64> = NAMES.map(|(verdict, ..)| (verdict, 0)).into();
@@ -152,7 +164,12 @@ impl RestoreArgs {
             client.get(&pair.key).deadline(self.patience).await.map_err(|error| error.problem().clone())?;
         let (verdict, writes) = self.plan(client, &reading, pair.saved.clone().map(without_expired));
         for write in writes.into_iter().filter(|_| !self.dry_run) {
-            write.deadline(self.patience).await.map_err(|error: WriteError| error.problem().clone())?;
+            let decided =
+                write.deadline(self.patience).decide().await.map_err(|error| error.problem().clone())?;
+            if !decided.is_done() {
+                let message = "it is written on conditions by now, so it takes one value only, and none while others change it; set it by hand";
+                return Err(Problem::new(Code::BadRequest, message));
+            }
         }
         Ok(verdict)
     }
@@ -167,26 +184,20 @@ impl RestoreArgs {
                 (false, false) => (Verdict::Extra, Vec::new()),
             };
         };
-        let put = |context: &Context, value: &Bytes| {
-            let expiry = saved.expires_at_ms.filter(|_| saved.values.last() == Some(value)).map(moment);
-            expiry.into_iter().fold(client.put_with(context, value.clone()), Put::expires_at)
-        };
         // The order of concurrent values follows the clocks of their coordinators.
-        let has_values = present.values.len() == saved.values.len()
-            && present.values.iter().all(|value| saved.values.contains(value));
-        let has_other_expiry =
-            present.values.last() == saved.values.last() && present.expires_at_ms != saved.expires_at_ms;
-        let replace_all = || saved.values.iter().map(|value| put(reading.context(), value)).collect();
-        match saved.values.strip_prefix(&present.values[..]) {
-            _ if has_values && !has_other_expiry => (Verdict::Equal, Vec::new()),
-            _ if reading.is_absent() => (Verdict::Added, replace_all()),
-            _ if self.overwrite => (Verdict::Overwritten, replace_all()),
-            // What an interrupted restore leaves of concurrent values.
-            Some(rest @ [_, ..]) => {
-                let nothing = Context::from_token(&saved.key, None);
-                (Verdict::Added, rest.iter().map(|value| put(&nothing, value)).collect())
-            }
-            _ => (Verdict::Differing, Vec::new()),
+        if BTreeSet::from_iter(&present.values) == BTreeSet::from_iter(&saved.values) {
+            return (Verdict::Equal, Vec::new());
+        }
+        let puts = saved.values.iter().map(|(value, expiry)| {
+            expiry
+                .map(moment)
+                .into_iter()
+                .fold(client.put_with(reading.context(), value.clone()), Put::expires_at)
+        });
+        match (reading.is_absent(), self.overwrite) {
+            (true, _) => (Verdict::Added, puts.collect()),
+            (false, true) => (Verdict::Overwritten, puts.collect()),
+            (false, false) => (Verdict::Differing, Vec::new()),
         }
     }
 
@@ -217,8 +228,6 @@ fn moment(millis: u64) -> SystemTime {
 }
 
 fn without_expired(mut record: Record) -> Record {
-    if record.expires_at_ms.take_if(|at| moment(*at) <= SystemTime::now()).is_some() {
-        record.values.pop();
-    }
+    record.values.retain(|(_, expiry)| expiry.is_none_or(|at| moment(at) > SystemTime::now()));
     record
 }

@@ -10,7 +10,7 @@ use super::quorum::{Quorum, QuorumStatus};
 use super::quorum_read::{MergedReplies, QuorumRead};
 use super::register::{RegisterProposer, Step};
 use super::staleness::StalenessCheck;
-use crate::protocol::causality::{Applied, Dot, Record, Refusal};
+use crate::protocol::causality::{Applied, Dot, Record, Refusal, Sibling};
 use crate::protocol::disk_tracker::DiskPurpose;
 use crate::protocol::id::{NodeId, ReapEpoch, RequestId};
 use crate::protocol::local_node::RecordAtEpoch;
@@ -475,7 +475,10 @@ pub(super) fn shown(
     let record = record.as_ref();
     let values = record.map(Record::distinct_values).unwrap_or_default();
     // They are in the order of their timestamps.
-    let expires = values.last().and_then(|newest| expiring?.expiry_of(newest.value.as_ref()?));
+    let expiry_of = |sibling: &Sibling| expiring?.expiry_of(sibling.value.as_ref()?);
+    let expires = values.last().and_then(expiry_of);
+    let others = || values.iter().take(values.len().saturating_sub(1)).map(expiry_of);
+    let others_expire = if others().any(|at| at.is_some()) { others().collect() } else { Vec::new() };
     ReadAnswer {
         available: true,
         values,
@@ -484,6 +487,7 @@ pub(super) fn shown(
         replies,
         problem: None,
         expires,
+        others_expire,
     }
 }
 
@@ -497,6 +501,7 @@ pub(super) fn unavailable(problem: Problem) -> ReadAnswer {
         replies: Vec::new(),
         problem: Some(problem),
         expires: None,
+        others_expire: Vec::new(),
     }
 }
 

@@ -59,6 +59,7 @@ impl KeyChange {
     /// The change after which a read of `key` returns `state`.
     #[must_use]
     pub fn new(key: Bytes, mut state: ReadAnswer) -> KeyChange {
+        state.others_expire.clear();
         KeyChange { key, expires: state.expires.take(), state }
     }
 

@@ -231,6 +231,9 @@ pub struct ReadAnswer {
     /// [`Extension`](super::extension::Extension).
     #[serde(skip)]
     pub expires: Option<WallTime>,
+    /// The same for each of the other values; empty if none of them expires. As above.
+    #[serde(skip)]
+    pub others_expire: Vec<Option<WallTime>>,
 }
 
 /// The health of a member as gossip believes it.

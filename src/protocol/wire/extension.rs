@@ -17,6 +17,8 @@ use crate::protocol::time::WallTime;
 pub enum Extension {
     /// In milliseconds. Of a write: how long after its start the value expires. Of an answer: when it does, since 1970.
     Expiry(u64),
+    /// Of an answer with several values: when the newest one expires, and when each of the others does.
+    Expiries(Option<WallTime>, Vec<Option<WallTime>>),
     /// Of a write: what it adds to a counter.
     Addition(i64),
     /// Of a write: what has to hold of the key, and how many milliseconds after its start the value expires.
@@ -29,7 +31,19 @@ pub enum Extension {
 #[derive(Serialize, Deserialize)]
 struct Expiring {
     message: Bytes,
+    /// `u64::MAX` if only `others` expire.
     ms: u64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    others: Vec<Option<WallTime>>,
+}
+
+impl Expiring {
+    /// The message, and what belongs to it.
+    fn open(self) -> (Bytes, Extension) {
+        let Expiring { message, ms, others } = self;
+        let newest = (ms < u64::MAX).then_some(WallTime(ms));
+        (message, if others.is_empty() { Extension::Expiry(ms) } else { Extension::Expiries(newest, others) })
+    }
 }
 
 /// A message of version 1 about an addition to a counter.
@@ -83,7 +97,13 @@ pub(super) trait Extensible: Serialize + DeserializeOwned {
         match self.extension().filter(|_| version != ProtocolVersion::V1) {
             None => envelope::encode_version_1(version, self, out),
             Some(Extension::Expiry(ms)) => {
-                envelope::encode_added(Kind::EXPIRING, number, &Expiring { message: message(), ms }, out);
+                let expiring = Expiring { message: message(), ms, others: Vec::new() };
+                envelope::encode_added(Kind::EXPIRING, number, &expiring, out);
+            }
+            Some(Extension::Expiries(newest, others)) => {
+                let expiring =
+                    Expiring { message: message(), ms: newest.map_or(u64::MAX, |at| at.0), others };
+                envelope::encode_added(Kind::EXPIRING, number, &expiring, out);
             }
             Some(Extension::Addition(by)) => {
                 let adding = Adding { message: message(), number: by };
@@ -106,9 +126,7 @@ pub(super) trait Extensible: Serialize + DeserializeOwned {
     /// Reads a message that has an extension; `None` if messages of this kind have none.
     fn decode_extended(kind: Kind, body: &[u8]) -> Option<Result<Self, DecodeError>> {
         let decoded = match kind {
-            Kind::EXPIRING => {
-                codec::decode_named(body).map(|Expiring { message, ms }| (message, Extension::Expiry(ms)))
-            }
+            Kind::EXPIRING => codec::decode_named(body).map(Expiring::open),
             Kind::ADDING => codec::decode_named(body)
                 .map(|Adding { message, number }| (message, Extension::Addition(number))),
             Kind::CONDITIONAL => codec::decode_named(body).and_then(Conditional::open),
@@ -141,7 +159,7 @@ impl Extensible for Request {
                 write.condition = Some(Box::new(condition));
                 write.ttl = ms.map(Duration::from_millis);
             }
-            Extension::Found(_) => {}
+            Extension::Found(_) | Extension::Expiries(..) => {}
         }
     }
 }
@@ -149,6 +167,9 @@ impl Extensible for Request {
 impl Extensible for Answer {
     fn extension(&self) -> Option<Extension> {
         match self {
+            Answer::Read(read) if !read.others_expire.is_empty() => {
+                Some(Extension::Expiries(read.expires, read.others_expire.clone()))
+            }
             Answer::Read(read) => read.expires.map(|at| Extension::Expiry(at.0)),
             Answer::Written(written) => written.found.clone().map(Extension::Found),
             _ => None,
@@ -158,6 +179,9 @@ impl Extensible for Answer {
     fn extend(&mut self, extension: Extension) {
         match (self, extension) {
             (Answer::Read(read), Extension::Expiry(ms)) => read.expires = Some(WallTime(ms)),
+            (Answer::Read(read), Extension::Expiries(newest, others)) => {
+                (read.expires, read.others_expire) = (newest, others)
+            }
             (Answer::Written(written), Extension::Found(found)) => written.found = Some(found),
             _ => {}
         }
@@ -225,6 +249,7 @@ mod tests {
             replies: Vec::new(),
             problem: None,
             expires,
+            others_expire: Vec::new(),
         })
     }
 

@@ -181,6 +181,7 @@ mod tests {
             replies: (1..=records.len() as u64).map(NodeId).collect(),
             problem: None,
             expires: None,
+            others_expire: Vec::new(),
         };
         (replies, answer, merged.map(|record| record.context().clone()))
     }

@@ -216,6 +216,7 @@ fn read(own: &Record, other: &Record, shown: &Record) -> Vec<Invariant> {
         replies: vec![NodeId(1), NodeId(2)],
         problem: None,
         expires: None,
+        others_expire: Vec::new(),
     };
     let origin = Origin::Client(session, id);
     scene.observer.answered(0, origin, Moment(2), &Answer::Read(answer), Some(&secret));
@@ -258,6 +259,7 @@ fn duplicated_read_request_checks_only_the_first_answer() {
             replies: vec![NodeId(2)],
             problem: None,
             expires: None,
+            others_expire: Vec::new(),
         })
     };
     let origin = Origin::Node(NodeId(2), RequestId(9));
@@ -293,6 +295,7 @@ fn requests_of_a_write_do_not_count_as_replies_to_a_read() {
         replies: vec![NodeId(2)],
         problem: None,
         expires: None,
+        others_expire: Vec::new(),
     };
     scene.observer.answered(0, Origin::Client(session, 1), Moment(2), &Answer::Read(answer), None);
     assert_eq!(scene.reported(), [], "the sixth request is the hedge of the read");

@@ -60,6 +60,7 @@ impl ScenarioTarget for Forgetful {
                 replies: vec![NodeId(1)],
                 problem: None,
                 expires: None,
+                others_expire: Vec::new(),
             }),
         };
         self.0.push_back((number, Reply { answer, at: Duration::from_millis(1), attempts: 1 }));

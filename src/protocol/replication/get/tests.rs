@@ -19,6 +19,7 @@ fn shown(harness: &Harness, record: &Record, replies: &[NodeId]) -> Answer {
         replies: replies.to_vec(),
         problem: None,
         expires: None,
+        others_expire: Vec::new(),
     })
 }
 

@@ -94,6 +94,7 @@ fn filter_drops_repeated_and_older_states() {
             replies: Vec::new(),
             problem: None,
             expires: None,
+            others_expire: Vec::new(),
         };
         filter.admit(b"k", &state)
     };
