@@ -12,6 +12,7 @@ data:
     ca = "/etc/starling/ca.pem"
 
     [http]
+    # For probes and metrics. It serves keys without TLS, too, so no service names it.
     listen = "0.0.0.0:7480"
     listen_tls = "0.0.0.0:7443"
     tokens = "/etc/starling/tokens"

@@ -7,6 +7,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} does not answer. Read its log."
+      - alert: StarlingNotScraped
+        expr: absent(up{job="starling"})
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "No job is named starling. Name it so, or change the name in these rules."
       - alert: StarlingNodeNotReady
         expr: starling_ready == 0
         for: 15m

@@ -98,7 +98,7 @@ impl Connection {
     async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Unpin, peer: Arc<Peer>) -> Option<()> {
         let mut http = Builder::new();
         http.timer(SmolTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
-        http.keep_alive(!self.is_overflow).half_close(true);
+        http.keep_alive(!self.is_overflow);
         http.serve_connection(FuturesIo::new(stream), service_fn(|request| self.respond(&peer, request)))
             .await
             .ok()

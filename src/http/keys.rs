@@ -13,7 +13,8 @@ use super::limits::{DEADLINE_MAX, LISTED_KEYS_MAX, Permit, REQUESTS_MAX};
 use super::message::{Request, Response, TEXT, json, response, set_header};
 use super::query::Query;
 use crate::client::{
-    Client, Condition, Context, ContextToken, Deadlines, Decided, Found, Get, Level, Put, Receipt,
+    Client, Code, Condition, Context, ContextToken, Deadlines, Decided, Found, Get, Level, Put, Receipt,
+    WriteError,
 };
 use crate::json::{ReadingJson, expires_at_ms};
 use crate::text::{self, Text};
@@ -122,7 +123,7 @@ impl KeyRequest<'_> {
         let get = self.read().r(self.level("r")?);
         let reading = if self.query.flag("atomic")? { get.atomic() } else { get }.await?;
         let mut response = match reading.values() {
-            [] => HttpError::new(StatusCode::NOT_FOUND, "not_found", "the key has no value").into_response(),
+            [] => not_found().into_response(),
             _ if is_json => json(StatusCode::OK, &ReadingJson::of(&reading, false)),
             [_, _, ..] if !takes_latest => {
                 json(StatusCode::MULTIPLE_CHOICES, &ReadingJson::of(&reading, false))
@@ -150,23 +151,26 @@ impl KeyRequest<'_> {
     ) -> Result<Response, HttpError> {
         let (ttl, w) = (self.query.parsed("ttl", text::parse_ttl)?, self.level("w")?);
         let is_sloppy = self.query.flag("sloppy")?;
-        let context = |token| Context::from_token(&self.key, token);
-        let put = match (self.basis(request)?, value) {
-            (Basis::Condition(_) | Basis::Present, _) if is_sloppy || w != Level::Majority => {
+        let is_majority = w == Level::Majority && !is_sloppy;
+        let seen = match self.basis(request)? {
+            Basis::Condition(_) | Basis::Present if !is_majority => {
                 return Err(HttpError::bad_request(
                     "a majority decides a write on a condition: leave out w and sloppy",
                 ));
             }
-            (Basis::Condition(condition), value) => return self.write_if(Some(condition), value, ttl).await,
-            (Basis::Present, value) => return self.write_if(None, value, ttl).await,
-            (Basis::Context(token), Some(value)) => self.client.put_with(&context(token), value),
-            (Basis::Context(token), None) => self.client.delete_with(&context(token)),
-            (Basis::Current, None) => self.client.delete(&self.key),
-            (Basis::Current, Some(value)) => {
-                // The read must not need more owners than the write.
-                let seen = self.read().r(if is_sloppy { Level::One } else { w }).await?;
-                self.client.put_with(seen.context(), value)
+            Basis::Condition(condition) => return self.write_if(Some(condition), value, ttl).await,
+            Basis::Present => return self.write_if(None, value, ttl).await,
+            Basis::Context(token) => Context::from_token(&self.key, token),
+            Basis::Current if is_majority && value.is_none() => {
+                return self.commit(self.client.delete(&self.key)).await;
             }
+            // The read must not need more owners than the write.
+            Basis::Current => self.read().r(if is_sloppy { Level::One } else { w }).await?.into_context(),
+        };
+        let put = match value {
+            Some(value) => self.client.put_with(&seen, value),
+            None if seen.has_seen_nothing() => return Err(not_found()),
+            None => self.client.delete_with(&seen),
         };
         let put = ttl.into_iter().fold(put, Put::ttl);
         self.commit(if is_sloppy { put.sloppy() } else { put }).await
@@ -202,7 +206,8 @@ impl KeyRequest<'_> {
                 None => self.client.delete_if(&self.key, tried.clone()),
             };
             let put = ttl.into_iter().fold(put, |put, ttl| put.ttl(ttl));
-            found = match put.deadline(self.time_left()).wait_for_owners(self.wait_for_owners()).await? {
+            let put = put.deadline(self.time_left()).wait_for_owners(self.wait_for_owners());
+            found = match put.await.map_err(conflict_if_bad)? {
                 Decided::Done(receipt) => return Ok(committed(&receipt)),
                 Decided::NotDone(found) => found,
             };
@@ -280,6 +285,21 @@ const NO_CONTEXT: &str = "none";
 
 fn context_text(context: &Context) -> String {
     context.token().map_or(NO_CONTEXT.to_owned(), text::context_text)
+}
+
+fn not_found() -> HttpError {
+    HttpError::new(StatusCode::NOT_FOUND, "not_found", "the key has no value")
+}
+
+/// The request was checked, so what a node calls bad about a conditional write is the state of the key: a counter, or
+/// concurrent values.
+fn conflict_if_bad(error: WriteError) -> HttpError {
+    match error {
+        WriteError::NotApplied { problem } if problem.code == Code::BadRequest => {
+            HttpError::new(StatusCode::CONFLICT, "conflict", problem.message)
+        }
+        error => error.into(),
+    }
 }
 
 fn entity_tag(version: u64) -> String {

@@ -83,8 +83,8 @@ impl Route {
     /// If the route has this path: the key in it, still escaped.
     fn key_in<'a>(&self, path: &'a str) -> Option<&'a str> {
         match self.path.strip_suffix("{key}") {
-            Some(start) => path.strip_prefix(start).filter(|key| !key.is_empty()),
-            None => (path.trim_end_matches('/') == self.path).then_some(""),
+            Some(start) => path.strip_prefix(start),
+            None => (path == self.path).then_some(""),
         }
     }
 }
@@ -168,8 +168,9 @@ fn without_route(method: &Method, path: &str) -> Response {
         set_header(&mut response, "access-control-max-age", Some(600));
         response
     } else {
-        HttpError::new(StatusCode::METHOD_NOT_ALLOWED, "no_such_method", format!("this path takes {methods}"))
-            .into_response()
+        let hint = if path.starts_with("/v1/counters/") { "; read a counter at /v1/keys/KEY" } else { "" };
+        let message = format!("this path takes {methods}{hint}");
+        HttpError::new(StatusCode::METHOD_NOT_ALLOWED, "no_such_method", message).into_response()
     };
     set_header(&mut response, "allow", Some(methods));
     response

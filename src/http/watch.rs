@@ -17,7 +17,7 @@ use super::query::Query;
 use crate::client::{BadCursor, Changes, Cursor, Role, WatchEvent};
 use crate::json::{EventJson, to_line};
 
-/// After this much silence a comment is sent: QUIC closes a connection that is idle for 10 s.
+/// After this much silence a comment is sent, so that proxies keep the connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(6);
 
 struct EventStream {

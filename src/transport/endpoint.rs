@@ -156,6 +156,11 @@ impl EndpointOptions {
         };
         let is_for_http3 = side == LinkSide::Acceptor && self.http3.is_some();
         let unidirectional = if is_for_http3 { http3::UNIDIRECTIONAL_STREAMS } else { 0 };
+        let keep_alive = match side {
+            LinkSide::Dialler => self.keep_alive_interval,
+            // HTTP clients send none while they wait. The diallers of links send theirs earlier.
+            LinkSide::Acceptor => is_for_http3.then_some(self.idle_timeout / 2),
+        };
         transport
             .max_concurrent_bidi_streams(streams.into())
             // Links between nodes later allow one stream, for bulk, when the protocol is known.
@@ -168,7 +173,7 @@ impl EndpointOptions {
             .ack_frequency_config(Some(acks))
             .mtu_discovery_config(Some(mtu))
             .max_idle_timeout(Some(IdleTimeout::from(quic_millis(self.idle_timeout))))
-            .keep_alive_interval(self.keep_alive_interval.filter(|_| side == LinkSide::Dialler));
+            .keep_alive_interval(keep_alive);
         transport
     }
 }

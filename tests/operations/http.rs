@@ -1,7 +1,7 @@
 //! The routes, over HTTP/1.1.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{Shutdown, TcpStream};
+use std::net::TcpStream;
 
 use serde_json::json;
 
@@ -90,6 +90,7 @@ fn bad_requests_say_why_and_change_nothing() {
         ("PUT /v1/keys/k", &[("Origin", "https://other.example")], 403, "http.origins"),
         (&format!("PUT /v1/keys/{}", "k".repeat(4_097)), &[], 400, "bad_key"),
         ("POST /v1/keys/k", &[], 405, "GET, PUT, DELETE"),
+        ("GET /v1/keys/", &[], 400, "the key is empty"),
         ("PUT /k", &[], 404, "/v1/keys/KEY"),
         ("GET /v1/watch?after=x", &[], 400, "cursor is damaged"),
     ] {
@@ -97,7 +98,7 @@ fn bad_requests_say_why_and_change_nothing() {
     }
     http.send("PUT /v1/keys/k", &[], vec![0; 5 << 20]).is(413, "1048576 bytes");
     for (rest, status) in [
-        ("Content-Length: 9\r\n\r\nhalf".to_owned(), "400"),
+        ("Transfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\nbroken\r\n".to_owned(), "400"),
         (
             format!("Transfer-Encoding: chunked\r\n\r\n100001\r\n{}\r\n0\r\n\r\n", "x".repeat(0x10_0001)),
             "413",
@@ -106,7 +107,7 @@ fn bad_requests_say_why_and_change_nothing() {
     ] {
         let mut stream = TcpStream::connect(cluster.address(0, "http")).unwrap();
         let request = format!("PUT /v1/keys/k HTTP/1.1\r\nAuthorization: Bearer {}\r\n{rest}", cluster.token);
-        let _ = stream.write_all(request.as_bytes()).and_then(|()| stream.shutdown(Shutdown::Write));
+        let _ = stream.write_all(request.as_bytes());
         let line = BufReader::new(stream).lines().next().unwrap().unwrap();
         assert!(line.contains(status), "{line}");
     }

@@ -84,6 +84,7 @@ fn prometheus_fills_the_dashboard_and_notices_a_lost_majority() {
     http.get("/health").is(200, "");
     http.send("PUT /v1/keys/k", &[], "w").is(503, "unavailable");
     http.send("PUT /v1/keys/k?w=one", &[], "w").is(200, "");
+    http.send("DELETE /v1/keys/k?w=one", &[], "").is(200, "");
     for alert in
         ["NodeDown", "NodeNotReady", "QuorumLost", "QuorumFailures", "CertificateEnding", "ReloadFailed"]
     {

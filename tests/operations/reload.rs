@@ -63,7 +63,8 @@ fn authority_and_secret_are_replaced_without_a_failed_write() {
     });
     cluster.local("cert authority --dir @new");
     let secret = cluster.local("cert secret");
-    let rounds: [(&dyn Fn(&str), &str, String); 3] = [
+    type Change<'a> = &'a dyn Fn(&str);
+    let rounds: [(Change<'_>, &str, String); 3] = [
         (&|name| cluster.trust(&["old", "new"], name), "ca is", format!("founding\n{secret}")),
         (&|name| cluster.issue("new", name), "cert.issuer is", format!("{secret}founding")),
         (&|name| cluster.trust(&["new"], name), "ca is", secret.clone()),

@@ -15,6 +15,7 @@ use super::expiry::ExpiryWarnings;
 use super::loading::{self, Loaded, Sources};
 use super::log::{FilterHandle, log_filter};
 use crate::http::Gateway;
+use crate::http::tokens::Tokens;
 use crate::protocol::wire::client::NodeSettings;
 use crate::server::signals::Signals;
 use crate::server::{NodeHandle, Observer};
@@ -120,7 +121,7 @@ impl State {
             results.push(self.current.read_secrets());
         }
         if !self.current.config.http.tokens.as_deref().is_some_and(is_read_once) {
-            results.push(self.current.read_tokens());
+            results.push(self.reload_tokens());
         }
         let withheld = |error: String| {
             if holds_private_key(&error) { "a setting holds a private key".to_owned() } else { error }
@@ -142,7 +143,7 @@ impl State {
             tracing::warn!(setting, "a changed setting takes effect at the next start");
         }
         for error in new.reload_errors.iter().filter(|error| !old.reload_errors.contains(error)) {
-            tracing::warn!("a changed file is not used, and the node goes on as before: {error}");
+            tracing::warn!("a changed file is not used: {error}");
         }
     }
 
@@ -170,6 +171,17 @@ impl State {
             self.current.credentials = loading::credentials_in(files, &self.at_start.config)?;
         }
         Ok(())
+    }
+
+    fn reload_tokens(&mut self) -> Result<(), String> {
+        let Err(error) = self.current.read_tokens() else { return Ok(()) };
+        // Whoever removes the file means to lock clients out.
+        if self.current.config.http.tokens.as_ref().is_some_and(|file| matches!(file.try_exists(), Ok(false)))
+        {
+            self.current.tokens = Tokens::default();
+            return Err(format!("{error}. No token is accepted"));
+        }
+        Err(format!("{error}. The previous tokens are still accepted"))
     }
 
     fn apply(&mut self) {
