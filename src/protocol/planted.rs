@@ -92,7 +92,6 @@ pub(crate) enum Planted {
     ListingBehindAPage,
     WatchComparesWithPresent,
     WatchIgnoresGaps,
-    WatchReportsOneOwner,
     ExpiriesNotMerged,
     ReapedBeforeExpiry,
     AdditionsForgotten,

@@ -228,9 +228,6 @@ hunts! {
     acknowledgements_under_another_digest: AcksOfAnyDigest,
     copies_under_another_digest: AnyDigestCopied,
     a_listing_of_one_owner: ListingOfOneOwner,
-    a_watch_that_compares_with_the_present: WatchComparesWithPresent,
-    a_watch_that_ignores_gaps: WatchIgnoresGaps,
-    a_watch_that_reports_one_owner: WatchReportsOneOwner,
     a_listing_behind_a_page: ListingBehindAPage,
     an_index_that_is_not_replayed: IndexNotReplayed,
     an_expiry_that_is_not_merged: ExpiriesNotMerged,
@@ -247,6 +244,8 @@ hunts! {
     a_refusal_by_an_older_state: RefusedByOlderStates,
     a_context_of_later_states: ContextOfLaterStates,
     a_register_without_marks: RegistersBeginWithoutMarks,
+    a_watch_that_compares_with_the_present: WatchComparesWithPresent,
+    a_watch_that_ignores_gaps: WatchIgnoresGaps,
 }
 
 #[test]

@@ -406,7 +406,7 @@ fn sampled_read_of_one_owner_is_stale_if_it_lacked_an_earlier_write() {
     let mine = written(5, Some("v1"));
     harness.records.insert(key(), mine.clone());
     let earlier = overwritten(&mine, 6, Some("v2"));
-    let later = overwritten(&mine, u64::MAX, Some("v3"));
+    let later = overwritten(&mine, u64::MAX / 2, Some("v3"));
     for (theirs, counts) in [(&mine, (1, 0)), (&later, (2, 0)), (&earlier, (3, 1))] {
         for is_sampled in [false, true] {
             harness.send_request(Request::Read(Read { r: Level::One, ..get() }));

@@ -43,7 +43,6 @@ pub(in super::super) struct Poll {
     /// The questions of this round that have no answer yet.
     open: BTreeMap<NodeId, (Option<Incarnation>, HistoryQuery)>,
     quorum: RingQuorum,
-    asked_at: Moment,
     resend_at: Moment,
     pages: Pages,
     /// The cursor of the answer; `None` in the first round.
@@ -91,7 +90,6 @@ impl Poll {
             quorum: RingQuorum::new(view.owner_sets()),
             view,
             cursor,
-            asked_at: Moment::NEVER,
             resend_at: Moment::NEVER,
             pages: Pages::new(),
             next: None,
@@ -105,7 +103,7 @@ impl Poll {
         if !self.quorum.is_possible(|member| self.open.contains_key(&member) && env.node.can_reach(member)) {
             return self.fail(Code::Unavailable, env);
         }
-        (self.asked_at, self.resend_at) = (env.node.now.monotonic, env.recheck_at());
+        self.resend_at = env.recheck_at();
         let request = self.request;
         for (member, (directory, query)) in self.open.clone() {
             if member == env.node.id {
@@ -142,11 +140,6 @@ impl Poll {
         }
         self.open.remove(&from);
         self.quorum.accept(from);
-        if self.quorum.is_reached() && self.has_more() {
-            // The watch is behind, and a silent member must not set its pace.
-            let now = env.node.now.monotonic;
-            self.resend_at = self.resend_at.min(now + now.since(self.asked_at).max(env.config.hedge_min));
-        }
         let awaits_others = self.open.keys().any(|member| env.node.can_reach(*member));
         if self.quorum.is_reached() && !awaits_others { self.end_round(env) } else { Progress::Pending }
     }
@@ -158,6 +151,7 @@ impl Poll {
         // Complete pages of a majority have every committed write. The copies of a new member must not hold them up.
         let is_complete = |member| {
             self.pages.get(&member).is_some_and(|(_, page)| page.through == page.end && !page.has_gap)
+                && self.cursor.iter().all(|cursor| cursor::of_member(cursor, member).gap_at.is_none())
         };
         if !RingQuorum::new(self.view.owner_sets()).is_possible(is_complete) {
             align(&mut self.pages);
@@ -236,16 +230,12 @@ impl Poll {
         // Stable, so the states of one key keep their order.
         changes.sort_by_key(|(at, _)| *at);
         let changes = changes.into_iter().map(|(_, change)| change).collect();
-        let has_more = self.has_more();
+        let has_more = self.pages.values().any(|(_, page)| page.through < page.end);
         env.answer(
             self.origin,
             Answer::Changes(ChangePage { changes, undecided, cursor, is_reset: false, has_more }),
         );
         Progress::Done
-    }
-
-    fn has_more(&self) -> bool {
-        self.pages.values().any(|(_, page)| page.through < page.end)
     }
 
     fn fail(&self, code: Code, env: &mut ReplicationEnv<'_>) -> Progress {

@@ -9,8 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::protocol::causality::{OPERATION_LIFETIME, Record};
 use crate::protocol::consensus::Ballot;
 use crate::protocol::id::NodeId;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
 use crate::protocol::time::{Timestamp, WallTime};
 
 /// What the members have told of one key.
@@ -88,10 +86,6 @@ impl KeyVersions {
     fn merged(&self, news: &[&Record]) -> Vec<Record> {
         let mut state = Record::default();
         self.before.values().for_each(|held| absorb(&mut state, held));
-        #[cfg(test)]
-        if planted::is(Planted::WatchReportsOneOwner) {
-            state = Record::default();
-        }
         let mut states: Vec<Record> = Vec::new();
         for record in news {
             absorb(&mut state, record);

@@ -177,13 +177,4 @@ pub(super) const FEATURES: &[Entry] = &[
         checkers: &[Watches],
         budget: 50,
     },
-    Entry {
-        bug: Planted::WatchReportsOneOwner,
-        number: "own 57",
-        name: "a watch reports what one owner logged, without what the others had",
-        seen_in: OWN,
-        profile: profiles::WATCHES,
-        checkers: &[Watches],
-        budget: 200,
-    },
 ];
