@@ -56,8 +56,17 @@ fn every_version_is_reported_through_a_kill_a_rolling_restart_and_ring_changes()
         let seen = wait(writing.get(format!("k{}", number % 7)).deadline(PATIENCE)).unwrap();
         wait(writing.put_with(seen.context(), number.to_string()).deadline(PATIENCE)).unwrap();
     });
-    for step in ["kill n2", "restart n2", "wait", "rolling-restart", "add", "wait 2m", "leave n1", "wait 2m"]
-    {
+    for step in [
+        "kill n2",
+        "restart n2",
+        "wait",
+        "rolling-restart",
+        "rolling-restart",
+        "add",
+        "wait 2m",
+        "leave n1",
+        "wait 2m",
+    ] {
         lab.command(step).ok();
         writer.goes_on();
         if step == "kill n2" {

@@ -104,6 +104,11 @@ impl ChangeHistory {
         self.shrink();
     }
 
+    /// Every change behind this position is known.
+    pub(super) fn floor(&self) -> Lsn {
+        self.floor
+    }
+
     /// The log has no entries up to this position any more.
     pub(super) fn begin_after(&mut self, floor: Lsn) {
         self.floor = floor;

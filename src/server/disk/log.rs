@@ -26,6 +26,9 @@ const FILL_AHEAD_BYTES: u64 = 4 << 20;
 /// Files that a log without load keeps for recycling.
 const IDLE_SPARES: usize = 1;
 
+/// Closed segments that are kept so that the next start can read the history of changes back. Each start closes one.
+const HISTORY_SEGMENTS: usize = 2;
+
 /// The log of one data directory. Owned by the writer thread.
 ///
 /// After an error the log must not be used again: the state after a failed sync is unknown, and a retry would only
@@ -169,9 +172,13 @@ impl SegmentedLog {
 
     /// Frees the segments that contain no entry after the low-water mark. As many files are kept for recycling: the
     /// same load needs them again before the next checkpoint.
-    pub(super) fn free(&mut self, low_water: Lsn) -> io::Result<()> {
+    ///
+    /// Up to [`HISTORY_SEGMENTS`] stay for their entries behind `history_floor`.
+    pub(super) fn free(&mut self, low_water: Lsn, history_floor: Lsn) -> io::Result<()> {
         // Segments are freed from the oldest on and without gaps, so that a crash leaves no hole in the log.
-        let done = self.closed.iter().take_while(|closed| closed.last <= low_water).count();
+        let below = |position| self.closed.iter().take_while(|closed| closed.last <= position).count();
+        let done = below(low_water)
+            .min(below(history_floor).max(self.closed.len().saturating_sub(HISTORY_SEGMENTS)));
         for closed in self.closed.drain(..done) {
             let spare = closed.path.with_extension("spare");
             fs::rename(&closed.path, &spare)?;

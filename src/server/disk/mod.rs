@@ -460,7 +460,10 @@ impl Disk {
                 if checkpoints.entry <= through
                     && let Some(low_water) = checkpoints.unconfirmed_low_water.take()
                 {
-                    self.writer.send(WriterJob::Free(low_water));
+                    // A disk that is nearly full needs the space more than watches do.
+                    let history_floor =
+                        if self.space.is_below_floor() { low_water } else { self.engine.history_floor() };
+                    self.writer.send(WriterJob::Free { low_water, history_floor });
                 }
             }
             Event::Sealed => self.seals_synced += 1,

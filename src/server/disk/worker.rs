@@ -29,7 +29,7 @@ pub(super) enum WriterJob {
     /// Write and sync a seal, which contains no entries.
     Seal(Group),
     /// Free the segments below a low-water mark.
-    Free(Lsn),
+    Free { low_water: Lsn, history_floor: Lsn },
 }
 
 /// A report of one of the threads.
@@ -146,7 +146,9 @@ pub(super) fn writer(mut log: SegmentedLog, reporter: Reporter) -> io::Result<Wo
                     log.append(group).map_err(log_failed)?;
                     reporter.report(Event::Sealed);
                 }
-                WriterJob::Free(low_water) => log.free(low_water).map_err(log_failed)?,
+                WriterJob::Free { low_water, history_floor } => {
+                    log.free(low_water, history_floor).map_err(log_failed)?
+                }
             }
         }
     })

@@ -20,6 +20,12 @@ impl<S: Store> Engine<S> {
         self.history.set_bytes_max(bytes);
     }
 
+    /// The history has every change behind this position.
+    #[must_use]
+    pub fn history_floor(&self) -> Lsn {
+        self.history.floor()
+    }
+
     pub(super) fn query_history(&self, query: HistoryQuery) -> Result<HistoryReply, StoreError> {
         Ok(match query {
             HistoryQuery::Changes { after, prefix, changes_max } => {

@@ -55,9 +55,9 @@ fn freed_segments_are_recycled_and_what_they_held_never_comes_back() {
     let (mut log, _) = open(folder.path()).unwrap();
     (1..=12).for_each(|lsn| append(&mut log, lsn, 300_000));
     assert_eq!(log.files(), (4, 0));
-    log.free(Lsn(5)).unwrap();
+    log.free(Lsn(5), Lsn(5)).unwrap();
     assert_eq!(log.files(), (3, 1), "entry 6 is still needed");
-    log.free(Lsn(9)).unwrap();
+    log.free(Lsn(9), Lsn(9)).unwrap();
     assert_eq!(log.files(), (1, 2), "as many spares as were freed at once");
     log.release_spares().unwrap();
     assert_eq!(log.files(), (1, 1));
