@@ -23,17 +23,30 @@ pub(super) enum Carrier {
     Quic,
 }
 
+type Callback = Box<dyn FnOnce() + Send>;
+
 /// The client's side of a connection.
 pub(super) struct Peer {
     pub(super) carrier: Carrier,
     certificate: Option<PeerCertificate>,
+    /// Called when a request has first shown valid credentials.
+    on_authenticated: Mutex<Option<Callback>>,
     /// The role of the certificate, and the configuration under which it was verified.
     verified: Mutex<(Weak<GatewayConfig>, Option<Role>)>,
 }
 
 impl Peer {
-    pub(super) fn new(carrier: Carrier, certificate: Option<PeerCertificate>) -> Arc<Peer> {
-        Arc::new(Peer { carrier, certificate, verified: Mutex::default() })
+    pub(super) fn new(
+        carrier: Carrier,
+        certificate: Option<PeerCertificate>,
+        on_authenticated: Option<Callback>,
+    ) -> Arc<Peer> {
+        Arc::new(Peer {
+            carrier,
+            certificate,
+            on_authenticated: Mutex::new(on_authenticated),
+            verified: Mutex::default(),
+        })
     }
 
     fn role(&self, config: &Arc<GatewayConfig>) -> Option<Role> {
@@ -74,7 +87,13 @@ impl Caller {
             async_io::Timer::after(NEW_TOKEN_WAIT).await;
             role = self.role(&gateway.config());
         }
-        match role.map_err(unauthorized)? {
+        let role = role.map_err(unauthorized)?;
+        if let Some(callback) =
+            self.peer.on_authenticated.lock().unwrap_or_else(PoisonError::into_inner).take()
+        {
+            callback();
+        }
+        match role {
             role if role >= needed => Ok(()),
             role => Err(forbidden(format!("your role is {role}, and this needs the role {needed}"))),
         }

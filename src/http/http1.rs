@@ -87,12 +87,12 @@ impl Connection {
         // Also ends a connection whose client stops reading: see tcp(7).
         let _ = SockRef::from(stream.get_ref()).set_tcp_user_timeout(Some(BODY_TIMEOUT));
         if !has_tls {
-            return self.serve(stream, Peer::new(Carrier::Tcp, None)).await;
+            return self.serve(stream, Peer::new(Carrier::Tcp, None, None)).await;
         }
         let acceptor = TlsAcceptor::from(tls::https_server(&self.gateway.config().credentials).ok()?);
         let stream = timeout(READ_TIMEOUT, acceptor.accept(stream)).await.ok()?.ok()?;
         let certificate = stream.get_ref().1.peer_certificates().map(|chain| PeerCertificate(chain.to_vec()));
-        self.serve(stream, Peer::new(Carrier::Tls, certificate)).await
+        self.serve(stream, Peer::new(Carrier::Tls, certificate, None)).await
     }
 
     async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Unpin, peer: Arc<Peer>) -> Option<()> {

@@ -15,7 +15,9 @@ use h3::server::{RequestResolver, RequestStream};
 
 use self::bounded::{BoundedConnection, ReadBudget};
 use super::access::{Carrier, Peer};
-use super::limits::{BODY_TIMEOUT, HEAD_BYTES_MAX, IDLE_TIMEOUT, Limiter, READ_TIMEOUT};
+use super::limits::{
+    ANONYMOUS_MAX, BODY_TIMEOUT, HEAD_BYTES_MAX, IDLE_TIMEOUT, Limiter, Permit, READ_TIMEOUT, STREAMS_MAX,
+};
 use super::message::{Body, Request, Response};
 use super::{Gateway, routes};
 use crate::transport::http3::Http3Connection;
@@ -25,13 +27,18 @@ const EMPTY_FRAMES_MAX: usize = 8;
 
 /// Serves the connections that the node's endpoint passes on.
 pub(super) async fn accept(gateway: Arc<Gateway>, connections: Receiver<Http3Connection>) {
-    let open = Limiter::default();
+    let (open, anonymous) = (Limiter::default(), Limiter::default());
     while let Ok(connection) = connections.recv().await {
         let Some(permit) = open.take(gateway.config().http.connections_max) else {
             connection.refuse();
             continue;
         };
-        let served = serve(Arc::clone(&gateway), connection);
+        let anonymous = anonymous.take(ANONYMOUS_MAX.0);
+        if anonymous.is_none() && connection.certificate().is_none() {
+            connection.refuse();
+            continue;
+        }
+        let served = serve(Arc::clone(&gateway), connection, anonymous);
         async_std::task::spawn(async move {
             served.await;
             drop(permit);
@@ -40,9 +47,15 @@ pub(super) async fn accept(gateway: Arc<Gateway>, connections: Receiver<Http3Con
 }
 
 /// Serves a connection to its end. `None` after an error, which concerns this client only.
-async fn serve(gateway: Arc<Gateway>, connection: Http3Connection) -> Option<()> {
-    let peer = Peer::new(Carrier::Quic, connection.certificate());
-    let (quic, budgets) = BoundedConnection::new(h3_quinn::Connection::new(connection.admit()));
+async fn serve(gateway: Arc<Gateway>, connection: Http3Connection, anonymous: Option<Permit>) -> Option<()> {
+    let (quic, budgets) = BoundedConnection::new(h3_quinn::Connection::new(connection.quic()));
+    let certificate = connection.certificate();
+    connection.allow_requests(ANONYMOUS_MAX.1);
+    let lift_limits = move || {
+        connection.allow_requests(STREAMS_MAX);
+        drop(anonymous);
+    };
+    let peer = Peer::new(Carrier::Quic, certificate, Some(Box::new(lift_limits)));
     let mut builder = h3::server::builder();
     builder.max_field_section_size(HEAD_BYTES_MAX as u64).send_grease(false);
     let mut connection = timeout(READ_TIMEOUT, builder.build(quic)).await.ok()?.ok()?;

@@ -28,6 +28,12 @@ pub(super) const WATCHES_MAX: usize = 256;
 /// Keys in one page of a listing.
 pub(super) const LISTED_KEYS_MAX: usize = 10_000;
 
+/// Requests under way on one connection of HTTP/3; RFC 9114, 6.1, recommends no fewer.
+pub(super) const STREAMS_MAX: u32 = 100;
+
+/// Connections of HTTP/3 that have not shown credentials yet, and the requests of each. QUIC lets each buffer 4 MiB.
+pub(super) const ANONYMOUS_MAX: (usize, u32) = (128, 8);
+
 /// Connections of HTTP/3 that wait to be served.
 pub(super) const BACKLOG_MAX: usize = 512;
 

@@ -11,12 +11,6 @@ pub(super) const ALPN: &[u8] = b"h3";
 /// A client opens a control stream and two for header compression, and must be allowed to from the start (RFC 9114, 6.2).
 pub(super) const UNIDIRECTIONAL_STREAMS: u32 = 3;
 
-/// Requests of one connection at a time; RFC 9114, 6.1, recommends no fewer.
-const REQUEST_STREAMS: u32 = 100;
-
-/// Bytes that one connection buffers until they are read.
-const RECEIVE_WINDOW_BYTES: u32 = 1 << 20;
-
 /// `H3_EXCESSIVE_LOAD` (RFC 9114, 8.1).
 const EXCESSIVE_LOAD: VarInt = VarInt::from_u32(0x107);
 
@@ -36,11 +30,14 @@ impl Http3Connection {
         self.0.close(EXCESSIVE_LOAD, b"too many connections");
     }
 
-    /// Lets the client send requests.
+    /// Lets the client have so many requests under way.
+    pub fn allow_requests(&self, count: u32) {
+        self.0.set_max_concurrent_bi_streams(count.into());
+    }
+
+    /// The QUIC connection.
     #[must_use]
-    pub fn admit(self) -> Connection {
-        self.0.set_max_concurrent_bi_streams(REQUEST_STREAMS.into());
-        self.0.set_receive_window(RECEIVE_WINDOW_BYTES.into());
-        self.0
+    pub fn quic(&self) -> Connection {
+        self.0.clone()
     }
 }

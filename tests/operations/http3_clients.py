@@ -113,7 +113,7 @@ async def with_aioquic():
             sent = sender.highest_offset
             for _ in range(5):
                 await client.ping()
-        assert sent < 2 * len(LARGEST), sent
+        assert sent < 3 * len(LARGEST), sent
 
 
 with_curl()
