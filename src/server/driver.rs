@@ -32,7 +32,7 @@ use crate::transport::link::{CloseCode, LinkSender, PushError};
 
 /// Connects a node with its disk and its connections (Singular Update Queue). Each task with an input takes the lock
 /// and handles the input, together with all outputs that follow from it. There is a single executor thread, so the
-/// lock is never contended.
+/// lock is contended only by a reload.
 pub(super) struct Driver {
     state: Mutex<DriverState>,
     peers: Peers,
