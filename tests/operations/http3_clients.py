@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+from contextlib import AsyncExitStack
 
 from aioquic.asyncio import QuicConnectionProtocol, connect
 from aioquic.h3.connection import H3Connection
@@ -87,10 +88,15 @@ class Client(QuicConnectionProtocol):
                 return status, body
 
 
-async def with_aioquic():
+def connection(has_certificate):
     configuration = QuicConfiguration(alpn_protocols=["h3"], cafile=CA, server_name="localhost")
-    configuration.load_cert_chain(CERTIFICATE, KEY)
-    async with connect("127.0.0.1", int(PORT), configuration=configuration, create_protocol=Client) as client:
+    if has_certificate:
+        configuration.load_cert_chain(CERTIFICATE, KEY)
+    return connect("127.0.0.1", int(PORT), configuration=configuration, create_protocol=Client)
+
+
+async def with_aioquic():
+    async with connection(has_certificate=True) as client:
         watch = client.send("GET", "/v1/watch?prefix=fruit")
         await watch.get()
         assert (await client.request("PUT", "/v1/keys/fruit", [b"ap", b"", b"ple"]))[0] == 200
@@ -116,5 +122,17 @@ async def with_aioquic():
         assert sent < 3 * len(LARGEST), sent
 
 
+async def with_too_many_anonymous_clients():
+    async with AsyncExitStack() as stack:
+        clients = [await stack.enter_async_context(connection(has_certificate=False)) for _ in range(140)]
+        await clients[-1].wait_closed()
+        assert clients[-1]._quic._close_event.reason_phrase == "too many connections"
+        async with connection(has_certificate=True) as known:
+            assert await known.request("GET", "/v1/keys/fruit") == (200, b"apple")
+        for client in clients:
+            client.close()
+
+
 with_curl()
 asyncio.run(asyncio.wait_for(with_aioquic(), 120))
+asyncio.run(asyncio.wait_for(with_too_many_anonymous_clients(), 120))
