@@ -1,20 +1,9 @@
 //! Lists the keys of real nodes while they are killed, join and leave.
-#![cfg(feature = "cli")]
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "tests wait with real deadlines and may panic"
-)]
 
 use std::collections::BTreeSet;
 
-#[path = "support/cluster.rs"]
-mod cluster;
-#[path = "support/program.rs"]
-mod program;
-
-use cluster::Cluster;
-use program::eventually;
+use crate::cluster::Cluster;
+use crate::program::eventually;
 
 /// The keys of a listing, which has to have each key once and in order.
 fn list(cluster: &Cluster, arguments: &[&str]) -> Vec<String> {

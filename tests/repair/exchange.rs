@@ -1,20 +1,12 @@
 //! Owners become equal by exchanges: one node was down while others wrote, and nobody reads the missed keys.
-#![cfg(feature = "cli")]
-#![allow(clippy::disallowed_methods, reason = "tests wait with real deadlines")]
-#![allow(clippy::unwrap_used, reason = "a test that panics has failed, which is what it is for")]
-
-#[path = "support/lab.rs"]
-#[allow(dead_code, reason = "each test uses its part")]
-mod lab;
-#[path = "support/program.rs"]
-mod program;
 
 use std::time::Instant;
 
 use async_std::task::{block_on, spawn};
-use lab::{TestLab, count, poll, unequal};
-use program::{runs, signal};
 use starling::client::{Client, Level};
+
+use crate::lab::{TestLab, count, poll, unequal};
+use crate::program::{runs, signal};
 
 /// Keys that all nodes have before one of them is killed.
 const BEFORE: usize = 1_000;

@@ -1,21 +1,10 @@
 //! Counters on real nodes, which are killed meanwhile.
-#![cfg(feature = "cli")]
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "tests wait with real deadlines and may panic"
-)]
 
 use std::fs::File;
 use std::process::{Child, Stdio};
 
-#[path = "support/cluster.rs"]
-mod cluster;
-#[path = "support/program.rs"]
-mod program;
-
-use cluster::Cluster;
-use program::{Ran, eventually};
+use crate::cluster::Cluster;
+use crate::program::{Ran, eventually};
 
 fn run(cluster: &Cluster, arguments: &[&str]) -> Ran {
     let addresses = cluster.addresses.join(",");

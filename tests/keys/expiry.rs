@@ -1,18 +1,7 @@
 //! Values that expire, on real nodes.
-#![cfg(feature = "cli")]
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "tests wait with real deadlines and may panic"
-)]
 
-#[path = "support/cluster.rs"]
-mod cluster;
-#[path = "support/program.rs"]
-mod program;
-
-use cluster::Cluster;
-use program::{Ran, eventually};
+use crate::cluster::Cluster;
+use crate::program::{Ran, eventually};
 
 fn run(cluster: &Cluster, arguments: &[&str]) -> Ran {
     let addresses = cluster.addresses.join(",");

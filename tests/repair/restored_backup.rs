@@ -1,17 +1,9 @@
 //! Restored backups and copies of a real node's directory are detected before the node votes.
-#![cfg(feature = "cli")]
-#![allow(clippy::disallowed_methods, reason = "tests wait with real deadlines")]
-#![allow(clippy::unwrap_used, reason = "a test that panics has failed, which is what it is for")]
-
-#[path = "support/lab.rs"]
-#[allow(dead_code, reason = "each test uses its part")]
-mod lab;
-#[path = "support/program.rs"]
-mod program;
 
 use async_std::task::block_on;
-use lab::{TestLab, count, poll};
 use starling::client::{Client, Level};
+
+use crate::lab::{TestLab, count, poll};
 
 /// The incarnation and amnesia generation of a node, according to the node that the client is connected to.
 fn incarnation_and_generation(client: &Client, node: &str) -> Option<(u64, u32)> {

@@ -1,14 +1,5 @@
 //! Real nodes that lose their disk recover with the same identity while clients write, and no acknowledged write is
 //! lost.
-#![cfg(feature = "cli")]
-#![allow(clippy::disallowed_methods, reason = "tests wait with real deadlines")]
-#![allow(clippy::unwrap_used, reason = "a test that panics has failed, which is what it is for")]
-
-#[path = "support/lab.rs"]
-#[allow(dead_code, reason = "each test uses its part")]
-mod lab;
-#[path = "support/program.rs"]
-mod program;
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -17,8 +8,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use async_std::task::{JoinHandle, block_on, spawn};
-use lab::{TestLab, count, poll, unequal};
 use starling::client::{Client, Level};
+
+use crate::lab::{TestLab, count, poll, unequal};
 
 /// Number of keys that are written before the disk is lost.
 const INITIAL_KEYS: usize = 3_000;

@@ -1,23 +1,13 @@
 //! Writes on conditions and leases on real nodes, which are killed meanwhile.
-#![cfg(feature = "cli")]
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "tests wait with real deadlines and may panic"
-)]
 
 use std::process::{Child, Stdio};
 
-#[path = "support/cluster.rs"]
-mod cluster;
-#[path = "support/program.rs"]
-mod program;
-
 use async_std::task::{block_on, spawn};
-use cluster::Cluster;
-use program::{Ran, eventually};
 use serde_json::Value;
 use starling::client::{Bytes, Client, Condition, Decided, WriteError};
+
+use crate::cluster::Cluster;
+use crate::program::{Ran, eventually};
 
 fn run(cluster: &Cluster, arguments: &[&str]) -> Ran {
     let addresses = cluster.addresses.join(",");
@@ -172,7 +162,7 @@ fn commands_under_one_lease_run_one_after_the_other() {
     holder.wait().unwrap();
     run(&cluster, &["lease", "job", "--", "true"]).ok();
     let pid = std::fs::read_to_string(&alive).unwrap().trim().parse().unwrap();
-    assert!(!program::runs(pid));
+    assert!(!crate::program::runs(pid));
 
     run(&cluster, &["put", "plain", "x"]).ok();
     run(&cluster, &["lease", "plain", "--", "true"]).failed(125, "is no lease");

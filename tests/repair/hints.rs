@@ -1,20 +1,12 @@
 //! Nodes keep hints for an owner that is down and deliver them when it is back, even after a crash of their own.
-#![cfg(feature = "cli")]
-#![allow(clippy::disallowed_methods, reason = "tests wait with real deadlines")]
-#![allow(clippy::unwrap_used, reason = "a test that panics has failed, which is what it is for")]
-
-#[path = "support/lab.rs"]
-#[allow(dead_code, reason = "each test uses its part")]
-mod lab;
-#[path = "support/program.rs"]
-mod program;
 
 use std::time::{Duration, Instant};
 
 use async_std::task::{block_on, spawn};
-use lab::{TestLab, count, poll, unequal};
-use program::{runs, signal};
 use starling::client::{Client, Level};
+
+use crate::lab::{TestLab, count, poll, unequal};
+use crate::program::{runs, signal};
 
 const NODES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
 
