@@ -21,7 +21,7 @@ def with_curl():
         url = f"https://127.0.0.1:{PORT}"
         return requests.Session(
             base_url=url,
-            verify=CA,
+            verify=CA,  # ty: ignore[invalid-argument-type]  # takes a path, too
             http_version=CurlHttpVersion.V3ONLY,
             allow_redirects=False,
             timeout=60,
@@ -57,6 +57,7 @@ class Client(QuicConnectionProtocol):
 
     def quic_event_received(self, event):
         for received in self.http.handle_event(event):
+            assert isinstance(received, HeadersReceived | DataReceived)
             self.events[received.stream_id].put_nowait(received)
 
     def send(self, method, path, chunks=(), headers=()):
