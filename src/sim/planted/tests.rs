@@ -97,6 +97,13 @@ const FIRST_SEEDS: &[(Planted, u64)] = &[
     (Planted::ProgressOfAnyVersion, 18),
     (Planted::RetryIsANewPut, 14),
     (Planted::SilentVotes, 13),
+    (Planted::LateMeetsRecreated, 10),
+    (Planted::AdditionsForgotten, 10),
+    (Planted::ActorSurvives, 10),
+    (Planted::FeedMerges, 9),
+    (Planted::AnyDigestServed, 8),
+    (Planted::JointQuorumOfNewOwners, 4),
+    (Planted::HintsAreNoObstacle, 4),
 ];
 
 fn hunt(bug: Planted) {
