@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::Xxh3Default;
 
 use super::{Dot, KeyState, OperationId, OperationMark, Operations, RecordAge, VersionVector};
 use crate::protocol::codec;
@@ -274,7 +274,7 @@ impl Record {
     /// The same hash, from the canonical bytes of the record.
     #[must_use]
     pub fn hash_of(key: &[u8], canonical: &[u8]) -> RecordHash {
-        let mut hasher = Xxh3::new();
+        let mut hasher = Xxh3Default::new();
         hasher.update(&(key.len() as u64).to_le_bytes());
         hasher.update(key);
         hasher.update(canonical);
