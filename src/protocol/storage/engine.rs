@@ -149,12 +149,11 @@ impl<S: Store> Engine<S> {
         let state = value.as_ref().map(StoredValue::key_state);
         #[cfg(test)]
         let state = state.filter(|_| !planted::is(Planted::IndexNotReplayed));
-        let version = Version { lsn, old, value, state };
         if lsn > checkpointed_at {
-            self.sums.change(slot, old, version.hash());
+            self.sums.change(slot, old, value.as_ref().map_or(RecordHash(0), StoredValue::hash));
         }
         if lsn > self.fed {
-            self.memtable.insert(slot, &key, version);
+            self.memtable.insert(slot, &key, value.as_ref(), Version { lsn, old, state });
         }
     }
 
@@ -247,9 +246,11 @@ impl<S: Store> Engine<S> {
         let new_state = record.key_state();
         let state = (stored.map(Record::key_state) != Some(new_state)).then_some(new_state);
         let value = StoredValue::seal(&key, record);
-        let lsn = self.log(&Entry::Put { slot, key: key.clone(), old: current.hash, value: value.clone() });
-        self.history.push(lsn, slot, key.clone(), stored.cloned(), Some(value.clone()));
-        self.count_and_keep(slot, key, Version { lsn, old: current.hash, value: Some(value), state });
+        // The entry is logged last, since it takes key and value.
+        let (lsn, old) = (Lsn(self.last.0 + 1), current.hash);
+        self.history.push(lsn, slot, &key, stored, Some(&value));
+        self.count_and_keep(slot, &key, Some(&value), Version { lsn, old, state });
+        self.log(&Entry::Put { slot, key, old, value });
         Ok((lsn, applied))
     }
 
@@ -268,8 +269,8 @@ impl<S: Store> Engine<S> {
             return Ok(None);
         }
         let lsn = self.log(&Entry::Removed { slot, key: key.clone(), old: current.hash });
-        self.history.push(lsn, slot, key.clone(), Some(record), None);
-        self.count_and_keep(slot, key, Version { lsn, old: current.hash, value: None, state: None });
+        self.history.push(lsn, slot, &key, Some(&record), None);
+        self.count_and_keep(slot, &key, None, Version { lsn, old: current.hash, state: None });
         Ok(Some(lsn))
     }
 
@@ -312,20 +313,20 @@ impl<S: Store> Engine<S> {
         self.last
     }
 
-    fn count_and_keep(&mut self, slot: Slot, key: Bytes, version: Version) {
-        self.sums.change(slot, version.old, version.hash());
-        match (version.old != RecordHash(0), version.value.is_some()) {
-            (false, true) => self.key_filter.add(slot, &key),
-            (true, false) => self.key_filter.remove(slot, &key),
+    fn count_and_keep(&mut self, slot: Slot, key: &[u8], value: Option<&StoredValue>, version: Version) {
+        self.sums.change(slot, version.old, value.map_or(RecordHash(0), StoredValue::hash));
+        match (version.old != RecordHash(0), value.is_some()) {
+            (false, true) => self.key_filter.add(slot, key),
+            (true, false) => self.key_filter.remove(slot, key),
             _ => {}
         }
-        let may_be_cached = version.old != RecordHash(0);
+        let was_in_memtable = self.memtable.insert(slot, key, value, version);
+        let may_be_cached = !was_in_memtable && version.old != RecordHash(0);
         #[cfg(test)]
         let may_be_cached = may_be_cached && !planted::is(Planted::CacheKeepsRemoved);
         if may_be_cached {
-            self.cache.remove(slot, &key);
+            self.cache.remove(slot, key);
         }
-        self.memtable.insert(slot, &key, version);
         self.cache.shrink_to(self.cache_bytes_max());
     }
 
@@ -376,7 +377,7 @@ impl<S: Store> Engine<S> {
             return None;
         }
         let end = self.memtable.begin_flush(self.last).filter(|end| *end <= self.synced)?;
-        let (batch, is_last) = self.memtable.take(entries_max);
+        let (batch, is_last) = self.memtable.next_batch(entries_max);
         self.is_feeding = true;
         Some(Feed { batch, through: if is_last { end } else { self.fed }, is_last })
     }
@@ -386,8 +387,7 @@ impl<S: Store> Engine<S> {
         assert!(self.is_feeding, "a feed was done that was not under way");
         self.is_feeding = false;
         self.fed = feed.through;
-        self.memtable
-            .remove_fed(feed.batch, feed.is_last, |slot, key, value| self.cache.insert(slot, key, value));
+        self.memtable.remove_fed(&feed.batch, feed.is_last, |slot, record| self.cache.insert(slot, record));
         self.cache.shrink_to(self.cache_bytes_max());
         self.count_others_as_fed();
     }

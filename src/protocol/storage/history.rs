@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::log::Entry;
 use super::op::Lsn;
 use super::store::StoredValue;
 use crate::protocol::causality::Record;
+use crate::protocol::codec;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::ring::slot_set::SlotSet;
 
@@ -18,8 +19,9 @@ pub const HISTORY_BYTES: u64 = 32 << 20;
 /// A page ends after this many bytes of keys and records.
 const PAGE_BYTES_MAX: usize = 256 << 10;
 
-/// Approximate memory of a change, and of a decoded record, beyond their bytes.
-const OVERHEAD_BYTES: (u64, u64) = (160, 320);
+/// Changes are copied into chunks of this size in bytes, one behind the other. Keeping the records themselves would free them
+/// when they have left the processor's cache, and every later allocation would get such memory.
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// A question about the history of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,13 +73,31 @@ pub struct HistoryPage {
 struct LoggedChange {
     lsn: Lsn,
     slot: Slot,
-    key: Bytes,
-    /// `None` if the key was absent, or was last written before the history that a start has read.
-    old: Option<Record>,
+    /// The key, the canonical bytes of the old record, and the new stored value.
+    bytes: Bytes,
+    key_end: usize,
+    old_end: usize,
+}
+
+impl LoggedChange {
+    fn key(&self) -> &[u8] {
+        &self.bytes[..self.key_end]
+    }
+
+    /// The empty record if the key was absent, or was last written before the history that a start has read.
+    fn old_record(&self) -> Record {
+        codec::decode(&self.bytes[self.key_end..self.old_end]).unwrap_or_default()
+    }
+
     /// `None` if the key was removed.
-    new: Option<StoredValue>,
-    /// Approximate memory.
-    bytes: u64,
+    fn new_value(&self) -> Option<StoredValue> {
+        (self.old_end < self.bytes.len()).then(|| self.bytes.slice(self.old_end..).into())
+    }
+
+    /// Approximate memory in bytes. The queue of changes may be half empty.
+    fn memory(&self) -> u64 {
+        (self.bytes.len() + 2 * size_of::<LoggedChange>()) as u64
+    }
 }
 
 /// The tail of the log in memory, with the record that each entry replaced. A start reads it back from the segments that
@@ -85,6 +105,8 @@ struct LoggedChange {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeHistory {
     changes: VecDeque<LoggedChange>,
+    /// The free rest of the newest chunk.
+    chunk: BytesMut,
     /// Every change behind this position is in `changes`.
     floor: Lsn,
     bytes: u64,
@@ -93,7 +115,13 @@ pub struct ChangeHistory {
 
 impl Default for ChangeHistory {
     fn default() -> ChangeHistory {
-        ChangeHistory { changes: VecDeque::new(), floor: Lsn(0), bytes: 0, bytes_max: HISTORY_BYTES }
+        ChangeHistory {
+            changes: VecDeque::new(),
+            chunk: BytesMut::new(),
+            floor: Lsn(0),
+            bytes: 0,
+            bytes_max: HISTORY_BYTES,
+        }
     }
 }
 
@@ -118,25 +146,43 @@ impl ChangeHistory {
         &mut self,
         lsn: Lsn,
         slot: Slot,
-        key: Bytes,
-        old: Option<Record>,
-        new: Option<StoredValue>,
+        key: &[u8],
+        old: Option<&Record>,
+        new: Option<&StoredValue>,
     ) {
-        let bytes = (OVERHEAD_BYTES.0 + key.len() as u64)
-            + old.as_ref().map_or(0, |old| OVERHEAD_BYTES.1 + old.encoded_len())
-            + new.as_ref().map_or(0, |new| new.as_bytes().len() as u64);
-        self.bytes += bytes;
-        self.changes.push_back(LoggedChange { lsn, slot, key, old, new, bytes });
+        let new = new.map_or(&[][..], |new| new.as_bytes());
+        let mut bytes =
+            Vec::with_capacity(key.len() + old.map_or(0, Record::encoded_len) as usize + new.len());
+        bytes.extend_from_slice(key);
+        if let Some(old) = old {
+            codec::encode_into(old, &mut bytes);
+        }
+        let old_end = bytes.len();
+        bytes.extend_from_slice(new);
+        let change =
+            LoggedChange { lsn, slot, bytes: self.move_to_chunk(bytes), key_end: key.len(), old_end };
+        self.bytes += change.memory();
+        self.changes.push_back(change);
         self.shrink();
+    }
+
+    /// A large change stays where it is: it would leave much of a chunk unused.
+    fn move_to_chunk(&mut self, bytes: Vec<u8>) -> Bytes {
+        if bytes.len() > CHUNK_BYTES / 8 {
+            return bytes.into();
+        }
+        if self.chunk.capacity() < bytes.len() {
+            self.chunk = BytesMut::with_capacity(CHUNK_BYTES);
+        }
+        self.chunk.extend_from_slice(&bytes);
+        self.chunk.split().freeze()
     }
 
     /// Adds an entry of the log, which does not state the record that it replaced.
     pub(super) fn push_entry(&mut self, lsn: Lsn, entry: &Entry) {
         match entry {
-            Entry::Put { slot, key, value, .. } => {
-                self.push(lsn, *slot, key.clone(), None, Some(value.clone()))
-            }
-            Entry::Removed { slot, key, .. } => self.push(lsn, *slot, key.clone(), None, None),
+            Entry::Put { slot, key, value, .. } => self.push(lsn, *slot, key, None, Some(value)),
+            Entry::Removed { slot, key, .. } => self.push(lsn, *slot, key, None, None),
             Entry::Meta(_) | Entry::Checkpoint(_) | Entry::Mended { .. } => {}
         }
     }
@@ -145,9 +191,10 @@ impl ChangeHistory {
     pub(super) fn link_entries(&mut self) {
         let mut newest = BTreeMap::new();
         self.bytes = 0;
-        for LoggedChange { lsn, slot, key, new, .. } in std::mem::take(&mut self.changes) {
-            let old = newest.insert(key.clone(), new.clone()).flatten().and_then(|old| old.open(&key).ok());
-            self.push(lsn, slot, key, old, new);
+        for change in &std::mem::take(&mut self.changes) {
+            let old = newest.insert(change.key(), change).and_then(LoggedChange::new_value);
+            let old = old.and_then(|old| old.open(change.key()).ok());
+            self.push(change.lsn, change.slot, change.key(), old.as_ref(), change.new_value().as_ref());
         }
     }
 
@@ -155,7 +202,7 @@ impl ChangeHistory {
         while self.bytes > self.bytes_max
             && let Some(oldest) = self.changes.pop_front()
         {
-            self.bytes -= oldest.bytes;
+            self.bytes -= oldest.memory();
             self.floor = oldest.lsn;
         }
     }
@@ -177,9 +224,9 @@ impl ChangeHistory {
         let mut page = HistoryPage { after, has_gap, changes: Vec::new(), through: synced, end: synced };
         let mut bytes = 0;
         for change in self.after(after).take_while(|change| change.lsn <= synced) {
-            let Some(new) = change.new.as_ref().filter(|_| change.key.starts_with(prefix)) else { continue };
-            page.changes.push((change.lsn, change.key.clone(), new.clone()));
-            bytes += change.key.len() + new.as_bytes().len();
+            let Some(new) = change.new_value().filter(|_| change.key().starts_with(prefix)) else { continue };
+            bytes += change.key().len() + new.as_bytes().len();
+            page.changes.push((change.lsn, Bytes::copy_from_slice(change.key()), new));
             if page.changes.len() >= changes_max || bytes >= PAGE_BYTES_MAX {
                 page.through = change.lsn;
                 break;
@@ -189,12 +236,13 @@ impl ChangeHistory {
     }
 
     /// The records at a position of those keys that have changed since; `None` if the history does not reach back to it.
-    pub(super) fn replaced_since(&self, position: Lsn, keys: &[Bytes]) -> Option<BTreeMap<&Bytes, Record>> {
+    pub(super) fn replaced_since(&self, position: Lsn, keys: &[Bytes]) -> Option<BTreeMap<&[u8], Record>> {
         let slots: SlotSet = keys.iter().map(|key| Slot::of_key(key)).collect();
-        let (mut wanted, mut replaced) = (BTreeSet::from_iter(keys), BTreeMap::new());
+        let (mut wanted, mut replaced) =
+            (BTreeSet::from_iter(keys.iter().map(|key| &key[..])), BTreeMap::new());
         for change in self.after(position).filter(|change| slots.contains(change.slot)) {
-            if wanted.remove(&change.key) {
-                replaced.insert(&change.key, change.old.clone().unwrap_or_default());
+            if wanted.remove(change.key()) {
+                replaced.insert(change.key(), change.old_record());
             }
             if wanted.is_empty() {
                 break;
@@ -213,7 +261,7 @@ mod tests {
         for (lsn, key) in (1..).zip(keys) {
             let key = Bytes::from(*key);
             let new = StoredValue::seal(&key, &Record::default());
-            history.push(Lsn(lsn), Slot::of_key(&key), key, None, Some(new));
+            history.push(Lsn(lsn), Slot::of_key(&key), &key, None, Some(&new));
         }
         history
     }

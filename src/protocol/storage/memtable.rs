@@ -1,19 +1,17 @@
 //! The memtable: the newest record of every key that the store does not have yet.
 //!
-//! Records get to the store in *flushes*. A flush begins at some position of the log and writes what each key had there,
-//! in feeds, in order of slot and key. What was replaced between two flushes never reaches the store. An entry that a newer
-//! one replaces meanwhile is kept aside for the flush: the newer one may not be synced yet, and must not reach the
-//! store before the log.
+//! Records get to the store in *flushes*. A flush *freezes* what each key has at some position of the log, and writes that in
+//! feeds, in order of slot and key. What was replaced between two flushes never reaches the store. Newer records wait for the
+//! next flush: they may not be synced yet, and must not reach the store before the log.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry as MapEntry;
-use std::ops::Bound;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
 use super::op::Lsn;
-use super::store::{Replacement, StoredValue};
+use super::record_map::{KeyValue, RecordMap, first_by_key};
+use super::store::{Replacement, StoredValue, claimed_hash};
 use super::sums::Sums;
 use crate::protocol::causality::{KeyState, RecordHash};
 #[cfg(test)]
@@ -21,220 +19,216 @@ use crate::protocol::planted::{self, Planted};
 use crate::protocol::ring::slot::Slot;
 
 /// A feed takes no further record from this size on, in bytes, so that a flush frees memory as it goes.
-const FEED_BYTES_MAX: u64 = 8 << 20;
+const FEED_BYTES_MAX: usize = 2 << 20;
 
-/// Approximate memory of one entry in bytes, beside its value and the key in both maps.
-const ENTRY_OVERHEAD: u64 = 250;
+/// Approximate memory of an entry for the key index in bytes, beside its key.
+const INDEX_ENTRY_OVERHEAD: u64 = 70;
 
 /// A key of usual length lies within the nodes of the tree, so that a search follows no pointer to compare it.
 type Key = SmallVec<[u8; 24]>;
 
+/// The newest state of a key, and the entry of the log that wrote it. `None` if the key is removed.
+type IndexEntry = (Lsn, Option<KeyState>);
+
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub(super) struct Memtable {
-    entries: BTreeMap<(Slot, Key), MemEntry>,
-    /// What the key index of the store does not say yet: the newest state of each key, `None` if the key is removed.
-    unindexed: BTreeMap<Key, (Lsn, Option<KeyState>)>,
-    bytes: u64,
-    flush: Option<Flush>,
+    active: Generation,
+    /// What the present flush has yet to write.
+    frozen: Generation,
+    /// The position at which the present flush has frozen the records.
+    flush_end: Option<Lsn>,
 }
 
-/// The present flush.
-#[derive(Debug)]
-struct Flush {
-    /// It writes what each key had at this position.
-    end: Lsn,
-    /// All keys up to this one were taken for a feed.
-    taken: Option<(Slot, Key)>,
+/// The changes between two flushes.
+#[derive(Debug, Default)]
+struct Generation {
+    /// A key that is removed has an empty value, which no record has.
+    records: RecordMap<Version>,
+    /// What the key index of the store does not say yet.
+    unindexed: BTreeMap<Key, IndexEntry>,
+    unindexed_bytes: u64,
 }
 
-#[derive(Debug)]
-struct MemEntry {
-    newest: Version,
-    /// What the present flush must write, if a newer version came since it began.
-    for_flush: Option<Box<Version>>,
-}
-
-/// What a log entry says of a key.
-#[derive(Clone, Debug)]
+/// What a log entry says of a key, beside its value.
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Version {
     pub(super) lsn: Lsn,
     /// The hash of what the store has, or will have when this version is written there.
     pub(super) old: RecordHash,
-    /// `None` if the key is removed.
-    pub(super) value: Option<StoredValue>,
     /// See [`Replacement::state`].
     pub(super) state: Option<KeyState>,
 }
 
-impl Version {
-    pub(super) fn hash(&self) -> RecordHash {
-        self.value.as_ref().map_or(RecordHash(0), StoredValue::hash)
-    }
-
-    /// This version goes to the store instead of `before`, which never gets there.
-    fn in_place_of(&mut self, before: &Version) {
-        self.old = before.old;
-        if self.value.is_some() {
-            self.state = self.state.or(before.state);
-        }
-    }
-
-    fn bytes(&self, key_len: usize) -> u64 {
-        let value = self.value.as_ref().map_or(0, |value| value.as_bytes().len());
-        (2 * key_len + value) as u64 + ENTRY_OVERHEAD
-    }
-}
-
 impl Memtable {
     pub(super) fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.active.records.is_empty() && !self.is_flushing()
     }
 
     /// Approximate memory in bytes.
     pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+        [&self.active, &self.frozen].iter().map(|part| part.records.bytes() + part.unindexed_bytes).sum()
     }
 
     /// Whether a flush has begun and is not complete.
     pub(super) fn is_flushing(&self) -> bool {
-        self.flush.is_some()
+        self.flush_end.is_some()
     }
 
-    /// The newest version of a key.
-    pub(super) fn get(&self, slot: Slot, key: &Bytes) -> Option<&Version> {
-        self.entries.get(&(slot, Key::from_slice(key))).map(|entry| &entry.newest)
+    /// The position of the newest entry of a key, and its stored value unless the key is removed.
+    pub(super) fn get(&self, slot: Slot, key: &[u8]) -> Option<(Lsn, Option<&[u8]>)> {
+        let (record, version) =
+            self.active.records.get(slot, key).or_else(|| self.frozen.records.get(slot, key))?;
+        Some((version.lsn, value_of(record)))
     }
 
-    /// The newest version of each key of a slot behind `after`, in order.
-    pub(super) fn page(&self, slot: Slot, after: Option<&Bytes>) -> impl Iterator<Item = (&[u8], &Version)> {
-        let begin = match after {
-            Some(after) => Bound::Excluded((slot, Key::from_slice(after))),
-            None => Bound::Included((slot, Key::new())),
-        };
-        let entries =
-            self.entries.range((begin, Bound::Unbounded)).take_while(move |((of, _), _)| *of == slot);
-        entries.map(|((_, key), entry)| (&key[..], &entry.newest))
+    /// The first keys of a slot behind `after`, in order, each with the hash of its newest record unless it is removed.
+    pub(super) fn page(
+        &self,
+        slot: Slot,
+        after: Option<&Bytes>,
+        keys_max: usize,
+    ) -> impl Iterator<Item = (&[u8], Option<RecordHash>)> {
+        let (active, frozen) = (&self.active.records, &self.frozen.records);
+        let unchanged = frozen.unordered(slot).filter(|(record, _)| active.get(slot, record.key()).is_none());
+        let newest = active.unordered(slot).chain(unchanged);
+        let behind = newest.filter(|(record, _)| after.is_none_or(|after| record.key() > &after[..]));
+        first_by_key(behind, keys_max)
+            .into_iter()
+            .map(|(record, _)| (record.key(), value_of(record).map(claimed_hash)))
     }
 
     /// What the key index of the store does not say yet of the keys from `from` on, in order.
-    pub(super) fn unindexed(&self, from: &Bytes) -> impl Iterator<Item = (&[u8], &(Lsn, Option<KeyState>))> {
-        self.unindexed.range(Key::from_slice(from)..).map(|(key, state)| (&key[..], state))
+    pub(super) fn unindexed(&self, from: &Bytes) -> impl Iterator<Item = (&[u8], &IndexEntry)> {
+        let [mut newer, mut older] =
+            [&self.active, &self.frozen].map(|part| part.unindexed.range(Key::from_slice(from)..).peekable());
+        std::iter::from_fn(move || {
+            let before_newer = older.next_if(|(old, _)| newer.peek().is_none_or(|(new, _)| old < new));
+            let (key, entry) = before_newer.or_else(|| newer.next())?;
+            older.next_if(|(old, _)| *old == key);
+            Some((&key[..], entry))
+        })
     }
 
-    /// Adds a version that is newer than all others.
-    pub(super) fn insert(&mut self, slot: Slot, key: &[u8], new: Version) {
-        let key = Key::from_slice(key);
-        if new.state.is_some() || new.value.is_none() {
-            self.unindexed.insert(key.clone(), (new.lsn, new.state));
+    /// Adds a version that is newer than all others. Without a value the key is removed. Returns whether it replaces one
+    /// that no flush has frozen.
+    pub(super) fn insert(
+        &mut self,
+        slot: Slot,
+        key: &[u8],
+        value: Option<&StoredValue>,
+        new: Version,
+    ) -> bool {
+        #[cfg(test)]
+        if planted::is(Planted::FlushForgetsReplaced) {
+            self.frozen.records.remove(slot, key);
         }
-        self.bytes += new.bytes(key.len());
-        match self.entries.entry((slot, key)) {
-            MapEntry::Vacant(place) => {
-                place.insert(MemEntry { newest: new, for_flush: None });
-            }
-            MapEntry::Occupied(mut place) => {
-                let flush = self.flush.as_ref().filter(|flush| place.get().newest.lsn <= flush.end);
-                let is_taken = flush.is_some_and(|flush| flush.taken.as_ref() >= Some(place.key()));
-                #[cfg(test)]
-                let is_taken = is_taken || planted::is(Planted::FlushForgetsReplaced);
-                let key_len = place.key().1.len();
-                let entry = place.get_mut();
-                let before = std::mem::replace(&mut entry.newest, new);
-                if flush.is_some() && !is_taken {
-                    entry.for_flush = Some(Box::new(before));
-                    return;
-                }
-                self.bytes -= before.bytes(key_len);
-                if flush.is_none() {
-                    entry.newest.in_place_of(&before);
-                }
-            }
+        let Generation { records, unindexed, unindexed_bytes } = &mut self.active;
+        if (new.state.is_some() || value.is_none())
+            && unindexed.insert(Key::from_slice(key), (new.lsn, new.state)).is_none()
+        {
+            *unindexed_bytes += key.len() as u64 + INDEX_ENTRY_OVERHEAD;
         }
+        let bytes = value.map_or(&[][..], |value| value.as_bytes());
+        // The new version goes to the store instead of the former one, which never gets there.
+        let is_replaced = records.update(slot, key, |record, version| {
+            record.set_value(bytes);
+            version.lsn = new.lsn;
+            version.state = value.and(new.state.or(version.state));
+        });
+        if !is_replaced {
+            records.insert(slot, KeyValue::new(key, bytes), new);
+        }
+        is_replaced
     }
 
     /// Begins a flush of everything up to `last`, unless one is under way. Returns its end; `None` if there is nothing
     /// to write.
     pub(super) fn begin_flush(&mut self, last: Lsn) -> Option<Lsn> {
-        if self.flush.is_none() && !self.entries.is_empty() {
-            self.flush = Some(Flush { end: last, taken: None });
+        if !self.is_flushing() && !self.is_empty() {
+            std::mem::swap(&mut self.active, &mut self.frozen);
+            self.flush_end = Some(last);
         }
-        self.flush.as_ref().map(|flush| flush.end)
+        self.flush_end
     }
 
     /// The next part of the flush, of at most `entries_max` keys, and whether it is the last one.
-    pub(super) fn take(&mut self, entries_max: usize) -> (Vec<Replacement>, bool) {
-        let Some(flush) = &mut self.flush else { return (Vec::new(), true) };
-        let end = flush.end;
-        let begin = flush.taken.clone().map_or(Bound::Unbounded, Bound::Excluded);
-        let entries = self.entries.range_mut((begin, Bound::Unbounded));
-        let mut entries =
-            entries.filter(|(_, entry)| entry.newest.lsn <= end || entry.for_flush.is_some()).peekable();
-        let (mut batch, mut batch_bytes) = (Vec::new(), 0);
+    pub(super) fn next_batch(&self, entries_max: usize) -> (Vec<Replacement>, bool) {
+        let records = &self.frozen.records;
+        let of_slot = |slot| {
+            let first = first_by_key(records.unordered(slot), entries_max.saturating_add(1));
+            first.into_iter().map(move |(record, version)| (slot, record, version.state))
+        };
+        let mut rest = records.slots(..).flat_map(of_slot);
+        let (mut batch, mut key_bytes, mut value_bytes) = (Vec::new(), 0, 0);
         while batch.len() < entries_max
-            && batch_bytes < FEED_BYTES_MAX
-            && let Some(((slot, key), entry)) = entries.next()
+            && key_bytes + value_bytes < FEED_BYTES_MAX
+            && let Some(next @ (_, record, _)) = rest.next()
         {
-            let version = match entry.for_flush.take() {
-                Some(version) => {
-                    self.bytes -= version.bytes(key.len());
-                    *version
-                }
-                None => entry.newest.clone(),
-            };
-            batch_bytes += version.bytes(key.len());
-            flush.taken = Some((*slot, key.clone()));
-            let Version { value, state, .. } = version;
-            batch.push(Replacement { slot: *slot, key: Bytes::copy_from_slice(key), value, state });
+            key_bytes += record.key().len();
+            value_bytes += record.value().len();
+            batch.push(next);
         }
-        let is_last = entries.peek().is_none();
-        (batch, is_last)
+        // Keys have their own buffer, since they are kept for the key index.
+        let (mut keys, mut values) =
+            (BytesMut::with_capacity(key_bytes), BytesMut::with_capacity(value_bytes));
+        let batch = batch.into_iter().map(|(slot, record, state)| {
+            let value = value_of(record).map(|value| copy_into(&mut values, value).into());
+            Replacement { slot, key: copy_into(&mut keys, record.key()), value, state }
+        });
+        (batch.collect(), rest.next().is_none())
     }
 
-    /// The store has what was taken last. Calls `keep` for each value that leaves the memtable.
+    /// The store has this batch. Calls `keep` for each record that is still the newest of its key.
     pub(super) fn remove_fed(
         &mut self,
-        batch: Vec<Replacement>,
+        batch: &[Replacement],
         is_last: bool,
-        mut keep: impl FnMut(Slot, &[u8], &StoredValue),
+        mut keep: impl FnMut(Slot, KeyValue),
     ) {
-        let Some(end) = self.flush.as_ref().map(|flush| flush.end) else { return };
         for Replacement { slot, key, value, .. } in batch {
-            let key = Key::from_slice(&key);
-            if let MapEntry::Occupied(place) = self.entries.entry((slot, key))
-                && place.get().newest.lsn <= end
+            if let Some((record, _)) = self.frozen.records.remove(*slot, key)
+                && value.is_some()
+                && self.active.records.get(*slot, key).is_none()
             {
-                let ((_, key), entry) = place.remove_entry();
-                self.bytes -= entry.newest.bytes(key.len());
-                if let Some(value) = value {
-                    keep(slot, &key, &value);
-                }
+                keep(*slot, record);
             }
         }
         if is_last {
-            self.flush = None;
-            // Few entries stay, so a new map is quicker than removing the others.
-            let unindexed = std::mem::take(&mut self.unindexed).into_iter();
-            self.unindexed = unindexed.filter(|(_, (lsn, _))| *lsn > end).collect();
+            self.flush_end = None;
+            (self.frozen.unindexed, self.frozen.unindexed_bytes) = (BTreeMap::new(), 0);
         }
     }
 
     /// Takes what the store does not have yet out of the sums of all records. What is left are the sums of the store.
     pub(super) fn exclude_from(&self, sums: &mut Sums, first: Slot, last: Slot) {
-        let entries = self.entries.range((first, Key::new())..).take_while(|((slot, _), _)| *slot <= last);
-        for ((slot, _), entry) in entries {
-            for version in std::iter::once(&entry.newest).chain(entry.for_flush.as_deref()) {
-                sums.change(*slot, version.hash(), version.old);
+        for Generation { records, .. } in [&self.active, &self.frozen] {
+            for slot in records.slots(first..).take_while(|slot| *slot <= last) {
+                for (record, version) in records.unordered(slot) {
+                    sums.change(slot, claimed_hash(record.value()), version.old);
+                }
             }
         }
     }
 
     /// Corrects what is assumed of the store's records of one slot. `stored` has the hash of each readable one.
     pub(super) fn correct_old(&mut self, slot: Slot, stored: &BTreeMap<Bytes, Option<RecordHash>>) {
-        let entries = self.entries.range_mut((slot, Key::new())..);
-        for ((_, key), entry) in entries.take_while(|((of, _), _)| *of == slot) {
-            let first = entry.for_flush.as_deref_mut().unwrap_or(&mut entry.newest);
-            first.old = stored.get(&key[..]).copied().flatten().unwrap_or_default();
+        let keys: Vec<Key> = self.page(slot, None, usize::MAX).map(|(key, _)| key.into()).collect();
+        for key in keys {
+            let old = stored.get(&key[..]).copied().flatten().unwrap_or_default();
+            if !self.frozen.records.update(slot, &key, |_, version| version.old = old) {
+                self.active.records.update(slot, &key, |_, version| version.old = old);
+            }
         }
     }
+}
+
+/// `None` if the key is removed.
+fn value_of(record: &KeyValue) -> Option<&[u8]> {
+    Some(record.value()).filter(|value| !value.is_empty())
+}
+
+fn copy_into(buffer: &mut BytesMut, bytes: &[u8]) -> Bytes {
+    buffer.extend_from_slice(bytes);
+    buffer.split().freeze()
 }

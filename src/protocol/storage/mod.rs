@@ -16,6 +16,8 @@ mod key_filter;
 pub mod log;
 mod memtable;
 pub mod op;
+mod record_map;
+mod slot_map;
 pub mod store;
 pub mod sums;
 pub mod suspect_slots;

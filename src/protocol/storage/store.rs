@@ -84,7 +84,8 @@ impl StoredValue {
     }
 }
 
-fn claimed_hash(value: &[u8]) -> RecordHash {
+/// See [`StoredValue::hash`].
+pub(super) fn claimed_hash(value: &[u8]) -> RecordHash {
     let bytes = value.get(1..PREFIX).and_then(|bytes| <[u8; 16]>::try_from(bytes).ok());
     RecordHash(bytes.map_or(0, u128::from_le_bytes))
 }

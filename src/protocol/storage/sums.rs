@@ -1,10 +1,11 @@
 //! Count and content hash of the records in each slot, 24 bytes per slot.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::slot_map::SlotMap;
 use crate::protocol::causality::RecordHash;
 use crate::protocol::ring::slot::Slot;
 
@@ -34,45 +35,43 @@ impl SlotSum {
 /// changes nothing there.
 ///
 /// Empty slots are not in the map, so that a pass over all slots costs as much as there are slots with records.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct Sums(BTreeMap<Slot, SlotSum>);
+#[derive(Clone, Default)]
+pub struct Sums(SlotMap<SlotSum>);
 
 impl Sums {
     /// Applies the change of one record from the hash `old` to `new`; zero stands for no record.
     pub fn change(&mut self, slot: Slot, old: RecordHash, new: RecordHash) {
-        let at = self.0.entry(slot).or_default();
+        let at = self.0.get_or_insert_default(slot);
         at.count = at.count.wrapping_add(u64::from(new.0 != 0)).wrapping_sub(u64::from(old.0 != 0));
         at.sum = at.sum.wrapping_add(new.0).wrapping_sub(old.0);
         if *at == SlotSum::default() {
-            self.0.remove(&slot);
+            self.0.remove(slot);
         }
     }
 
     /// Replaces the sum of one slot.
     pub fn set(&mut self, slot: Slot, sum: SlotSum) {
         if sum == SlotSum::default() {
-            self.0.remove(&slot);
+            self.0.remove(slot);
         } else {
-            self.0.insert(slot, sum);
+            *self.0.get_or_insert_default(slot) = sum;
         }
     }
 
     /// The sum of one slot.
     #[must_use]
     pub fn get(&self, slot: Slot) -> SlotSum {
-        self.0.get(&slot).copied().unwrap_or_default()
+        self.0.get(slot).copied().unwrap_or_default()
     }
 
     /// The slots from `first` to `last`, both included, that are not empty, in order.
     pub fn within(&self, first: Slot, last: Slot) -> impl Iterator<Item = (Slot, SlotSum)> + '_ {
-        // `BTreeMap::range` panics if the range ends before it begins.
-        let range = (first <= last).then(|| self.0.range(first..=last));
-        range.into_iter().flatten().map(|(slot, sum)| (*slot, *sum))
+        self.0.range(first..).take_while(move |(slot, _)| *slot <= last).map(|(slot, sum)| (slot, *sum))
     }
 
     /// All slots that are not empty, in order.
     pub fn iter(&self) -> impl Iterator<Item = (Slot, SlotSum)> + '_ {
-        self.0.iter().map(|(slot, sum)| (*slot, *sum))
+        self.0.range(..).map(|(slot, sum)| (slot, *sum))
     }
 
     /// The slots from `first` to `last`, both included.
@@ -84,10 +83,18 @@ impl Sums {
     /// The slots that differ between the two, in order.
     #[must_use]
     pub fn differing(&self, other: &Sums) -> Vec<Slot> {
-        let slots: BTreeSet<Slot> = self.0.keys().chain(other.0.keys()).copied().collect();
+        let slots: BTreeSet<Slot> = self.iter().chain(other.iter()).map(|(slot, _)| slot).collect();
         slots.into_iter().filter(|slot| self.get(*slot) != other.get(*slot)).collect()
     }
 }
+
+impl PartialEq for Sums {
+    fn eq(&self, other: &Sums) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
+
+impl Eq for Sums {}
 
 impl FromIterator<(Slot, SlotSum)> for Sums {
     fn from_iter<I: IntoIterator<Item = (Slot, SlotSum)>>(sums: I) -> Sums {

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::super::key_filter::fingerprint;
 use super::super::log::Entry;
 use super::super::op::{DamageKind, Lsn};
+use super::super::record_map::KeyValue;
 use super::super::store::{Store, StoreError};
 use super::super::sums::{SlotSum, Sums};
 use super::{Engine, Version};
@@ -13,6 +15,24 @@ use crate::protocol::causality::RecordHash;
 #[cfg(test)]
 use crate::protocol::planted::{self, Planted};
 use crate::protocol::ring::slot::Slot;
+
+/// What a slot really holds.
+#[derive(Default)]
+struct Contents {
+    /// Of the readable records.
+    sum: SlotSum,
+    /// Of their keys.
+    fingerprints: Vec<u16>,
+    /// The keys of the other records.
+    damaged: Vec<Bytes>,
+}
+
+impl Contents {
+    fn add(&mut self, key: &[u8], hash: RecordHash) {
+        self.sum = self.sum.with(hash);
+        self.fingerprints.push(fingerprint(key));
+    }
+}
 
 impl<S: Store> Engine<S> {
     /// Compares the records of a slot with its sum, once per start and slot, and returns what is wrong. To be called
@@ -29,37 +49,36 @@ impl<S: Store> Engine<S> {
         if planted::is(Planted::LostAsAbsent) {
             return Ok(None);
         }
-        let contents = self.contents(slot)?;
-        let damage =
-            match contents.values().try_fold(SlotSum::default(), |sum, hash| Some(sum.with((*hash)?))) {
-                Some(sum) => (sum != self.sums.get(slot)).then_some(DamageKind::Mismatch),
-                None => Some(DamageKind::Damaged),
-            };
-        match damage {
-            Some(_) => contents.keys().for_each(|key| self.cache.remove(slot, key)),
-            None => self.key_filter.set_slot(slot, contents.keys().map(|key| &key[..])),
+        let Contents { sum, fingerprints, damaged } = self.contents(slot)?;
+        if damaged.is_empty() && sum == self.sums.get(slot) {
+            self.key_filter.set_slot(slot, fingerprints);
+            return Ok(None);
         }
-        Ok(damage)
+        self.cache.remove_slot(slot);
+        Ok(Some(if damaged.is_empty() { DamageKind::Mismatch } else { DamageKind::Damaged }))
     }
 
-    /// The hash of each record of a slot, from the memtable, else from the store; `None` for a damaged record. Fills free
-    /// room in the cache with what it reads, so that a node is warm soon after a start.
-    fn contents(&mut self, slot: Slot) -> Result<BTreeMap<Bytes, Option<RecordHash>>, StoreError> {
-        let (mut contents, cache_bytes_max) = (BTreeMap::new(), self.cache_bytes_max());
+    /// The records of a slot, from the memtable, else from the store. Fills free room in the cache with what it reads, so that
+    /// a node is warm soon after a start.
+    fn contents(&mut self, slot: Slot) -> Result<Contents, StoreError> {
+        let (mut contents, cache_bytes_max) = (Contents::default(), self.cache_bytes_max());
         self.store.scan(slot, slot, &mut |_, key, value| {
-            let hash = value.check(key).ok();
-            if hash.is_some() && self.cache.bytes() < cache_bytes_max {
-                self.cache.insert(slot, key, value);
+            if self.memtable.get(slot, key).is_some() {
+                return;
             }
-            contents.insert(Bytes::copy_from_slice(key), hash);
+            let Ok(hash) = value.check(key) else {
+                return contents.damaged.push(Bytes::copy_from_slice(key));
+            };
+            contents.add(key, hash);
+            if self.cache.bytes() < cache_bytes_max {
+                self.cache.insert(slot, KeyValue::new(key, value.as_bytes()));
+            }
         })?;
         // The memtable's values came from requests or from the log, which has checksums of its own.
-        for (key, newest) in self.memtable.page(slot, None) {
-            self.cache.remove(slot, key);
-            match &newest.value {
-                Some(value) => contents.insert(Bytes::copy_from_slice(key), Some(value.hash())),
-                None => contents.remove(key),
-            };
+        for (key, hash) in self.memtable.page(slot, None, usize::MAX) {
+            if let Some(hash) = hash {
+                contents.add(key, hash);
+            }
         }
         Ok(contents)
     }
@@ -79,17 +98,13 @@ impl<S: Store> Engine<S> {
             stored.insert(Bytes::copy_from_slice(key), value.check(key).ok());
         })?;
         self.memtable.correct_old(slot, &stored);
-        let (mut sum, mut dropped) = (SlotSum::default(), 0);
-        for (key, hash) in self.contents(slot)? {
-            if let Some(hash) = hash {
-                sum = sum.with(hash);
-                continue;
-            }
+        let Contents { sum, damaged, .. } = self.contents(slot)?;
+        let dropped = damaged.len() as u64;
+        for key in damaged {
             // An unreadable value was not counted above, whatever hash it claims to have.
             let old = RecordHash(0);
             let lsn = self.log(&Entry::Removed { slot, key: key.clone(), old });
-            self.count_and_keep(slot, key, Version { lsn, old, value: None, state: None });
-            dropped += 1;
+            self.count_and_keep(slot, &key, None, Version { lsn, old, state: None });
         }
         if dropped > 0 || sum != self.sums.get(slot) {
             self.sums.set(slot, sum);

@@ -41,7 +41,7 @@ impl<S: Store> Engine<S> {
         let (mut found, mut bytes) = (Vec::new(), 0);
         let Some(mut replaced) = self.history.replaced_since(at, &keys) else { return Ok(found) };
         for key in keys {
-            let record = match replaced.remove(&key) {
+            let record = match replaced.remove(&key[..]) {
                 Some(record) => record,
                 None => match self.current(Slot::of_key(&key), &key)?.stored {
                     Stored::Present(record) => record,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::super::op::{KeyPage, KeyRange, Lsn, Page};
-use super::super::store::{Store, StoreError, StoredValue};
+use super::super::store::{Store, StoreError};
 use super::Engine;
 use crate::protocol::causality::{KeyState, RecordHash};
 use crate::protocol::ring::slot::Slot;
@@ -39,8 +39,7 @@ impl<S: Store> Engine<S> {
             }
             goes_on
         })?;
-        let newest = self.memtable.page(slot, after);
-        let waiting = newest.map(|(key, newest)| (key, newest.value.as_ref().map(StoredValue::hash)));
+        let waiting = self.memtable.page(slot, after, keys_max.saturating_add(1));
         let (entries, next) = lay_over((found, until), waiting, keys_max);
         Ok(Page { entries, next })
     }

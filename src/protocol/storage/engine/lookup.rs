@@ -4,8 +4,9 @@ use bytes::Bytes;
 
 use super::super::cache::RecordCache;
 use super::super::op::{Lsn, Stored};
+use super::super::record_map::KeyValue;
 use super::super::store::{Damaged, Store, StoreError, StoredValue};
-use super::{Engine, Version};
+use super::Engine;
 use crate::protocol::causality::{Record, RecordHash};
 use crate::protocol::ring::slot::Slot;
 
@@ -57,7 +58,7 @@ impl<S: Store> Engine<S> {
     /// The newest record of a key, durable or not, for observers. It passes the cache by, and does not act on damage.
     pub fn peek(&self, slot: Slot, key: &Bytes) -> Result<Option<StoredValue>, StoreError> {
         match self.memtable.get(slot, key) {
-            Some(version) => Ok(version.value.clone()),
+            Some((_, value)) => Ok(value.map(|value| Bytes::copy_from_slice(value).into())),
             None => self.store.get(slot, key),
         }
     }
@@ -78,7 +79,7 @@ impl<S: Store> Engine<S> {
         let value = self.store.get(slot, key)?;
         let current = Current::from_store(key, value.as_ref());
         if let (Some(value), Stored::Present(_)) = (value, &current.stored) {
-            self.cache.insert(slot, key, &value);
+            self.cache.insert(slot, KeyValue::new(key, value.as_bytes()));
             self.cache.shrink_to(self.cache_bytes_max());
         }
         Ok(current)
@@ -86,11 +87,8 @@ impl<S: Store> Engine<S> {
 
     /// `None` if only the store can tell.
     fn in_memory(&self, slot: Slot, key: &Bytes) -> Option<Current> {
-        if let Some(Version { lsn, value, .. }) = self.memtable.get(slot, key) {
-            return Some(Current::new(
-                *lsn,
-                value.as_ref().map(|value| StoredValue::open_trusted(value.as_bytes())),
-            ));
+        if let Some((lsn, value)) = self.memtable.get(slot, key) {
+            return Some(Current::new(lsn, value.map(StoredValue::open_trusted)));
         }
         let cached = self.cache.get(slot, key).map(StoredValue::open_trusted);
         (cached.is_some() || self.key_filter.excludes(slot, key)).then(|| Current::new(Lsn(0), cached))

@@ -1,0 +1,167 @@
+//! Records in memory by slot and key: what memtable and record cache are made of.
+//!
+//! Each slot has a hash table of its own, so no growth rehashes more than a slot. The hasher is random, since clients choose the
+//! keys. Whatever depends on the order of records sorts them first, so the engine stays deterministic.
+
+use std::hash::{BuildHasher, RandomState};
+use std::ops::RangeBounds;
+use std::sync::LazyLock;
+
+use hashbrown::HashTable;
+
+use super::slot_map::SlotMap;
+use crate::protocol::ring::slot::Slot;
+
+/// A key and its stored value, in one allocation: the comparison of the key brings the value into the processor's cache.
+#[derive(Debug)]
+pub(super) struct KeyValue {
+    bytes: Box<[u8]>,
+    key_len: u32,
+    /// Kept so that a table grows without reading keys.
+    key_hash: u32,
+}
+
+impl KeyValue {
+    pub(super) fn new(key: &[u8], value: &[u8]) -> KeyValue {
+        // A key fits into a frame, so its length has less than 32 bits.
+        KeyValue { bytes: [key, value].concat().into(), key_len: key.len() as u32, key_hash: hash_of(key) }
+    }
+
+    pub(super) fn key(&self) -> &[u8] {
+        &self.bytes[..self.key_len as usize]
+    }
+
+    pub(super) fn value(&self) -> &[u8] {
+        &self.bytes[self.key_len as usize..]
+    }
+
+    /// Keeps the allocation if the allocator can: an update has just read that memory, and any other would be cold.
+    pub(super) fn set_value(&mut self, value: &[u8]) {
+        let mut bytes = std::mem::take(&mut self.bytes).into_vec();
+        bytes.truncate(self.key_len as usize);
+        bytes.reserve_exact(value.len());
+        bytes.extend_from_slice(value);
+        self.bytes = bytes.into();
+    }
+}
+
+/// Records, each with a `T`.
+#[derive(Debug)]
+pub(super) struct RecordMap<T> {
+    /// No table is empty.
+    slots: SlotMap<HashTable<(KeyValue, T)>>,
+    bytes: u64,
+}
+
+impl<T> Default for RecordMap<T> {
+    fn default() -> RecordMap<T> {
+        RecordMap { slots: SlotMap::default(), bytes: 0 }
+    }
+}
+
+impl<T> RecordMap<T> {
+    pub(super) fn is_empty(&self) -> bool {
+        self.bytes == 0
+    }
+
+    /// Approximate memory in bytes.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Approximate memory of one record in bytes: tables may be half empty.
+    pub(super) fn bytes_of(record: &KeyValue) -> u64 {
+        (record.bytes.len() + 2 * size_of::<(KeyValue, T)>()) as u64
+    }
+
+    pub(super) fn get(&self, slot: Slot, key: &[u8]) -> Option<&(KeyValue, T)> {
+        self.slots.get(slot)?.find(widen(hash_of(key)), |(record, _)| record.key() == key)
+    }
+
+    /// Changes the record of a key. Returns whether there is one.
+    pub(super) fn update(
+        &mut self,
+        slot: Slot,
+        key: &[u8],
+        change: impl FnOnce(&mut KeyValue, &mut T),
+    ) -> bool {
+        let table = self.slots.get_mut(slot);
+        let found =
+            table.and_then(|table| table.find_mut(widen(hash_of(key)), |(record, _)| record.key() == key));
+        let Some((record, extra)) = found else { return false };
+        self.bytes -= Self::bytes_of(record);
+        change(record, extra);
+        self.bytes += Self::bytes_of(record);
+        true
+    }
+
+    /// Adds a record, or replaces that of its key.
+    pub(super) fn insert(&mut self, slot: Slot, new: KeyValue, extra: T) {
+        self.bytes += Self::bytes_of(&new);
+        let (table, hash) = (self.slots.get_or_insert_default(slot), widen(new.key_hash));
+        if let Some(old) = table.find_mut(hash, |(record, _)| record.key() == new.key()) {
+            self.bytes -= Self::bytes_of(&old.0);
+            *old = (new, extra);
+        } else {
+            table.insert_unique(hash, (new, extra), |(record, _)| widen(record.key_hash));
+        }
+    }
+
+    pub(super) fn remove(&mut self, slot: Slot, key: &[u8]) -> Option<(KeyValue, T)> {
+        let table = self.slots.get_mut(slot)?;
+        let (removed, _) =
+            table.find_entry(widen(hash_of(key)), |(record, _)| record.key() == key).ok()?.remove();
+        if table.is_empty() {
+            self.slots.remove(slot);
+        }
+        self.bytes -= Self::bytes_of(&removed.0);
+        Some(removed)
+    }
+
+    /// Removes the records of a slot for which `keep` is false. It is called in no particular order.
+    pub(super) fn retain(&mut self, slot: Slot, mut keep: impl FnMut(&KeyValue, &mut T) -> bool) {
+        let Some(table) = self.slots.get_mut(slot) else { return };
+        for (removed, _) in table.extract_if(|(record, extra)| !keep(record, extra)) {
+            self.bytes -= Self::bytes_of(&removed);
+        }
+        table.shrink_to_fit(|(record, _)| widen(record.key_hash));
+        if table.is_empty() {
+            self.slots.remove(slot);
+        }
+    }
+
+    /// The slots that have records, in order.
+    pub(super) fn slots(&self, range: impl RangeBounds<Slot>) -> impl Iterator<Item = Slot> {
+        self.slots.range(range).map(|(slot, _)| slot)
+    }
+
+    /// The records of a slot, in no particular order.
+    pub(super) fn unordered(&self, slot: Slot) -> impl Iterator<Item = &(KeyValue, T)> {
+        self.slots.get(slot).into_iter().flatten()
+    }
+}
+
+/// The `count` records with the smallest keys, in order.
+pub(super) fn first_by_key<'a, T>(
+    records: impl Iterator<Item = &'a (KeyValue, T)>,
+    count: usize,
+) -> Vec<&'a (KeyValue, T)> {
+    let mut records: Vec<_> = records.collect();
+    if records.len() > count {
+        records.select_nth_unstable_by_key(count, |(record, _)| record.key());
+        records.truncate(count);
+    }
+    records.sort_unstable_by_key(|(record, _)| record.key());
+    records
+}
+
+/// The same for all maps, so that a record moves between them as it is.
+fn hash_of(key: &[u8]) -> u32 {
+    static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    HASHER.hash_one(key) as u32
+}
+
+/// A table uses both the lowest and the highest bits of a hash.
+fn widen(hash: u32) -> u64 {
+    u64::from(hash) << 32 | u64::from(hash)
+}
