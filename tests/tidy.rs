@@ -257,7 +257,7 @@ fn libraries_stay_where_they_can_be_replaced() {
     let rules: &[(&str, &[&str])] = &[
         ("bincode", &["src/protocol/codec.rs"]),
         ("rmp_serde", &["src/protocol/codec.rs"]),
-        ("sled", &["src/server/disk/sled.rs"]),
+        ("sled", &["src/server/disk/sled.rs", "src/server/disk/sled/"]),
         (
             "async_std",
             &[

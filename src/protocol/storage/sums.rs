@@ -58,6 +58,12 @@ impl Sums {
         }
     }
 
+    /// The number of records in all slots.
+    #[must_use]
+    pub fn records(&self) -> u64 {
+        self.iter().fold(0, |count, (_, sum)| count.wrapping_add(sum.count))
+    }
+
     /// The sum of one slot.
     #[must_use]
     pub fn get(&self, slot: Slot) -> SlotSum {

@@ -37,6 +37,7 @@ impl ServerConfig {
             ("disk.backlog_bytes_max", &disk.backlog_bytes_max),
             ("disk.free_space_floor_bytes", &disk.free_space_floor),
             ("disk.history_bytes", &disk.history_bytes),
+            ("disk.blocks_from_records", &disk.blocks_from_records),
             ("disk.compact_percent", &disk.compact_percent),
             ("disk.compact_floor_bytes", &disk.compact_floor_bytes),
             ("disk.compact_bytes_per_second", &disk.compact_bytes_per_second),

@@ -56,6 +56,8 @@ settings_table! {
         history_bytes: u64,
         /// Size in bytes from which on a record is stored in a file of its own.
         large_record_bytes: u64,
+        /// Number of records from which on the store packs them into blocks.
+        blocks_from_records: u64,
         /// Size of the store, in percent of the live data, above which it is rewritten.
         compact_percent: u64,
         /// Size of the store in bytes below which it is never rewritten.
@@ -308,6 +310,7 @@ impl DiskSettings {
             cache_bytes: self.cache_bytes.unwrap_or(default.cache_bytes),
             history_bytes: self.history_bytes.unwrap_or(default.history_bytes),
             large_record_bytes: self.large_record_bytes.unwrap_or(default.large_record_bytes),
+            blocks_from_records: self.blocks_from_records.unwrap_or(default.blocks_from_records),
             compact_percent: self.compact_percent.unwrap_or(default.compact_percent),
             compact_floor_bytes: self.compact_floor_bytes.unwrap_or(default.compact_floor_bytes),
             compact_bytes_per_second: self

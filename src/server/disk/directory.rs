@@ -37,9 +37,10 @@ use crate::protocol::storage::store::StoreError;
 /// | 4 | commit cdc1ecd | counters |
 /// | 5 | commit 7e37c3f | registers |
 /// | 6 | commit e181c8f | large records in files of their own |
+/// | 7 | commit XXXXXXX | blocks of several records in the store |
 ///
 /// [`DiskRequest::format`]: crate::protocol::storage::op::DiskRequest::format
-const FORMAT: u32 = 6;
+const FORMAT: u32 = 7;
 
 /// How long a start waits for another process to release the directory.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -187,7 +188,7 @@ pub(super) struct Directory {
     pub(super) path: PathBuf,
     pub(super) log: LogId,
     /// The format of what was written so far.
-    format: u32,
+    pub(super) format: u32,
     /// The lock is held while this file is open, and released when the process ends.
     _lock: File,
 }

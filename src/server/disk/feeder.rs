@@ -236,10 +236,10 @@ impl Feeder {
         if !is_last && self.index_entries.len() < INDEX_ENTRIES_MAX {
             return Ok(());
         }
-        let mut states = mem::take(&mut self.index_entries);
-        states.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-        self.store.index(&states)?;
-        self.copy.as_ref().map_or(Ok(()), |copy| copy.store.index(&states))
+        let entries = mem::take(&mut self.index_entries);
+        let states = || entries.iter().map(|(key, state)| (&key[..], Some(*state)));
+        self.store.index(states())?;
+        self.copy.as_ref().map_or(Ok(()), |copy| copy.store.index(states()))
     }
 
     fn verify(
@@ -256,9 +256,11 @@ impl Feeder {
         let slot_count = usize::from(last.get() - first.get()) + 1;
         let (mut found, mut damaged, mut slot_sizes) =
             (Sums::default(), vec![0; slot_count], vec![0; slot_count]);
-        let mut records = Vec::new();
+        let (mut records, has_files) = (Vec::new(), self.large_records.disk_bytes() > 0);
         store.scan(first, last, &mut |slot, key, value| {
-            records.push((slot, value.hash()));
+            if has_files {
+                records.push((slot, value.hash()));
+            }
             let index = slot.index() - first.index();
             slot_sizes[index] += (key.len() + value.as_bytes().len()) as u64;
             match value.check(key) {

@@ -1,12 +1,13 @@
 //! Which job the store thread gets next: feeding, a checkpoint, or maintenance.
 
+use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use super::Disk;
 use super::compaction::NextStep;
 use super::feeder::{FeederJob, StoreSize, WhichStore};
 use super::large_records::{self, is_large};
+use super::{Disk, blocks};
 
 /// Records per feed, at most. Small enough that a checkpoint or a comparison does not wait long.
 /// Tests use fewer, so that a flush takes several feeds.
@@ -102,10 +103,7 @@ impl Disk {
     }
 
     pub(super) fn start_feeder_job(&mut self, job: FeederJob) {
-        if let FeederJob::Feed(feed) = &job
-            && feed.batch.iter().any(|new| is_large(new, self.options.large_record_bytes))
-            && let Err(error) = self.directory.raise_format(large_records::FORMAT)
-        {
+        if let Err(error) = self.raise_format_for(&job) {
             // The next call of the disk returns the failure.
             self.poison(error.to_string());
             return;
@@ -113,6 +111,21 @@ impl Disk {
         self.feeder_busy_since = Some(Instant::now());
         self.feeder_sleeps_until = None;
         self.feeder.send(job);
+    }
+
+    /// Raises the format before the store gets its first large record or its first block.
+    fn raise_format_for(&mut self, job: &FeederJob) -> io::Result<()> {
+        let FeederJob::Feed(feed) = job else { return Ok(()) };
+        if feed.batch.iter().any(|new| is_large(new, self.options.large_record_bytes)) {
+            self.directory.raise_format(large_records::FORMAT)?;
+        }
+        let (threshold, sums) = (self.options.blocks_from_records, self.engine.sums());
+        if self.directory.format < blocks::FORMAT && threshold > 0 && sums.records() >= threshold {
+            self.directory.raise_format(blocks::FORMAT)?;
+            self.engine.store().pack_blocks();
+            tracing::info!(format = blocks::FORMAT, "the store packs its records into blocks from now on");
+        }
+        Ok(())
     }
 
     /// Lets the idle feeder sleep until the next maintenance job is due.

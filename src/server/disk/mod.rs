@@ -15,6 +15,7 @@
 //! record of each key to the store, in batches called *feeds*. It also compares the store with the sums that the
 //! log has for each slot: completely after a start (*verification*), then repeatedly and slowly (*scrub*).
 
+mod blocks;
 mod checkpoint_schedule;
 mod compaction;
 mod directory;
@@ -129,6 +130,9 @@ impl Disk {
         let expected = Expected { low_water, end: scan.end, last_failure: directory.last_failure() };
         let OpenedStore { number, store, is_salvaged } =
             opening::open(&stores, &expected, options.page_cache_bytes())?;
+        if directory.format >= blocks::FORMAT {
+            store.pack_blocks();
+        }
         let must_replay = !scan.entries.is_empty();
         let mut engine = Engine::recover(store.handle(), scan)?;
         let mut suspect_slots = SuspectSlots::default();

@@ -15,15 +15,12 @@ use crate::protocol::ring::slot::Slot;
 use crate::protocol::storage::engine::Engine;
 use crate::protocol::storage::log::Untrusted;
 use crate::protocol::storage::op::{DamageKind, Lsn};
-use crate::protocol::storage::store::{Replacement, Store, StoreError, StoredValue};
+use crate::protocol::storage::store::{Replacement, Store, StoreError};
 
 /// Stores up to this size, in bytes, are inspected completely before they are opened. Of a larger one only the part is
 /// inspected that sled reads when it opens, so that the inspection at most doubles the time of a start. Damage in the
 /// rest is found by a read or the scrub; that stops the node, and the next start copies the readable records.
 const FULL_INSPECTION_BYTES_MAX: u64 = 4 << 30;
-
-/// Bytes per batch that is written to a new store.
-const BATCH_BYTES: usize = 4 << 20;
 
 /// An open store.
 pub(super) struct OpenedStore {
@@ -119,8 +116,7 @@ fn salvage(
 
 /// Copies all readable records. Returns their number.
 fn copy(damaged: &Path, store: &mut SledStore, expected: &Expected) -> Result<u64, OpenError> {
-    let (mut batch, mut batch_bytes, mut records) = (Vec::new(), 0, 0);
-    let mut applied = Lsn(0);
+    let (mut records, mut applied) = (0, Lsn(0));
     sled_files::salvage::<OpenError>(damaged, SEGMENT_BYTES as u64, &mut |store_key, value| {
         if store_key == APPLIED_LSN_KEY {
             applied = value
@@ -129,23 +125,14 @@ fn copy(damaged: &Path, store: &mut SledStore, expected: &Expected) -> Result<u6
                 .map_or(applied, |bytes| applied.max(Lsn(u64::from_be_bytes(bytes))));
             return Ok(());
         }
-        let Some((slot, key)) = store_key.split_first_chunk::<2>() else { return Ok(()) };
-        let Ok(slot) = Slot::new(u16::from_be_bytes(*slot)) else { return Ok(()) };
-        batch_bytes += store_key.len() + value.len();
-        let value = Some(StoredValue::from(Bytes::from(value)));
-        batch.push(Replacement::new(slot, Bytes::copy_from_slice(key), value));
-        records += 1;
-        if batch_bytes >= BATCH_BYTES {
-            store.replace(&batch, Lsn(0))?;
-            (batch, batch_bytes) = (Vec::new(), 0);
-        }
+        records += store.adopt_block(&store_key, &value)? as u64;
         Ok(())
     })?;
     if applied > expected.end {
         return Err(Untrusted::LogBehindStore { end: expected.end, fed: applied }.into());
     }
     // The log is replayed from the low-water mark, even if the damaged store had later entries.
-    store.replace(&batch, expected.low_water)?;
+    store.replace(&[], expected.low_water)?;
     Ok(records)
 }
 

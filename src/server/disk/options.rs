@@ -33,6 +33,9 @@ pub struct DiskOptions {
     pub history_bytes: u64,
     /// Records of this size in bytes, or larger, are stored in files of their own. Default 32 KiB; zero: none are.
     pub large_record_bytes: u64,
+    /// Once the node has had this many records, the store packs them into blocks, which earlier versions cannot read. Default
+    /// 50,000; zero: it does not begin to.
+    pub blocks_from_records: u64,
     /// The store is compacted when its size on disk exceeds this percentage of the live data. Default 300; zero
     /// disables compaction.
     pub compact_percent: u64,
@@ -74,6 +77,7 @@ impl Default for DiskOptions {
             cache_bytes: 256 << 20,
             history_bytes: HISTORY_BYTES,
             large_record_bytes: 32 << 10,
+            blocks_from_records: 50_000,
             compact_percent: 300,
             compact_floor_bytes: 64 << 20,
             compact_bytes_per_second: 16 << 20,

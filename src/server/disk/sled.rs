@@ -1,4 +1,4 @@
-//! The store, implemented on sled 0.34. This is the only file that uses sled, and it works around sled's defects.
+//! The store, implemented on sled 0.34. This is the only module that uses sled, and it works around sled's defects.
 //!
 //! These defects were measured, and are handled here:
 //! * `flush` writes, but never syncs on Linux. A checkpoint syncs the files itself.
@@ -13,6 +13,9 @@
 //! * A truncated file opens without an error, but without its keys. Only comparing the contents detects that; see
 //!   [`sums_of`](crate::protocol::storage::store::sums_of).
 
+mod tree;
+
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::mem;
@@ -20,15 +23,17 @@ use std::ops::Bound;
 use std::os::unix::fs::MetadataExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use sled::{Config, Db, IVec};
+use sled::{Config, Db};
 
+use self::tree::BlockTree;
 use super::OpenError;
+use super::blocks::{self, BLOCK_BYTES, BlockMap, Change};
 use super::large_records;
 use super::log::sync_folder;
 use crate::protocol::causality::KeyState;
@@ -63,8 +68,11 @@ const INDEX_PREFIX: [u8; 2] = [0xff, 0xfe];
 /// Starling lack it. If one of those writes a store with an index, the position stays behind the applied one.
 const INDEXED_LSN_KEY: &[u8] = b"\xff\xffindexed";
 
+/// Entries that are removed together when the key index is built anew.
+const INDEX_REMOVALS_MAX: usize = 1 << 14;
+
 /// A handle to a sled database: one tree with the keys `slot (big-endian) ++ key`, so that a slot is one range. Behind the
-/// slots it has the key index: `0xfffe ++ key`, with one byte for the [`KeyState`].
+/// slots it has the key index: `0xfffe ++ key`, with one byte for the [`KeyState`]. Both are packed into [blocks].
 ///
 /// All handles share the database and its failure. Only one thread may write.
 #[derive(Debug)]
@@ -76,13 +84,17 @@ pub(super) struct SledStore {
     large_folder: PathBuf,
     /// Whether the key index has every key.
     is_indexed: Arc<AtomicBool>,
+    /// Whether the format of the data directory allows blocks of several entries.
+    packs_blocks: Arc<AtomicBool>,
+    /// See [`BlockTree::writes`].
+    writes: Arc<AtomicU64>,
     /// The first failure, after which sled must not be called, and whether it was caused by damaged data.
     failure: Arc<OnceLock<(StoreError, bool)>>,
 }
 
 impl SledStore {
-    /// Sorts after the store keys of all records.
-    pub(super) const KEYS_END: &[u8] = APPLIED_LSN_KEY;
+    /// Sorts after the store keys of all records and of the key index, and before those of the log positions.
+    pub(super) const KEYS_END: &[u8] = b"\xff\xff";
 
     /// Opens or creates the database in `folder`.
     pub(super) fn open(folder: &Path, cache_bytes: u64) -> Result<SledStore, OpenError> {
@@ -107,6 +119,8 @@ impl SledStore {
                         folder: folder.to_owned(),
                         large_folder: folder.with_file_name(large_records::FOLDER),
                         is_indexed: Arc::default(),
+                        packs_blocks: Arc::default(),
+                        writes: Arc::default(),
                         failure: Arc::default(),
                     };
                     let is_indexed = store.position(INDEXED_LSN_KEY)? >= store.through()?;
@@ -138,6 +152,7 @@ impl SledStore {
         let mut other = SledStore::open(folder, cache_bytes)
             .map_err(|error| self.record_failure(failed(error), false))?;
         other.failure = Arc::clone(&self.failure);
+        other.packs_blocks = Arc::clone(&self.packs_blocks);
         Ok(other)
     }
 
@@ -148,8 +163,15 @@ impl SledStore {
             folder: self.folder.clone(),
             large_folder: self.large_folder.clone(),
             is_indexed: Arc::clone(&self.is_indexed),
+            packs_blocks: Arc::clone(&self.packs_blocks),
+            writes: Arc::clone(&self.writes),
             failure: Arc::clone(&self.failure),
         }
+    }
+
+    /// Packs what is written from now on into blocks, also in copies. The data directory must have [their format](blocks::FORMAT).
+    pub(super) fn pack_blocks(&self) {
+        self.packs_blocks.store(true, Ordering::Relaxed);
     }
 
     /// Prevents all further calls to sled, including the flush on drop. For use when something else has failed and the
@@ -190,21 +212,19 @@ impl SledStore {
         mut report: impl FnMut(&Replacement, Option<&[u8]>),
     ) -> Result<(), StoreError> {
         let is_indexed = self.is_indexed.load(Ordering::Relaxed);
-        self.call(|db| {
-            for new @ Replacement { slot, key, value, state } in batch {
-                if let Some(state) = state {
-                    db.insert(index_key(key), &[u8::from(*state)])?;
-                }
-                let store_key = store_key(*slot, key);
-                let old = match value {
-                    Some(value) => db.insert(store_key, value.as_bytes().as_ref())?,
-                    None => {
-                        db.remove(index_key(key))?;
-                        db.remove(store_key)?
-                    }
-                };
-                report(new, old.as_deref());
+        let of_index = batch.iter().filter(|new| new.state.is_some() || new.value.is_none());
+        self.index(of_index.map(|new| (&new.key[..], new.value.as_ref().and(new.state))))?;
+        let records = BTreeMap::from_iter(batch.iter().map(|new| (store_key(new.slot, &new.key), new)));
+        let changes = records
+            .iter()
+            .map(|(key, new)| (&key[..], new.value.as_ref().map(|value| &value.as_bytes()[..])));
+        let mut unreported = records.iter();
+        self.apply(changes, |old| {
+            if let Some((_, new)) = unreported.next() {
+                report(new, old);
             }
+        })?;
+        self.call(|db| {
             if is_indexed {
                 db.insert(INDEXED_LSN_KEY, &through.0.to_be_bytes())?;
             }
@@ -213,35 +233,45 @@ impl SledStore {
         })
     }
 
-    /// Writes entries of the key index.
-    pub(super) fn index(&self, states: &[(Bytes, KeyState)]) -> Result<(), StoreError> {
-        self.call(|db| {
-            states
-                .iter()
-                .try_for_each(|(key, state)| db.insert(index_key(key), &[u8::from(*state)]).map(drop))
-        })
+    /// Writes entries of the key index, or removes them.
+    pub(super) fn index<'a>(
+        &self,
+        states: impl Iterator<Item = (&'a [u8], Option<KeyState>)>,
+    ) -> Result<(), StoreError> {
+        let entries = BTreeMap::from_iter(states.map(|(key, state)| (index_key(key), state.map(u8::from))));
+        self.apply(
+            entries.iter().map(|(key, state)| (&key[..], state.as_ref().map(std::slice::from_ref))),
+            |_| {},
+        )
     }
 
-    /// Adds the keys of these slots to the key index, if an earlier version of Starling wrote the store. To be called for
-    /// all slots in order; the index is complete with the last one.
+    /// Takes over a block of a damaged database as it is, unless it is unreadable or has no records. Returns the number of its
+    /// records. The key index is built anew when the slots are compared.
+    pub(super) fn adopt_block(&self, last_key: &[u8], block: &[u8]) -> Result<usize, StoreError> {
+        self.is_indexed.store(false, Ordering::Relaxed);
+        let entries = blocks::decode(last_key, block).unwrap_or_default();
+        let records = entries.iter().filter_map(|(key, _)| slot_and_key(key)).count();
+        if records > 0 {
+            self.call(|db| self.tree(db).write(last_key, Some(block)))?;
+        }
+        Ok(records)
+    }
+
+    /// Adds the keys of these slots to the key index, if the store was salvaged, or an earlier version of Starling wrote it.
+    /// To be called for all slots in order; the index is complete with the last one.
     pub(super) fn index_slots(&self, first: Slot, last: Slot) -> Result<(), StoreError> {
         if self.is_indexed.load(Ordering::Relaxed) {
             return Ok(());
         }
         if first.get() == 0 {
             // An earlier version may have removed keys since the index was written.
-            self.call(|db| {
-                for entry in db.range(index_key(&[])..INDEXED_LSN_KEY.to_vec()).keys() {
-                    db.remove(entry?)?;
-                }
-                Ok(())
-            })?;
+            self.clear_index()?;
         }
         let mut states = Vec::new();
         self.scan(first, last, &mut |_, key, value| {
             states.push((Bytes::copy_from_slice(key), value.key_state()))
         })?;
-        self.index(&states)?;
+        self.index(states.iter().map(|(key, state)| (&key[..], Some(*state))))?;
         if last.get() + 1 == SLOTS {
             let through = self.through()?;
             // After a crash, the position must not be there without the entries.
@@ -252,8 +282,58 @@ impl SledStore {
         Ok(())
     }
 
-    fn resolve(&self, slot: Slot, value: IVec) -> sled::Result<StoredValue> {
-        Ok(large_records::resolve(&self.large_folder, slot, Bytes::from_owner(value))?)
+    fn clear_index(&self) -> Result<(), StoreError> {
+        let mut from = Vec::new();
+        loop {
+            let mut keys = Vec::new();
+            self.keys(&from, &mut |key, _| {
+                keys.push(key.to_vec());
+                keys.len() < INDEX_REMOVALS_MAX
+            })?;
+            self.index(keys.iter().map(|key| (&key[..], None)))?;
+            let Some(last) = keys.pop() else { return Ok(()) };
+            from = last;
+        }
+    }
+
+    fn tree<'a>(&'a self, db: &'a Db) -> BlockTree<'a> {
+        BlockTree { db, writes: &self.writes }
+    }
+
+    /// See [`blocks::apply`].
+    fn apply<'a>(
+        &self,
+        changes: impl Iterator<Item = Change<'a>>,
+        report: impl FnMut(Option<&[u8]>),
+    ) -> Result<(), StoreError> {
+        let block_bytes = if self.packs_blocks.load(Ordering::Relaxed) { BLOCK_BYTES } else { 0 };
+        self.call(|db| blocks::apply(&self.tree(db), &Vec::from_iter(changes), block_bytes, report))
+    }
+
+    /// See [`blocks::scan`].
+    fn entries(
+        &self,
+        from: Bound<&[u8]>,
+        visit: impl FnMut(&[u8], Bytes) -> sled::Result<bool>,
+    ) -> Result<(), StoreError> {
+        self.call(|db| blocks::scan(&self.tree(db), from, visit))
+    }
+
+    /// Calls `visit` for the records from a store key on and up to the slot `last`, until it returns false.
+    fn records(
+        &self,
+        from: Bound<&[u8]>,
+        last: Slot,
+        mut visit: impl FnMut(Slot, &[u8], &StoredValue) -> bool,
+    ) -> Result<(), StoreError> {
+        self.entries(from, |store_key, value| match slot_and_key(store_key) {
+            Some((slot, key)) if slot <= last => Ok(visit(slot, key, &self.resolve(slot, value)?)),
+            _ => Ok(false),
+        })
+    }
+
+    fn resolve(&self, slot: Slot, value: Bytes) -> sled::Result<StoredValue> {
+        Ok(large_records::resolve(&self.large_folder, slot, value)?)
     }
 
     /// Makes all changes so far durable.
@@ -282,24 +362,14 @@ impl SledStore {
         after: Option<&[u8]>,
         bytes_max: u64,
     ) -> Result<(u64, Option<Vec<u8>>), StoreError> {
-        let begin = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.to_vec()));
-        let end = Bound::Excluded(APPLIED_LSN_KEY.to_vec());
-        self.call(|db| {
-            let mut bytes = 0;
-            for entry in db.range((begin, end)) {
-                let (store_key, value) = entry?;
-                bytes += (store_key.len() + value.len()) as u64;
-                let last_copied = store_key.to_vec();
-                // An error of either database is returned as an error of this one; they share their failure state.
-                if let Some(copy) = &copy.db {
-                    copy.insert(store_key, value)?;
-                }
-                if bytes >= bytes_max {
-                    return Ok((bytes, Some(last_copied)));
-                }
-            }
-            Ok((bytes, None))
-        })
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        self.entries(after.map_or(Bound::Unbounded, Bound::Excluded), |store_key, value| {
+            bytes += (store_key.len() + value.len()) as u64;
+            entries.push((store_key.to_vec(), value));
+            Ok(bytes < bytes_max)
+        })?;
+        copy.apply(entries.iter().map(|(key, value)| (&key[..], Some(&value[..]))), |_| {})?;
+        Ok((bytes, entries.pop().filter(|_| bytes >= bytes_max).map(|(key, _)| key)))
     }
 
     /// Stores the error if it is the first one. Returns the first error.
@@ -347,7 +417,11 @@ impl SledStore {
 
 impl Store for SledStore {
     fn get(&self, slot: Slot, key: &[u8]) -> Result<Option<StoredValue>, StoreError> {
-        self.call(|db| db.get(store_key(slot, key))?.map(|value| self.resolve(slot, value)).transpose())
+        self.call(|db| {
+            blocks::get(&self.tree(db), &store_key(slot, key))?
+                .map(|value| self.resolve(slot, value))
+                .transpose()
+        })
     }
 
     fn replace(&mut self, batch: &[Replacement], through: Lsn) -> Result<(), StoreError> {
@@ -364,19 +438,9 @@ impl Store for SledStore {
         last: Slot,
         visit: &mut dyn FnMut(Slot, &[u8], &StoredValue),
     ) -> Result<(), StoreError> {
-        let begin = first.get().to_be_bytes();
-        let end = (last.get() + 1).to_be_bytes();
-        self.call(|db| {
-            for entry in db.range(begin..end) {
-                let (store_key, value) = entry?;
-                // All keys in the range begin with a valid slot number, so neither condition fails.
-                if let Some((slot, key)) = store_key.split_first_chunk::<2>()
-                    && let Ok(slot) = Slot::new(u16::from_be_bytes(*slot))
-                {
-                    visit(slot, key, &self.resolve(slot, value)?);
-                }
-            }
-            Ok(())
+        self.records(Bound::Included(&store_key(first, &[])), last, |slot, key, value| {
+            visit(slot, key, value);
+            true
         })
     }
 
@@ -386,34 +450,15 @@ impl Store for SledStore {
         after: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], &StoredValue) -> bool,
     ) -> Result<(), StoreError> {
-        let begin = match after {
-            Some(after) => Bound::Excluded(store_key(slot, after)),
-            None => Bound::Included(store_key(slot, &[])),
-        };
-        let end = Bound::Excluded((slot.get() + 1).to_be_bytes().to_vec());
-        self.call(|db| {
-            for entry in db.range((begin, end)) {
-                let (store_key, value) = entry?;
-                if let Some((_, key)) = store_key.split_first_chunk::<2>()
-                    && !visit(key, &self.resolve(slot, value)?)
-                {
-                    break;
-                }
-            }
-            Ok(())
-        })
+        let begin = store_key(slot, after.unwrap_or_default());
+        let from = if after.is_some() { Bound::Excluded(&begin[..]) } else { Bound::Included(&begin[..]) };
+        self.records(from, slot, |_, key, value| visit(key, value))
     }
 
     fn keys(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], KeyState) -> bool) -> Result<(), StoreError> {
-        self.call(|db| {
-            for entry in db.range(index_key(from)..INDEXED_LSN_KEY.to_vec()) {
-                let (index_key, state) = entry?;
-                let state = state.first().map_or(KeyState::Mixed, |byte| KeyState::from(*byte));
-                if !visit(&index_key[INDEX_PREFIX.len()..], state) {
-                    break;
-                }
-            }
-            Ok(())
+        self.entries(Bound::Included(&index_key(from)), |index_key, state| {
+            let state = state.first().map_or(KeyState::Mixed, |byte| KeyState::from(*byte));
+            Ok(visit(&index_key[INDEX_PREFIX.len()..], state))
         })
     }
 
@@ -436,6 +481,12 @@ fn store_key(slot: Slot, key: &[u8]) -> Vec<u8> {
     store_key.extend_from_slice(&slot.get().to_be_bytes());
     store_key.extend_from_slice(key);
     store_key
+}
+
+/// The inverse of [`store_key`]; `None` for what is no record.
+fn slot_and_key(store_key: &[u8]) -> Option<(Slot, &[u8])> {
+    let (slot, key) = store_key.split_first_chunk()?;
+    Some((Slot::new(u16::from_be_bytes(*slot)).ok()?, key))
 }
 
 fn index_key(key: &[u8]) -> Vec<u8> {

@@ -10,6 +10,7 @@ use crate::protocol::storage::op::{Stored, Ticket};
 use crate::protocol::storage::store::contract::{put, record};
 use crate::protocol::storage::store::{Replacement, Store};
 
+mod blocks;
 mod compaction;
 mod large_records;
 mod suspect_slots;
@@ -26,12 +27,29 @@ fn small_options() -> DiskOptions {
         cache_bytes: 8 << 20,
         free_space_floor: 0,
         compact_percent: 0,
+        // Most tests begin without blocks, and go on with them.
+        blocks_from_records: 100,
         ..DiskOptions::default()
     }
 }
 
 fn open(path: &Path) -> Disk {
     Disk::open(path, small_options(), || {}).unwrap()
+}
+
+fn open_verified(path: &Path) -> Disk {
+    let mut disk = open(path);
+    wait_until(&mut disk, Disk::is_verified);
+    disk
+}
+
+/// A directory that an earlier commit has written.
+fn sample(format: u32) -> tempfile::TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    let sample = format!("{}/tests/golden/directory-format-{format}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    let mut unpack = std::process::Command::new("tar");
+    assert!(unpack.arg("-xzf").arg(sample).arg("-C").arg(folder.path()).status().unwrap().success());
+    folder
 }
 
 fn key(number: u64) -> Bytes {

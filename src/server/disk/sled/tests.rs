@@ -7,10 +7,45 @@ use crate::protocol::storage::store::contract;
 fn sled_store_satisfies_the_store_contract() {
     let folders = tempfile::tempdir().unwrap();
     let count = std::cell::Cell::new(0);
-    contract::check(|| {
-        count.set(count.get() + 1);
-        SledStore::open(&folders.path().join(count.get().to_string()), 8 << 20).unwrap()
-    });
+    for packs_blocks in [false, true] {
+        contract::check(|| {
+            count.set(count.get() + 1);
+            let store = SledStore::open(&folders.path().join(count.get().to_string()), 8 << 20).unwrap();
+            store.packs_blocks.store(packs_blocks, Ordering::Relaxed);
+            store
+        });
+    }
+}
+
+#[test]
+fn scan_misses_no_record_of_blocks_that_are_split_under_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut writer = SledStore::open(folder.path(), 8 << 20).unwrap();
+    writer.pack_blocks();
+    let (reader, slot) = (writer.handle(), contract::slot(1));
+    let record = |number: u16, bytes| {
+        Replacement::new(slot, number.to_be_bytes().to_vec().into(), Some(Bytes::from(vec![1; bytes]).into()))
+    };
+    writer.replace(&Vec::from_iter((0..2_000).map(|number| record(number, 400))), Lsn(1)).unwrap();
+    let mut next = 0_u16;
+    let mut split_ahead = |_, key: &[u8], _: &StoredValue| {
+        assert_eq!(key, next.to_be_bytes());
+        next += 1;
+        writer.replace(&[record((next + 30).min(1_999), 3_000)], Lsn(2)).unwrap();
+    };
+    reader.scan(slot, slot, &mut split_ahead).unwrap();
+    assert_eq!(next, 2_000);
+}
+
+#[test]
+fn unreadable_block_is_damage_and_is_not_salvaged() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = SledStore::open(folder.path(), 8 << 20).unwrap();
+    let (last_key, block) = (store_key(contract::slot(1), b"z"), b"\xfe\x09");
+    assert_eq!(store.adopt_block(&last_key, block), Ok(0));
+    assert_eq!(store.get(contract::slot(1), b"k"), Ok(None));
+    store.call(|db| db.insert(last_key, block)).unwrap();
+    assert!(store.get(contract::slot(1), b"k").is_err() && store.is_damaged());
 }
 
 #[test]

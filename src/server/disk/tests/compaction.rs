@@ -284,14 +284,16 @@ fn nothing_durable_is_lost_to_kill_9_during_compactions() {
     println!("{kills} kills, {compactions} rewritings");
 }
 
+/// The number of keys in the key index.
+pub(super) fn listed(disk: &mut Disk) -> u64 {
+    let (range, mut replies) = (KeyRange { from: Bytes::new(), to: None }, Vec::new());
+    disk.submit(Ticket(3), DiskRequest::ListKeys { range, keys_max: 10_000 }, &mut replies).unwrap();
+    let Some(DiskReply::KeysListed { page: Some(page), .. }) = replies.pop() else { panic!("no page") };
+    page.keys.len() as u64
+}
+
 #[test]
 fn all_keys_are_listed_at_every_step_of_flushes_and_a_compaction() {
-    let listed = |disk: &mut Disk| {
-        let (range, mut replies) = (KeyRange { from: Bytes::new(), to: None }, Vec::new());
-        disk.submit(Ticket(3), DiskRequest::ListKeys { range, keys_max: 10_000 }, &mut replies).unwrap();
-        let Some(DiskReply::KeysListed { page: Some(page), .. }) = replies.pop() else { panic!("no page") };
-        page.keys.len() as u64
-    };
     let folder = tempfile::tempdir().unwrap();
     let (mut disk, mut count, mut removed) = (open(folder.path()), 0, 0);
     compact(&mut disk, |disk| {

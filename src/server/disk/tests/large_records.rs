@@ -31,12 +31,6 @@ fn directory() -> tempfile::TempDir {
     folder
 }
 
-fn open_verified(path: &Path) -> Disk {
-    let mut disk = open(path);
-    wait_until(&mut disk, Disk::is_verified);
-    disk
-}
-
 #[test]
 fn file_goes_when_its_record_is_replaced_or_removed() {
     let folder = directory();
@@ -131,10 +125,7 @@ fn salvaged_and_compacted_stores_keep_their_large_records() {
 /// The sample was written by [`directory`], and is never written again.
 #[test]
 fn sample_of_format_6_opens() {
-    let folder = tempfile::tempdir().unwrap();
-    let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/directory-format-6.tar.gz");
-    let mut unpack = std::process::Command::new("tar");
-    assert!(unpack.arg("-xzf").arg(sample).arg("-C").arg(folder.path()).status().unwrap().success());
+    let folder = sample(6);
     assert!(has(&mut open_verified(folder.path()), 1, &large(1)));
     assert_eq!(files(folder.path()).len(), 1);
 }

@@ -1,0 +1,162 @@
+//! Packs neighbouring entries of an ordered map into *blocks*, since sled takes about as long for 4 KiB as for a few bytes.
+//!
+//! A block is stored under its last key. So a key belongs to the first block at or behind it, and a map without blocks is one
+//! whose blocks all have a single entry: it needs no migration.
+//!
+//! ```text
+//! before a split                    f: [a b d e f]
+//! first write       c: [a b c]      f: [a b d e f]      a and b are shadowed in f
+//! second write      c: [a b c]      f: [d e f]
+//! ```
+//!
+//! sled's atomic batches stop all readers. Instead, writes are ordered so that every key has its old or its new value after
+//! each of them, for readers and after a crash. A crash may leave *shadowed* entries, whose keys belong to an earlier block.
+//! They are never read, and are dropped before their block is split or the one before it is removed.
+
+mod encoding;
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+
+pub(super) use self::encoding::{DamagedBlock, decode};
+use self::encoding::{Entry, encode, partition};
+
+/// The format of a data directory with blocks of several entries.
+pub(super) const FORMAT: u32 = 7;
+
+/// The size from which on a block is split. sled reads up to 16 of them to find one.
+pub(super) const BLOCK_BYTES: u16 = 4 << 10;
+
+/// A key, and its new value unless it is removed.
+pub(super) type Change<'a> = (&'a [u8], Option<&'a [u8]>);
+
+/// An ordered map of blocks with one writer. A crash undoes its last writes only.
+pub(super) trait BlockMap {
+    type Error: From<DamagedBlock>;
+
+    /// The blocks from a key on, with their keys. Each was, at some moment, the first one behind its predecessor.
+    fn blocks(&self, from: Bound<&[u8]>) -> impl Iterator<Item = Result<(Bytes, Bytes), Self::Error>>;
+
+    /// Writes a block, or removes it.
+    fn write(&self, last_key: &[u8], block: Option<&[u8]>) -> Result<(), Self::Error>;
+}
+
+/// The value of a key.
+pub(super) fn get<M: BlockMap>(map: &M, key: &[u8]) -> Result<Option<Bytes>, M::Error> {
+    let mut found = None;
+    scan(map, Bound::Included(key), |first, value| {
+        found = (first == key).then_some(value);
+        Ok(false)
+    })?;
+    Ok(found)
+}
+
+/// Calls `visit` for the entries from a key on, in order, until it returns false.
+pub(super) fn scan<M: BlockMap>(
+    map: &M,
+    from: Bound<&[u8]>,
+    mut visit: impl FnMut(&[u8], Bytes) -> Result<bool, M::Error>,
+) -> Result<(), M::Error> {
+    let mut previous: Option<Bytes> = None;
+    for found in map.blocks(from) {
+        let (last_key, block) = found?;
+        let entries = decode(&last_key, &block)?;
+        for (key, value) in entries_from(&entries, previous.as_deref().map_or(from, Bound::Excluded)) {
+            if !visit(key, block.slice_ref(value))? {
+                return Ok(());
+            }
+        }
+        previous = Some(last_key);
+    }
+    Ok(())
+}
+
+/// Makes changes of distinct keys, which come in order. Calls `report` for each one with the former value. With a
+/// `block_bytes` of zero, every entry is written on its own.
+pub(super) fn apply<M: BlockMap>(
+    map: &M,
+    mut changes: &[Change<'_>],
+    block_bytes: u16,
+    mut report: impl FnMut(Option<&[u8]>),
+) -> Result<(), M::Error> {
+    while let Some(&(first_key, _)) = changes.first() {
+        let Some((last_key, block)) = map.blocks(Bound::Included(first_key)).next().transpose()? else {
+            let entries = merge(&[], changes, &mut report);
+            return partition(&entries, block_bytes).into_iter().try_for_each(|new| write(map, new));
+        };
+        let (of_block, rest) = changes.split_at(changes.partition_point(|(key, _)| *key <= &last_key[..]));
+        changes = rest;
+        let old = decode(&last_key, &block)?;
+        let entries = merge(&old, of_block, &mut report);
+        let keeps_last_key = entries.last().is_some_and(|(key, _)| *key == last_key);
+        let mut blocks = partition(&entries, block_bytes);
+        if blocks.len() > 1 || !keeps_last_key {
+            blocks = partition(unshadowed(map, &entries, first_key)?, block_bytes);
+        }
+        blocks.into_iter().filter(|new| *new != old).try_for_each(|new| write(map, new))?;
+        if !keeps_last_key {
+            remove(map, &last_key)?;
+        }
+    }
+    Ok(())
+}
+
+fn merge<'a>(
+    old: &[Entry<'a>],
+    changes: &[Change<'a>],
+    report: &mut impl FnMut(Option<&[u8]>),
+) -> Vec<Entry<'a>> {
+    let mut merged = Vec::with_capacity(old.len() + changes.len());
+    let mut old = old.iter().copied().peekable();
+    for &(key, value) in changes {
+        merged.extend(std::iter::from_fn(|| old.next_if(|(other, _)| *other < key)));
+        report(old.next_if(|(other, _)| *other == key).map(|(_, value)| value));
+        merged.extend(value.map(|value| (key, value)));
+    }
+    merged.extend(old);
+    merged
+}
+
+/// The entries of a block that no earlier block shadows. `own_key` is known to belong to the block.
+fn unshadowed<'a, 'b, M: BlockMap>(
+    map: &M,
+    mut entries: &'b [Entry<'a>],
+    own_key: &[u8],
+) -> Result<&'b [Entry<'a>], M::Error> {
+    while let Some((key, _)) = entries.first().filter(|(key, _)| *key < own_key)
+        && let Some((last_key, _)) = map.blocks(Bound::Included(key)).next().transpose()?
+        && last_key < own_key
+    {
+        entries = entries_from(entries, Bound::Excluded(&last_key));
+    }
+    Ok(entries)
+}
+
+/// Removes a block. Its keys then belong to the next one, which must not bring old values of them back.
+fn remove<M: BlockMap>(map: &M, last_key: &[u8]) -> Result<(), M::Error> {
+    if let Some((next_key, next)) = map.blocks(Bound::Excluded(last_key)).next().transpose()? {
+        let entries = decode(&next_key, &next)?;
+        let own = entries_from(&entries, Bound::Excluded(last_key));
+        if own.len() < entries.len() {
+            write(map, own)?;
+        }
+    }
+    map.write(last_key, None)
+}
+
+fn write<M: BlockMap>(map: &M, entries: &[Entry<'_>]) -> Result<(), M::Error> {
+    entries.last().map_or(Ok(()), |(last_key, _)| map.write(last_key, Some(&encode(entries))))
+}
+
+fn entries_from<'a, 'b>(entries: &'b [Entry<'a>], from: Bound<&[u8]>) -> &'b [Entry<'a>] {
+    let before = entries.partition_point(|(key, _)| match from {
+        Bound::Included(from) => *key < from,
+        Bound::Excluded(after) => *key <= after,
+        Bound::Unbounded => false,
+    });
+    &entries[before..]
+}
+
+#[cfg(test)]
+mod tests;

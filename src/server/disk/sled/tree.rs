@@ -1,0 +1,70 @@
+//! sled's tree as the map of [blocks](super::blocks).
+
+use std::ops::Bound;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use sled::{Db, Iter};
+
+use super::SledStore;
+use super::blocks::{BlockMap, DamagedBlock};
+
+/// sled evicts pages from one of the 256 shards of its cache only at every 64th access to that shard. So thousands of pages
+/// stay beyond its limit, however large they are. One more access for each so many bytes of a block bounds their memory.
+const BYTES_PER_ACCESS: usize = 768;
+const ACCESSES_MAX: usize = 64;
+
+/// The part of a database before [`SledStore::KEYS_END`].
+pub(super) struct BlockTree<'a> {
+    pub(super) db: &'a Db,
+    /// Counts the writes that have begun, as a sequence lock does. sled's iterators are no snapshots: one that overlaps two
+    /// writes may miss the first half of a split block and find the second.
+    pub(super) writes: &'a AtomicU64,
+}
+
+impl BlockTree<'_> {
+    /// An iterator, and the number of writes before it.
+    fn seek(&self, from: Bound<&[u8]>) -> (u64, Iter) {
+        let writes = self.writes.load(Ordering::SeqCst);
+        (writes, self.db.range::<&[u8], _>((from, Bound::Excluded(SledStore::KEYS_END))))
+    }
+
+    /// See [`BYTES_PER_ACCESS`].
+    fn hasten_eviction(&self, key: &[u8], block: &[u8]) -> sled::Result<()> {
+        (0..(block.len() / BYTES_PER_ACCESS).min(ACCESSES_MAX))
+            .try_for_each(|_| self.db.contains_key(key).map(drop))
+    }
+}
+
+impl BlockMap for BlockTree<'_> {
+    type Error = sled::Error;
+
+    fn blocks(&self, from: Bound<&[u8]>) -> impl Iterator<Item = sled::Result<(Bytes, Bytes)>> {
+        let ((mut writes, mut blocks), mut previous) = (self.seek(from), None::<Bytes>);
+        std::iter::from_fn(move || {
+            let mut next = blocks.next();
+            while writes != self.writes.load(Ordering::SeqCst) {
+                (writes, blocks) = self.seek(previous.as_deref().map_or(from, Bound::Excluded));
+                next = blocks.next();
+            }
+            Some(next?.and_then(|(key, block)| {
+                self.hasten_eviction(&key, &block)?;
+                Ok((previous.insert(Bytes::from_owner(key)).clone(), Bytes::from_owner(block)))
+            }))
+        })
+    }
+
+    fn write(&self, last_key: &[u8], block: Option<&[u8]>) -> sled::Result<()> {
+        self.writes.fetch_add(1, Ordering::SeqCst);
+        match block {
+            Some(block) => self.db.insert(last_key, block).map(drop),
+            None => self.db.remove(last_key).map(drop),
+        }
+    }
+}
+
+impl From<DamagedBlock> for sled::Error {
+    fn from(_: DamagedBlock) -> sled::Error {
+        sled::Error::Unsupported("a block of records is damaged".to_owned())
+    }
+}
