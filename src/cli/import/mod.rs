@@ -42,7 +42,7 @@ mod zstd_frames;
 use layout::LayoutArgs;
 use load::{Event, Job, SharedOutage, StallDetector, Worker};
 use low_water_mark::LowWaterMark;
-use queue::JobQueue;
+use queue::{JobQueue, REFILL_WAIT_MAX};
 use records::Records;
 use report::Report;
 use resume::{Identity, PreviousImport};
@@ -325,6 +325,9 @@ impl Import {
     /// Gives a record to the workers, once their queue has room.
     fn queue_job(&mut self, queue: &Mutex<JobQueue>, job: Job) {
         let queue = || queue.lock().unwrap_or_else(PoisonError::into_inner);
+        if queue().wake_for_refill() {
+            std::thread::park_timeout(REFILL_WAIT_MAX);
+        }
         while queue().is_full() {
             if !self.wait() {
                 self.stop("the import cannot go on; import the file again");

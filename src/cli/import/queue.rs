@@ -5,6 +5,8 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
+use std::thread::{self, Thread};
+use std::time::Duration;
 
 use async_std::channel::{Receiver, Sender, unbounded};
 
@@ -16,6 +18,9 @@ const BYTES_MAX: u64 = 32 << 20;
 /// And from this many records for each worker on.
 const JOBS_PER_WORKER: usize = 4;
 
+/// A reader that waits for half of the queue makes do with less room after this time.
+pub(super) const REFILL_WAIT_MAX: Duration = Duration::from_millis(20);
+
 /// The records that are read, and have not ended.
 pub(super) struct JobQueue {
     ready: Sender<Job>,
@@ -24,6 +29,7 @@ pub(super) struct JobQueue {
     jobs: usize,
     jobs_max: usize,
     bytes: u64,
+    waiting_reader: Option<Thread>,
 }
 
 impl JobQueue {
@@ -37,6 +43,7 @@ impl JobQueue {
                 jobs: 0,
                 jobs_max: workers * JOBS_PER_WORKER,
                 bytes: 0,
+                waiting_reader: None,
             },
             receiver,
         )
@@ -45,6 +52,13 @@ impl JobQueue {
     /// Whether the reader has to wait.
     pub(super) fn is_full(&self) -> bool {
         self.jobs >= self.jobs_max || self.bytes >= BYTES_MAX
+    }
+
+    /// If the queue is full, returns true, and unparks this thread when it is half empty. A wake-up for each record would cost
+    /// more than reading it.
+    pub(super) fn wake_for_refill(&mut self) -> bool {
+        self.waiting_reader = self.is_full().then(thread::current);
+        self.waiting_reader.is_some()
     }
 
     pub(super) fn push(&mut self, job: Job) {
@@ -69,6 +83,10 @@ impl JobQueue {
     pub(super) fn finish(&mut self, job: &Job) -> Option<Job> {
         self.jobs -= 1;
         self.bytes -= job.bytes();
+        let is_half_empty = self.jobs <= self.jobs_max / 2 && self.bytes <= BYTES_MAX / 2;
+        if let Some(reader) = self.waiting_reader.take_if(|_| is_half_empty) {
+            reader.unpark();
+        }
         let next = self.held_back.get_mut(&job.key_hash())?.pop_front();
         if next.is_none() {
             self.held_back.remove(&job.key_hash());
