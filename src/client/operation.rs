@@ -17,6 +17,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use smallvec::SmallVec;
+
 use super::clock;
 use super::cluster::Cluster;
 use super::connection::Attempt;
@@ -149,7 +151,7 @@ pub(super) async fn run<O: Operation>(
         deadline: started + options.deadline,
         replies: ReplyReceiver::new(),
         attempts: Attempts::default(),
-        sent: Vec::new(),
+        sent: SmallVec::new(),
         problem: None,
         unknown_because: None,
         lacks_owners: false,
@@ -245,7 +247,7 @@ struct Run<'a> {
     replies: ReplyReceiver,
     attempts: Attempts,
     /// The node and the start time of each attempt.
-    sent: Vec<(NodeId, Instant)>,
+    sent: SmallVec<[(NodeId, Instant); 1]>,
     /// See [`Failure::problem`].
     problem: Option<Problem>,
     /// The problem of the last attempt whose outcome is unknown.

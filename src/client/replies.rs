@@ -11,12 +11,13 @@
 //! coordinator does not answer. The first reply that arrives is processed first. A late reply to an earlier attempt
 //! still counts.
 
-use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Instant;
+
+use smallvec::SmallVec;
 
 use super::connection::Connection;
 use super::shared_timer;
@@ -47,10 +48,11 @@ pub(super) struct ReplySender(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    arrived: VecDeque<AttemptReply>,
+    /// The oldest first. Most operations have one attempt.
+    arrived: SmallVec<[AttemptReply; 1]>,
     waker: Option<Waker>,
     /// Requests that were sent or are about to be. Their connections forget them when the operation ends.
-    sent: Vec<SentRequest>,
+    sent: SmallVec<[SentRequest; 1]>,
     /// Attempts that must not be sent any more.
     withdrawn: Vec<u32>,
     /// The operation ended or its future was dropped.
@@ -82,7 +84,7 @@ impl ReplySender {
         if state.closed {
             return;
         }
-        state.arrived.push_back(reply);
+        state.arrived.push(reply);
         let waker = state.waker.take();
         drop(state);
         if let Some(waker) = waker {
@@ -122,8 +124,8 @@ impl ReplyReceiver {
         let mut timer = pin!(shared_timer::deadline(until));
         poll_fn(|context| {
             let mut state = self.0.state();
-            if let Some(reply) = state.arrived.pop_front() {
-                return Poll::Ready(Some(reply));
+            if !state.arrived.is_empty() {
+                return Poll::Ready(Some(state.arrived.remove(0)));
             }
             if !state.waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
                 state.waker = Some(context.waker().clone());
@@ -151,10 +153,10 @@ impl ReplyReceiver {
 
     /// Ends the operation and returns the attempts that were sent. No further attempt is sent from now on.
     pub(super) fn close(self) -> Vec<u32> {
-        self.close_and_forget_requests()
+        self.close_and_forget_requests().into_vec()
     }
 
-    fn close_and_forget_requests(&self) -> Vec<u32> {
+    fn close_and_forget_requests(&self) -> SmallVec<[u32; 4]> {
         let sent = {
             let mut state = self.0.state();
             state.closed = true;

@@ -1,5 +1,7 @@
 //! Chooses the node for the next attempt.
 
+use smallvec::SmallVec;
+
 use crate::protocol::id::NodeId;
 use crate::protocol::rng::Rng;
 
@@ -50,7 +52,7 @@ pub(super) fn choose(candidates: &[Candidate], is_first_best: bool, rng: &mut Rn
         (candidate.attempts + non_owner + down, candidate.reachability, needs_connection, travels_alone)
     };
     let best = candidates.iter().map(rank).min()?;
-    let equals: Vec<NodeId> = candidates
+    let equals: SmallVec<[NodeId; 4]> = candidates
         .iter()
         .filter(|candidate| rank(candidate) == best)
         .map(|candidate| candidate.node)
