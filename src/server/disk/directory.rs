@@ -37,7 +37,7 @@ use crate::protocol::storage::store::StoreError;
 /// | 4 | commit cdc1ecd | counters |
 /// | 5 | commit 7e37c3f | registers |
 /// | 6 | commit e181c8f | large records in files of their own |
-/// | 7 | commit XXXXXXX | blocks of several records in the store |
+/// | 7 | commit 6a2b3c2 | blocks of several records in the store |
 ///
 /// [`DiskRequest::format`]: crate::protocol::storage::op::DiskRequest::format
 const FORMAT: u32 = 7;
