@@ -39,12 +39,7 @@ impl SuspectSlots {
     ) -> Result<usize, StoreError> {
         let mut found = 0;
         for slot in request.slots() {
-            if let Some(why) = engine.verify(slot)?
-                && self.mark(slot, why)
-            {
-                self.damaged += u64::from(why == DamageKind::Damaged);
-                found += 1;
-            }
+            found += usize::from(self.verify_slot(slot, engine)?);
         }
         Ok(found)
     }
@@ -53,13 +48,16 @@ impl SuspectSlots {
     pub fn verify_all<S: Store>(&mut self, engine: &mut Engine<S>) -> Result<(), StoreError> {
         let expected: Vec<Slot> = engine.sums().iter().map(|(slot, _)| slot).collect();
         for slot in expected {
-            if let Some(why) = engine.verify(slot)?
-                && self.mark(slot, why)
-            {
-                self.damaged += u64::from(why == DamageKind::Damaged);
-            }
+            self.verify_slot(slot, engine)?;
         }
         Ok(())
+    }
+
+    /// Compares a slot with its sum, once per start. Returns whether that has made it suspect.
+    pub fn verify_slot<S: Store>(&mut self, slot: Slot, engine: &mut Engine<S>) -> Result<bool, StoreError> {
+        let found = engine.verify(slot)?.filter(|why| self.mark(slot, *why));
+        self.damaged += u64::from(found == Some(DamageKind::Damaged));
+        Ok(found.is_some())
     }
 
     /// Counts records that could not be read.

@@ -31,6 +31,7 @@ mod sled;
 mod sled_files;
 mod space;
 mod stores;
+mod warm_up;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -189,6 +190,7 @@ impl Disk {
             poisoned: None,
         };
         disk.check_space();
+        disk.warm_up();
         disk.dispatch_jobs();
         Ok(disk)
     }

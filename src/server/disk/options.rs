@@ -25,6 +25,8 @@ pub struct DiskOptions {
     /// When a disk thread works on one job for longer than this, it counts as hung, and the disk as failed. Default 60
     /// s. sled is known to hang when another program uses up the disk's space.
     pub stall_limit: Duration,
+    /// For how long a start reads the store before the node serves, at most. Default 10 s.
+    pub warm_up_max: Duration,
     /// Memory for records, in bytes: three quarters for memtable and record cache, the rest for sled's pages. Default 256
     /// MiB. Reading or replacing a record that is not in memory costs several times as much, since its whole page is
     /// assembled from pieces all over the file.
@@ -53,9 +55,9 @@ impl DiskOptions {
         self.cache_bytes / 4 * 3
     }
 
-    /// The size of sled's cache. Half of its part, since sled takes more than it counts; and sled refuses a tiny one.
+    /// The size of sled's cache. A quarter of its part, since sled takes more than it counts; and sled refuses a tiny one.
     pub(super) fn page_cache_bytes(&self) -> u64 {
-        (self.cache_bytes / 8).max(1 << 20)
+        (self.cache_bytes / 16).max(1 << 20)
     }
 
     /// The size of the memtable, in bytes, from which on it is flushed.
@@ -74,6 +76,7 @@ impl Default for DiskOptions {
             backlog_bytes_max: 320 << 20,
             free_space_floor: 512 << 20,
             stall_limit: Duration::from_secs(60),
+            warm_up_max: Duration::from_secs(10),
             cache_bytes: 256 << 20,
             history_bytes: HISTORY_BYTES,
             large_record_bytes: 32 << 10,

@@ -25,6 +25,7 @@ fn small_options() -> DiskOptions {
         // Every record goes to the store at once.
         memtable_bytes: 0,
         cache_bytes: 8 << 20,
+        warm_up_max: Duration::ZERO,
         free_space_floor: 0,
         compact_percent: 0,
         // Most tests begin without blocks, and go on with them.

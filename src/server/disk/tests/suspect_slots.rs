@@ -161,6 +161,22 @@ fn record_missing_at_open_is_reported_lost_by_the_first_read() {
     assert!(disk.untrusted_slots().contains(&Slot::of_key(&key(8))));
 }
 
+#[test]
+fn warm_up_fills_the_cache_and_reports_damage() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = disk_with_200_keys(folder.path(), 0);
+    let slot = corrupt(&mut disk, 8, true);
+    disk.close().unwrap();
+    let mut disk =
+        Disk::open(folder.path(), DiskOptions { warm_up_max: TIMEOUT, ..small_options() }, || {}).unwrap();
+    assert!(disk.engine.cached_bytes() > 199_000);
+    assert!(disk.untrusted_slots().iter().eq([&slot]));
+    assert_eq!(
+        reported_doubts(&mut disk),
+        [DiskReply::DamageFound { slots: vec![slot], why: DamageKind::Mismatch }]
+    );
+}
+
 /// Compaction copies damaged records unchanged, so that the damage is still detected and mended.
 #[test]
 fn damaged_store_can_be_compacted_and_then_mended() {

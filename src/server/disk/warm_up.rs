@@ -1,0 +1,30 @@
+//! Compares the slots with their sums before a node serves, which fills its record cache and its key filter.
+//!
+//! Otherwise the first request for each slot waits for that, and so do all requests behind it. A node that is slow holds up
+//! its clients and their quorums; one that is not there yet does not.
+
+use std::time::Instant;
+
+use super::Disk;
+use crate::protocol::ring::slot::Slot;
+use crate::protocol::storage::store::StoreError;
+
+impl Disk {
+    /// Goes on for [`warm_up_max`](super::DiskOptions::warm_up_max) at most. A failure is returned by the next call of the disk.
+    pub(super) fn warm_up(&mut self) {
+        let (begun, limit) = (Instant::now(), self.options.warm_up_max);
+        let slots: Vec<Slot> = self.engine.sums().iter().map(|(slot, _)| slot).collect();
+        if !slots.is_empty() {
+            tracing::info!(
+                records = self.engine.sums().records(),
+                "reading the store, for {limit:?} at most"
+            );
+        }
+        for slot in slots.into_iter().take_while(|_| begun.elapsed() < limit) {
+            if let Err(StoreError(reason)) = self.suspect_slots.verify_slot(slot, &mut self.engine) {
+                self.poison(reason);
+                return;
+            }
+        }
+    }
+}
