@@ -60,6 +60,11 @@ impl<T: Default> SlotMap<T> {
         self.ordered.range(slots).filter_map(|slot| Some((*slot, self.get(*slot)?)))
     }
 
+    /// Quicker than [`range`](SlotMap::range), in no particular order.
+    pub(super) fn values(&self) -> impl Iterator<Item = &T> {
+        self.values.iter().map(|(_, value)| value)
+    }
+
     fn position(&self, slot: Slot) -> Option<usize> {
         self.positions
             .get(slot.index())

@@ -61,7 +61,7 @@ impl Sums {
     /// The number of records in all slots.
     #[must_use]
     pub fn records(&self) -> u64 {
-        self.iter().fold(0, |count, (_, sum)| count.wrapping_add(sum.count))
+        self.0.values().fold(0, |count, sum| count.wrapping_add(sum.count))
     }
 
     /// The sum of one slot.
