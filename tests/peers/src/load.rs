@@ -64,8 +64,14 @@ impl Load {
     pub(crate) async fn run(&self, work: Work, connections: &mut Vec<Connection>) -> Result<Window, Error> {
         let begun = Instant::now();
         let workers = std::mem::take(connections).into_iter().zip(0..);
-        let workers: Vec<_> =
-            workers.map(|(connection, number)| tokio::spawn(self.work(work, connection, number))).collect();
+        // A worker runs on the executor of its client library. On another one, each request and answer would wake a thread.
+        let spawn = |(connection, number)| match connection {
+            Connection::Starling { .. } => {
+                tokio::spawn(async_global_executor::spawn(self.work(work, connection, number)))
+            }
+            _ => tokio::spawn(self.work(work, connection, number)),
+        };
+        let workers: Vec<_> = workers.map(spawn).collect();
         let mut latencies = Histogram::new(3)?;
         for worker in workers {
             let (connection, measured) = worker.await??;

@@ -64,8 +64,14 @@ enum Command {
     Growth(growth::Arguments),
 }
 
-#[tokio::main]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Every client library gets one thread, since the generator shares the cores with the stores.
+#[tokio::main(worker_threads = 1)]
 async fn main() -> Result<(), Error> {
+    let threads = async_global_executor::GlobalExecutorConfig::default();
+    async_global_executor::init_with_config(threads.with_min_threads(1).with_max_threads(1));
     let arguments = Arguments::parse();
     if let Some(Command::Growth(growth)) = arguments.command {
         let program = arguments.starling.map_or_else(|| Program::Starling.find(), |path| Ok(Some(path)))?;

@@ -122,13 +122,15 @@ impl Arguments {
             }
             let bench = |mix| self.bench(&lab, mix, keys, "--value-size 100 --no-preload --warm-up 0");
             let (gets, updates, memory) = (bench("get")?, bench("update")?, memory(&lab)?);
+            let begun = Instant::now();
             lab.command("restart all")?;
             lab.command("wait")?;
+            let restart = begun.elapsed().as_secs_f64();
             let cold = bench("update")?.per_second / updates.per_second;
             curve.add(
                 keys,
                 vec![updates, gets],
-                &format!("import {import:.1} s, {memory}, {cold:.2} of the updates after a restart"),
+                &format!("import {import:.1} s, {memory}, {cold:.2} of the updates after a restart of {restart:.0} s"),
             );
         }
         Ok(curve)
