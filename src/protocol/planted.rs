@@ -111,6 +111,8 @@ pub(crate) enum Planted {
     FlushForgetsReplaced,
     /// Not in the catalog: the tests of the storage engine find it.
     CacheKeepsRemoved,
+    /// Not in the catalog: it only delays repair, and the tests of `antientropy` find it.
+    RequestedExchangeForgotten,
     /// Not in the catalog: the tests of records find it.
     ClosedSubtotalsReturn,
     /// Not in the catalog: the tests of `consensus` find it.

@@ -6,8 +6,7 @@ use crate::cli::output;
 use crate::cli::status::wait_until_caught_up;
 use crate::lab::cluster::Lab;
 
-/// How long the cluster may take to catch up before the first restart, and after each. Both exceed the cycle of
-/// exchanges, 30 s: if a node returns during an exchange with it, the next one can be a whole cycle later.
+/// How long the cluster may take to catch up before the first restart, and after each.
 const WAIT: (Duration, Duration) = (Duration::from_secs(90), Duration::from_secs(600));
 
 /// Restarts one node after the other, each when the cluster can do without it.

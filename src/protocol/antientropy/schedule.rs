@@ -46,6 +46,8 @@ struct PeerState {
     is_initiator: bool,
     due: Moment,
     retry: Duration,
+    /// Whether the peer has returned or nudged since the last exchange began. That one may have compared too early.
+    is_requested: bool,
     /// The peer's incarnation if it is reachable.
     incarnation: Option<Incarnation>,
     /// That incarnation, if an exchange has begun since the peer returned.
@@ -84,6 +86,7 @@ impl ExchangeSchedule {
                     is_initiator: own < *node,
                     due: now,
                     retry: RETRY_MIN,
+                    is_requested: false,
                     // A reachable peer then counts as returned, and is compared soon.
                     incarnation: None,
                     begun_with: None,
@@ -133,6 +136,7 @@ impl ExchangeSchedule {
             if incarnation.is_some() && incarnation != peer.incarnation {
                 peer.retry = RETRY_MIN;
                 peer.due = now + millis(AFTER_RETURN_MS, rng);
+                peer.is_requested = true;
             }
             if incarnation != peer.incarnation {
                 (peer.begun_with, peer.compared_with) = (None, None);
@@ -161,6 +165,7 @@ impl ExchangeSchedule {
         slots.into_iter().for_each(|slot| self.missed(node, slot));
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.due = peer.due.min(now + AFTER_TRANSFER);
+            peer.is_requested = true;
         }
     }
 
@@ -199,6 +204,7 @@ impl ExchangeSchedule {
     pub(super) fn begin(&mut self, node: NodeId) -> Option<(Arc<SharedSlots>, BTreeSet<Slot>)> {
         let peer = self.peers.get_mut(&node)?;
         peer.begun_with = peer.incarnation;
+        peer.is_requested = false;
         Some((Arc::clone(&peer.shared), std::mem::take(&mut peer.missed)))
     }
 
@@ -221,7 +227,11 @@ impl ExchangeSchedule {
             peer.dirty = dirty;
             peer.retry = RETRY_MIN;
         }
+        let is_requested = peer.is_requested;
+        #[cfg(test)]
+        let is_requested = is_requested && !planted::is(Planted::RequestedExchangeForgotten);
         let pause = match end {
+            ExchangeResult::Equal | ExchangeResult::Unmoved if is_requested => AFTER_TRANSFER,
             ExchangeResult::Equal | ExchangeResult::Unmoved => {
                 // A random part, so that the pairs of a cluster do not run in step.
                 let eighth = u64::try_from(self.cycle.as_millis()).unwrap_or(u64::MAX) / 8;

@@ -1,6 +1,31 @@
 //! Exchanges under lost, delayed and repeated messages, restarts, and unreadable slots and records.
 
 use super::*;
+use crate::protocol::planted::{self, Planted};
+
+#[test]
+fn return_or_nudge_during_an_exchange_is_followed_by_another() {
+    for bug in [None, Some(Planted::RequestedExchangeForgotten)] {
+        let _planted = planted::plant(bug);
+        for restarts in [false, true] {
+            let mut world = World::new(2);
+            world.put(&[0, 1], &key(0), &record(1, 1, 50));
+            while world.flying.peek().is_none_or(|Reverse(flying)| flying.from == 0) {
+                world.run(Duration::from_micros(100));
+            }
+            // The answer that both are equal arrives when they no longer are.
+            world.flying.peek_mut().unwrap().0.at = world.now + Duration::from_millis(950);
+            world.put(&[1], &key(1), &record(1, 1, 50));
+            if restarts {
+                world.restart(1);
+            } else {
+                world.hosts[1].exchanges.missed(NodeId(1), Slot::of_key(&key(1)));
+            }
+            world.run(Duration::from_secs(5));
+            assert_eq!(world.are_equal(), bug.is_none(), "restarts: {restarts}");
+        }
+    }
+}
 
 #[test]
 fn replicas_converge_despite_lost_repeated_and_reordered_messages() {
