@@ -86,8 +86,8 @@ pub(super) struct SledStore {
     is_indexed: Arc<AtomicBool>,
     /// Whether the format of the data directory allows blocks of several entries.
     packs_blocks: Arc<AtomicBool>,
-    /// See [`BlockTree::writes`].
-    writes: Arc<AtomicU64>,
+    /// See [`BlockTree::sequence`].
+    sequence: Arc<AtomicU64>,
     /// The first failure, after which sled must not be called, and whether it was caused by damaged data.
     failure: Arc<OnceLock<(StoreError, bool)>>,
 }
@@ -120,7 +120,7 @@ impl SledStore {
                         large_folder: folder.with_file_name(large_records::FOLDER),
                         is_indexed: Arc::default(),
                         packs_blocks: Arc::default(),
-                        writes: Arc::default(),
+                        sequence: Arc::default(),
                         failure: Arc::default(),
                     };
                     let is_indexed = store.position(INDEXED_LSN_KEY)? >= store.through()?;
@@ -164,7 +164,7 @@ impl SledStore {
             large_folder: self.large_folder.clone(),
             is_indexed: Arc::clone(&self.is_indexed),
             packs_blocks: Arc::clone(&self.packs_blocks),
-            writes: Arc::clone(&self.writes),
+            sequence: Arc::clone(&self.sequence),
             failure: Arc::clone(&self.failure),
         }
     }
@@ -297,7 +297,7 @@ impl SledStore {
     }
 
     fn tree<'a>(&'a self, db: &'a Db) -> BlockTree<'a> {
-        BlockTree { db, writes: &self.writes }
+        BlockTree { db, sequence: &self.sequence }
     }
 
     /// See [`blocks::apply`].

@@ -17,16 +17,16 @@ const ACCESSES_MAX: usize = 64;
 /// The part of a database before [`SledStore::KEYS_END`].
 pub(super) struct BlockTree<'a> {
     pub(super) db: &'a Db,
-    /// Counts the writes that have begun, as a sequence lock does. sled's iterators are no snapshots: one that overlaps two
-    /// writes may miss the first half of a split block and find the second.
-    pub(super) writes: &'a AtomicU64,
+    /// Rises after a block is added and before one is removed, and readers then look again, as under a sequence lock. sled's
+    /// iterators are no snapshots: one may miss the first half of a split block and find the second.
+    pub(super) sequence: &'a AtomicU64,
 }
 
 impl BlockTree<'_> {
-    /// An iterator, and the number of writes before it.
+    /// An iterator, and the sequence number before it.
     fn seek(&self, from: Bound<&[u8]>) -> (u64, Iter) {
-        let writes = self.writes.load(Ordering::SeqCst);
-        (writes, self.db.range::<&[u8], _>((from, Bound::Excluded(SledStore::KEYS_END))))
+        let sequence = self.sequence.load(Ordering::SeqCst);
+        (sequence, self.db.range::<&[u8], _>((from, Bound::Excluded(SledStore::KEYS_END))))
     }
 
     /// See [`BYTES_PER_ACCESS`].
@@ -40,11 +40,11 @@ impl BlockMap for BlockTree<'_> {
     type Error = sled::Error;
 
     fn blocks(&self, from: Bound<&[u8]>) -> impl Iterator<Item = sled::Result<(Bytes, Bytes)>> {
-        let ((mut writes, mut blocks), mut previous) = (self.seek(from), None::<Bytes>);
+        let ((mut sequence, mut blocks), mut previous) = (self.seek(from), None::<Bytes>);
         std::iter::from_fn(move || {
             let mut next = blocks.next();
-            while writes != self.writes.load(Ordering::SeqCst) {
-                (writes, blocks) = self.seek(previous.as_deref().map_or(from, Bound::Excluded));
+            while sequence != self.sequence.load(Ordering::SeqCst) {
+                (sequence, blocks) = self.seek(previous.as_deref().map_or(from, Bound::Excluded));
                 next = blocks.next();
             }
             Some(next?.and_then(|(key, block)| {
@@ -55,11 +55,14 @@ impl BlockMap for BlockTree<'_> {
     }
 
     fn write(&self, last_key: &[u8], block: Option<&[u8]>) -> sled::Result<()> {
-        self.writes.fetch_add(1, Ordering::SeqCst);
-        match block {
-            Some(block) => self.db.insert(last_key, block).map(drop),
-            None => self.db.remove(last_key).map(drop),
+        let Some(block) = block else {
+            self.sequence.fetch_add(1, Ordering::SeqCst);
+            return self.db.remove(last_key).map(drop);
+        };
+        if self.db.insert(last_key, block)?.is_none() {
+            self.sequence.fetch_add(1, Ordering::SeqCst);
         }
+        Ok(())
     }
 }
 
