@@ -25,9 +25,6 @@ use self::encoding::{Entry, encode, partition};
 /// The format of a data directory with blocks of several entries.
 pub(super) const FORMAT: u32 = 7;
 
-/// The size from which on a block is split. sled reads up to 16 of them to find one.
-pub(super) const BLOCK_BYTES: u16 = 4 << 10;
-
 /// A key, and its new value unless it is removed.
 pub(super) type Change<'a> = (&'a [u8], Option<&'a [u8]>);
 
