@@ -269,11 +269,13 @@ impl Feeder {
             }
         })?;
         let differing = expected.differing(&found);
-        if which == WhichStore::Current {
+        if which == WhichStore::Current && has_files {
             records.sort_unstable();
             let is_needed =
                 |slot, hash| differing.contains(&slot) || records.binary_search(&(slot, hash)).is_ok();
             self.large_records.retain(first, last, is_needed).map_err(large_record_failed)?;
+        }
+        if which == WhichStore::Current {
             self.store.index_slots(first, last)?;
             for (number, bytes) in (first.get()..).zip(&slot_sizes) {
                 if let Ok(slot) = Slot::new(number) {
