@@ -21,9 +21,12 @@ impl Disk {
             );
         }
         for slot in slots.into_iter().take_while(|_| begun.elapsed() < limit) {
-            if let Err(StoreError(reason)) = self.suspect_slots.verify_slot(slot, &mut self.engine) {
-                self.poison(reason);
-                return;
+            match self.suspect_slots.verify_slot(slot, &mut self.engine) {
+                Ok(false) => {}
+                Ok(true) => {
+                    tracing::error!(%slot, "the store does not hold what the log says it should hold")
+                }
+                Err(StoreError(reason)) => return drop(self.poison(reason)),
             }
         }
     }
