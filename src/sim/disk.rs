@@ -363,6 +363,11 @@ impl Disk {
         let feed = planted_faults::merged(feed, engine.store());
         engine.store_mut().replace(&feed.batch, feed.through).map_err(|error| error.to_string())?;
         engine.fed(feed);
+        // The cache has the records as they were before that merge, and would hide it until they are evicted.
+        #[cfg(test)]
+        if planted::is(Planted::FeedMerges) {
+            engine.clear_cache();
+        }
         Ok(true)
     }
 
