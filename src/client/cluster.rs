@@ -68,6 +68,8 @@ struct State {
     nodes: BTreeMap<NodeId, Node>,
     /// Whether the client was closed.
     closed: bool,
+    /// Rises whenever the client gets other credentials.
+    credentials_version: u64,
 }
 
 /// The connection to one node, and its history.
@@ -82,6 +84,8 @@ struct Node {
     last_address: Option<SocketAddr>,
     /// Counts the node's connections, so that the late end of an old one is not taken for the end of the current one.
     generation: u64,
+    /// The [version](State::credentials_version) with which the last connection was dialled.
+    credentials_version: u64,
 }
 
 #[derive(Default)]
@@ -117,7 +121,12 @@ impl Cluster {
             write_throttle: Throttle::new(),
             endpoint,
             host_names: Mutex::default(),
-            state: Mutex::new(State { view: Arc::new(view), nodes: BTreeMap::new(), closed: false }),
+            state: Mutex::new(State {
+                view: Arc::new(view),
+                nodes: BTreeMap::new(),
+                closed: false,
+                credentials_version: 0,
+            }),
             rng: Mutex::new(rng),
             read_latency: Mutex::new(ReadLatency::new()),
             refresh_requested: AtomicBool::new(false),
@@ -204,7 +213,7 @@ impl Cluster {
             NodeConnection::Open(connection) if !connection.is_stale() => {
                 let connection = Arc::clone(connection);
                 drop(state);
-                connection.send(attempt);
+                self.send_over(node, &connection, attempt);
             }
             NodeConnection::Dialling { waiting, .. } => waiting.push(attempt),
             current @ (NodeConnection::Open(_) | NodeConnection::None) => {
@@ -220,6 +229,12 @@ impl Cluster {
                 drop(state);
                 async_std::task::spawn(Arc::clone(self).dial(node));
             }
+        }
+    }
+
+    fn send_over(self: &Arc<Cluster>, node: NodeId, connection: &Arc<Connection>, attempt: Attempt) {
+        if let Some(unsent) = connection.send(attempt) {
+            self.send(node, unsent);
         }
     }
 
@@ -245,6 +260,22 @@ impl Cluster {
             async_std::task::spawn(Arc::clone(self).dial(node));
         }
         next
+    }
+
+    /// Dials every connected node anew. Requests use the old connection until the new one is there, and for good if the dial
+    /// fails.
+    pub(super) fn renew_connections(self: &Arc<Cluster>) {
+        let mut state = self.state();
+        state.credentials_version += 1;
+        let version = state.credentials_version;
+        for (&node, _) in state.nodes.iter().filter(|(_, entry)| !entry.is_disconnected()) {
+            let cluster = Arc::clone(self);
+            async_std::task::spawn(async move {
+                if let Ok(link) = cluster.connect(node).await {
+                    cluster.use_link(node, link, version);
+                }
+            });
+        }
     }
 
     /// See [`Client::use_names`](super::Client::use_names).
@@ -278,25 +309,18 @@ impl Cluster {
 
     /// Dials a node, and sends or fails the attempts that wait for the connection.
     async fn dial(self: Arc<Cluster>, node: NodeId) {
-        let (waiting, result) = match self.connect(node).await {
-            Ok((link, address)) => {
-                let connection = self.start_connection(node, link);
-                (self.dial_succeeded(node, &connection, address), Ok(connection))
-            }
-            Err(problem) => (self.dial_failed(node), Err(problem)),
-        };
-        for attempt in waiting {
-            match &result {
-                Ok(connection) if attempt.replies.is_open() => connection.send(attempt),
-                Ok(_) => {}
-                Err(problem) => attempt.fail(problem.clone()),
+        let credentials_version = self.state().credentials_version;
+        match self.connect(node).await {
+            Ok(link) => self.use_link(node, link, credentials_version),
+            Err(problem) => {
+                self.dial_failed(node).into_iter().for_each(|attempt| attempt.fail(problem.clone()))
             }
         }
     }
 
     /// Connects to the first address of a node that answers under its name, trying the next one every
     /// [`NEXT_ADDRESS_AFTER`].
-    async fn connect(&self, node: NodeId) -> Result<(Link, SocketAddr), Problem> {
+    async fn connect(&self, node: NodeId) -> Result<Link, Problem> {
         let (view, mut addresses) = {
             let state = self.state();
             let last_address = state.nodes.get(&node).and_then(|entry| entry.last_address);
@@ -311,7 +335,7 @@ impl Cluster {
         let (endpoint, wanted) = (&self.endpoint, &name);
         let attempts = addresses.into_iter().map(|address| async move {
             match endpoint.connect(address, Protocol::Client).await {
-                Ok(link) if is_node_named(&link, wanted) => Ok((link, address)),
+                Ok(link) if is_node_named(&link, wanted) => Ok(link),
                 Ok(link) => Err(format!("at {address} is {} now", link.identity())),
                 Err(error) => Err(error.to_string()),
             }
@@ -323,54 +347,46 @@ impl Cluster {
         })
     }
 
-    /// Starts a connection over a link to `node`. [`connection_lost`](Cluster::connection_lost) is called when it
-    /// ends.
-    fn start_connection(self: &Arc<Cluster>, node: NodeId, link: Link) -> Arc<Connection> {
-        let generation = {
-            let mut state = self.state();
-            let entry = state.nodes.entry(node).or_default();
-            entry.generation += 1;
-            entry.generation
-        };
-        let cluster: Weak<Cluster> = Arc::downgrade(self);
-        Connection::start(link, move || {
+    /// Makes the link the connection to the node, unless that has one with newer credentials, and sends the attempts that waited.
+    /// [`connection_lost`](Cluster::connection_lost) is called when it ends.
+    fn use_link(self: &Arc<Cluster>, node: NodeId, link: Link, credentials_version: u64) {
+        let mut state = self.state();
+        if state.closed {
+            return;
+        }
+        let entry = state.nodes.entry(node).or_default();
+        if matches!(entry.connection, NodeConnection::Open(_))
+            && entry.credentials_version > credentials_version
+        {
+            return;
+        }
+        entry.generation += 1;
+        entry.credentials_version = credentials_version;
+        entry.last_address = Some(link.remote_address());
+        (entry.failures, entry.redial_at) = (0, None);
+        let (cluster, generation): (Weak<Cluster>, _) = (Arc::downgrade(self), entry.generation);
+        // Under the lock, so that its end finds it in the entry.
+        let connection = Connection::start(link, move || {
             if let Some(cluster) = cluster.upgrade() {
                 cluster.connection_lost(node, generation);
             }
-        })
-    }
-
-    /// Records a new connection, and returns the attempts that waited for it.
-    fn dial_succeeded(
-        &self,
-        node: NodeId,
-        connection: &Arc<Connection>,
-        address: SocketAddr,
-    ) -> Vec<Attempt> {
-        let mut state = self.state();
-        if state.closed {
-            connection.close();
+        });
+        let waiting = std::mem::replace(&mut entry.connection, NodeConnection::Open(Arc::clone(&connection)))
+            .end_dial();
+        drop(state);
+        for attempt in waiting.into_iter().filter(|attempt| attempt.replies.is_open()) {
+            self.send_over(node, &connection, attempt);
         }
-        let entry = state.nodes.entry(node).or_default();
-        entry.last_address = Some(address);
-        if connection.is_open() {
-            entry.failures = 0;
-            entry.redial_at = None;
-        }
-        // A connection is no longer open when it calls `connection_lost`. So if it is open here, that call will come,
-        // and will replace the entry that is set now.
-        let new = if connection.is_open() {
-            NodeConnection::Open(Arc::clone(connection))
-        } else {
-            NodeConnection::None
-        };
-        std::mem::replace(&mut entry.connection, new).end_dial()
     }
 
     /// Records a failed dial, and returns the attempts that waited for it.
     fn dial_failed(&self, node: NodeId) -> Vec<Attempt> {
         let mut state = self.state();
         let entry = state.nodes.entry(node).or_default();
+        if matches!(entry.connection, NodeConnection::Open(_)) {
+            // Another dial was quicker.
+            return Vec::new();
+        }
         entry.record_failure();
         let waiting = std::mem::take(&mut entry.connection).end_dial();
         drop(state);
@@ -398,14 +414,9 @@ impl Cluster {
 
     /// Also uses the link over which the topology was received for requests, unless the node has a connection already.
     pub(super) fn add_link(self: &Arc<Cluster>, node: NodeId, link: Link) {
-        let address = link.remote_address();
-        if let Some(Node { connection: NodeConnection::Open(_), .. }) = self.state().nodes.get(&node) {
-            return;
-        }
-        let connection = self.start_connection(node, link);
-        let waiting = self.dial_succeeded(node, &connection, address);
-        for attempt in waiting {
-            connection.send(attempt);
+        if self.state().connection(node).is_none() {
+            // Its credentials may be outdated by now.
+            self.use_link(node, link, 0);
         }
     }
 
@@ -473,13 +484,19 @@ impl State {
 
 impl NodeConnection {
     /// Ends a dial, successful or not: closes the connection that it replaces, and returns the attempts that waited
-    /// for it.
+    /// for it. A connection that still works answers its requests first.
     fn end_dial(self) -> Vec<Attempt> {
-        let NodeConnection::Dialling { waiting, replaces, .. } = self else { return Vec::new() };
-        if let Some(stale) = replaces {
-            stale.close();
+        match self {
+            NodeConnection::Dialling { waiting, replaces, .. } => {
+                if let Some(stale) = replaces {
+                    stale.close();
+                }
+                return waiting;
+            }
+            NodeConnection::Open(replaced) => replaced.drain(),
+            NodeConnection::None => {}
         }
-        waiting
+        Vec::new()
     }
 }
 

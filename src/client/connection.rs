@@ -53,6 +53,8 @@ struct State {
     unacknowledged_since: Option<(Instant, u64)>,
     /// When the last request was sent, or the connection was opened.
     used_at: Instant,
+    /// Whether the connection is closed as soon as no request is pending.
+    is_draining: bool,
 }
 
 struct PendingRequest {
@@ -95,6 +97,7 @@ impl Connection {
             unanswered_since: None,
             unacknowledged_since: None,
             used_at: clock::now(),
+            is_draining: false,
         };
         let connection = Arc::new(Connection { sender: link.sender, state: Mutex::new(state) });
         let reader = Arc::clone(&connection);
@@ -110,24 +113,32 @@ impl Connection {
         connection
     }
 
-    /// Sends a request. The reply goes to `attempt.replies`, at once if the request cannot be sent.
-    pub(super) fn send(self: &Arc<Connection>, attempt: Attempt) {
+    /// Sends a request. The reply goes to `attempt.replies`, at once if the request cannot be sent. Returns the attempt if
+    /// another connection has [replaced](Connection::drain) this one.
+    #[must_use]
+    pub(super) fn send(self: &Arc<Connection>, attempt: Attempt) -> Option<Attempt> {
         let now = clock::now();
         let deadline_ms = clock::remaining_ms(now, attempt.deadline);
         if let Some(problem) = reason_not_to_send(&attempt.request, deadline_ms) {
-            return attempt.fail(problem);
+            attempt.fail(problem);
+            return None;
         }
         if self.sender.version() < ClientFrame::since(&attempt.request) {
             // What the node itself would answer, if it could read the request.
             let reply = Reply::Answer(Answer::Refused(unsupported()));
-            return attempt.replies.send(AttemptReply { attempt: attempt.number, reply });
+            attempt.replies.send(AttemptReply { attempt: attempt.number, reply });
+            return None;
         }
         let id = {
             let mut state = self.state();
+            if state.is_draining {
+                return Some(attempt);
+            }
             if let Some(problem) = &state.ended {
                 let problem = problem.clone();
                 drop(state);
-                return attempt.fail(problem);
+                attempt.fail(problem);
+                return None;
             }
             let id = state.next;
             state.next += 1;
@@ -139,7 +150,8 @@ impl Connection {
             id
         };
         if !attempt.replies.register_request(Arc::clone(self), id, attempt.number) {
-            return self.forget(id);
+            self.forget(id);
+            return None;
         }
         // The node gets an earlier deadline, so that its answer about a timeout still arrives in time.
         let frame = ClientFrame {
@@ -154,21 +166,32 @@ impl Connection {
                 request.reply(Reply::NotSent(push_problem(error)));
             }
         }
+        None
     }
 
     /// Forgets a request: its answer will be ignored.
     pub(super) fn forget(&self, id: u64) {
-        self.state().pending.remove(&id);
+        let mut state = self.state();
+        state.pending.remove(&id);
+        self.close_if_drained(&state);
+    }
+
+    /// Takes no more requests, and closes the connection once its requests are answered or forgotten.
+    pub(super) fn drain(&self) {
+        let mut state = self.state();
+        state.is_draining = true;
+        self.close_if_drained(&state);
+    }
+
+    fn close_if_drained(&self, state: &State) {
+        if state.is_draining && state.pending.is_empty() {
+            self.close();
+        }
     }
 
     /// Whether some requests are about to be sent, so that another one would share their datagrams.
     pub(super) fn has_open_batch(&self) -> bool {
         (1..BATCH_BYTES_MAX).contains(&self.sender.queued_bytes())
-    }
-
-    /// Whether requests can still be sent.
-    pub(super) fn is_open(&self) -> bool {
-        self.state().ended.is_none()
     }
 
     /// Whether requests have waited for more than [`SILENT_AFTER`] without any answer.
@@ -248,6 +271,7 @@ impl Connection {
             if !state.pending.is_empty() {
                 state.unanswered_since = Some(clock::now());
             }
+            self.close_if_drained(&state);
         }
         for (request, answer) in answered {
             request.reply(Reply::Answer(answer));

@@ -195,9 +195,12 @@ impl Client {
         self.cluster.use_names(names.into_iter().collect());
     }
 
-    /// Uses another certificate, or trusts other authorities, for new connections. Open ones stay.
+    /// Uses another certificate, or trusts other authorities. Open connections are replaced in the background, and answer the
+    /// requests that they have. One stays in use if its node does not accept the new credentials.
     pub fn use_credentials(&self, credentials: &Credentials) -> Result<(), BindError> {
-        self.cluster.endpoint().set_credentials(credentials)
+        self.cluster.endpoint().set_credentials(credentials)?;
+        self.cluster.renew_connections();
+        Ok(())
     }
 
     /// Reads a key: every concurrent value, and the [`Context`] that a write needs to replace them.

@@ -225,3 +225,21 @@ fn closed_client_fails_running_and_later_requests() {
         assert!(matches!(error, WriteError::NotApplied { .. }), "{error}");
     });
 }
+
+#[test]
+fn new_credentials_replace_a_connection_after_its_last_answer() {
+    let cluster = Cluster::start(1, |_, _| Reaction::Later(SHORT, value("v")));
+    let client = cluster.client();
+    let waiting = async_std::task::spawn(client.get("k").attempts(1).into_future());
+    poll("the request", || (cluster.seen().len() == 1).then_some(()));
+    let renewed = cluster.authority.issue_client("renewed", Role::Admin).unwrap();
+    client.use_credentials(&renewed.credentials().unwrap()).unwrap();
+    assert_eq!(block_on(waiting).unwrap().values(), ["v"]);
+    let is_replaced = || matches!(&cluster.clients()[..], [only] if only.contains("renewed"));
+    poll("the old connection to end", || is_replaced().then_some(()));
+
+    let stranger = Authority::create("test").unwrap().issue_client("stranger", Role::Admin).unwrap();
+    client.use_credentials(&stranger.credentials().unwrap()).unwrap();
+    assert_eq!(block_on(client.get("k").attempts(1).into_future()).unwrap().values(), ["v"]);
+    assert!(is_replaced(), "the connection stays if the new credentials do not work");
+}

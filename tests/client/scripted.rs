@@ -57,6 +57,8 @@ struct Shared {
     /// Every request except those for the topology
     seen: Mutex<Vec<(usize, ClientFrame)>>,
     topology_requests: AtomicU64,
+    /// The clients' identities on the links that are open.
+    clients: Mutex<Vec<String>>,
     cluster: AtomicU64,
 }
 
@@ -80,6 +82,7 @@ impl Cluster {
             members: Mutex::default(),
             seen: Mutex::default(),
             topology_requests: AtomicU64::new(0),
+            clients: Mutex::default(),
             cluster: AtomicU64::new(1),
         });
         let mut cluster = Cluster { authority, shared, nodes: Vec::new() };
@@ -149,6 +152,11 @@ impl Cluster {
         self.shared.topology_requests.load(Ordering::SeqCst)
     }
 
+    /// The identity of the client on each open link.
+    pub(crate) fn clients(&self) -> Vec<String> {
+        self.shared.clients.lock().unwrap().clone()
+    }
+
     /// Changes the members that the nodes report.
     pub(crate) fn change_members(&self, change: impl FnOnce(&mut Vec<MemberView>)) {
         change(&mut self.shared.members.lock().unwrap());
@@ -205,7 +213,8 @@ impl Node {
 }
 
 async fn serve(index: usize, mut link: Link, shared: Arc<Shared>, frozen: Arc<AtomicBool>) {
-    let mut payloads = Vec::new();
+    let (mut payloads, client) = (Vec::new(), link.identity().to_string());
+    shared.clients.lock().unwrap().push(client.clone());
     while link.receiver.next_batch(&mut payloads).await.is_ok() {
         for payload in payloads.drain(..) {
             let ReceivedRequest::Known(frame) = ClientFrame::decode(link.sender.version(), &payload).unwrap()
@@ -225,6 +234,7 @@ async fn serve(index: usize, mut link: Link, shared: Arc<Shared>, frozen: Arc<At
             perform(reaction, frame.id, &link.sender);
         }
     }
+    shared.clients.lock().unwrap().extract_if(.., |other| *other == client).next();
 }
 
 fn perform(reaction: Reaction, id: u64, sender: &LinkSender) {
