@@ -240,7 +240,7 @@ impl Endpoint {
         }
         let io_error = |source| BindError::from_io(listen, source);
         let udp = socket::open(listen).map_err(io_error)?;
-        let socket = Arc::new(Socket::new(udp, options.faults.clone()).map_err(io_error)?);
+        let socket = Arc::new(Socket::new(udp, MTU_MAX, options.faults.clone()).map_err(io_error)?);
 
         let secret = match &options.reset_secret {
             Some(secret) => secret.clone(),

@@ -17,6 +17,9 @@ use quinn::{AsyncTimer, AsyncUdpSocket, Runtime};
 
 use super::socket::Socket;
 
+/// Every QUIC endpoint receives datagrams of this size in bytes (RFC 9000, 14).
+const QUIC_DATAGRAM_BYTES_MIN: u16 = 1_200;
+
 /// Implements quinn's runtime on async-std. Public for programs and tests that need a bare QUIC endpoint besides
 /// links.
 #[derive(Debug)]
@@ -32,7 +35,7 @@ impl Runtime for AsyncStd {
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        Ok(Arc::new(Socket::new(socket, None)?))
+        Ok(Arc::new(Socket::new(socket, QUIC_DATAGRAM_BYTES_MIN, None)?))
     }
 }
 

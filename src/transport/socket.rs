@@ -36,6 +36,10 @@ const BUFFER_BYTES: usize = 2 << 20;
 /// Datagrams that quinn sends in one call, at most. Ten datagrams of 6,500 bytes still fit into one UDP payload.
 const SEGMENTS_MAX: usize = 10;
 
+/// Linux joins received UDP datagrams up to this size in bytes (`GRO_LEGACY_MAX_SIZE`). quinn would otherwise make each of
+/// its 32 buffers large enough for 64 of the longest datagrams: 13 MB for an endpoint.
+const GRO_BYTES_MAX: usize = 64 << 10;
+
 /// After this many consecutive receive errors the socket counts as dead.
 const RECEIVE_ERRORS_MAX: usize = 100;
 
@@ -78,6 +82,7 @@ pub(super) struct Socket {
     /// Whether the last receive emptied the kernel's queue.
     is_drained: AtomicBool,
     faults: Option<FaultInjector>,
+    datagram_bytes_max: u16,
 }
 
 /// The operating system's socket, shared by [`Socket`] and the delay line.
@@ -108,11 +113,16 @@ struct FaultInjector {
 }
 
 impl Socket {
-    pub(super) fn new(socket: UdpSocket, faults: Option<Arc<Faults>>) -> io::Result<Socket> {
+    /// `datagram_bytes_max` must not exceed the endpoint's `max_udp_payload_size`.
+    pub(super) fn new(
+        socket: UdpSocket,
+        datagram_bytes_max: u16,
+        faults: Option<Arc<Faults>>,
+    ) -> io::Result<Socket> {
         let raw = Arc::new(RawSocket::new(socket)?);
         let faults =
             faults.map(|faults| FaultInjector { line: DelayLine::start(Arc::clone(&raw), &faults), faults });
-        Ok(Socket { raw, is_blocked: false.into(), is_drained: false.into(), faults })
+        Ok(Socket { raw, is_blocked: false.into(), is_drained: false.into(), faults, datagram_bytes_max })
     }
 
     /// The fault injector, if there are any rules. Without rules this costs one relaxed load.
@@ -209,7 +219,7 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn max_receive_segments(&self) -> usize {
-        self.raw.state.gro_segments()
+        self.raw.state.gro_segments().min(GRO_BYTES_MAX.div_ceil(self.datagram_bytes_max.into()))
     }
 
     fn may_fragment(&self) -> bool {
