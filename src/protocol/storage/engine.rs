@@ -305,7 +305,10 @@ impl<S: Store> Engine<S> {
 
     fn log(&mut self, entry: &Entry) -> Lsn {
         if self.groups.back().is_none_or(|group| group.len() >= GROUP_BYTES_MAX) {
-            self.groups.push_back(Group::new(Lsn(self.last.0 + 1)));
+            let mut group = Group::new(Lsn(self.last.0 + 1));
+            // It will be about as long as the one that is being written, and growing would copy it.
+            group.reserve(self.in_flight.map_or(0, |(_, bytes)| bytes));
+            self.groups.push_back(group);
         }
         if let Some(group) = self.groups.back_mut() {
             self.last = group.push(entry);

@@ -143,6 +143,11 @@ impl Group {
         Group { synced, ..Group::new(Lsn(synced.0 + 1)) }
     }
 
+    /// Makes room for entries of this many bytes.
+    pub(super) fn reserve(&mut self, bytes: usize) {
+        self.bytes.reserve(bytes);
+    }
+
     /// Adds an entry. Returns its position.
     pub fn push(&mut self, entry: &Entry) -> Lsn {
         let at = self.bytes.len();
