@@ -30,6 +30,9 @@ use crate::protocol::wire::client::{
 use crate::protocol::wire::peer::{Hello, PeerMessage};
 use crate::transport::link::{CloseCode, LinkSender, PushError};
 
+/// Outputs are carried out in groups of this many, whose records fit into the processor's cache together.
+const PREFETCH_GROUP: usize = 64;
+
 /// Connects a node with its disk and its connections (Singular Update Queue). Each task with an input takes the lock
 /// and handles the input, together with all outputs that follow from it. There is a single executor thread, so the
 /// lock is contended only by a reload.
@@ -319,8 +322,13 @@ impl Driver {
         let mut outputs = std::mem::take(&mut state.spare_outputs);
         while !state.outputs.is_empty() {
             std::mem::swap(&mut outputs, &mut state.outputs);
-            for output in outputs.drain(..) {
-                self.execute_output(state, output, now);
+            let mut rest = outputs.drain(..);
+            while let Some(group) = rest.as_slice().chunks(PREFETCH_GROUP).next() {
+                prefetch(state, group);
+                let answered_at = self.clock.now().monotonic;
+                for output in rest.by_ref().take(PREFETCH_GROUP) {
+                    self.execute_output(state, output, now, answered_at);
+                }
             }
         }
         state.spare_outputs = outputs;
@@ -336,13 +344,16 @@ impl Driver {
         }
     }
 
-    fn execute_output(&self, state: &mut DriverState, output: Output, now: Now) {
+    fn execute_output(&self, state: &mut DriverState, output: Output, now: Now, answered_at: Moment) {
         match output {
             Output::Send { to, message } => {
                 let addresses = |id| state.node.membership().addresses(id).to_vec();
                 self.peers.send(now.monotonic, to, &message, addresses);
             }
-            Output::Respond { session, id, answer } => self.respond(state, session, id, answer),
+            Output::Respond { session, id, answer } => {
+                state.requests.end((session, id), &answer, answered_at);
+                self.respond(state, session, id, answer);
+            }
             Output::Disk { ticket, request } => {
                 let Some(disk) = state.disk.as_mut() else { return };
                 match disk.submit(ticket, request, &mut state.replies) {
@@ -355,7 +366,6 @@ impl Driver {
     }
 
     fn respond(&self, state: &mut DriverState, session: SessionId, id: u64, mut answer: Answer) {
-        state.requests.end((session, id), &answer, self.clock.now().monotonic);
         if let Answer::Status(status) = &mut answer {
             process_status::add_to(status, &state.node, state.disk.as_ref(), &self.peers);
         }
@@ -439,6 +449,14 @@ impl Driver {
     fn poison(&self, poisoned: Poisoned) {
         let _ = self.failed.0.try_send(poisoned.into());
     }
+}
+
+fn prefetch(state: &DriverState, outputs: &[Output]) {
+    let Some(disk) = &state.disk else { return };
+    disk.prefetch(outputs.iter().filter_map(|output| match output {
+        Output::Disk { request, .. } => Some(request),
+        _ => None,
+    }));
 }
 
 /// Passes the disk's replies to the node.

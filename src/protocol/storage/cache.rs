@@ -5,7 +5,7 @@
 use std::cell::Cell;
 use std::ops::Bound;
 
-use super::record_map::{KeyValue, RecordMap};
+use super::record_map::{KeyValue, Location, RecordMap};
 use crate::protocol::ring::slot::Slot;
 
 /// See the [module](self).
@@ -28,6 +28,11 @@ impl RecordCache {
         let (record, was_read) = self.records.get(slot, key)?;
         was_read.set(true);
         Some(record.value())
+    }
+
+    /// See [`RecordMap::prefetch`].
+    pub(super) fn prefetch(&self, keys: &[Location]) {
+        self.records.prefetch(keys);
     }
 
     /// Keeps a record that is known to be whole.

@@ -21,6 +21,11 @@ impl KeyFilter {
         self.0.get(slot).is_some_and(|known| known.binary_search(&fingerprint(key)).is_err())
     }
 
+    /// The fingerprint at which a search in the slot begins, to be read ahead of it.
+    pub(super) fn prefetch(&self, slot: Slot) -> Option<u16> {
+        self.0.get(slot).and_then(|known| known.get(known.len() / 2)).copied()
+    }
+
     /// These are the [fingerprints](fingerprint) of all keys of the slot.
     pub(super) fn set_slot(&mut self, slot: Slot, mut known: Vec<u16>) {
         if known.len() > SLOT_KEYS_MAX {

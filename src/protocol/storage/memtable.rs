@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
 use super::op::Lsn;
-use super::record_map::{KeyValue, RecordMap, first_by_key};
+use super::record_map::{KeyValue, Location, RecordMap, first_by_key};
 use super::store::{Replacement, StoredValue, claimed_hash};
 use super::sums::Sums;
 use crate::protocol::causality::{KeyState, RecordHash};
@@ -80,6 +80,12 @@ impl Memtable {
         let (record, version) =
             self.active.records.get(slot, key).or_else(|| self.frozen.records.get(slot, key))?;
         Some((version.lsn, value_of(record)))
+    }
+
+    /// See [`RecordMap::prefetch`].
+    pub(super) fn prefetch(&self, keys: &[Location]) {
+        self.active.records.prefetch(keys);
+        self.frozen.records.prefetch(keys);
     }
 
     /// The first keys of a slot behind `after`, in order, each with the hash of its newest record unless it is removed.

@@ -167,6 +167,15 @@ pub enum DiskRequest {
 }
 
 impl DiskRequest {
+    /// What a read or an update of one record is about.
+    #[must_use]
+    pub fn slot_and_key(&self) -> Option<(Slot, &Bytes)> {
+        match self {
+            DiskRequest::Read { slot, key } | DiskRequest::Update { slot, key, .. } => Some((*slot, key)),
+            _ => None,
+        }
+    }
+
     /// The first format of the data directory that can hold what this writes.
     #[must_use]
     pub fn format(&self) -> u32 {

@@ -4,6 +4,7 @@
 //! keys. Whatever depends on the order of records sorts them first, so the engine stays deterministic.
 
 use std::hash::{BuildHasher, RandomState};
+use std::hint::black_box;
 use std::ops::RangeBounds;
 use std::sync::LazyLock;
 
@@ -11,6 +12,22 @@ use hashbrown::HashTable;
 
 use super::slot_map::SlotMap;
 use crate::protocol::ring::slot::Slot;
+
+/// The size of a line of the processor's cache, in bytes.
+const CACHE_LINE_BYTES: usize = 64;
+
+/// How much of a record is prefetched, in bytes. The processor streams the rest by itself.
+const PREFETCH_BYTES_MAX: usize = 2 << 10;
+
+/// Where a key lies in every map: its slot and its hash.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Location(Slot, u32);
+
+impl Location {
+    pub(super) fn of(slot: Slot, key: &[u8]) -> Location {
+        Location(slot, hash_of(key))
+    }
+}
 
 /// A key and its stored value, in one allocation: the comparison of the key brings the value into the processor's cache.
 #[derive(Debug)]
@@ -76,6 +93,23 @@ impl<T> RecordMap<T> {
 
     pub(super) fn get(&self, slot: Slot, key: &[u8]) -> Option<&(KeyValue, T)> {
         self.slots.get(slot)?.find(widen(hash_of(key)), |(record, _)| record.key() == key)
+    }
+
+    /// Brings the records of these keys into the processor's cache. Each step is a loop of independent loads, so that their
+    /// cache misses overlap; a lookup waits for one after the other.
+    pub(super) fn prefetch(&self, keys: &[Location]) {
+        if self.is_empty() {
+            return;
+        }
+        let tables = keys.iter().filter_map(|Location(slot, hash)| Some((self.slots.get(*slot)?, *hash)));
+        let tables: Vec<_> = tables.filter(|(table, _)| !table.is_empty()).collect();
+        let entries: Vec<_> =
+            tables.iter().filter_map(|(table, hash)| table.iter_hash(widen(*hash)).next()).collect();
+        let records: Vec<_> = entries.iter().map(|(record, _)| &record.bytes[..]).collect();
+        for bytes in records {
+            let lines = bytes.iter().take(PREFETCH_BYTES_MAX).step_by(CACHE_LINE_BYTES);
+            black_box(lines.chain(bytes.last()).fold(0, |all, byte| all ^ byte));
+        }
     }
 
     /// Changes the record of a key. Returns whether there is one.

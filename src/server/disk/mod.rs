@@ -233,16 +233,18 @@ impl Disk {
             return self.run_pending_mends(replies);
         }
         self.directory.raise_format(request.format()).map_err(|error| self.poison(error.to_string()))?;
-        let slot_of_key = match &request {
-            DiskRequest::Read { slot, .. } | DiskRequest::Update { slot, .. } => Some(*slot),
-            _ => None,
-        };
+        let slot_of_key = request.slot_and_key().map(|(slot, _)| slot);
         self.engine.submit(ticket, request, replies).map_err(|StoreError(reason)| self.poison(reason))?;
         if let Some(reply) = replies.last_mut() {
             self.suspect_slots.check_reply(slot_of_key, reply);
         }
         self.suspect_slots.report_new(replies);
         Ok(())
+    }
+
+    /// Prepares for requests that are about to be submitted; see [`Engine::prefetch`].
+    pub fn prefetch<'a>(&self, requests: impl Iterator<Item = &'a DiskRequest>) {
+        self.engine.prefetch(requests);
     }
 
     /// Takes over the options that can change while the disk is open.

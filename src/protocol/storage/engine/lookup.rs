@@ -1,10 +1,12 @@
 //! Finds the newest record of a key: in the memtable, else in the cache, else in the store unless the key filter excludes it.
 
+use std::hint::black_box;
+
 use bytes::Bytes;
 
 use super::super::cache::RecordCache;
-use super::super::op::{Lsn, Stored};
-use super::super::record_map::KeyValue;
+use super::super::op::{DiskRequest, Lsn, Stored};
+use super::super::record_map::{KeyValue, Location};
 use super::super::store::{Damaged, Store, StoreError, StoredValue};
 use super::Engine;
 use crate::protocol::causality::{Record, RecordHash};
@@ -53,6 +55,21 @@ impl<S: Store> Engine<S> {
 
     pub(super) fn cache_bytes_max(&self) -> u64 {
         self.memory_bytes.saturating_sub(self.memtable.bytes())
+    }
+
+    /// Brings what these requests will look up into the processor's cache (group prefetching: Chen, Ailamaki, Gibbons and Mowry,
+    /// *Improving Hash Join Performance through Prefetching*, 2004). Changes nothing.
+    pub fn prefetch<'a>(&self, requests: impl Iterator<Item = &'a DiskRequest>) {
+        let keys: Vec<_> = requests.filter_map(DiskRequest::slot_and_key).collect();
+        if keys.len() < 2 {
+            return;
+        }
+        let locations: Vec<_> = keys.iter().map(|(slot, key)| Location::of(*slot, key)).collect();
+        self.memtable.prefetch(&locations);
+        self.cache.prefetch(&locations);
+        for (slot, _) in keys {
+            black_box((self.key_filter.prefetch(slot), self.sums.get(slot)));
+        }
     }
 
     /// The newest record of a key, durable or not, for observers. It passes the cache by, and does not act on damage.
