@@ -108,9 +108,11 @@ impl Cluster {
 
     /// A connection for each worker. As in one program, the workers share what can be shared.
     pub(crate) async fn connect(&self, workers: u32) -> Result<Vec<Connection>, Error> {
+        // One client of Starling has a connection to each node. A channel of etcd has one to a single node.
+        let clients = if self.program == Program::Starling { 1 } else { 3 };
         let mut connections: Vec<Connection> = Vec::new();
         for worker in 0..workers as usize {
-            let shared = worker.checked_sub(3).and_then(|earlier| connections[earlier].share());
+            let shared = worker.checked_sub(clients).and_then(|earlier| connections[earlier].share());
             connections.push(match shared {
                 Some(shared) => shared,
                 None => Connection::open(self.program, self.ports, worker).await?,
