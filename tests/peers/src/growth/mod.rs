@@ -115,9 +115,9 @@ impl Arguments {
         for keys in (4..=self.keys_max.ilog10()).map(|power| 10_u32.pow(power)) {
             let lab = Lab::start(program, 3)?;
             let import = import(&lab, keys)?.as_secs_f64();
-            // A large import leaves work behind, which would count against what follows.
+            // The checkpoint after an import would count against what follows.
             let begun = Instant::now();
-            while lab.count("memtable_bytes")? > 64 << 20 && begun.elapsed() < Duration::from_secs(120) {
+            while lab.count("memtable_bytes")? > 0 && begun.elapsed() < Duration::from_secs(180) {
                 std::thread::sleep(Duration::from_secs(1));
             }
             let bench = |mix| self.bench(&lab, mix, keys, "--value-size 100 --no-preload --warm-up 0");
