@@ -4,12 +4,13 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::protocol::causality::{Dot, Record};
+use crate::protocol::causality::{Dot, Record, RecordHash};
 use crate::protocol::id::{Actor, NodeId, ReapEpoch, RequestId};
 use crate::protocol::output::Output;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::storage::op::{DiskRequest, KeyPage, Lsn, Ticket};
 use crate::protocol::time::Timestamp;
+use crate::protocol::wire::digest_read::FetchUnlessEqual;
 use crate::protocol::wire::ring::OfferAnswer;
 
 /// Why a disk request was made, which decides who gets the reply.
@@ -41,6 +42,8 @@ pub enum DiskPurpose {
         /// The slot of the key.
         slot: Slot,
     },
+    /// A coordinator asked for a record, unless it is the one that it has.
+    FetchUnlessEqual(NodeId, FetchUnlessEqual),
     /// A former owner of slots has offered records of them.
     Offer {
         /// The former owner.
@@ -124,6 +127,17 @@ pub struct Reply {
     pub committed: ReapEpoch,
 }
 
+/// A [`Reply`] with the hash of a record that the coordinator has, in place of the record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EqualReply {
+    /// The hash.
+    pub hash: RecordHash,
+    /// As in [`Reply`].
+    pub raised: ReapEpoch,
+    /// As in [`Reply`].
+    pub committed: ReapEpoch,
+}
+
 /// What is done once the log is synced up to some position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SyncWaiter {
@@ -148,6 +162,15 @@ pub enum SyncWaiter {
         request: RequestId,
         /// The answer.
         reply: Reply,
+    },
+    /// A coordinator waits for an `Equal`.
+    Equal {
+        /// The coordinator.
+        to: NodeId,
+        /// Its number for the request.
+        request: RequestId,
+        /// The answer.
+        reply: EqualReply,
     },
     /// A former owner waits for a `Compared`.
     Compared {

@@ -51,6 +51,7 @@ use crate::protocol::replication::coordinator::Coordinator;
 use crate::protocol::replication::dot_issuer::DotIssuer;
 use crate::protocol::replication::env::ReplicationEnv;
 use crate::protocol::replication::latency::Latency;
+use crate::protocol::replication::read_affinity::ReadAffinity;
 use crate::protocol::replication::staleness::Staleness;
 use crate::protocol::ring::entry::Entry;
 use crate::protocol::ring::slot::Slot;
@@ -111,6 +112,7 @@ pub struct Node {
     additions: RecentAdditions,
     /// How long replicas take to answer reads.
     latency: Latency,
+    read_affinity: ReadAffinity,
     /// Matches disk replies and log syncs to the requests that wait for them.
     disk_tracker: DiskTracker,
     /// Which slots this node votes for, and the steps by which it regains its vote for the others.
@@ -420,6 +422,7 @@ impl Node {
             additions: &mut self.additions,
             staleness: &mut self.counts.staleness,
             latency: &mut self.latency,
+            read_affinity: &mut self.read_affinity,
             unresponsive: &mut self.unresponsive,
             hint_holders: &mut self.hint_holders,
             repair_budget: self.antientropy.budget_mut(),

@@ -106,6 +106,7 @@ pub(crate) enum Planted {
     RefusedByOlderStates,
     ContextOfLaterStates,
     RegistersBeginWithoutMarks,
+    AnyRecordIsEqual,
     /// Not in the catalog: the tests of the storage engine find it. Elsewhere the sums of the slots show what is missing
     /// before it does harm.
     FlushForgetsReplaced,

@@ -186,6 +186,9 @@ impl Observer {
                     self.violations.extend(violation);
                 }
             }
+            Input::Peer { from, message: PeerMessage::Equal(equal) } => {
+                self.hosts[host].reads.equal(*from, equal)
+            }
             _ => {}
         }
     }

@@ -40,6 +40,7 @@ use crate::protocol::storage::op::{DiskReply, DiskRequest, Lsn, MetaKey};
 use crate::protocol::time::{Timestamp, WallTime};
 use crate::protocol::wire::boot::{BootClaim, LogProgress};
 use crate::protocol::wire::client::{Answer, Health, Outcome, Request};
+use crate::protocol::wire::digest_read::Equal;
 use crate::protocol::wire::exchange::Exchange;
 use crate::protocol::wire::gossip::{Body, Gossip};
 use crate::protocol::wire::peer::PeerMessage;
@@ -265,7 +266,7 @@ impl BugInjector {
             !(self.is(Planted::Panics) && matches!(reply, DiskReply::Applied { .. })),
             "planted for a test"
         );
-        if let DiskReply::Read { lsn, .. } = &mut reply
+        if let DiskReply::Read { lsn, .. } | DiskReply::Compared { lsn, .. } = &mut reply
             && self.is(Planted::ReadBeforeDurable)
         {
             *lsn = Lsn(0);
@@ -415,7 +416,9 @@ impl BugInjector {
                 let (entry, progress) = Default::default();
                 DeliveryFate::Answered(PeerMessage::Stored { request: *request, entry, progress })
             }
-            PeerMessage::Stored { request, .. } | PeerMessage::Fetched { request, .. } => {
+            PeerMessage::Stored { request, .. }
+            | PeerMessage::Fetched { request, .. }
+            | PeerMessage::Equal(Equal { request, .. }) => {
                 let meant = self.substitutes.get(&(to, *request, from)).copied();
                 DeliveryFate::As(meant.unwrap_or(from), message)
             }
@@ -429,6 +432,7 @@ fn without_progress(mut message: PeerMessage) -> PeerMessage {
     match &mut message {
         PeerMessage::Stored { progress, .. }
         | PeerMessage::Fetched { progress, .. }
+        | PeerMessage::Equal(Equal { progress, .. })
         | PeerMessage::Forwarded { progress, .. }
         | PeerMessage::Hinted { progress, .. }
         | PeerMessage::Ring(

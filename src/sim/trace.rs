@@ -199,6 +199,7 @@ pub(super) fn show_message(message: &PeerMessage) -> String {
             let held = record.as_ref().map_or("nothing".to_owned(), show_record);
             format!("fetched{} {held}", number(*request))
         }
+        PeerMessage::Equal(equal) => format!("fetched{} the same", number(equal.request)),
         PeerMessage::Refused { request, reason } => format!("refused{} {reason:?}", number(*request)),
         PeerMessage::Forward { request, ask, .. } => {
             format!("forward{} {}", number(*request), show_request(ask))

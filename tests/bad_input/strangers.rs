@@ -269,7 +269,7 @@ fn message_of_a_later_version_is_refused_by_itself() {
         link.sender.push(|out| out.extend_from_slice(&encode(PeerMessage::Hello(hello)))).unwrap();
         // The node refuses a request whose digest is that of no slot.
         let (request, digest, key) = (RequestId(5), SlotDigest(0), Bytes::from_static(b"key"));
-        let fetch = encode(PeerMessage::Fetch { request, digest, key });
+        let fetch = encode(PeerMessage::Fetch { request, digest, key, known: None });
         send_unknown(&mut link, &fetch, |frame| {
             let message = envelope::decode_version_1(ProtocolVersion::V2, frame);
             matches!(message, Ok(PeerMessage::Refused { request: RequestId(5), .. }))

@@ -268,7 +268,9 @@ impl Record {
     /// The hash of the canonical bytes together with the key.
     #[must_use]
     pub fn hash(&self, key: &[u8]) -> RecordHash {
-        Record::hash_of(key, &codec::encode(self))
+        let mut canonical = Vec::with_capacity(self.encoded_len() as usize);
+        codec::encode_into(self, &mut canonical);
+        Record::hash_of(key, &canonical)
     }
 
     /// The same hash, from the canonical bytes of the record.

@@ -65,11 +65,16 @@ impl Node {
                 }
             }
             DiskReply::Compared { ticket, lsn, is_equal } => {
-                if let Some(DiskPurpose::Offer { from, request, can_say }) =
-                    self.disk_tracker.take_purpose(ticket)
-                    && let Some((_, mut env)) = self.replication(now, out)
-                {
-                    replica::on_compared((from, request), &can_say, &is_equal, lsn, &mut env);
+                let purpose = self.disk_tracker.take_purpose(ticket);
+                let Some((_, mut env)) = self.replication(now, out) else { return };
+                match purpose {
+                    Some(DiskPurpose::Offer { from, request, can_say }) => {
+                        replica::on_compared((from, request), &can_say, &is_equal, lsn, &mut env);
+                    }
+                    Some(DiskPurpose::FetchUnlessEqual(from, fetch)) => {
+                        replica::on_fetch_compared(from, fetch, is_equal == [true], lsn, &mut env);
+                    }
+                    Some(_) | None => {}
                 }
             }
             DiskReply::MetaApplied { ticket, lsn } => {
@@ -202,7 +207,10 @@ impl Node {
         };
         if let Some((_, env)) = self.replication(now, out) {
             let waiter = SyncWaiter::OwnRead(request, env.node.slots.reply(slot, record));
-            self.wait_for_sync(now, lsn, waiter, out);
+            match self.disk_tracker.wait(lsn, waiter) {
+                Some(waiter) => self.on_synced(now, waiter, out),
+                None => self.tell_operation(now, request, Event::AwaitsSync, out),
+            }
         }
     }
 
@@ -289,7 +297,10 @@ impl Node {
                     key_pages::send(to, request, page, &mut env);
                 }
             }
-            SyncWaiter::Stored { .. } | SyncWaiter::Fetched { .. } | SyncWaiter::Compared { .. } => {
+            SyncWaiter::Stored { .. }
+            | SyncWaiter::Fetched { .. }
+            | SyncWaiter::Equal { .. }
+            | SyncWaiter::Compared { .. } => {
                 if let Some((_, mut env)) = self.replication(now, out) {
                     replica::on_durable(waiter, &mut env);
                 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Node, RunState};
-use crate::protocol::disk_tracker::Reply;
+use crate::protocol::disk_tracker::{EqualReply, Reply};
 use crate::protocol::hints::replay;
 use crate::protocol::hints::store::is_replay;
 use crate::protocol::id::{NodeId, RequestId, SessionId};
@@ -15,6 +15,7 @@ use crate::protocol::replication::{key_pages, replica, watch};
 use crate::protocol::time::Now;
 use crate::protocol::wire::changes::HistoryMessage;
 use crate::protocol::wire::client::{Answer, Code, Problem, Request};
+use crate::protocol::wire::digest_read::Equal;
 use crate::protocol::wire::gossip::Body;
 use crate::protocol::wire::keys::KeysMessage;
 use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
@@ -52,10 +53,10 @@ impl Node {
                     None => self.refuse(from, request, out),
                 }
             }
-            PeerMessage::Fetch { request, digest, key } => {
+            PeerMessage::Fetch { request, digest, key, known } => {
                 self.counts.fetched += 1;
                 match self.replication_if_running(now, out) {
-                    Some((_, mut env)) => replica::on_fetch(from, request, digest, &key, &mut env),
+                    Some((_, mut env)) => replica::on_fetch(from, request, digest, &key, known, &mut env),
                     None => self.refuse(from, request, out),
                 }
             }
@@ -93,6 +94,10 @@ impl Node {
             PeerMessage::Fetched { request, raised, committed, record, .. } => {
                 let reply = Reply { record, raised, committed };
                 self.tell_operation(now, request, Event::Fetched { from, reply }, out);
+            }
+            PeerMessage::Equal(Equal { request, hash, raised, committed, .. }) => {
+                let reply = EqualReply { hash, raised, committed };
+                self.tell_operation(now, request, Event::Equal { from, reply }, out);
             }
             PeerMessage::Refused { request, reason } => self.on_refused(now, from, request, reason, out),
             PeerMessage::Forwarded { request, answer, .. } => {

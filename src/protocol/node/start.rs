@@ -24,6 +24,7 @@ use crate::protocol::replication::additions::RecentAdditions;
 use crate::protocol::replication::coordinator::Coordinator;
 use crate::protocol::replication::dot_issuer::DotIssuer;
 use crate::protocol::replication::latency::Latency;
+use crate::protocol::replication::read_affinity::ReadAffinity;
 use crate::protocol::ring::entry::{Entry, Name, Phase, Stage};
 use crate::protocol::ring_change::{ChangeLeader, SavedRing, Synchronisation};
 use crate::protocol::rng::Rng;
@@ -262,6 +263,7 @@ impl Node {
             ballots: BallotIssuer::for_registers(start.actor),
             additions: RecentAdditions::new(now),
             latency: Latency::default(),
+            read_affinity: ReadAffinity::default(),
             disk_tracker,
             recovery: Recovery::new(slots),
             antientropy,

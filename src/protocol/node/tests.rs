@@ -180,7 +180,8 @@ fn sends_anything(out: &[Output]) -> bool {
 
 fn fetch(digest: u64) -> Input {
     let digest = crate::protocol::ring::view::SlotDigest(digest);
-    let message = PeerMessage::Fetch { request: RequestId(5), digest, key: Bytes::from_static(b"k") };
+    let message =
+        PeerMessage::Fetch { request: RequestId(5), digest, key: Bytes::from_static(b"k"), known: None };
     Input::Peer { from: PEER, message }
 }
 

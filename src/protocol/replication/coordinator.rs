@@ -20,7 +20,7 @@ use super::receiver::{self, IdempotentReceiver};
 use super::turns::{ChosenState, Turns};
 use super::watch::Poll;
 use crate::protocol::causality::{Applied, Guard, OPERATION_LIFETIME};
-use crate::protocol::disk_tracker::Reply;
+use crate::protocol::disk_tracker::{EqualReply, Reply};
 use crate::protocol::id::{Incarnation, NodeId, RequestId};
 #[cfg(test)]
 use crate::protocol::planted::{self, Planted};
@@ -45,6 +45,15 @@ pub enum Event {
         /// The record that the owner holds.
         reply: Reply,
     },
+    /// Another owner replied that it has the record which the read has named.
+    Equal {
+        /// The owner.
+        from: NodeId,
+        /// Which record that is.
+        reply: EqualReply,
+    },
+    /// The own disk has read a record that is not durable yet. [`Event::Fetched`] follows when it is.
+    AwaitsSync,
     /// An owner has the record in its synced log.
     Stored {
         /// The owner.

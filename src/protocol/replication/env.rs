@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::additions::RecentAdditions;
 use super::dot_issuer::DotIssuer;
 use super::latency::Latency;
+use super::read_affinity::ReadAffinity;
 use super::staleness::Staleness;
 use crate::protocol::causality::{Keyring, Record};
 use crate::protocol::config::{CLOCK_SKEW_MAX, Limits, ReplicationConfig};
@@ -65,6 +66,8 @@ pub struct ReplicationEnv<'a> {
     pub additions: &'a mut RecentAdditions,
     /// How long replicas take to answer reads.
     pub latency: &'a mut Latency,
+    /// Which replicas the reads of this batch have asked.
+    pub read_affinity: &'a mut ReadAffinity,
     /// How often reads of one owner were stale.
     pub staleness: &'a mut Staleness,
     /// Nodes that seemed reachable and did not answer in time: the failure detector probes them at once.

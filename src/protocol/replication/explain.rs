@@ -49,7 +49,7 @@ impl Explain {
         let mut replies = Vec::new();
         for owner in &owners {
             if *owner != env.node.id {
-                env.node.send(*owner, PeerMessage::Fetch { request, digest, key: key.clone() });
+                env.node.send(*owner, PeerMessage::Fetch { request, digest, key: key.clone(), known: None });
             } else if env.node.slots.votes_for(&key) {
                 env.node.read_for_operation(request, &key);
             } else {

@@ -80,7 +80,7 @@ impl Get {
         deadline: Moment,
         env: &mut ReplicationEnv<'_>,
     ) -> Option<Get> {
-        match QuorumRead::start(request, &read.key, read.r, env) {
+        match QuorumRead::start_digest_read(request, &read.key, read.r, env) {
             Ok(reading) => {
                 let state = State::Reading(reading);
                 let started = env.node.node_time();
@@ -335,14 +335,6 @@ impl Get {
 impl Operation for Get {
     fn handle(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> Progress {
         match (&mut self.state, event) {
-            (State::Reading(read), Event::Fetched { from, reply }) => {
-                let status = read.on_reply(from, reply, env);
-                self.on_read_status(status, env)
-            }
-            (State::Reading(read), Event::Refused { from, reason }) => {
-                let status = read.on_refusal(from, &reason, env);
-                self.on_read_status(status, env)
-            }
             (State::WritingBack { newest, .. }, Event::Stored { from, entry }) => {
                 if env.dots.accepts_ack(*newest, entry) {
                     self.on_stored(from, env)
@@ -374,10 +366,6 @@ impl Operation for Get {
                 State::WritingBack { .. },
                 Event::Refused { from, reason: PeerRefusal::Lost | PeerRefusal::DiskFull },
             ) => self.on_store_refused(from, env),
-            (State::Reading(read), Event::MembersChanged) => {
-                read.on_members_change(env);
-                Progress::Pending
-            }
             (State::WritingBack { quorum, resend_at, .. }, Event::MembersChanged) => {
                 if !quorum.is_possible(|owner| env.node.can_reach(owner)) {
                     *resend_at = env.recheck_at().min(*resend_at);
@@ -386,6 +374,10 @@ impl Operation for Get {
             }
             (_, Event::RingChanged { fresh }) => self.on_ring_change(fresh, env),
             (_, Event::Deadline) => self.on_deadline(env),
+            (State::Reading(read), event) => {
+                let status = read.on_event(event, env);
+                self.on_read_status(status, env)
+            }
             (State::Confirming(proposer, _), event) => {
                 let step = proposer.on_event(event, env);
                 self.on_step(step, env)

@@ -16,11 +16,12 @@ use super::coordinator::{Coordinator, Event};
 use super::dot_issuer::DotIssuer;
 use super::env::{DrivenReapRounds, Origin, ReplicationEnv};
 use super::latency::Latency;
+use super::read_affinity::ReadAffinity;
 use super::replica;
 use crate::protocol::causality::{ClusterSecret, Keyring, Record, Refusal};
 use crate::protocol::config::{ExchangeConfig, HintConfig, Limits, ReplicationConfig};
 use crate::protocol::consensus::BallotIssuer;
-use crate::protocol::disk_tracker::{DiskTracker, Reply};
+use crate::protocol::disk_tracker::{DiskTracker, EqualReply, Reply};
 use crate::protocol::hints::env::HintsEnv;
 use crate::protocol::hints::holders::HintHolders;
 use crate::protocol::hints::store::{self, HintStore, IncomingHint};
@@ -44,6 +45,7 @@ use crate::protocol::storage::op::{DiskRequest, Lsn, MetaKey, Ticket};
 use crate::protocol::time::{Moment, Now, WallTime};
 use crate::protocol::wire::boot::LogProgress;
 use crate::protocol::wire::client::Request;
+use crate::protocol::wire::digest_read::Equal;
 use crate::protocol::wire::peer::PeerMessage;
 use crate::protocol::wire::reap::{Reap, ReapCause, ReapWait};
 use crate::protocol::wire::ring::RingMessage;
@@ -139,6 +141,7 @@ pub(super) struct Harness {
     ballots: BallotIssuer,
     additions: RecentAdditions,
     pub(super) latency: Latency,
+    read_affinity: ReadAffinity,
     pub(super) hint_holders: HintHolders,
     pub(super) hints: HintStore,
     pub(super) hint_config: HintConfig,
@@ -258,6 +261,7 @@ impl Harness {
             ballots: BallotIssuer::for_registers(ACTOR),
             additions: RecentAdditions::new(Now::default()),
             latency: Latency::default(),
+            read_affinity: ReadAffinity::default(),
             hint_holders: HintHolders::default(),
             hints: HintStore::default(),
             hint_config: HintConfig::default(),
@@ -296,6 +300,7 @@ impl Harness {
             ballots: &mut self.ballots,
             additions: &mut self.additions,
             latency: &mut self.latency,
+            read_affinity: &mut self.read_affinity,
             unresponsive: &mut self.unresponsive,
             hint_holders: &mut self.hint_holders,
             repair_budget: &mut self.repair_budget,
@@ -363,8 +368,8 @@ impl Harness {
                     replica::on_replicate(from, request, digest, actor, &key, record, env);
                 });
             }
-            PeerMessage::Fetch { request, digest, key } => {
-                return self.with_env(|_, env| replica::on_fetch(from, request, digest, &key, env));
+            PeerMessage::Fetch { request, digest, key, known } => {
+                return self.with_env(|_, env| replica::on_fetch(from, request, digest, &key, known, env));
             }
             PeerMessage::Stored { request, .. } if store::is_replay(request) => {
                 return self.with_hints_env(|env| replay::on_delivered(from, request, env));
@@ -394,6 +399,9 @@ impl Harness {
             PeerMessage::Stored { request, entry, .. } => (request, Event::Stored { from, entry }),
             PeerMessage::Fetched { request, raised, committed, record, .. } => {
                 (request, Event::Fetched { from, reply: Reply { record, raised, committed } })
+            }
+            PeerMessage::Equal(Equal { request, hash, raised, committed, .. }) => {
+                (request, Event::Equal { from, reply: EqualReply { hash, raised, committed } })
             }
             PeerMessage::Refused { request, reason } => (request, Event::Refused { from, reason }),
             PeerMessage::Forwarded { request, answer, .. } => (request, Event::Forwarded { from, answer }),

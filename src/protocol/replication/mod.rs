@@ -30,6 +30,7 @@ mod local_read;
 mod put;
 pub mod quorum;
 mod quorum_read;
+pub mod read_affinity;
 mod receiver;
 mod register;
 pub mod replica;

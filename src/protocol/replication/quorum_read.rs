@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::coordinator::Event;
 use super::env::ReplicationEnv;
 use super::quorum::{Owners, Quorum, QuorumStatus};
-use crate::protocol::causality::Record;
-use crate::protocol::disk_tracker::Reply;
+use crate::protocol::causality::{Record, RecordHash};
+use crate::protocol::disk_tracker::{EqualReply, Reply};
 use crate::protocol::id::{NodeId, ReapEpoch, RequestId};
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::{Code, Level, Problem};
@@ -22,7 +23,11 @@ pub(super) struct QuorumRead {
     key: Bytes,
     quorum: Quorum,
     /// The owners that were asked, and when each was asked first.
-    asked: Vec<(NodeId, Moment)>,
+    asked: SmallVec<[(NodeId, Moment); 3]>,
+    /// How many owners are asked as soon as the own disk has read the key.
+    deferred: usize,
+    /// The own record that those owners were told the hash of.
+    known: Option<(RecordHash, Record)>,
     replies: Vec<(NodeId, Reply)>,
     /// The owners whose first reply was read before a reap round that another owner has completed; they were
     /// asked once more.
@@ -57,6 +62,37 @@ impl QuorumRead {
         level: Level,
         env: &mut ReplicationEnv<'_>,
     ) -> Result<QuorumRead, Problem> {
+        let mut read = QuorumRead::new(request, key, level, env)?;
+        read.ask_more(read.quorum.first_asked(), env);
+        Ok(read)
+    }
+
+    /// Like [`start`](QuorumRead::start), as a [digest read](crate::protocol::wire::digest_read): the other owners are asked
+    /// after the own disk. Events must be passed to [`on_event`](QuorumRead::on_event).
+    pub(super) fn start_digest_read(
+        request: RequestId,
+        key: &Bytes,
+        level: Level,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Result<QuorumRead, Problem> {
+        let mut read = QuorumRead::new(request, key, level, env)?;
+        let count = read.quorum.first_asked();
+        if read.quorum.unanswered().any(|owner| owner == env.node.id) {
+            read.ask_more(1, env);
+            read.deferred = count - 1;
+        } else {
+            read.ask_more(count, env);
+        }
+        Ok(read)
+    }
+
+    /// A read that has asked nobody yet.
+    fn new(
+        request: RequestId,
+        key: &Bytes,
+        level: Level,
+        env: &ReplicationEnv<'_>,
+    ) -> Result<QuorumRead, Problem> {
         let slot = env.node.slots.of_key(key);
         let mut quorum = Quorum::of_reads(&slot, level);
         if !env.node.slots.votes_for(key) {
@@ -71,19 +107,19 @@ impl QuorumRead {
             });
         }
         let now = env.node.now.monotonic;
-        let mut read = QuorumRead {
+        Ok(QuorumRead {
             request,
             key: key.clone(),
             quorum,
-            asked: Vec::new(),
+            asked: SmallVec::new(),
+            deferred: 0,
+            known: None,
             replies: Vec::new(),
             outdated: Vec::new(),
             hedge_at: now + env.latency.p95().max(env.config.hedge_min),
             resend_at: now + env.config.resend_after,
             pause: env.config.resend_after,
-        };
-        read.ask_more(read.quorum.first_asked(), env);
-        Ok(read)
+        })
     }
 
     /// Starts again under a new request number after the slot's digest has changed: replies from before and
@@ -101,6 +137,12 @@ impl QuorumRead {
     pub(super) fn on_event(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> QuorumStatus {
         match event {
             Event::Fetched { from, reply } => self.on_reply(from, reply, env),
+            Event::Equal { from, reply } => self.on_equal(from, reply, env),
+            // The other owners have to sync the record, too, and should not begin to wait when this node has finished.
+            Event::AwaitsSync => {
+                self.ask_more(0, env);
+                QuorumStatus::Pending
+            }
             Event::Refused { from, reason } => self.on_refusal(from, &reason, env),
             Event::Deadline => self.on_deadline(env),
             Event::MembersChanged => {
@@ -131,11 +173,26 @@ impl QuorumRead {
                 self.ask_more(1, env);
                 return self.quorum.status();
             }
+            if self.deferred > 0 {
+                self.known = reply.record.clone().map(|record| (record.hash(&self.key), record));
+                self.ask_next(0, self.known.as_ref().map(|(hash, _)| *hash), env);
+            }
             self.replies.push((from, reply));
             self.quorum.accept(from);
             self.withdraw_outdated_replies(env);
         }
         self.quorum.status()
+    }
+
+    /// An owner replied with a hash.
+    fn on_equal(&mut self, from: NodeId, reply: EqualReply, env: &mut ReplicationEnv<'_>) -> QuorumStatus {
+        let EqualReply { hash, raised, committed } = reply;
+        match self.known.as_ref().filter(|(known, _)| *known == hash) {
+            Some((_, record)) => {
+                self.on_reply(from, Reply { record: Some(record.clone()), raised, committed }, env)
+            }
+            None => QuorumStatus::Pending,
+        }
     }
 
     /// Withdraws replies that were read before their owner joined a reap round which another owner has
@@ -156,7 +213,7 @@ impl QuorumRead {
                 self.ask_more(1, env);
             } else {
                 self.outdated.push(owner);
-                self.ask(owner, env);
+                self.ask(owner, None, env);
             }
         }
     }
@@ -198,7 +255,7 @@ impl QuorumRead {
                 // The own disk loses no requests.
                 if owner != env.node.id && self.was_asked(owner) && env.node.can_reach(owner) {
                     env.report_unresponsive(owner);
-                    self.ask(owner, env);
+                    self.ask(owner, None, env);
                 }
             }
             self.ask_more(usize::MAX, env);
@@ -249,23 +306,35 @@ impl QuorumRead {
         self.asked.iter().any(|(asked, _)| *asked == owner)
     }
 
-    /// Asks up to `count` more owners that can be reached, this node first.
+    /// Asks the deferred owners and up to `count` more for their records.
     fn ask_more(&mut self, count: usize, env: &mut ReplicationEnv<'_>) {
+        self.ask_next(count, None, env);
+    }
+
+    /// Asks the deferred owners and up to `count` more, of those that can be reached: this node first, then those that
+    /// [other reads](super::read_affinity) ask.
+    fn ask_next(&mut self, count: usize, known: Option<RecordHash>, env: &mut ReplicationEnv<'_>) {
+        let count = count.saturating_add(std::mem::take(&mut self.deferred));
         let is_next = |owner: &NodeId| !self.was_asked(*owner) && env.node.can_reach(*owner);
         let mut owners: Owners = self.quorum.unanswered().filter(is_next).collect();
-        owners.sort_by_key(|owner| *owner != env.node.id);
+        let now = env.node.now.monotonic;
+        owners.sort_by_key(|owner| (*owner != env.node.id, !env.read_affinity.has_batch(*owner, now)));
         for owner in owners.into_iter().take(count) {
-            self.asked.push((owner, env.node.now.monotonic));
-            self.ask(owner, env);
+            self.asked.push((owner, now));
+            env.read_affinity.record(owner, now);
+            self.ask(owner, known, env);
         }
     }
 
-    fn ask(&self, owner: NodeId, env: &mut ReplicationEnv<'_>) {
+    fn ask(&self, owner: NodeId, known: Option<RecordHash>, env: &mut ReplicationEnv<'_>) {
         if owner == env.node.id {
             env.node.read_for_operation(self.request, &self.key);
         } else {
             let digest = env.node.slots.of_key(&self.key).digest;
-            env.node.send(owner, PeerMessage::Fetch { request: self.request, digest, key: self.key.clone() });
+            env.node.send(
+                owner,
+                PeerMessage::Fetch { request: self.request, digest, key: self.key.clone(), known },
+            );
         }
     }
 }

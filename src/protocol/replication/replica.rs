@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::env::ReplicationEnv;
-use crate::protocol::causality::{Applied, Dot, Record, Refusal};
-use crate::protocol::disk_tracker::{DiskPurpose, Reply, SyncWaiter};
+use crate::protocol::causality::{Applied, Dot, Record, RecordHash, Refusal};
+use crate::protocol::disk_tracker::{DiskPurpose, EqualReply, Reply, SyncWaiter};
 use crate::protocol::id::{Actor, NodeId, RequestId};
 use crate::protocol::local_node::{LocalNode, RecordAtEpoch};
 #[cfg(test)]
@@ -14,6 +14,7 @@ use crate::protocol::ring::slot::Slot;
 use crate::protocol::ring::view::SlotDigest;
 use crate::protocol::slots::table::SlotStatus;
 use crate::protocol::storage::op::{DiskRequest, Lsn, Stored};
+use crate::protocol::wire::digest_read::{Equal, FetchUnlessEqual};
 use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
 use crate::protocol::wire::ring::{OfferAnswer, OfferedRecord, RingMessage};
 
@@ -146,18 +147,46 @@ pub fn on_compared(
 }
 
 /// A coordinator asked for a record: reads it from the own disk, if this node
-/// [votes](crate::protocol::local_node::LocalSlots::votes_for) for the slot.
+/// [votes](crate::protocol::local_node::LocalSlots::votes_for) for the slot. If the coordinator has named its own record,
+/// the disk only compares the hashes at first.
 pub fn on_fetch(
     from: NodeId,
     request: RequestId,
     digest: SlotDigest,
     key: &Bytes,
+    known: Option<RecordHash>,
     env: &mut ReplicationEnv<'_>,
 ) {
     let votes = |()| if env.node.slots.votes_for(key) { Ok(()) } else { Err(PeerRefusal::Refilling) };
-    match check_request(digest, key, &env.node).and_then(votes) {
-        Ok(()) => env.node.read(DiskPurpose::Fetch { from, request, slot: Slot::of_key(key) }, key),
-        Err(reason) => env.node.send(from, PeerMessage::Refused { request, reason }),
+    match (check_request(digest, key, &env.node).and_then(votes), known) {
+        (Ok(()), None) => env.node.read(DiskPurpose::Fetch { from, request, slot: Slot::of_key(key) }, key),
+        (Ok(()), Some(known)) => {
+            let fetch = FetchUnlessEqual { request, digest, key: key.clone(), known };
+            let compare = DiskRequest::Compare { records: vec![(key.clone(), known)] };
+            env.node.ask_disk(DiskPurpose::FetchUnlessEqual(from, fetch), compare);
+        }
+        (Err(reason), _) => env.node.send(from, PeerMessage::Refused { request, reason }),
+    }
+}
+
+/// The own disk has compared its record with the coordinator's. An equal one is confirmed once it is durable; any other is
+/// fetched as if the request had come now.
+pub fn on_fetch_compared(
+    from: NodeId,
+    FetchUnlessEqual { request, digest, key, known }: FetchUnlessEqual,
+    is_equal: bool,
+    lsn: Lsn,
+    env: &mut ReplicationEnv<'_>,
+) {
+    #[cfg(test)]
+    let is_equal = is_equal || planted::is(Planted::AnyRecordIsEqual);
+    if !is_equal {
+        return on_fetch(from, request, digest, &key, None, env);
+    }
+    let Reply { raised, committed, .. } = env.node.slots.reply(Slot::of_key(&key), None);
+    let reply = EqualReply { hash: known, raised, committed };
+    if let Some(waiter) = env.node.disk.wait(lsn, SyncWaiter::Equal { to: from, request, reply }) {
+        on_durable(waiter, env);
     }
 }
 
@@ -194,6 +223,9 @@ pub fn on_durable(waiter: SyncWaiter, env: &mut ReplicationEnv<'_>) {
         }
         SyncWaiter::Fetched { to, request, reply: Reply { record, raised, committed } } => {
             env.node.send(to, PeerMessage::Fetched { request, raised, committed, progress, record });
+        }
+        SyncWaiter::Equal { to, request, reply: EqualReply { hash, raised, committed } } => {
+            env.node.send(to, PeerMessage::Equal(Equal { request, hash, raised, committed, progress }));
         }
         SyncWaiter::Compared { to, request, answers } => {
             env.node.send(to, PeerMessage::Ring(RingMessage::Compared { request, answers, progress }));

@@ -291,11 +291,11 @@ impl<S: Store> Engine<S> {
     }
 
     /// Whether each key has a readable record with this hash, and the newest position that those records rest on.
-    fn compare(&self, records: Vec<(Bytes, RecordHash)>) -> Result<(Lsn, Vec<bool>), StoreError> {
+    fn compare(&mut self, records: Vec<(Bytes, RecordHash)>) -> Result<(Lsn, Vec<bool>), StoreError> {
         let (mut newest, mut is_equal) = (Lsn(0), Vec::with_capacity(records.len()));
         for (key, asked) in records {
-            let Current { lsn, hash, stored } = self.current(Slot::of_key(&key), &key)?;
-            is_equal.push(hash == asked && matches!(stored, Stored::Present(_)));
+            let (lsn, hash) = self.read_hash(Slot::of_key(&key), &key)?;
+            is_equal.push(hash == Some(asked));
             if is_equal.last() == Some(&true) {
                 newest = newest.max(lsn);
             }
@@ -318,13 +318,14 @@ impl<S: Store> Engine<S> {
 
     fn count_and_keep(&mut self, slot: Slot, key: &[u8], value: Option<&StoredValue>, version: Version) {
         self.sums.change(slot, version.old, value.map_or(RecordHash(0), StoredValue::hash));
-        match (version.old != RecordHash(0), value.is_some()) {
+        let had_record = version.old.0 != 0;
+        match (had_record, value.is_some()) {
             (false, true) => self.key_filter.add(slot, key),
             (true, false) => self.key_filter.remove(slot, key),
             _ => {}
         }
         let was_in_memtable = self.memtable.insert(slot, key, value, version);
-        let may_be_cached = !was_in_memtable && version.old != RecordHash(0);
+        let may_be_cached = !was_in_memtable && had_record;
         #[cfg(test)]
         let may_be_cached = may_be_cached && !planted::is(Planted::CacheKeepsRemoved);
         if may_be_cached {

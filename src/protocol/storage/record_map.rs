@@ -19,13 +19,22 @@ const CACHE_LINE_BYTES: usize = 64;
 /// How much of a record is prefetched, in bytes. The processor streams the rest by itself.
 const PREFETCH_BYTES_MAX: usize = 2 << 10;
 
-/// Where a key lies in every map: its slot and its hash.
+/// Where a key lies in every map, and how much of its record is about to be read.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Location(Slot, u32);
+pub(super) struct Location {
+    pub(super) slot: Slot,
+    hash: u32,
+    bytes: usize,
+}
 
 impl Location {
     pub(super) fn of(slot: Slot, key: &[u8]) -> Location {
-        Location(slot, hash_of(key))
+        Location::of_head(slot, key, PREFETCH_BYTES_MAX)
+    }
+
+    /// Of the key and the first bytes of its value.
+    pub(super) fn of_head(slot: Slot, key: &[u8], value_bytes: usize) -> Location {
+        Location { slot, hash: hash_of(key), bytes: key.len() + value_bytes }
     }
 }
 
@@ -101,13 +110,21 @@ impl<T> RecordMap<T> {
         if self.is_empty() {
             return;
         }
-        let tables = keys.iter().filter_map(|Location(slot, hash)| Some((self.slots.get(*slot)?, *hash)));
-        let tables: Vec<_> = tables.filter(|(table, _)| !table.is_empty()).collect();
-        let entries: Vec<_> =
-            tables.iter().filter_map(|(table, hash)| table.iter_hash(widen(*hash)).next()).collect();
-        let records: Vec<_> = entries.iter().map(|(record, _)| &record.bytes[..]).collect();
+        let mut tables = Vec::with_capacity(keys.len());
+        tables.extend(keys.iter().filter_map(|key| Some((self.slots.get(key.slot)?, key))));
+        tables.retain(|(table, _)| !table.is_empty());
+        let mut entries = Vec::with_capacity(tables.len());
+        entries.extend(
+            tables
+                .iter()
+                .filter_map(|(table, key)| Some((table.iter_hash(widen(key.hash)).next()?, key.bytes))),
+        );
+        let records: Vec<_> = entries
+            .iter()
+            .map(|((record, _), wanted)| record.bytes.get(..*wanted).unwrap_or(&record.bytes))
+            .collect();
         for bytes in records {
-            let lines = bytes.iter().take(PREFETCH_BYTES_MAX).step_by(CACHE_LINE_BYTES);
+            let lines = bytes.iter().step_by(CACHE_LINE_BYTES);
             black_box(lines.chain(bytes.last()).fold(0, |all, byte| all ^ byte));
         }
     }

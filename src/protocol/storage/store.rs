@@ -16,7 +16,9 @@ use crate::protocol::codec;
 use crate::protocol::ring::slot::Slot;
 
 const VERSION: u8 = 1;
-const PREFIX: usize = 17;
+
+/// The bytes of version and hash.
+pub(super) const PREFIX: usize = 17;
 
 /// A record as log and store hold it: version (1 byte), the record's hash (16, little-endian), canonical bytes.
 ///

@@ -5,7 +5,7 @@
 //! │ kind: 0  │ a message of version 1       │   bincode, frozen byte for byte; only here values of records may expire
 //! └──────────┴──────────────────────────────┘
 //! ┌──────────┬─────────────┬────────────────┐
-//! │ kind: 1… │ number: u64 │ body           │   MessagePack: a map with the names of the fields
+//! │ kind: 1… │ number: u64 │ body           │   MessagePack: a map with the names of the fields; bincode for kinds 13 and 14
 //! └──────────┴─────────────┴────────────────┘
 //!   u16        0: no answer
 //!              is expected
@@ -71,6 +71,10 @@ impl Kind {
     pub const CHANGES: Kind = Kind(11);
     /// [`AskSettings`](super::settings::AskSettings), and its answer [`NodeSettings`](super::settings::NodeSettings).
     pub const SETTINGS: Kind = Kind(12);
+    /// The question of a [digest read](super::digest_read), with a [fixed](encode_fixed) body.
+    pub const FETCH_UNLESS_EQUAL: Kind = Kind(13);
+    /// [`Equal`](super::digest_read::Equal), with a fixed body.
+    pub const EQUAL: Kind = Kind(14);
 }
 
 /// The content of a frame.
@@ -84,7 +88,7 @@ pub enum Frame<'a> {
         kind: Kind,
         /// Comes back with the answer; zero if no answer is expected.
         number: u64,
-        /// To be decoded with [`codec::decode_named`].
+        /// To be decoded with [`codec::decode_named`], unless the kind has a [fixed](encode_fixed) body.
         body: &'a [u8],
     },
 }
@@ -143,6 +147,11 @@ pub fn encode_added<T: Serialize>(kind: Kind, number: u64, body: &T, out: &mut V
     out.extend(kind.0.to_le_bytes());
     out.extend(number.to_le_bytes());
     codec::encode_named_into(body, out);
+}
+
+/// Appends such a message between nodes with a body in bincode, which is quicker and can never change.
+pub fn encode_fixed<T: Serialize>(kind: Kind, body: &T, out: &mut Vec<u8>) {
+    codec::encode_into(&(kind.0, 0_u64, body), out);
 }
 
 #[cfg(test)]

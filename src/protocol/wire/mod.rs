@@ -5,6 +5,7 @@ pub mod boot;
 pub mod changes;
 pub mod client;
 pub mod client_frame;
+pub mod digest_read;
 pub mod envelope;
 pub mod exchange;
 pub mod explanation;

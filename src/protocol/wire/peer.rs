@@ -6,6 +6,7 @@
 //! coordinator ◀──Stored───── owner          once it is in the owner's synced log
 //! coordinator ──Fetch──────▶ owner
 //! coordinator ◀──Fetched──── owner          as it stood when the request came, once that is durable
+//! coordinator ◀──Equal────── owner          instead, if the coordinator has that record; see wire::digest_read
 //! coordinator ◀──Refused──── owner          to either; nothing was changed
 //! node        ──Forward────▶ owner          an operation for an owner to coordinate
 //! node        ◀──Forwarded── owner
@@ -31,6 +32,7 @@ use serde::{Deserialize, Serialize};
 use super::boot::LogProgress;
 use super::changes::HistoryMessage;
 use super::client::{Answer, Request};
+use super::digest_read::{Equal, FetchUnlessEqual};
 use super::envelope::{self, Kind, ProtocolVersion};
 use super::exchange::Exchange;
 use super::extension::{Extensible, Extension};
@@ -38,7 +40,7 @@ use super::gossip::Gossip;
 use super::keys::KeysMessage;
 use super::reap::Reap;
 use super::ring::RingMessage;
-use crate::protocol::causality::Record;
+use crate::protocol::causality::{Record, RecordHash};
 use crate::protocol::codec::{self, DecodeError};
 use crate::protocol::id::{Actor, ClusterId, Incarnation, NodeId, ReapEpoch, RequestId};
 use crate::protocol::ring::entry::{Entry, Name};
@@ -87,6 +89,9 @@ pub enum PeerMessage {
         digest: SlotDigest,
         /// The key.
         key: Bytes,
+        /// The hash of a record that the sender has; see [`digest_read`](super::digest_read).
+        #[serde(skip)]
+        known: Option<RecordHash>,
     },
     /// Answers `Fetch` with the owner's record.
     Fetched {
@@ -177,6 +182,9 @@ pub enum PeerMessage {
     /// Watches; see [`changes`](super::changes). Links of version 1 do not carry it.
     #[serde(skip)]
     History(HistoryMessage),
+    /// Answers `Fetch` without the record. Links of version 1 do not carry it.
+    #[serde(skip)]
+    Equal(Equal),
 }
 
 impl PeerMessage {
@@ -186,6 +194,7 @@ impl PeerMessage {
         match self {
             PeerMessage::Stored { progress, .. }
             | PeerMessage::Fetched { progress, .. }
+            | PeerMessage::Equal(Equal { progress, .. })
             | PeerMessage::Forwarded { progress, .. }
             | PeerMessage::Hinted { progress, .. }
             | PeerMessage::Ring(
@@ -202,7 +211,9 @@ impl PeerMessage {
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
         match self {
-            PeerMessage::Ring(_) | PeerMessage::Keys(_) | PeerMessage::History(_) => ProtocolVersion::V2,
+            PeerMessage::Ring(_) | PeerMessage::Keys(_) | PeerMessage::History(_) | PeerMessage::Equal(_) => {
+                ProtocolVersion::V2
+            }
             PeerMessage::Forward { ask, .. } if ask.extension().is_some() => ProtocolVersion::V2,
             message if message.records().any(|record| record.format() > 1) => ProtocolVersion::V2,
             _ => ProtocolVersion::V1,
@@ -215,6 +226,13 @@ impl PeerMessage {
             PeerMessage::Ring(message) => envelope::encode_added(Kind::RING, 0, message, out),
             PeerMessage::Keys(message) => envelope::encode_added(Kind::KEYS, 0, message, out),
             PeerMessage::History(message) => envelope::encode_added(Kind::CHANGES, 0, message, out),
+            PeerMessage::Equal(equal) => envelope::encode_fixed(Kind::EQUAL, equal, out),
+            &PeerMessage::Fetch { request, digest, ref key, known: Some(known) }
+                if version != ProtocolVersion::V1 =>
+            {
+                let body = FetchUnlessEqual { request, digest, key: key.clone(), known };
+                envelope::encode_fixed(Kind::FETCH_UNLESS_EQUAL, &body, out);
+            }
             message => message.encode_extended(version, 0, out),
         }
     }
@@ -226,6 +244,8 @@ impl PeerMessage {
             Kind::RING => codec::decode_named(body).map(PeerMessage::Ring),
             Kind::KEYS => codec::decode_named(body).map(PeerMessage::Keys),
             Kind::CHANGES => codec::decode_named(body).map(PeerMessage::History),
+            Kind::FETCH_UNLESS_EQUAL => codec::decode::<FetchUnlessEqual>(body).map(PeerMessage::from),
+            Kind::EQUAL => codec::decode(body).map(PeerMessage::Equal),
             _ => return PeerMessage::decode_extended(kind, body),
         })
     }

@@ -11,6 +11,7 @@ use crate::protocol::id::{NodeId, ReapEpoch, RequestId, SessionId};
 use crate::protocol::storage::op::Ticket;
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::{Answer, ReadAnswer, Request};
+use crate::protocol::wire::digest_read::Equal;
 use crate::sim::invariants::read_replies::Replies;
 
 /// The origin of a read.
@@ -25,15 +26,16 @@ pub(in crate::sim) enum Origin {
 /// The reads that one node coordinates.
 ///
 /// Messages are assigned to a read by the input that causes them: a node begins a read while it handles one input,
-/// with a request to its own disk, to other owners, or to both. Only a read of one owner may begin without a
-/// request number that others see. If such a read asks other owners later, and several reads match, none of them is
-/// checked.
+/// with a request to its own disk or to other owners. In the first case its request number shows when the disk's reply
+/// makes it ask other owners. If it asks them at another time, and several reads match, none of them is checked.
 #[derive(Default)]
 pub(super) struct Reads {
     own: Option<NodeId>,
     active: Vec<ActiveRead>,
     /// The read that the current input begins, if it begins one.
     beginning: Option<ActiveRead>,
+    /// The ticket of the own read that the current input replies to.
+    replied: Option<Ticket>,
     /// Whether the current input can make a read ask more owners. Requests to owners at any other time belong to
     /// something else.
     may_ask_more: bool,
@@ -50,6 +52,8 @@ struct ActiveRead {
     since: Moment,
     ticket: Option<Ticket>,
     request: Option<RequestId>,
+    /// The first record that the own disk has replied with.
+    own_record: Option<Record>,
     /// Whether it may have asked owners under an unknown request number, so that it cannot be checked.
     is_unclear: bool,
     replies: Replies,
@@ -67,6 +71,7 @@ impl Reads {
         {
             self.active.push(begun);
         }
+        self.replied = None;
         self.may_ask_more = false;
         self.may_begin_anew = false;
         self.beginning = read.map(|(origin, key, needed, since)| ActiveRead {
@@ -75,6 +80,7 @@ impl Reads {
             since,
             ticket: None,
             request: None,
+            own_record: None,
             is_unclear: false,
             replies: Replies::new(needed),
         });
@@ -141,6 +147,10 @@ impl Reads {
         let is_new = self.numbers.insert(request);
         if let Some(begun) = &mut self.beginning {
             begun.request = Some(request);
+        } else if let Some(ticket) = self.replied
+            && let Some(active) = self.active.iter_mut().find(|active| active.ticket == Some(ticket))
+        {
+            active.request.get_or_insert(request);
         } else if is_new && self.may_ask_more {
             let mut nameless: Vec<&mut ActiveRead> =
                 self.active.iter_mut().filter(|w| w.key == *key && w.request.is_none()).collect();
@@ -155,9 +165,21 @@ impl Reads {
     /// The node's own disk replied.
     pub(super) fn own_read(&mut self, ticket: Ticket, record: Option<&Record>) {
         let Some(own) = self.own else { return };
+        self.replied = Some(ticket);
         if let Some(active) = self.active.iter_mut().find(|active| active.ticket == Some(ticket)) {
             active.is_unclear |= record.is_some_and(|record| record.format() > 1);
             active.replies.add(own, record, ReapEpoch::default());
+            active.own_record = record.cloned();
+        }
+    }
+
+    /// An owner replied with a hash, which can only stand for the node's own record. Whether the owner really has that record
+    /// shows in what clients see.
+    pub(super) fn equal(&mut self, from: NodeId, equal: &Equal) {
+        if let Some(active) = self.active.iter_mut().find(|active| active.request == Some(equal.request))
+            && let Some(own) = active.own_record.as_ref().filter(|own| own.hash(&active.key) == equal.hash)
+        {
+            active.replies.add(from, Some(own), equal.raised);
         }
     }
 

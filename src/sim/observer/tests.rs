@@ -199,13 +199,23 @@ fn read(own: &Record, other: &Record, shown: &Record) -> Vec<Invariant> {
     let (ticket, request) = (Ticket(1), RequestId(5));
     let disk = DiskRequest::Read { slot: Slot::of_key(&KEY), key: KEY };
     scene.observer.disk_requested(0, Moment(1), ticket, &disk, true);
-    let fetch = PeerMessage::Fetch { request, digest, key: KEY };
-    scene.observer.sent(0, NodeId(2), Moment(1), &fetch, None);
     let reply = DiskReply::Read { ticket, lsn: Lsn(1), stored: Stored::Present(own.clone()) };
     scene.happens(0, Input::Disk(reply));
-    let record = Some(other.clone());
+    let hash = own.hash(&KEY);
+    let fetch = PeerMessage::Fetch { request, digest, key: KEY, known: Some(hash) };
+    scene.observer.sent(0, NodeId(2), Moment(1), &fetch, None);
     let (raised, committed, progress) = Default::default();
-    let fetched = PeerMessage::Fetched { request, raised, committed, progress, record };
+    let fetched = if own == other {
+        PeerMessage::Equal(crate::protocol::wire::digest_read::Equal {
+            request,
+            hash,
+            raised,
+            committed,
+            progress,
+        })
+    } else {
+        PeerMessage::Fetched { request, raised, committed, progress, record: Some(other.clone()) }
+    };
     scene.happens(0, Input::Peer { from: NodeId(2), message: fetched });
     let secret = ClusterSecret::draw(&mut Rng::from_number(1));
     let answer = ReadAnswer {
@@ -228,6 +238,7 @@ fn checks_reads_against_their_replies() {
     let (one, other) = (record(&[(1, 1)]), record(&[(102, 2)]));
     assert_eq!(read(&one, &other, &one.merged(&other)), []);
     assert_eq!(read(&one, &other, &other), [Invariant::ExactSiblings]);
+    assert_eq!(read(&one, &one, &one), []);
     assert_eq!(read(&one, &one, &one.merged(&other)), [Invariant::ExactSiblings]);
 }
 
@@ -239,7 +250,7 @@ fn duplicated_read_request_checks_only_the_first_answer() {
         let ask = Request::Read(Read { key: KEY, r: Level::One, atomic: false });
         let message = PeerMessage::Forward { request: RequestId(9), deadline_ms: 1, ask };
         scene.happens(0, Input::Peer { from: NodeId(2), message });
-        let fetch = PeerMessage::Fetch { request, digest, key: KEY };
+        let fetch = PeerMessage::Fetch { request, digest, key: KEY, known: None };
         scene.observer.sent(0, NodeId(2), Moment(1), &fetch, None);
     }
     let fetched = PeerMessage::Fetched {
@@ -280,7 +291,7 @@ fn requests_of_a_write_do_not_count_as_replies_to_a_read() {
     scene.observer.disk_requested(0, Moment(1), ticket, &disk, true);
     let explain = Request::Explain { key: KEY };
     scene.happens(0, Input::Client { session, id: 2, deadline_ms: 1, request: explain });
-    let fetch = |request| PeerMessage::Fetch { request, digest, key: KEY };
+    let fetch = |request| PeerMessage::Fetch { request, digest, key: KEY, known: None };
     scene.observer.sent(0, NodeId(2), Moment(1), &fetch(RequestId(5)), None);
     scene.happens(0, Input::Deadline);
     scene.observer.sent(0, NodeId(2), Moment(1), &fetch(RequestId(6)), None);

@@ -215,6 +215,7 @@ fn number_of(message: &PeerMessage) -> Option<u64> {
         | PeerMessage::Refused { request, .. }
         | PeerMessage::Forward { request, .. }
         | PeerMessage::Forwarded { request, .. } => request.0,
+        PeerMessage::Equal(equal) => equal.request.0,
         _ => return None,
     };
     (request != 0).then_some(request)

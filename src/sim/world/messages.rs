@@ -64,6 +64,8 @@ impl World {
             self.trace.named_content(message);
         } else if let PeerMessage::Keys(message) = &message {
             self.trace.named_content(message);
+        } else if let PeerMessage::Equal(message) = &message {
+            self.trace.content(message);
         } else {
             self.trace.content(&message);
         }
@@ -98,6 +100,7 @@ impl World {
             PeerMessage::Replicate { .. }
                 | PeerMessage::Hint { .. }
                 | PeerMessage::Fetched { .. }
+                | PeerMessage::Equal(_)
                 | PeerMessage::Exchange(Exchange::Records { .. } | Exchange::PulledRecords { .. })
         );
         if !carries_records || !self.in_safety_phase {

@@ -33,13 +33,50 @@ fn get_merges_a_quorum_and_repairs_stale_owners_after_answering() {
     let mine = written(5, Some("v1"));
     let theirs = overwritten(&mine, 6, Some("v2"));
     harness.records.insert(key(), mine.clone());
-    assert_eq!(harness.send_request(Request::Read(get())), [harness.fetch(B)]);
-    assert_eq!(harness.run_disk(), []);
+    assert_eq!(harness.send_request(Request::Read(get())), []);
+    assert_eq!(harness.run_disk(), [harness.fetch_unless(B, &mine)]);
     let out = harness.fetched_from(B, Some(&theirs));
     assert_eq!(out, [harness.respond(shown(&harness, &theirs, &[OWN, B]))]);
     assert_eq!(harness.stored(), mine);
     harness.run_disk();
     assert_eq!(harness.stored(), theirs);
+}
+
+#[test]
+fn hash_counts_as_a_reply_only_with_the_record_that_was_named() {
+    let mut harness = Harness::new();
+    let (mine, other) = (written(5, Some("v1")), written(6, Some("v2")));
+    harness.records.insert(key(), mine.clone());
+    harness.send_request(Request::Read(get()));
+    assert_eq!(harness.receive(B, equal(harness.request(), &mine)), [], "B was not asked yet");
+    harness.run_disk();
+    assert_eq!(harness.receive(B, equal(harness.request(), &other)), []);
+    let out = harness.receive(B, equal(harness.request(), &mine));
+    assert_eq!(out, [harness.respond(shown(&harness, &mine, &[OWN, B]))]);
+}
+
+#[test]
+fn gets_of_one_moment_ask_the_same_owner() {
+    let mut harness = Harness::new();
+    let get = |harness: &mut Harness| {
+        harness.send_request(Request::Read(get()));
+        harness.run_disk()
+    };
+    harness.peers.unreachable = vec![B];
+    assert_eq!(get(&mut harness), [harness.fetch(C)]);
+    harness.peers.unreachable.clear();
+    assert_eq!(get(&mut harness), [harness.fetch(C)]);
+    harness.wait_for(Duration::from_micros(1));
+    assert_eq!(get(&mut harness), [harness.fetch(B)]);
+}
+
+#[test]
+fn get_does_without_a_slow_own_disk() {
+    let mut harness = Harness::new();
+    harness.send_request(Request::Read(get()));
+    assert_eq!(harness.wait_for(harness.latency.p95()), [harness.fetch(B), harness.fetch(C)]);
+    harness.fetched_from(B, None);
+    assert_eq!(read_answer(&harness.fetched_from(C, None)).replies, [B, C]);
 }
 
 #[test]
@@ -126,7 +163,7 @@ fn own_read_counts_only_after_the_record_is_durable() {
     harness.send_request(Request::Write(put("v1")));
     harness.run_disk();
     harness.send_request(Request::Read(get()));
-    harness.run_disk();
+    assert_eq!(harness.run_disk(), [harness.fetch(B)], "the others are asked meanwhile");
     let mine = harness.stored();
     assert_eq!(harness.fetched_from(B, Some(&mine)), []);
     let out = harness.sync_disk();
@@ -139,9 +176,8 @@ fn get_reads_as_many_owners_as_the_level_needs() {
     assert_eq!(harness.send_request(Request::Read(Read { r: Level::One, ..get() })), []);
     assert_eq!(read_answer(&harness.run_disk()).replies, [OWN]);
 
-    let out = harness.send_request(Request::Read(Read { r: Level::All, ..get() }));
-    assert_eq!(out, [harness.fetch(B), harness.fetch(C)]);
-    harness.run_disk();
+    harness.send_request(Request::Read(Read { r: Level::All, ..get() }));
+    assert_eq!(harness.run_disk(), [harness.fetch(B), harness.fetch(C)]);
     assert_eq!(harness.fetched_from(B, None), []);
     assert_eq!(read_answer(&harness.fetched_from(C, None)).replies, [OWN, B, C]);
 }
@@ -163,8 +199,9 @@ fn get_asks_another_owner_after_the_95th_percentile_of_latency() {
 fn get_resends_to_silent_owners_but_not_to_the_own_disk() {
     let mut harness = Harness::new();
     harness.send_request(Request::Read(Read { r: Level::All, ..get() }));
-    let asked = harness.disk_requests.len();
-    assert_eq!(harness.wait_for(Duration::from_millis(250)), [harness.fetch(B), harness.fetch(C)]);
+    let (asked, usual) = (harness.disk_requests.len(), harness.latency.p95());
+    harness.wait_for(usual);
+    assert_eq!(harness.wait_for(Duration::from_millis(250) - usual), [harness.fetch(B), harness.fetch(C)]);
     assert_eq!(harness.disk_requests.len(), asked);
     harness.fetched_from(B, None);
     assert_eq!(harness.wait_for(Duration::from_millis(500)), [harness.fetch(C)]);
@@ -185,7 +222,7 @@ fn damaged_record_does_not_count_as_a_reply() {
     harness.damaged_keys.push(key());
     let record = written(5, Some("v1"));
     harness.send_request(Request::Read(get()));
-    assert_eq!(harness.run_disk(), [harness.fetch(C)]);
+    assert_eq!(harness.run_disk(), [harness.fetch(B), harness.fetch(C)]);
     assert_eq!(harness.fetched_from(B, Some(&record)), []);
     let out = harness.refused_by(C, PeerRefusal::Lost);
     let answer = read_answer(&out);
@@ -396,7 +433,7 @@ fn own_read_does_not_count_when_the_vote_is_lost_meanwhile() {
     harness.send_request(Request::Read(get()));
     harness.lose_vote(true);
     let out = harness.run_disk();
-    assert_eq!(out, [harness.fetch(C)]);
+    assert_eq!(out, [harness.fetch(B), harness.fetch(C)]);
 }
 
 #[test]

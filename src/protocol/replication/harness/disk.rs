@@ -161,7 +161,13 @@ impl Harness {
                         let mut reply = Reply::default();
                         self.with_env(|_, env| reply = env.node.slots.reply(slot, record));
                         ready.extend(self.disk_tracker.wait(lsn, SyncWaiter::OwnRead(request, reply)));
-                        Vec::new()
+                        if ready.is_empty() {
+                            self.with_env(|coordinator, env| {
+                                coordinator.handle(request, Event::AwaitsSync, env)
+                            })
+                        } else {
+                            Vec::new()
+                        }
                     }
                 },
                 DiskPurpose::Fetch { from, request, slot } => self.with_env(|_, env| {
@@ -189,6 +195,9 @@ impl Harness {
             DiskReply::Compared { ticket, lsn, is_equal } => match self.take_purpose(ticket) {
                 DiskPurpose::Offer { from, request, can_say } => self.with_env(|_, env| {
                     replica::on_compared((from, request), &can_say, &is_equal, lsn, env);
+                }),
+                DiskPurpose::FetchUnlessEqual(from, fetch) => self.with_env(|_, env| {
+                    replica::on_fetch_compared(from, fetch, is_equal == [true], lsn, env);
                 }),
                 _ => Vec::new(),
             },

@@ -18,6 +18,7 @@ use crate::protocol::wire::boot::LogProgress;
 use crate::protocol::wire::client::{
     Answer, Code, Level, Outcome, Read, ReadAnswer, Request, Write, Written,
 };
+use crate::protocol::wire::digest_read::Equal;
 use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
 
 impl Harness {
@@ -84,7 +85,13 @@ impl Harness {
     /// An owner is asked for its record.
     pub(crate) fn fetch(&self, to: NodeId) -> Output {
         let request = self.last_request();
-        send(to, PeerMessage::Fetch { request, digest: self.digest(), key: key() })
+        send(to, PeerMessage::Fetch { request, digest: self.digest(), key: key(), known: None })
+    }
+
+    /// An owner is asked for its record, unless that is this one.
+    pub(crate) fn fetch_unless(&self, to: NodeId, record: &Record) -> Output {
+        let (request, known) = (self.last_request(), Some(record.hash(&key())));
+        send(to, PeerMessage::Fetch { request, digest: self.digest(), key: key(), known })
     }
 
     /// The operation is forwarded to an owner, which has `left` to answer.
@@ -133,6 +140,12 @@ pub(crate) fn fetched(request: RequestId, record: Option<&Record>) -> PeerMessag
 pub(crate) fn fetched_under(request: RequestId, raised: ReapEpoch, record: Option<&Record>) -> PeerMessage {
     let (committed, progress) = Default::default();
     PeerMessage::Fetched { request, raised, committed, progress, record: record.cloned() }
+}
+
+/// The reply of an owner that has this record, as the coordinator does.
+pub(crate) fn equal(request: RequestId, record: &Record) -> PeerMessage {
+    let (raised, committed, progress) = Default::default();
+    PeerMessage::Equal(Equal { request, hash: record.hash(&key()), raised, committed, progress })
 }
 
 pub(crate) fn stored(request: RequestId, entry: Timestamp) -> PeerMessage {

@@ -21,7 +21,7 @@ fn replicate(harness: &Harness, record: &crate::protocol::causality::Record) -> 
 }
 
 fn fetch(harness: &Harness) -> PeerMessage {
-    PeerMessage::Fetch { request: REQUEST, digest: harness.digest(), key: key() }
+    PeerMessage::Fetch { request: REQUEST, digest: harness.digest(), key: key(), known: None }
 }
 
 fn refused(reason: PeerRefusal) -> Output {
@@ -98,6 +98,20 @@ fn fetch_returns_the_record_as_read_after_it_is_durable() {
 }
 
 #[test]
+fn record_that_the_coordinator_has_is_confirmed_after_it_is_durable_and_any_other_is_sent() {
+    let mut harness = Harness::new();
+    harness.send_request(Request::Write(put("v1")));
+    harness.run_disk();
+    let (own, digest) = (harness.stored(), harness.digest());
+    for named in [&own, &written(5, Some("v0"))] {
+        let known = Some(named.hash(&key()));
+        harness.receive(B, PeerMessage::Fetch { request: REQUEST, digest, key: key(), known });
+    }
+    assert_eq!(harness.run_disk(), []);
+    assert_eq!(harness.sync_disk(), [send(B, equal(REQUEST, &own)), send(B, fetched(REQUEST, Some(&own)))]);
+}
+
+#[test]
 fn fetch_of_an_absent_key_is_answered_and_of_a_damaged_one_refused() {
     let mut harness = Harness::new();
     harness.receive(B, fetch(&harness));
@@ -128,7 +142,7 @@ fn request_under_another_digest_is_refused_with_the_owners_entries() {
     let owners = harness.view.ring().owners_of_key(&key()).to_vec();
     let reason = PeerRefusal::OtherRing(owners.into_iter().map(entry).collect());
     let digest = SlotDigest(harness.digest().0 + 1);
-    let out = harness.receive(B, PeerMessage::Fetch { request: REQUEST, digest, key: key() });
+    let out = harness.receive(B, PeerMessage::Fetch { request: REQUEST, digest, key: key(), known: None });
     assert_eq!(out, [refused(reason.clone())]);
     let record = written(5, Some("v1"));
     let (epoch, actor) = (ReapEpoch(0), OTHER);

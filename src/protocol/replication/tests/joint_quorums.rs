@@ -44,9 +44,8 @@ fn get_answers_with_a_majority_of_the_present_and_of_the_next_owners() {
     let (mut harness, [leaving, staying, new]) = changing();
     let record = written(5, Some("v1"));
     harness.records.insert(key(), record.clone());
-    let out = harness.send_request(Request::Read(get()));
-    assert_eq!(asked(&out), sorted(vec![leaving, staying, new]));
-    assert_eq!(harness.run_disk(), []);
+    assert_eq!(harness.send_request(Request::Read(get())), []);
+    assert_eq!(asked(&harness.run_disk()), sorted(vec![leaving, staying, new]));
     assert_eq!(harness.fetched_from(new, None), [], "one of the present owners, and two of the next");
     let out = harness.fetched_from(leaving, Some(&record));
     assert_eq!(read_answer(&out).values.len(), 1);

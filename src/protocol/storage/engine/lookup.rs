@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::super::cache::RecordCache;
 use super::super::op::{DiskRequest, Lsn, Stored};
 use super::super::record_map::{KeyValue, Location};
-use super::super::store::{Damaged, Store, StoreError, StoredValue};
+use super::super::store::{Damaged, PREFIX, Store, StoreError, StoredValue, claimed_hash};
 use super::Engine;
 use crate::protocol::causality::{Record, RecordHash};
 use crate::protocol::ring::slot::Slot;
@@ -60,14 +60,19 @@ impl<S: Store> Engine<S> {
     /// Brings what these requests will look up into the processor's cache (group prefetching: Chen, Ailamaki, Gibbons and Mowry,
     /// *Improving Hash Join Performance through Prefetching*, 2004). Changes nothing.
     pub fn prefetch<'a>(&self, requests: impl Iterator<Item = &'a DiskRequest>) {
-        let keys: Vec<_> = requests.filter_map(DiskRequest::slot_and_key).collect();
-        if keys.len() < 2 {
+        let location = |request: &DiskRequest| match request {
+            DiskRequest::Compare { records } => {
+                records.first().map(|(key, _)| Location::of_head(Slot::of_key(key), key, PREFIX))
+            }
+            _ => request.slot_and_key().map(|(slot, key)| Location::of(slot, key)),
+        };
+        let locations: Vec<_> = requests.filter_map(location).collect();
+        if locations.len() < 2 {
             return;
         }
-        let locations: Vec<_> = keys.iter().map(|(slot, key)| Location::of(*slot, key)).collect();
         self.memtable.prefetch(&locations);
         self.cache.prefetch(&locations);
-        for (slot, _) in keys {
+        for Location { slot, .. } in locations {
             black_box((self.key_filter.prefetch(slot), self.sums.get(slot)));
         }
     }
@@ -100,6 +105,20 @@ impl<S: Store> Engine<S> {
             self.cache.shrink_to(self.cache_bytes_max());
         }
         Ok(current)
+    }
+
+    /// Like [`read`](Engine::read), for the hash of a readable record. One that is in memory is not decoded.
+    pub(super) fn read_hash(
+        &mut self,
+        slot: Slot,
+        key: &Bytes,
+    ) -> Result<(Lsn, Option<RecordHash>), StoreError> {
+        let cached = || Some((Lsn(0), Some(self.cache.get(slot, key)?)));
+        if let Some((lsn, value)) = self.memtable.get(slot, key).or_else(cached) {
+            return Ok((lsn, value.map(claimed_hash)));
+        }
+        let Current { lsn, hash, stored } = self.read(slot, key)?;
+        Ok((lsn, matches!(stored, Stored::Present(_)).then_some(hash)))
     }
 
     /// `None` if only the store can tell.

@@ -1,10 +1,12 @@
-//! Planted bugs of key listings, of values that expire, of counters, of registers, and of watches.
+//! Planted bugs of key listings, of values that expire, of counters, of registers, of watches, and of digest reads.
 
 use super::{Entry, OWN};
-use crate::check::invariants::Invariant::{Counters, Expiry, ListedKeys, Registers, Watches};
+use crate::check::invariants::Invariant::{
+    AtomicReads, Counters, DurableReads, Expiry, ListedKeys, NoResurrection, Registers, RegularReads, Watches,
+};
 use crate::sim::planted::{Planted, profiles};
 
-/// Planted bugs of key listings, of values that expire, of counters, of registers, and of watches.
+/// Planted bugs of key listings, of values that expire, of counters, of registers, of watches, and of digest reads.
 pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::ListingOfOneOwner,
@@ -175,6 +177,15 @@ pub(super) const FEATURES: &[Entry] = &[
         seen_in: OWN,
         profile: profiles::SHORT_HISTORIES,
         checkers: &[Watches],
+        budget: 50,
+    },
+    Entry {
+        bug: Planted::AnyRecordIsEqual,
+        number: "own 57",
+        name: "an owner confirms the coordinator's record without comparing it",
+        seen_in: OWN,
+        profile: profiles::CONFLICTS,
+        checkers: &[RegularReads, NoResurrection, DurableReads, AtomicReads],
         budget: 50,
     },
 ];

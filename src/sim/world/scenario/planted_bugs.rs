@@ -39,6 +39,7 @@ const RULES: &[(&str, Planted)] = &[
     ("listing", Planted::ListingOfOneOwner),
     ("counter", Planted::OneSubtotalForAll),
     ("expiry", Planted::ExpiriesNotMerged),
+    ("digest_read", Planted::AnyRecordIsEqual),
     ("split_brain", Planted::LaterClockWins),
 ];
 

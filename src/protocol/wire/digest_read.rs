@@ -1,0 +1,100 @@
+//! Digest reads, as Cassandra calls them: an owner whose record equals the coordinator's does not send it.
+//!
+//! ```text
+//! coordinator ──Fetch { known: hash of its own record }──▶ owner
+//! coordinator ◀──Equal { hash }─────────────────────────── owner    or `Fetched`, if it has another record or none
+//! ```
+//!
+//! The owner compares, so a difference costs no second round trip. Links of version 1 carry a `Fetch` without the hash. Nearly
+//! every read sends both messages, so their bodies are bincode, and cannot gain fields.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::boot::LogProgress;
+use super::peer::PeerMessage;
+use crate::protocol::causality::RecordHash;
+use crate::protocol::id::{ReapEpoch, RequestId};
+use crate::protocol::ring::view::SlotDigest;
+
+/// The body of a [`Fetch`](PeerMessage::Fetch) that names the coordinator's record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FetchUnlessEqual {
+    /// Comes back with the answer.
+    pub request: RequestId,
+    /// The sender's digest of the slot.
+    pub digest: SlotDigest,
+    /// The key.
+    pub key: Bytes,
+    /// The hash of the sender's record.
+    pub known: RecordHash,
+}
+
+impl From<FetchUnlessEqual> for PeerMessage {
+    fn from(FetchUnlessEqual { request, digest, key, known }: FetchUnlessEqual) -> PeerMessage {
+        PeerMessage::Fetch { request, digest, key, known: Some(known) }
+    }
+}
+
+/// Stands for a [`Fetched`](PeerMessage::Fetched) with the record that the `Fetch` has named.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Equal {
+    /// Of the `Fetch`.
+    pub request: RequestId,
+    /// The hash of the record. A reply counts for no other record, whenever it arrives.
+    pub hash: RecordHash,
+    /// The replica's reap epoch: raised.
+    pub raised: ReapEpoch,
+    /// The replica's reap epoch: committed.
+    pub committed: ReapEpoch,
+    /// The log position of the replica, this record included.
+    pub progress: LogProgress,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::wire::envelope::{Frame, ProtocolVersion};
+
+    fn fetch(known: Option<RecordHash>) -> PeerMessage {
+        PeerMessage::Fetch { request: RequestId(0x11), digest: SlotDigest(0x22), key: "k".into(), known }
+    }
+
+    fn encode(message: &PeerMessage, version: ProtocolVersion) -> Vec<u8> {
+        let mut frame = Vec::new();
+        message.encode(version, &mut frame);
+        frame
+    }
+
+    /// Kind and number, then the numbers of the body, with 64 bits each.
+    fn frame(kind: u8, body: &[u64]) -> Vec<u8> {
+        [kind, 0].into_iter().chain([0].iter().chain(body).flat_map(|word| word.to_le_bytes())).collect()
+    }
+
+    #[test]
+    fn both_messages_have_the_pinned_bytes_and_fail_to_decode_when_cut_off() {
+        let (hash, progress) = (RecordHash(0x33), LogProgress::default());
+        let (raised, committed) = (ReapEpoch(0x44), ReapEpoch(0x55));
+        let equal = PeerMessage::Equal(Equal { request: RequestId(0x11), hash, raised, committed, progress });
+        let asks = [&frame(13, &[0x11, 0x22, 1])[..], b"k", &hash.0.to_le_bytes()].concat();
+        for (message, bytes) in
+            [(fetch(Some(hash)), asks), (equal, frame(14, &[0x11, 0x33, 0, 0x44, 0x55, 0, 0]))]
+        {
+            assert_eq!(encode(&message, ProtocolVersion::V2), bytes);
+            let Ok(Frame::Added { kind, body, .. }) = Frame::open(ProtocolVersion::V2, &bytes) else {
+                panic!()
+            };
+            assert_eq!(PeerMessage::decode_added(kind, body), Some(Ok(message)));
+            assert!(
+                (0..body.len()).all(|end| PeerMessage::decode_added(kind, &body[..end]).unwrap().is_err())
+            );
+        }
+    }
+
+    #[test]
+    fn node_of_version_1_is_asked_for_the_whole_record() {
+        let named = fetch(Some(RecordHash(0x33)));
+        assert_eq!(named.since(), ProtocolVersion::V1);
+        assert_eq!(encode(&named, ProtocolVersion::V1), encode(&fetch(None), ProtocolVersion::V1));
+    }
+}
