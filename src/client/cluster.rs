@@ -17,10 +17,10 @@ use event_listener::{Event, EventListener};
 use super::bootstrap::{self, ContactedNode};
 use super::clock;
 use super::cluster_view::ClusterView;
-use super::connection::{Attempt, Connection};
+use super::connection::{Attempt, Connection, ConnectionLoad};
 use super::latency::ReadLatency;
 use super::options::ConnectOptions;
-use super::routing::{Candidate, Reachability};
+use super::routing::{Candidate, Reachability, Refusals};
 use super::throttle::Throttle;
 use crate::protocol::id::NodeId;
 use crate::protocol::rng::Rng;
@@ -78,6 +78,7 @@ struct Node {
     connection: NodeConnection,
     /// Failed dials and lost connections since the last successful dial.
     failures: u32,
+    refusals: Refusals,
     /// The refresh task dials the node again at this time.
     redial_at: Option<Instant>,
     /// Where the node answered before. Tried before the addresses that it advertises.
@@ -184,13 +185,20 @@ impl Cluster {
         let now = clock::now();
         let state = self.state();
         let owners = key.map(|key| state.view.owners(key)).unwrap_or_default();
-        let candidate = |node: NodeId| Candidate {
-            node,
-            is_owner: owners.contains(&node),
-            reachability: state.reachability(node, now),
-            is_connected: state.connection(node).is_some(),
-            has_open_batch: state.connection(node).is_some_and(Connection::has_open_batch),
-            attempts: attempted.iter().filter(|other| **other == node).count() as u32,
+        let candidate = |node: NodeId| {
+            let entry = state.nodes.get(&node);
+            let ConnectionLoad { pending, has_open_batch, is_silent } =
+                entry.map(|entry| entry.connection.load(now)).unwrap_or_default();
+            Candidate {
+                node,
+                is_owner: owners.contains(&node),
+                reachability: if is_silent { Reachability::Doubtful } else { state.reachability(node, now) },
+                is_connected: state.connection(node).is_some(),
+                has_open_batch,
+                pending,
+                refused: entry.map_or(0, |entry| entry.refusals.count(now)),
+                attempts: attempted.iter().filter(|other| **other == node).count() as u32,
+            }
         };
         // Checking all members for each request would be slow in a large cluster. The owners are enough while one of
         // them has good reachability and no attempt.
@@ -199,6 +207,13 @@ impl Cluster {
             return from_owners;
         }
         state.view.topology().members.iter().map(|member| candidate(member.entry.id)).collect()
+    }
+
+    /// A node has refused a request that another one may serve.
+    pub(super) fn record_refusal(&self, node: NodeId) {
+        if let Some(entry) = self.state().nodes.get_mut(&node) {
+            entry.refusals.add(clock::now());
+        }
     }
 
     /// Sends an attempt to a node, over the open connection or over a new one. The reply goes to `attempt.replies`.
@@ -465,12 +480,12 @@ impl State {
         }
     }
 
+    /// For a node whose connection, if it has one, is not silent.
     fn reachability(&self, node: NodeId, now: Instant) -> Reachability {
         let reported_reachability =
             if self.view.is_reachable(node) { Reachability::Good } else { Reachability::Doubtful };
         let Some(entry) = self.nodes.get(&node) else { return reported_reachability };
         match &entry.connection {
-            NodeConnection::Open(connection) if connection.is_silent() => Reachability::Doubtful,
             // An open connection proves more than the reachability that another node has reported.
             NodeConnection::Open(_) => Reachability::Good,
             _ if entry.failures > 0 => Reachability::Down,
@@ -483,6 +498,16 @@ impl State {
 }
 
 impl NodeConnection {
+    fn load(&self, now: Instant) -> ConnectionLoad {
+        match self {
+            NodeConnection::Open(connection) => connection.load(now),
+            NodeConnection::Dialling { waiting, .. } => {
+                ConnectionLoad { pending: waiting.len(), ..ConnectionLoad::default() }
+            }
+            NodeConnection::None => ConnectionLoad::default(),
+        }
+    }
+
     /// Ends a dial, successful or not: closes the connection that it replaces, and returns the attempts that waited
     /// for it. A connection that still works answers its requests first.
     fn end_dial(self) -> Vec<Attempt> {

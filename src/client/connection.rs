@@ -57,6 +57,17 @@ struct State {
     is_draining: bool,
 }
 
+/// How busy a connection is.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ConnectionLoad {
+    /// The number of requests without an answer.
+    pub(super) pending: usize,
+    /// Whether some requests are about to be sent, so that another one would share their datagrams.
+    pub(super) has_open_batch: bool,
+    /// Whether requests have waited for more than [`SILENT_AFTER`] without any answer.
+    pub(super) is_silent: bool,
+}
+
 struct PendingRequest {
     replies: Arc<ReplySender>,
     attempt: u32,
@@ -189,20 +200,13 @@ impl Connection {
         }
     }
 
-    /// Whether some requests are about to be sent, so that another one would share their datagrams.
-    pub(super) fn has_open_batch(&self) -> bool {
-        (1..BATCH_BYTES_MAX).contains(&self.sender.queued_bytes())
-    }
-
-    /// Whether requests have waited for more than [`SILENT_AFTER`] without any answer.
-    pub(super) fn is_silent(&self) -> bool {
+    /// What the choice of a node depends on.
+    pub(super) fn load(&self, now: Instant) -> ConnectionLoad {
+        let has_open_batch = (1..BATCH_BYTES_MAX).contains(&self.sender.queued_bytes());
         let mut state = self.state();
-        let silence = state.unanswered_since.map_or(Duration::ZERO, |since| clock::now() - since);
-        if silence > SILENCE_FORGIVEN_AFTER {
-            state.unanswered_since = None;
-            return false;
-        }
-        silence > SILENT_AFTER
+        state.unanswered_since.take_if(|since| now - *since > SILENCE_FORGIVEN_AFTER);
+        let is_silent = state.unanswered_since.is_some_and(|since| now - since > SILENT_AFTER);
+        ConnectionLoad { pending: state.pending.len(), has_open_batch, is_silent }
     }
 
     /// Whether the node seems not to receive what is sent: see [`STALE_AFTER`]. Call it before a request is sent.

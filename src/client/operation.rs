@@ -198,6 +198,9 @@ pub(super) async fn run<O: Operation>(
         run.attempts.record(attempt, outcome);
         failures += 1;
         let is_from_node = !matches!(outcome, AttemptOutcome::NotSent) && problem.code != Code::Connection;
+        if is_from_node && retry::is_retryable(problem.code) {
+            cluster.record_refusal(run.sent[attempt as usize - 1].0);
+        }
         if is_from_node {
             let until = || clock::now().checked_add(options.wait_for_owners).filter(|at| *at < run.deadline);
             let lacks_owners = retry::lacks_owners(problem.code);
@@ -300,7 +303,9 @@ impl Run<'_> {
             return Some(*node);
         }
         let candidates = self.candidates();
-        self.cluster.with_rng(|rng| routing::choose(&candidates, operation.prefers_first_owner(), rng))
+        let running = self.cluster.read_throttle.running() + self.cluster.write_throttle.running();
+        self.cluster
+            .with_rng(|rng| routing::choose(&candidates, operation.prefers_first_owner(), running, rng))
     }
 
     fn candidates(&self) -> Vec<Candidate> {

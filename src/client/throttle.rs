@@ -109,6 +109,11 @@ impl Throttle {
         Some((Permit { throttle: self, number, has_succeeded: false }, is_running))
     }
 
+    /// The number of operations that were admitted and have not ended.
+    pub(super) fn running(&self) -> usize {
+        self.state().running
+    }
+
     /// Nodes have refused an operation as overloaded.
     pub(super) fn on_overload(&self) {
         let (mut state, now) = (self.state(), clock::now());
