@@ -59,7 +59,7 @@ struct DriverState {
     last_session: u64,
     /// Outputs of the node that were not carried out yet.
     outputs: Vec<Output>,
-    /// An empty buffer, reused by [`Driver::process_outputs`].
+    /// An empty buffer, reused by [`Driver::execute_outputs`].
     spare_outputs: Vec<Output>,
     /// Replies of the disk that the node has not got yet.
     replies: Vec<DiskReply>,
@@ -110,12 +110,16 @@ impl Driver {
         let _panic_reporter = PanicReporter(self);
         // One time for the whole batch, which takes well under a millisecond.
         let now = self.clock.now();
-        let DriverState { node, outputs, requests, .. } = &mut *state;
         for input in inputs {
+            let DriverState { node, outputs, requests, .. } = &mut *state;
             if let Input::Client { session, id, request, .. } = &input {
                 requests.begin((*session, *id), request, now.monotonic);
             }
             node.handle_in_batch(now, input, outputs);
+            // What follows from these inputs happens while they are in the processor's cache.
+            if outputs.len() >= PREFETCH_GROUP {
+                self.execute_outputs(&mut state, now);
+            }
         }
         self.process_outputs(&mut state, now);
     }
@@ -318,7 +322,7 @@ impl Driver {
     }
 
     /// Carries out all outputs, including those that result from disk replies.
-    fn process_outputs(&self, state: &mut DriverState, now: Now) {
+    fn execute_outputs(&self, state: &mut DriverState, now: Now) {
         let mut outputs = std::mem::take(&mut state.spare_outputs);
         while !state.outputs.is_empty() {
             std::mem::swap(&mut outputs, &mut state.outputs);
@@ -332,6 +336,11 @@ impl Driver {
             }
         }
         state.spare_outputs = outputs;
+    }
+
+    /// Ends a batch: carries out the remaining outputs, starts the disk's threads, and sets the timer.
+    fn process_outputs(&self, state: &mut DriverState, now: Now) {
+        self.execute_outputs(state, now);
         pace_scrub(state, now);
         if let Some(disk) = state.disk.as_mut() {
             disk.dispatch_jobs();
