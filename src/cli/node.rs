@@ -133,6 +133,9 @@ fn parse_join_mode(text: &str) -> Result<JoinMode, String> {
 impl NodeArgs {
     /// Runs it until it is told to stop.
     pub(crate) fn run(self) -> CommandResult {
+        // Transparent huge pages cost a node 50 to 70 MiB, and make it no quicker. It works with them, too.
+        #[cfg(target_os = "linux")]
+        let _ = nix::sys::prctl::set_thp_disable(true);
         let exit_with_stdin = self.exit_with_stdin;
         let sources = self.sources();
         let (settings, config) = sources.load().map_err(Failure::Failed)?;

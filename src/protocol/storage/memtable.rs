@@ -21,8 +21,8 @@ use crate::protocol::ring::slot::Slot;
 /// A feed takes no further record from this size on, in bytes, so that a flush frees memory as it goes.
 const FEED_BYTES_MAX: usize = 2 << 20;
 
-/// Approximate memory of an entry for the key index in bytes, beside its key.
-const INDEX_ENTRY_OVERHEAD: u64 = 70;
+/// Approximate memory of an entry for the key index in bytes, beside its key. Keys that come in order leave the tree half empty.
+const INDEX_ENTRY_OVERHEAD: u64 = 90;
 
 /// A key of usual length lies within the nodes of the tree, so that a search follows no pointer to compare it.
 type Key = SmallVec<[u8; 24]>;
@@ -51,7 +51,10 @@ struct Generation {
 }
 
 /// What a log entry says of a key, beside its value.
+///
+/// Packed, since the alignment of the hash would add 8 bytes to every entry of a table.
 #[derive(Clone, Copy, Debug)]
+#[repr(Rust, packed(8))]
 pub(super) struct Version {
     pub(super) lsn: Lsn,
     /// The hash of what the store has, or will have when this version is written there.

@@ -19,6 +19,9 @@ const CACHE_LINE_BYTES: usize = 64;
 /// How much of a record is prefetched, in bytes. The processor streams the rest by itself.
 const PREFETCH_BYTES_MAX: usize = 2 << 10;
 
+/// What the allocator takes for a small record beyond its bytes, as measured: rounding, and pages that are not full.
+const ALLOCATION_OVERHEAD_BYTES: usize = 48;
+
 /// Where a key lies in every map, and how much of its record is about to be read.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Location {
@@ -97,7 +100,7 @@ impl<T> RecordMap<T> {
 
     /// Approximate memory of one record in bytes: tables may be half empty.
     pub(super) fn bytes_of(record: &KeyValue) -> u64 {
-        (record.bytes.len() + 2 * size_of::<(KeyValue, T)>()) as u64
+        (record.bytes.len() + ALLOCATION_OVERHEAD_BYTES + 2 * size_of::<(KeyValue, T)>()) as u64
     }
 
     pub(super) fn get(&self, slot: Slot, key: &[u8]) -> Option<&(KeyValue, T)> {

@@ -14,8 +14,8 @@ pub struct DiskOptions {
     /// Time after which a checkpoint is made if there are new entries. Default 30 s.
     pub checkpoint_interval: Duration,
     /// Memory of new records, in bytes, above which they are written to the store. Until then, or until a checkpoint is
-    /// due, a record that is replaced again costs the store nothing. At most half of `backlog_bytes_max` and three
-    /// quarters of `cache_bytes` count. Default 160 MiB.
+    /// due, a record that is replaced again costs the store nothing. At most half of `backlog_bytes_max` and four
+    /// fifths of `cache_bytes` count. Default 160 MiB.
     pub memtable_bytes: u64,
     /// Memory of new records and log entries, in bytes, above which updates are refused as overloaded, since log or store
     /// cannot keep up; new writes from three quarters of it on. Default 320 MiB.
@@ -27,7 +27,7 @@ pub struct DiskOptions {
     pub stall_limit: Duration,
     /// For how long a start reads the store before the node serves, at most. Default 10 s.
     pub warm_up_max: Duration,
-    /// Memory for records, in bytes: three quarters for memtable and record cache, the rest for sled's pages. Default 256
+    /// Memory for records, in bytes: four fifths for memtable and record cache, the rest for sled's pages. Default 200
     /// MiB. Reading or replacing a record that is not in memory costs several times as much, since its whole page is
     /// assembled from pieces all over the file.
     pub cache_bytes: u64,
@@ -52,12 +52,12 @@ pub struct DiskOptions {
 impl DiskOptions {
     /// The part of `cache_bytes` for memtable and record cache.
     pub(super) fn record_memory_bytes(&self) -> u64 {
-        self.cache_bytes / 4 * 3
+        self.cache_bytes / 5 * 4
     }
 
     /// The size of sled's cache. A quarter of its part, since sled takes more than it counts; and sled refuses a tiny one.
     pub(super) fn page_cache_bytes(&self) -> u64 {
-        (self.cache_bytes / 16).max(1 << 20)
+        (self.cache_bytes / 20).max(1 << 20)
     }
 
     /// The size of the memtable, in bytes, from which on it is flushed.
@@ -77,7 +77,7 @@ impl Default for DiskOptions {
             free_space_floor: 512 << 20,
             stall_limit: Duration::from_secs(60),
             warm_up_max: Duration::from_secs(10),
-            cache_bytes: 256 << 20,
+            cache_bytes: 200 << 20,
             history_bytes: HISTORY_BYTES,
             large_record_bytes: 32 << 10,
             blocks_from_records: 50_000,

@@ -11,7 +11,7 @@ use super::blocks::{BlockMap, DamagedBlock};
 
 /// sled evicts pages from one of the 256 shards of its cache only at every 64th access to that shard. So thousands of pages
 /// stay beyond its limit, however large they are. One more access for each so many bytes of a block bounds their memory.
-const BYTES_PER_ACCESS: usize = 768;
+const BYTES_PER_ACCESS: usize = 192;
 const ACCESSES_MAX: usize = 64;
 
 /// The part of a database before [`SledStore::KEYS_END`].
