@@ -56,6 +56,18 @@ fn hash_counts_as_a_reply_only_with_the_record_that_was_named() {
 }
 
 #[test]
+fn hash_from_before_a_completed_reap_round_is_no_reply() {
+    let (mut harness, mine) = (Harness::new(), written(5, Some("v1")));
+    harness.records.insert(key(), mine.clone());
+    let state = ReapState { raised: ReapEpoch(1), committed: ReapEpoch(1), ..ReapState::default() };
+    let _ = harness.reap_epochs.set(Slot::of_key(&key()), state);
+    harness.reap_epochs.became_durable(Slot::of_key(&key()), state);
+    harness.send_request(Request::Read(get()));
+    harness.run_disk();
+    assert_eq!(harness.receive(B, equal(harness.request(), &mine)), [harness.fetch(B)]);
+}
+
+#[test]
 fn gets_of_one_moment_ask_the_same_owner() {
     let mut harness = Harness::new();
     let get = |harness: &mut Harness| {

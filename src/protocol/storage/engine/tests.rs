@@ -88,6 +88,32 @@ fn read_names_newest_entry_of_the_record() {
 }
 
 #[test]
+fn comparison_confirms_only_the_newest_readable_record_wherever_it_lies() {
+    let (mut engine, key) = (fresh(), Bytes::from_static(b"k"));
+    let slot = Slot::of_key(&key);
+    let compare = |engine: &mut Engine<MemoryStore>, record: &Record| {
+        engine.compare(vec![(key.clone(), record.hash(&key))]).unwrap()
+    };
+    let (held, other, unequal) = (record(1, b"v"), record(2, b"w"), (Lsn(0), vec![false]));
+    engine.set_memory(1 << 20);
+    assert_eq!(compare(&mut engine, &held), unequal, "absent");
+    engine.update(slot, key.clone(), &merge(held.clone())).unwrap();
+    assert_eq!(compare(&mut engine, &held), (Lsn(1), vec![true]), "the answer has to wait for the log");
+    assert_eq!(compare(&mut engine, &other), unequal);
+    sync(&mut engine);
+    feed(&mut engine);
+    engine.clear_cache();
+    for place in ["store", "cache"] {
+        assert_eq!(compare(&mut engine, &held), (Lsn(0), vec![true]), "{place}");
+        assert!(engine.cached_bytes() > 0);
+    }
+    assert_eq!(compare(&mut engine, &other), unequal);
+    engine.clear_cache();
+    assert!(engine.store_mut().damage(slot, &key));
+    assert_eq!(compare(&mut engine, &held), unequal, "a damaged record still claims its hash");
+}
+
+#[test]
 fn update_without_effect_is_not_logged() {
     let mut engine = fresh();
     update(&mut engine, b"k", put(1, Some(b"v")));

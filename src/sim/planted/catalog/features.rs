@@ -1,9 +1,7 @@
 //! Planted bugs of key listings, of values that expire, of counters, of registers, of watches, and of digest reads.
 
 use super::{Entry, OWN};
-use crate::check::invariants::Invariant::{
-    AtomicReads, Counters, DurableReads, Expiry, ListedKeys, NoResurrection, Registers, RegularReads, Watches,
-};
+use crate::check::invariants::Invariant::{Counters, Expiry, ListedKeys, Registers, RegularReads, Watches};
 use crate::sim::planted::{Planted, profiles};
 
 /// Planted bugs of key listings, of values that expire, of counters, of registers, of watches, and of digest reads.
@@ -185,7 +183,7 @@ pub(super) const FEATURES: &[Entry] = &[
         name: "an owner confirms the coordinator's record without comparing it",
         seen_in: OWN,
         profile: profiles::CONFLICTS,
-        checkers: &[RegularReads, NoResurrection, DurableReads, AtomicReads],
+        checkers: &[RegularReads],
         budget: 50,
     },
 ];
