@@ -1,13 +1,19 @@
 //! When the next checkpoint is due, and whether the last one is complete.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::protocol::storage::op::Lsn;
+
+/// A checkpoint is due when nothing was logged for this long. Under load it would take the CPU of seconds of writes, to save a
+/// start less than that; now no write waits for it.
+pub(super) const QUIET_SPAN: Duration = Duration::from_secs(30);
 
 /// The state of the checkpoints of one disk.
 pub(super) struct CheckpointSchedule {
     /// Bytes written to the log since the last checkpoint began.
     pub(super) logged_bytes: u64,
+    /// When a group was last written.
+    pub(super) logged_at: Instant,
     /// When the last checkpoint began.
     pub(super) last: Instant,
     /// The position of the last checkpoint's log entry.
@@ -27,6 +33,7 @@ impl CheckpointSchedule {
     pub(super) fn new(now: Instant, entry: Lsn, after_replay: bool) -> CheckpointSchedule {
         CheckpointSchedule {
             logged_bytes: 0,
+            logged_at: now,
             last: now,
             entry,
             wanted: None,

@@ -8,8 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use bytes::Bytes;
-
+use super::checkpoint_schedule::QUIET_SPAN;
 use super::compaction::{CompactionEvent, CompactionTask};
 use super::large_records::{LargeRecords, Stub, record_length};
 use super::options::DiskOptions;
@@ -122,7 +121,7 @@ struct StoreCopy {
     unsynced_bytes: u64,
 }
 
-/// Starts the thread. It reports [`Event::Idle`] when it had no job for a checkpoint interval, or for the time given by
+/// Starts the thread. It reports [`Event::Idle`] when it had no job for so long that a checkpoint may be due, or for the time given by
 /// [`FeederJob::Sleep`].
 pub(super) fn start(
     stores: Stores,
@@ -133,7 +132,7 @@ pub(super) fn start(
     store_size: Arc<StoreSize>,
     reporter: Reporter,
 ) -> io::Result<Worker<FeederJob>> {
-    let (page_cache_bytes, idle) = (options.page_cache_bytes(), options.checkpoint_interval);
+    let (page_cache_bytes, idle) = (options.page_cache_bytes(), options.checkpoint_interval.min(QUIET_SPAN));
     Worker::spawn("starling-store", reporter, move |jobs, reporter| {
         let slot_sizes = SlotSizes { slots: vec![0; usize::from(SLOTS)], total: 0 };
         let mut feeder = Feeder {

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use super::checkpoint_schedule::QUIET_SPAN;
 use super::compaction::NextStep;
 use super::feeder::{FeederJob, StoreSize, WhichStore};
 use super::large_records::{self, is_large};
@@ -61,6 +62,7 @@ impl Disk {
                 || checkpoints.logged_bytes >= self.space.deferred_bytes_max(&self.options)
                 || checkpoints.logged_bytes >= FLUSH_CHECKPOINT_BYTES && self.is_memtable_full()
                 || checkpoints.last.elapsed() >= self.options.checkpoint_interval
+                || checkpoints.logged_at.elapsed() >= QUIET_SPAN
                 || checkpoints.after_replay && self.engine.is_replayed())
     }
 

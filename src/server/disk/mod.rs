@@ -291,7 +291,8 @@ impl Disk {
     pub fn dispatch_jobs(&mut self) {
         if let Some(group) = self.engine.take_group() {
             self.checkpoints.logged_bytes += group.len() as u64;
-            self.writer_busy_since = Some(Instant::now());
+            self.checkpoints.logged_at = Instant::now();
+            self.writer_busy_since = Some(self.checkpoints.logged_at);
             self.writer.send(WriterJob::Write(group));
         }
         if self.feeder_busy_since.is_none() {

@@ -9,9 +9,10 @@ use crate::protocol::storage::history::HISTORY_BYTES;
 pub struct DiskOptions {
     /// Size of a log segment in bytes. Default 64 MiB. A group larger than that gets a segment of its own.
     pub segment_bytes: u64,
-    /// Bytes of log after which a checkpoint is made. Default 512 MiB. Limits the time of a replay.
+    /// Bytes of log after which a checkpoint is made. Default 1 GiB. Limits the time of a replay.
     pub checkpoint_bytes: u64,
-    /// Time after which a checkpoint is made if there are new entries. Default 30 s.
+    /// Time after which a checkpoint is made if there are new entries. Default 5 minutes. A node also makes one when nothing
+    /// was logged for 30 s.
     pub checkpoint_interval: Duration,
     /// Memory of new records, in bytes, above which they are written to the store. Until then, or until a checkpoint is
     /// due, a record that is replaced again costs the store nothing. At most half of `backlog_bytes_max` and four
@@ -70,8 +71,8 @@ impl Default for DiskOptions {
     fn default() -> Self {
         DiskOptions {
             segment_bytes: 64 << 20,
-            checkpoint_bytes: 512 << 20,
-            checkpoint_interval: Duration::from_secs(30),
+            checkpoint_bytes: 1 << 30,
+            checkpoint_interval: Duration::from_secs(300),
             memtable_bytes: 160 << 20,
             backlog_bytes_max: 320 << 20,
             free_space_floor: 512 << 20,
