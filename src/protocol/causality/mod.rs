@@ -23,6 +23,7 @@ mod key_state;
 mod laws;
 mod operation;
 mod record;
+mod short_list;
 mod version_vector;
 
 pub use age::RecordAge;

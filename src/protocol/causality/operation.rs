@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::Dot;
+use super::short_list::ShortList;
 use crate::protocol::time::WallTime;
 
 /// How long an operation can be retried. A later attempt is refused with the outcome *unknown*.
@@ -67,8 +68,10 @@ pub struct OperationMark {
 /// merged record do not depend on the order of the merges; what those marks did before they were forgotten can (see the
 /// laws of [`Record`](super::Record)). The window is part of the byte format: decoding refuses marks beyond it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(try_from = "Vec<OperationMark>")]
-pub struct Operations(Vec<OperationMark>);
+#[serde(try_from = "Marks")]
+pub struct Operations(Marks);
+
+type Marks = ShortList<OperationMark, 2>;
 
 impl Operations {
     /// Adds one mark without dropping old ones; the caller calls [`prune`](Operations::prune) once it has used the
@@ -176,10 +179,10 @@ impl Operations {
     }
 }
 
-impl TryFrom<Vec<OperationMark>> for Operations {
+impl TryFrom<Marks> for Operations {
     type Error = &'static str;
 
-    fn try_from(marks: Vec<OperationMark>) -> Result<Self, Self::Error> {
+    fn try_from(marks: Marks) -> Result<Self, Self::Error> {
         let sorted = marks.windows(2).all(|pair| pair[0] < pair[1]);
         let operations = Operations(marks);
         if sorted && operations.beyond_window() == 0 {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 use xxhash_rust::xxh3::Xxh3Default;
 
+use super::short_list::ShortList;
 use super::{Dot, KeyState, OperationId, OperationMark, Operations, RecordAge, VersionVector};
 use crate::protocol::codec;
 use crate::protocol::config::Limits;
@@ -81,7 +82,7 @@ pub struct Record {
 struct Parts {
     epoch: ReapEpoch,
     context: VersionVector,
-    siblings: Vec<Sibling>,
+    siblings: ShortList<Sibling, 1>,
     operations: Operations,
     /// Of the values that expire, sorted by dot.
     expiries: Vec<Expiry>,
@@ -94,6 +95,11 @@ struct Parts {
 /// 128 bits over a key and the canonical bytes of its record. Sums of them make up the hash tree of a slot.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RecordHash(pub u128);
+
+impl RecordHash {
+    /// Stands for the hash of a key without a record.
+    pub const ABSENT: RecordHash = RecordHash(0);
+}
 
 impl fmt::Debug for RecordHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -447,7 +453,7 @@ impl Record {
         // A sibling survives if the other side holds it too or has never seen it.
         mine.siblings.retain(|s| !theirs.context.covers(s.dot) || other.find(s.dot).is_ok());
         changed |= mine.siblings.len() < held;
-        for sibling in &theirs.siblings {
+        for sibling in theirs.siblings.iter() {
             match mine.siblings.binary_search_by_key(&sibling.dot, |s| s.dot) {
                 // One dot names one value. Should that ever be broken, both sides must at least end up with the same
                 // bytes; the simulator asserts that it is not.

@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use serde::{Deserialize, Serialize};
 
 use super::Dot;
+use super::short_list::ShortList;
 use crate::protocol::id::Actor;
 use crate::protocol::time::Timestamp;
 
@@ -13,8 +14,11 @@ use crate::protocol::time::Timestamp;
 /// It *covers* a dot if its entry for the dot's actor is at least the dot's timestamp. Kept sorted by actor, without
 /// empty entries, so that equal vectors have equal bytes; decoding refuses anything else.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(try_from = "Vec<(Actor, Timestamp)>")]
-pub struct VersionVector(Vec<(Actor, Timestamp)>);
+#[serde(try_from = "Entries")]
+pub struct VersionVector(Entries);
+
+/// Usually one for each owner that has coordinated a write.
+type Entries = ShortList<(Actor, Timestamp), 3>;
 
 impl VersionVector {
     /// An empty vector.
@@ -63,7 +67,8 @@ impl VersionVector {
 
     /// [`join`](VersionVector::join) in one pass over both, into new memory.
     fn join_into_new(&mut self, other: &VersionVector, unknown: usize) {
-        let mut joined = Vec::with_capacity(self.0.len() + unknown);
+        let mut joined = Entries::default();
+        joined.reserve(self.0.len() + unknown);
         let (mut mine, mut theirs) = (self.0.iter().peekable(), other.0.iter().peekable());
         while let (Some(&&(a, a_at)), Some(&&(b, b_at))) = (mine.peek(), theirs.peek()) {
             let at = match a.cmp(&b) {
@@ -75,7 +80,7 @@ impl VersionVector {
             mine.next_if(|_| a <= b);
             theirs.next_if(|_| b <= a);
         }
-        joined.extend(mine.chain(theirs));
+        joined.extend(mine.chain(theirs).copied());
         self.0 = joined;
     }
 
@@ -122,10 +127,10 @@ impl FromIterator<Dot> for VersionVector {
     }
 }
 
-impl TryFrom<Vec<(Actor, Timestamp)>> for VersionVector {
+impl TryFrom<Entries> for VersionVector {
     type Error = &'static str;
 
-    fn try_from(entries: Vec<(Actor, Timestamp)>) -> Result<Self, Self::Error> {
+    fn try_from(entries: Entries) -> Result<Self, Self::Error> {
         let sorted = entries.windows(2).all(|pair| pair[0].0 < pair[1].0);
         let full = entries.iter().all(|&(_, at)| at > Timestamp::default());
         if sorted && full {

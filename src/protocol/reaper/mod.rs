@@ -248,9 +248,12 @@ impl Reaper {
 
     /// The own disk has changed a record. Makes its slot a candidate if there is something to reap.
     pub fn note(&mut self, slot: Slot, record: &Record, env: &ReaperEnv<'_>) {
+        let will_be_gone = record.gone_from().is_some();
+        if !will_be_gone && record.context().len() <= SPARE_ENTRIES {
+            return;
+        }
         let spared = SPARE_ENTRIES + env.view.slot(slot).read_set().len();
         let is_long = !record.is_register() && record.context().len() > spared;
-        let will_be_gone = record.gone_from().is_some();
         if !(will_be_gone || is_long) || !self.is_driver(slot, env) {
             return;
         }

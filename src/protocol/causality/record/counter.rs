@@ -209,7 +209,7 @@ impl Parts {
         };
         self.siblings.retain(|sibling| subtotals.binary_search(&sibling.dot).is_err());
         let mut is_shown = false;
-        for sibling in &mut self.siblings {
+        for sibling in self.siblings.iter_mut() {
             if let Some(number) = sibling.value.as_ref().and_then(number_in) {
                 sibling.value = Some((i128::from(number) + sum).to_string().into());
                 is_shown = true;

@@ -15,6 +15,7 @@ use super::counter::SUBTOTAL_BYTES;
 use super::expiry::Expiry;
 use super::register::{Register, ballot_of, dot_of};
 use super::{Parts, Record, Sibling};
+use crate::protocol::causality::short_list::ShortList;
 use crate::protocol::causality::{Dot, Operations, VersionVector};
 use crate::protocol::id::ReapEpoch;
 use crate::protocol::time::{Timestamp, WallTime};
@@ -52,7 +53,7 @@ impl Serialize for EncodedSiblings<'_> {
         if let Some(Register { promised, accepted, closed }) = register {
             list.serialize_element(&(dot_of(*promised), REGISTER, accepted.map(dot_of), closed.map(dot_of)))?;
         }
-        for sibling in siblings {
+        for sibling in siblings.iter() {
             match expiries.binary_search_by_key(&sibling.dot, |expiry| expiry.dot) {
                 Ok(place) => {
                     list.serialize_element(&(
@@ -98,7 +99,7 @@ impl Serialize for Parts {
 pub(super) struct DecodedParts {
     epoch: ReapEpoch,
     context: VersionVector,
-    siblings: Vec<Element>,
+    siblings: ShortList<Element, 1>,
     operations: Operations,
 }
 
@@ -116,10 +117,9 @@ struct DecodedSibling {
 
 impl From<DecodedParts> for Parts {
     fn from(decoded: DecodedParts) -> Parts {
-        let DecodedParts { epoch, context, siblings: elements, operations } = decoded;
-        let siblings = Vec::with_capacity(elements.len());
-        let mut parts = Parts { epoch, context, siblings, operations, ..Parts::default() };
-        for element in elements {
+        let DecodedParts { epoch, context, siblings: mut elements, operations } = decoded;
+        let mut parts = Parts { epoch, context, operations, ..Parts::default() };
+        for element in elements.drain(..) {
             match element {
                 Element::Register(register) => parts.register = Some(register),
                 Element::Sibling(DecodedSibling { sibling, expires, is_subtotal }) => {

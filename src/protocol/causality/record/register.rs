@@ -269,7 +269,7 @@ impl Parts {
         let dot = dot_of(ballot);
         let is_done = write.guard.holds(shown);
         if is_done {
-            self.siblings = vec![Sibling { dot, value: write.value.clone() }];
+            self.siblings = [Sibling { dot, value: write.value.clone() }].into_iter().collect();
             self.expiries = write.expires.map(|at| Expiry { dot, at }).into_iter().collect();
         }
         if is_done || write.is_retry {
