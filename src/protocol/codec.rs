@@ -35,10 +35,15 @@ fn options() -> impl Options {
 /// never be decoded again.
 pub fn encode_into<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {
     let begin = out.len();
+    encode_to(value, &mut *out);
+    assert!((out.len() - begin) as u64 <= DECODED_BYTES_MAX, "the value is within the limits");
+}
+
+/// Writes the encoding of a value that is known to be within the limits to a buffer that grows.
+pub(super) fn encode_to<T: Serialize + ?Sized>(value: &T, buffer: impl std::io::Write) {
     // With a limit among its options, bincode would first traverse the value once more to count its bytes.
     #[expect(clippy::expect_used, reason = "serializing into memory without a limit does not fail")]
-    options().serialize_into(&mut *out, value).expect("there is room for the value");
-    assert!((out.len() - begin) as u64 <= DECODED_BYTES_MAX, "the value is within the limits");
+    options().serialize_into(buffer, value).expect("there is room for the value");
 }
 
 /// The encoding of `value`. Panics as [`encode_into`] does.

@@ -361,7 +361,7 @@ impl Disk {
         let Some(feed) = engine.take_feed(entries_max) else { return Ok(false) };
         #[cfg(test)]
         let feed = planted_faults::merged(feed, engine.store());
-        engine.store_mut().replace(&feed.batch, feed.through).map_err(|error| error.to_string())?;
+        feed.write_to(engine.store_mut()).map_err(|error| error.to_string())?;
         engine.fed(feed);
         // The cache has the records as they were before that merge, and would hide it until they are evicted.
         #[cfg(test)]

@@ -120,8 +120,7 @@ impl Host {
             self.engine.synced(group.through(), &mut Vec::new());
         }
         while let Some(feed) = self.engine.take_feed(10_000) {
-            use crate::protocol::storage::store::Store;
-            self.engine.store_mut().replace(&feed.batch, feed.through).unwrap();
+            feed.write_to(self.engine.store_mut()).unwrap();
             self.engine.fed(feed);
         }
     }

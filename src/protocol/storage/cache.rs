@@ -40,6 +40,14 @@ impl RecordCache {
         self.records.insert(slot, record, Cell::new(false));
     }
 
+    /// The same for several records of a slot, which it takes out of the list.
+    pub(super) fn insert_all(&mut self, slot: Slot, records: &mut Vec<KeyValue>) {
+        if !records.is_empty() {
+            self.records.reserve(slot, records.len());
+            records.drain(..).for_each(|record| self.insert(slot, record));
+        }
+    }
+
     pub(super) fn remove(&mut self, slot: Slot, key: &[u8]) {
         self.records.remove(slot, key);
     }

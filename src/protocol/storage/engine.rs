@@ -17,9 +17,9 @@ use super::key_filter::KeyFilter;
 use super::log::{Checkpoint, Entry, Group, Scan, Untrusted};
 use super::memtable::{Memtable, Version};
 use super::op::{DiskReply, DiskRequest, Lsn, MetaKey, Stored, Ticket};
-use super::store::{Store, StoreError, StoredValue};
+use super::store::{Store, StoreError, StoredValue, claimed_hash, seal_into};
 use super::sums::Sums;
-use crate::protocol::causality::{Applied, Change, Record, RecordHash, Refusal};
+use crate::protocol::causality::{Applied, Change, KeyState, Record, RecordHash, Refusal};
 #[cfg(test)]
 use crate::protocol::planted::{self, Planted};
 use crate::protocol::ring::slot::Slot;
@@ -28,6 +28,9 @@ use crate::protocol::ring::slot_set::SlotSet;
 /// A group takes no further entry from this size on, in bytes, so that one write has a bound while the previous one
 /// is synced.
 const GROUP_BYTES_MAX: usize = 4 << 20;
+
+/// A buffer that grew beyond this size, in bytes, for one large record is shrunk to it.
+const SEALED_KEPT_BYTES_MAX: usize = 64 << 10;
 
 /// The storage of one node: pure and synchronous, run by the real disk and by the simulated one.
 ///
@@ -61,7 +64,11 @@ pub struct Engine<S> {
     /// Memory for memtable and cache together, in bytes. The cache gets what the memtable leaves.
     memory_bytes: u64,
     key_filter: KeyFilter,
+    /// The newest entry that has removed a key.
+    last_removal: Lsn,
     history: ChangeHistory,
+    /// Where each new record is encoded: the same memory stays in the processor's cache.
+    sealed: Vec<u8>,
     /// Groups that wait for the disk; the last one is still open.
     groups: VecDeque<Group>,
     /// The group that is being written: where it ends, and its size in bytes.
@@ -91,7 +98,9 @@ impl<S: Store> Engine<S> {
             cache: RecordCache::default(),
             memory_bytes: 0,
             key_filter: KeyFilter::default(),
+            last_removal: Lsn(0),
             history: std::mem::take(&mut scan.history),
+            sealed: Vec::new(),
             groups: VecDeque::new(),
             in_flight: None,
             is_feeding: false,
@@ -153,7 +162,8 @@ impl<S: Store> Engine<S> {
             self.sums.change(slot, old, value.as_ref().map_or(RecordHash(0), StoredValue::hash));
         }
         if lsn > self.fed {
-            self.memtable.insert(slot, &key, value.as_ref(), Version { lsn, old, state });
+            let value = value.as_ref().map(|value| &value.as_bytes()[..]);
+            self.memtable.insert(slot, &key, value, state, Version { lsn, old });
         }
     }
 
@@ -245,12 +255,14 @@ impl<S: Store> Engine<S> {
         };
         let new_state = record.key_state();
         let state = (stored.map(Record::key_state) != Some(new_state)).then_some(new_state);
-        let value = StoredValue::seal(&key, record);
-        // The entry is logged last, since it takes key and value.
-        let (lsn, old) = (Lsn(self.last.0 + 1), current.hash);
+        let mut value = std::mem::take(&mut self.sealed);
+        seal_into(&key, record, &mut value);
+        let lsn = self.append(|group| group.push_put(slot, &key, current.hash, &value));
         self.history.push(lsn, slot, &key, stored, Some(&value));
-        self.count_and_keep(slot, &key, Some(&value), Version { lsn, old, state });
-        self.log(&Entry::Put { slot, key, old, value });
+        self.count_and_keep(slot, &key, Some(&value), state, Version { lsn, old: current.hash });
+        value.clear();
+        value.shrink_to(SEALED_KEPT_BYTES_MAX);
+        self.sealed = value;
         Ok((lsn, applied))
     }
 
@@ -270,7 +282,7 @@ impl<S: Store> Engine<S> {
         }
         let lsn = self.log(&Entry::Removed { slot, key: key.clone(), old: current.hash });
         self.history.push(lsn, slot, &key, Some(&record), None);
-        self.count_and_keep(slot, &key, None, Version { lsn, old: current.hash, state: None });
+        self.count_and_keep(slot, &key, None, None, Version { lsn, old: current.hash });
         Ok(Some(lsn))
     }
 
@@ -290,7 +302,7 @@ impl<S: Store> Engine<S> {
         Ok(found)
     }
 
-    /// Whether each key has a readable record with this hash, and the newest position that those records rest on.
+    /// Whether each key has this hash, and the newest position that those records rest on.
     fn compare(&mut self, records: Vec<(Bytes, RecordHash)>) -> Result<(Lsn, Vec<bool>), StoreError> {
         let (mut newest, mut is_equal) = (Lsn(0), Vec::with_capacity(records.len()));
         for (key, asked) in records {
@@ -304,6 +316,11 @@ impl<S: Store> Engine<S> {
     }
 
     fn log(&mut self, entry: &Entry) -> Lsn {
+        self.append(|group| group.push(entry))
+    }
+
+    /// Lets `push` add one entry to the open group.
+    fn append(&mut self, push: impl FnOnce(&mut Group) -> Lsn) -> Lsn {
         if self.groups.back().is_none_or(|group| group.len() >= GROUP_BYTES_MAX) {
             let mut group = Group::new(Lsn(self.last.0 + 1));
             // It will be about as long as the one that is being written, and growing would copy it.
@@ -311,20 +328,30 @@ impl<S: Store> Engine<S> {
             self.groups.push_back(group);
         }
         if let Some(group) = self.groups.back_mut() {
-            self.last = group.push(entry);
+            self.last = push(group);
         }
         self.last
     }
 
-    fn count_and_keep(&mut self, slot: Slot, key: &[u8], value: Option<&StoredValue>, version: Version) {
-        self.sums.change(slot, version.old, value.map_or(RecordHash(0), StoredValue::hash));
+    fn count_and_keep(
+        &mut self,
+        slot: Slot,
+        key: &[u8],
+        value: Option<&[u8]>,
+        state: Option<KeyState>,
+        version: Version,
+    ) {
+        self.sums.change(slot, version.old, value.map_or(RecordHash::ABSENT, claimed_hash));
+        if value.is_none() {
+            self.last_removal = version.lsn;
+        }
         let had_record = version.old.0 != 0;
         match (had_record, value.is_some()) {
             (false, true) => self.key_filter.add(slot, key),
             (true, false) => self.key_filter.remove(slot, key),
             _ => {}
         }
-        let was_in_memtable = self.memtable.insert(slot, key, value, version);
+        let was_in_memtable = self.memtable.insert(slot, key, value, state, version);
         let may_be_cached = !was_in_memtable && had_record;
         #[cfg(test)]
         let may_be_cached = may_be_cached && !planted::is(Planted::CacheKeepsRemoved);
@@ -380,10 +407,9 @@ impl<S: Store> Engine<S> {
         if self.is_feeding {
             return None;
         }
-        let end = self.memtable.begin_flush(self.last).filter(|end| *end <= self.synced)?;
-        let (batch, is_last) = self.memtable.next_batch(entries_max);
+        self.memtable.begin_flush(self.last).filter(|end| *end <= self.synced)?;
         self.is_feeding = true;
-        Some(Feed { batch, through: if is_last { end } else { self.fed }, is_last })
+        Some(self.memtable.next_feed(entries_max, self.fed))
     }
 
     /// The feed that was taken last is in the store.
@@ -391,7 +417,7 @@ impl<S: Store> Engine<S> {
         assert!(self.is_feeding, "a feed was done that was not under way");
         self.is_feeding = false;
         self.fed = feed.through;
-        self.memtable.remove_fed(&feed.batch, feed.is_last, |slot, record| self.cache.insert(slot, record));
+        self.memtable.remove_fed(&feed, |slot, records| self.cache.insert_all(slot, records));
         self.cache.shrink_to(self.cache_bytes_max());
         self.count_others_as_fed();
     }

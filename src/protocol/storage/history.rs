@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::log::Entry;
@@ -148,40 +148,40 @@ impl ChangeHistory {
         slot: Slot,
         key: &[u8],
         old: Option<&Record>,
-        new: Option<&StoredValue>,
+        new: Option<&[u8]>,
     ) {
-        let new = new.map_or(&[][..], |new| new.as_bytes());
-        let mut bytes =
-            Vec::with_capacity(key.len() + old.map_or(0, Record::encoded_len) as usize + new.len());
-        bytes.extend_from_slice(key);
+        let (key_end, new) = (key.len(), new.unwrap_or_default());
+        let old_end = key_end + old.map_or(0, Record::encoded_len) as usize;
+        let mut own_buffer = BytesMut::new();
+        let buffer = self.buffer_for(old_end + new.len(), &mut own_buffer);
+        buffer.extend_from_slice(key);
         if let Some(old) = old {
-            codec::encode_into(old, &mut bytes);
+            codec::encode_to(old, (&mut *buffer).writer());
         }
-        let old_end = bytes.len();
-        bytes.extend_from_slice(new);
-        let change =
-            LoggedChange { lsn, slot, bytes: self.move_to_chunk(bytes), key_end: key.len(), old_end };
+        let old_end = buffer.len();
+        buffer.extend_from_slice(new);
+        let change = LoggedChange { lsn, slot, bytes: buffer.split().freeze(), key_end, old_end };
         self.bytes += change.memory();
         self.changes.push_back(change);
         self.shrink();
     }
 
-    /// A large change stays where it is: it would leave much of a chunk unused.
-    fn move_to_chunk(&mut self, bytes: Vec<u8>) -> Bytes {
-        if bytes.len() > CHUNK_BYTES / 8 {
-            return bytes.into();
+    /// An empty buffer with room for so many bytes: the rest of the chunk, or `own` if they would waste much of one.
+    fn buffer_for<'a>(&'a mut self, bytes: usize, own: &'a mut BytesMut) -> &'a mut BytesMut {
+        if bytes > CHUNK_BYTES / 8 {
+            own.reserve(bytes);
+            return own;
         }
-        if self.chunk.capacity() < bytes.len() {
+        if self.chunk.capacity() < bytes {
             self.chunk = BytesMut::with_capacity(CHUNK_BYTES);
         }
-        self.chunk.extend_from_slice(&bytes);
-        self.chunk.split().freeze()
+        &mut self.chunk
     }
 
     /// Adds an entry of the log, which does not state the record that it replaced.
     pub(super) fn push_entry(&mut self, lsn: Lsn, entry: &Entry) {
         match entry {
-            Entry::Put { slot, key, value, .. } => self.push(lsn, *slot, key, None, Some(value)),
+            Entry::Put { slot, key, value, .. } => self.push(lsn, *slot, key, None, Some(value.as_bytes())),
             Entry::Removed { slot, key, .. } => self.push(lsn, *slot, key, None, None),
             Entry::Meta(_) | Entry::Checkpoint(_) | Entry::Mended { .. } => {}
         }
@@ -194,7 +194,13 @@ impl ChangeHistory {
         for change in &std::mem::take(&mut self.changes) {
             let old = newest.insert(change.key(), change).and_then(LoggedChange::new_value);
             let old = old.and_then(|old| old.open(change.key()).ok());
-            self.push(change.lsn, change.slot, change.key(), old.as_ref(), change.new_value().as_ref());
+            self.push(
+                change.lsn,
+                change.slot,
+                change.key(),
+                old.as_ref(),
+                Some(&change.bytes[change.old_end..]),
+            );
         }
     }
 
@@ -261,7 +267,7 @@ mod tests {
         for (lsn, key) in (1..).zip(keys) {
             let key = Bytes::from(*key);
             let new = StoredValue::seal(&key, &Record::default());
-            history.push(Lsn(lsn), Slot::of_key(&key), &key, None, Some(&new));
+            history.push(Lsn(lsn), Slot::of_key(&key), &key, None, Some(new.as_bytes()));
         }
         history
     }

@@ -150,6 +150,16 @@ impl Group {
 
     /// Adds an entry. Returns its position.
     pub fn push(&mut self, entry: &Entry) -> Lsn {
+        self.push_encoded(entry)
+    }
+
+    /// Adds an [`Entry::Put`] of parts that it need not own.
+    pub(super) fn push_put(&mut self, slot: Slot, key: &[u8], old: RecordHash, value: &[u8]) -> Lsn {
+        let (variant, key, value) = (0_u32, serde_bytes::Bytes::new(key), serde_bytes::Bytes::new(value));
+        self.push_encoded(&(variant, slot, key, old, value))
+    }
+
+    fn push_encoded(&mut self, entry: &impl Serialize) -> Lsn {
         let at = self.bytes.len();
         self.bytes.extend_from_slice(&[0; 4]);
         codec::encode_into(entry, &mut self.bytes);

@@ -1,7 +1,7 @@
 //! The memtable: the newest record of every key that the store does not have yet.
 //!
 //! Records get to the store in *flushes*. A flush *freezes* what each key has at some position of the log, and writes that in
-//! feeds, in order of slot and key. What was replaced between two flushes never reaches the store. Newer records wait for the
+//! [feeds](super::feed::Feed). What was replaced between two flushes never reaches the store. Newer records wait for the
 //! next flush: they may not be synced yet, and must not reach the store before the log.
 
 use std::collections::BTreeMap;
@@ -9,9 +9,10 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
+use super::feed::Feed;
 use super::op::Lsn;
 use super::record_map::{KeyValue, Location, RecordMap, first_by_key};
-use super::store::{Replacement, StoredValue, claimed_hash};
+use super::store::{Replacement, claimed_hash};
 use super::sums::Sums;
 use crate::protocol::causality::{KeyState, RecordHash};
 #[cfg(test)]
@@ -20,6 +21,9 @@ use crate::protocol::ring::slot::Slot;
 
 /// A feed takes no further record from this size on, in bytes, so that a flush frees memory as it goes.
 const FEED_BYTES_MAX: usize = 2 << 20;
+
+/// The most entries for the key index in one feed. Each may need another page of the store.
+pub(super) const FEED_STATES_MAX: usize = 4_096;
 
 /// Approximate memory of an entry for the key index in bytes, beside its key. Keys that come in order leave the tree half empty.
 const INDEX_ENTRY_OVERHEAD: u64 = 90;
@@ -59,8 +63,6 @@ pub(super) struct Version {
     pub(super) lsn: Lsn,
     /// The hash of what the store has, or will have when this version is written there.
     pub(super) old: RecordHash,
-    /// See [`Replacement::state`].
-    pub(super) state: Option<KeyState>,
 }
 
 impl Memtable {
@@ -91,6 +93,11 @@ impl Memtable {
         self.frozen.records.prefetch(keys);
     }
 
+    /// The same for keys that are about to be added.
+    pub(super) fn prefetch_new(&self, keys: &[Location]) {
+        self.active.records.prefetch(keys);
+    }
+
     /// The first keys of a slot behind `after`, in order, each with the hash of its newest record unless it is removed.
     pub(super) fn page(
         &self,
@@ -119,13 +126,14 @@ impl Memtable {
         })
     }
 
-    /// Adds a version that is newer than all others. Without a value the key is removed. Returns whether it replaces one
-    /// that no flush has frozen.
+    /// Adds a version that is newer than all others. Without a value the key is removed. `state` is what the key index says
+    /// from now on, unless it says that already. Returns whether the version replaces one that no flush has frozen.
     pub(super) fn insert(
         &mut self,
         slot: Slot,
         key: &[u8],
-        value: Option<&StoredValue>,
+        value: Option<&[u8]>,
+        state: Option<KeyState>,
         new: Version,
     ) -> bool {
         #[cfg(test)]
@@ -133,17 +141,16 @@ impl Memtable {
             self.frozen.records.remove(slot, key);
         }
         let Generation { records, unindexed, unindexed_bytes } = &mut self.active;
-        if (new.state.is_some() || value.is_none())
-            && unindexed.insert(Key::from_slice(key), (new.lsn, new.state)).is_none()
+        if (state.is_some() || value.is_none())
+            && unindexed.insert(Key::from_slice(key), (new.lsn, state)).is_none()
         {
             *unindexed_bytes += key.len() as u64 + INDEX_ENTRY_OVERHEAD;
         }
-        let bytes = value.map_or(&[][..], |value| value.as_bytes());
+        let bytes = value.unwrap_or_default();
         // The new version goes to the store instead of the former one, which never gets there.
         let is_replaced = records.update(slot, key, |record, version| {
             record.set_value(bytes);
             version.lsn = new.lsn;
-            version.state = value.and(new.state.or(version.state));
         });
         if !is_replaced {
             records.insert(slot, KeyValue::new(key, bytes), new);
@@ -161,51 +168,61 @@ impl Memtable {
         self.flush_end
     }
 
-    /// The next part of the flush, of at most `entries_max` keys, and whether it is the last one.
-    pub(super) fn next_batch(&self, entries_max: usize) -> (Vec<Replacement>, bool) {
-        let records = &self.frozen.records;
+    /// The next part of the flush, with at most `entries_max` records. `fed` is how far the store is before the flush.
+    pub(super) fn next_feed(&self, entries_max: usize, fed: Lsn) -> Feed {
+        let Generation { records, unindexed, .. } = &self.frozen;
         let of_slot = |slot| {
+            records.prefetch_slot(slot, entries_max);
             let first = first_by_key(records.unordered(slot), entries_max.saturating_add(1));
-            first.into_iter().map(move |(record, version)| (slot, record, version.state))
+            first.into_iter().map(move |(record, _)| (slot, record))
         };
         let mut rest = records.slots(..).flat_map(of_slot);
-        let (mut batch, mut key_bytes, mut value_bytes) = (Vec::new(), 0, 0);
+        let (mut batch, mut bytes) = (Vec::new(), 0);
         while batch.len() < entries_max
-            && key_bytes + value_bytes < FEED_BYTES_MAX
-            && let Some(next @ (_, record, _)) = rest.next()
+            && bytes < FEED_BYTES_MAX
+            && let Some(next @ (_, record)) = rest.next()
         {
-            key_bytes += record.key().len();
-            value_bytes += record.value().len();
+            bytes += record.key().len() + record.value().len();
             batch.push(next);
         }
-        // Keys have their own buffer, since they are kept for the key index.
-        let (mut keys, mut values) =
-            (BytesMut::with_capacity(key_bytes), BytesMut::with_capacity(value_bytes));
-        let batch = batch.into_iter().map(|(slot, record, state)| {
-            let value = value_of(record).map(|value| copy_into(&mut values, value).into());
-            Replacement { slot, key: copy_into(&mut keys, record.key()), value, state }
-        });
-        (batch.collect(), rest.next().is_none())
+        let mut buffer = BytesMut::with_capacity(bytes);
+        let batch = Vec::from_iter(batch.into_iter().map(|(slot, record)| {
+            let value = value_of(record).map(|value| copy_into(&mut buffer, value).into());
+            Replacement { slot, key: copy_into(&mut buffer, record.key()), value }
+        }));
+        if rest.next().is_some() {
+            return Feed { batch, states: Vec::new(), through: fed };
+        }
+        // The replacement of a removed key has taken it out of the index.
+        let first = unindexed.iter().take(FEED_STATES_MAX);
+        buffer.reserve(first.clone().map(|(key, _)| key.len()).sum());
+        let states =
+            first.filter_map(|(key, (_, state))| state.map(|state| (copy_into(&mut buffer, key), state)));
+        let through = self.flush_end.filter(|_| unindexed.len() <= FEED_STATES_MAX).unwrap_or(fed);
+        Feed { batch, states: states.collect(), through }
     }
 
-    /// The store has this batch. Calls `keep` for each record that is still the newest of its key.
-    pub(super) fn remove_fed(
-        &mut self,
-        batch: &[Replacement],
-        is_last: bool,
-        mut keep: impl FnMut(Slot, KeyValue),
-    ) {
-        for Replacement { slot, key, value, .. } in batch {
-            if let Some((record, _)) = self.frozen.records.remove(*slot, key)
-                && value.is_some()
-                && self.active.records.get(*slot, key).is_none()
-            {
-                keep(*slot, record);
+    /// The store has this feed. Calls `keep` with the records of each slot that are still the newest of their keys.
+    pub(super) fn remove_fed(&mut self, feed: &Feed, mut keep: impl FnMut(Slot, &mut Vec<KeyValue>)) {
+        let Generation { records, unindexed, unindexed_bytes } = &mut self.frozen;
+        let mut fed = Vec::new();
+        for of_slot in feed.batch.chunk_by(|a, b| a.slot == b.slot) {
+            let slot = of_slot[0].slot;
+            if of_slot.len() == records.len_of(slot) {
+                // This reads no key, and they are no longer in the processor's cache.
+                fed.extend(records.take_slot(slot));
+            } else {
+                fed.extend(of_slot.iter().filter_map(|new| Some(records.remove(slot, &new.key)?.0)));
             }
+            fed.retain(|record| value_of(record).is_some() && !self.active.records.has_key_of(slot, record));
+            keep(slot, &mut fed);
+            fed.clear();
         }
-        if is_last {
-            self.flush_end = None;
-            (self.frozen.unindexed, self.frozen.unindexed_bytes) = (BTreeMap::new(), 0);
+        if records.is_empty() {
+            for (key, _) in std::iter::from_fn(|| unindexed.pop_first()).take(FEED_STATES_MAX) {
+                *unindexed_bytes -= key.len() as u64 + INDEX_ENTRY_OVERHEAD;
+            }
+            self.flush_end.take_if(|_| unindexed.is_empty());
         }
     }
 

@@ -138,7 +138,7 @@ pub enum DiskRequest {
         /// No further record is read after so many bytes of records.
         bytes_max: u64,
     },
-    /// Tell which of these keys have a readable record with this hash.
+    /// Tell which of these keys have a readable record with this hash, or none if it is [`RecordHash::ABSENT`].
     Compare {
         /// The keys, each with a hash.
         records: Vec<(Bytes, RecordHash)>,

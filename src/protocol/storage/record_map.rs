@@ -64,6 +64,15 @@ impl KeyValue {
         &self.bytes[self.key_len as usize..]
     }
 
+    /// The first bytes of key and value.
+    fn head(&self, bytes_max: usize) -> &[u8] {
+        self.bytes.get(..bytes_max).unwrap_or(&self.bytes)
+    }
+
+    fn has_key_of(&self, other: &KeyValue) -> bool {
+        self.key_hash == other.key_hash && self.key() == other.key()
+    }
+
     /// Keeps the allocation if the allocator can: an update has just read that memory, and any other would be cold.
     pub(super) fn set_value(&mut self, value: &[u8]) {
         let mut bytes = std::mem::take(&mut self.bytes).into_vec();
@@ -122,14 +131,41 @@ impl<T> RecordMap<T> {
                 .iter()
                 .filter_map(|(table, key)| Some((table.iter_hash(widen(key.hash)).next()?, key.bytes))),
         );
-        let records: Vec<_> = entries
-            .iter()
-            .map(|((record, _), wanted)| record.bytes.get(..*wanted).unwrap_or(&record.bytes))
-            .collect();
-        for bytes in records {
-            let lines = bytes.iter().step_by(CACHE_LINE_BYTES);
-            black_box(lines.chain(bytes.last()).fold(0, |all, byte| all ^ byte));
+        let records: Vec<_> = entries.iter().map(|((record, _), wanted)| record.head(*wanted)).collect();
+        records.into_iter().for_each(touch);
+    }
+
+    /// The same for the records of a slot, unless it has more than `records_max`.
+    pub(super) fn prefetch_slot(&self, slot: Slot, records_max: usize) {
+        if self.len_of(slot) <= records_max {
+            self.unordered(slot).for_each(|(record, _)| touch(record.head(PREFETCH_BYTES_MAX)));
         }
+    }
+
+    /// The number of records in a slot.
+    pub(super) fn len_of(&self, slot: Slot) -> usize {
+        self.slots.get(slot).map_or(0, HashTable::len)
+    }
+
+    /// Whether there is a record with the key of `other`.
+    pub(super) fn has_key_of(&self, slot: Slot, other: &KeyValue) -> bool {
+        let found = |table: &HashTable<(KeyValue, T)>| {
+            table.find(widen(other.key_hash), |(record, _)| record.has_key_of(other)).is_some()
+        };
+        self.slots.get(slot).is_some_and(found)
+    }
+
+    /// Makes room for further records in a slot, of which there must be some.
+    pub(super) fn reserve(&mut self, slot: Slot, additional: usize) {
+        self.slots.get_or_insert_default(slot).reserve(additional, |(record, _)| widen(record.key_hash));
+    }
+
+    /// Removes all records of a slot, and returns them in no particular order.
+    pub(super) fn take_slot(&mut self, slot: Slot) -> impl Iterator<Item = KeyValue> + use<T> {
+        let table = self.slots.get_mut(slot).map(std::mem::take).unwrap_or_default();
+        self.slots.remove(slot);
+        self.bytes -= table.iter().map(|(record, _)| Self::bytes_of(record)).sum::<u64>();
+        table.into_iter().map(|(record, _)| record)
     }
 
     /// Changes the record of a key. Returns whether there is one.
@@ -153,7 +189,7 @@ impl<T> RecordMap<T> {
     pub(super) fn insert(&mut self, slot: Slot, new: KeyValue, extra: T) {
         self.bytes += Self::bytes_of(&new);
         let (table, hash) = (self.slots.get_or_insert_default(slot), widen(new.key_hash));
-        if let Some(old) = table.find_mut(hash, |(record, _)| record.key() == new.key()) {
+        if let Some(old) = table.find_mut(hash, |(record, _)| record.has_key_of(&new)) {
             self.bytes -= Self::bytes_of(&old.0);
             *old = (new, extra);
         } else {
@@ -207,6 +243,12 @@ pub(super) fn first_by_key<'a, T>(
     }
     records.sort_unstable_by_key(|(record, _)| record.key());
     records
+}
+
+/// Reads every line of the processor's cache that these bytes lie in.
+fn touch(bytes: &[u8]) {
+    let lines = bytes.iter().step_by(CACHE_LINE_BYTES);
+    black_box(lines.chain(bytes.last()).fold(0, |all, byte| all ^ byte));
 }
 
 /// The same for all maps, so that a record moves between them as it is.

@@ -35,11 +35,8 @@ impl StoredValue {
     /// Encodes a record, once, for log and store alike.
     #[must_use]
     pub fn seal(key: &[u8], record: &Record) -> StoredValue {
-        let mut bytes = Vec::with_capacity(PREFIX + record.encoded_len() as usize);
-        bytes.resize(PREFIX, VERSION);
-        codec::encode_into(record, &mut bytes);
-        let hash = Record::hash_of(key, &bytes[PREFIX..]);
-        bytes[1..PREFIX].copy_from_slice(&hash.0.to_le_bytes());
+        let mut bytes = Vec::new();
+        seal_into(key, record, &mut bytes);
         StoredValue(bytes.into())
     }
 
@@ -86,6 +83,16 @@ impl StoredValue {
     }
 }
 
+/// Like [`StoredValue::seal`], in place of the contents of a buffer.
+pub(super) fn seal_into(key: &[u8], record: &Record, bytes: &mut Vec<u8>) {
+    bytes.clear();
+    bytes.reserve_exact(PREFIX + record.encoded_len() as usize);
+    bytes.resize(PREFIX, VERSION);
+    codec::encode_into(record, bytes);
+    let hash = Record::hash_of(key, &bytes[PREFIX..]);
+    bytes[1..PREFIX].copy_from_slice(&hash.0.to_le_bytes());
+}
+
 /// See [`StoredValue::hash`].
 pub(super) fn claimed_hash(value: &[u8]) -> RecordHash {
     let bytes = value.get(1..PREFIX).and_then(|bytes| <[u8; 16]>::try_from(bytes).ok());
@@ -111,19 +118,15 @@ pub struct Replacement {
     pub slot: Slot,
     /// The key.
     pub key: Bytes,
-    /// What is stored from now on; `None` removes the key.
+    /// What is stored from now on; `None` removes the key, also from the key index.
     pub value: Option<StoredValue>,
-    /// What the key index says of the key from now on; `None` if it says that already. A key without a value leaves the
-    /// index.
-    pub state: Option<KeyState>,
 }
 
 impl Replacement {
-    /// A replacement that writes the key index, too, whatever that said before.
+    /// A replacement.
     #[must_use]
     pub fn new(slot: Slot, key: Bytes, value: Option<StoredValue>) -> Replacement {
-        let state = value.as_ref().map(StoredValue::key_state);
-        Replacement { slot, key, value, state }
+        Replacement { slot, key, value }
     }
 }
 
@@ -136,7 +139,7 @@ pub struct StoreError(pub String);
 /// slots.
 ///
 /// # Contract
-/// * `get`, `scan`, `page` and `keys` see every `replace` that returned, from whichever handle.
+/// * `get`, `scan`, `page` and `keys` see every `replace` and `index` that returned, from whichever handle.
 /// * Bytes come back as they were put in. The store need not notice damage; [`StoredValue::check`] does.
 /// * After a crash, each key holds what the last `checkpoint` covered or something that was put in later; `through`
 ///   is at least what it was at that checkpoint and at most what was ever handed to `replace`. That is little, and it
@@ -151,6 +154,9 @@ pub trait Store {
     /// Replaces the content of each key, one after the other, then records that the log is applied up to `through`.
     /// Not atomic, and durable only after the next checkpoint.
     fn replace(&mut self, batch: &[Replacement], through: Lsn) -> Result<(), StoreError>;
+
+    /// Writes entries of the key index, which come in the order of the keys. Durable as replacements are.
+    fn index(&mut self, states: &[(Bytes, KeyState)]) -> Result<(), StoreError>;
 
     /// The highest `through` that was recorded and survived; zero in a new store.
     fn through(&self) -> Result<Lsn, StoreError>;
@@ -268,16 +274,23 @@ impl Store for MemoryStore {
 
     fn replace(&mut self, batch: &[Replacement], through: Lsn) -> Result<(), StoreError> {
         for new in batch {
-            if new.state.is_some() || new.value.is_none() {
-                let displaced = self.put_state(new.key.clone(), new.state);
+            if new.value.is_none() {
+                let displaced = self.put_state(new.key.clone(), None);
                 self.index_undo.push((new.key.clone(), displaced));
             }
             let displaced = self.put(new.clone());
-            let displaced =
-                Replacement { slot: new.slot, key: new.key.clone(), value: displaced, state: None };
+            let displaced = Replacement { slot: new.slot, key: new.key.clone(), value: displaced };
             self.undo.push((displaced, self.through));
         }
         self.through = self.through.max(through);
+        Ok(())
+    }
+
+    fn index(&mut self, states: &[(Bytes, KeyState)]) -> Result<(), StoreError> {
+        for (key, state) in states {
+            let displaced = self.put_state(key.clone(), Some(*state));
+            self.index_undo.push((key.clone(), displaced));
+        }
         Ok(())
     }
 

@@ -15,7 +15,7 @@ use super::options::DiskOptions;
 use super::sled::SledStore;
 use super::stores::{StoreNumber, Stores};
 use super::worker::{Event, Reporter, Worker};
-use crate::protocol::causality::{KeyState, RecordHash};
+use crate::protocol::causality::RecordHash;
 use crate::protocol::ring::slot::{SLOTS, Slot};
 use crate::protocol::storage::engine::Feed;
 use crate::protocol::storage::op::Lsn;
@@ -24,9 +24,6 @@ use crate::protocol::storage::sums::Sums;
 
 /// The copy of a compaction is synced after this many bytes, so that little is left to sync before the switch.
 const COPY_SYNC_BYTES: u64 = 32 << 20;
-
-/// Entries of the key index that are collected before they are written. Bounds the time of a job.
-const INDEX_ENTRIES_MAX: usize = 1 << 16;
 
 /// A job of the feeder.
 pub(super) enum FeederJob {
@@ -104,8 +101,6 @@ struct Feeder {
     copy: Option<StoreCopy>,
     /// The previous store after a switch, until it is closed.
     retired: Option<(StoreNumber, SledStore)>,
-    /// The entries of the key index that the present flush has brought, and that are not written yet.
-    index_entries: Vec<(Bytes, KeyState)>,
     large_records: LargeRecords,
     slot_sizes: SlotSizes,
     store_size: Arc<StoreSize>,
@@ -142,7 +137,6 @@ pub(super) fn start(
             copy: None,
             retired: None,
             large_records,
-            index_entries: Vec::new(),
             slot_sizes,
             store_size,
             page_cache_bytes,
@@ -202,7 +196,7 @@ impl Feeder {
 
     fn feed(&mut self, feed: &Feed) -> Result<(), StoreError> {
         let mut batch = feed.batch.clone();
-        self.index(&mut batch, feed.is_last)?;
+        self.store.index(&feed.states)?;
         self.large_records.write(&mut batch).map_err(large_record_failed)?;
         let mut replaced_stubs = Vec::new();
         self.store.replace_reporting(&batch, feed.through, |Replacement { slot, key, value, .. }, old| {
@@ -221,24 +215,10 @@ impl Feeder {
             // Keys that are not copied yet will be copied with their new contents.
             // Their entries of the key index may be there already, so the copy gets all removals.
             batch.retain(|new| new.value.is_none() || copy.includes(new));
+            copy.store.index(&feed.states)?;
             copy.store.replace(&batch, feed.through)?;
         }
         Ok(())
-    }
-
-    /// Takes the entries of the key index out of a batch, and writes them in the order of keys when they are many or the
-    /// flush ends. In the order of slots, each would need another page.
-    fn index(&mut self, batch: &mut [Replacement], is_last: bool) -> Result<(), StoreError> {
-        self.index_entries.extend(
-            batch.iter_mut().filter_map(|new| new.state.take().map(|state| (new.key.clone(), state))),
-        );
-        if !is_last && self.index_entries.len() < INDEX_ENTRIES_MAX {
-            return Ok(());
-        }
-        let entries = mem::take(&mut self.index_entries);
-        let states = || entries.iter().map(|(key, state)| (&key[..], Some(*state)));
-        self.store.index(states())?;
-        self.copy.as_ref().map_or(Ok(()), |copy| copy.store.index(states()))
     }
 
     fn verify(

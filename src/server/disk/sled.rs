@@ -218,8 +218,7 @@ impl SledStore {
         mut report: impl FnMut(&Replacement, Option<&[u8]>),
     ) -> Result<(), StoreError> {
         let is_indexed = self.is_indexed.load(Ordering::Relaxed);
-        let of_index = batch.iter().filter(|new| new.state.is_some() || new.value.is_none());
-        self.index(of_index.map(|new| (&new.key[..], new.value.as_ref().and(new.state))))?;
+        self.write_index(batch.iter().filter(|new| new.value.is_none()).map(|new| (&new.key[..], None)))?;
         let records = BTreeMap::from_iter(batch.iter().map(|new| (store_key(new.slot, &new.key), new)));
         let changes = records
             .iter()
@@ -240,7 +239,7 @@ impl SledStore {
     }
 
     /// Writes entries of the key index, or removes them.
-    pub(super) fn index<'a>(
+    fn write_index<'a>(
         &self,
         states: impl Iterator<Item = (&'a [u8], Option<KeyState>)>,
     ) -> Result<(), StoreError> {
@@ -278,7 +277,7 @@ impl SledStore {
         self.scan(first, last, &mut |_, key, value| {
             states.push((Bytes::copy_from_slice(key), value.key_state()))
         })?;
-        self.index(states.iter().map(|(key, state)| (&key[..], Some(*state))))?;
+        self.write_index(states.iter().map(|(key, state)| (&key[..], Some(*state))))?;
         if last.get() + 1 == SLOTS {
             let through = self.through()?;
             // After a crash, the position must not be there without the entries.
@@ -297,14 +296,14 @@ impl SledStore {
                 keys.push(key.to_vec());
                 keys.len() < INDEX_REMOVALS_MAX
             })?;
-            self.index(keys.iter().map(|key| (&key[..], None)))?;
+            self.write_index(keys.iter().map(|key| (&key[..], None)))?;
             let Some(last) = keys.pop() else { return Ok(()) };
             from = last;
         }
     }
 
     fn tree<'a>(&'a self, db: &'a Db) -> BlockTree<'a> {
-        BlockTree { db, sequence: &self.sequence }
+        BlockTree { db, sequence: &self.sequence, is_writing: false }
     }
 
     /// See [`blocks::apply`].
@@ -315,7 +314,14 @@ impl SledStore {
         report: impl FnMut(Option<&[u8]>),
     ) -> Result<(), StoreError> {
         let block_bytes = if self.packs_blocks.load(Ordering::Relaxed) { block_bytes } else { 0 };
-        self.call(|db| blocks::apply(&self.tree(db), &Vec::from_iter(changes), block_bytes, report))
+        self.call(|db| {
+            blocks::apply(
+                &BlockTree { is_writing: true, ..self.tree(db) },
+                &Vec::from_iter(changes),
+                block_bytes,
+                report,
+            )
+        })
     }
 
     /// See [`blocks::scan`].
@@ -438,6 +444,10 @@ impl Store for SledStore {
 
     fn replace(&mut self, batch: &[Replacement], through: Lsn) -> Result<(), StoreError> {
         self.replace_reporting(batch, through, |_, _| {})
+    }
+
+    fn index(&mut self, states: &[(Bytes, KeyState)]) -> Result<(), StoreError> {
+        self.write_index(states.iter().map(|(key, state)| (&key[..], Some(*state))))
     }
 
     fn through(&self) -> Result<Lsn, StoreError> {

@@ -104,7 +104,7 @@ impl<S: Store> Engine<S> {
             // An unreadable value was not counted above, whatever hash it claims to have.
             let old = RecordHash(0);
             let lsn = self.log(&Entry::Removed { slot, key: key.clone(), old });
-            self.count_and_keep(slot, &key, None, Version { lsn, old, state: None });
+            self.count_and_keep(slot, &key, None, None, Version { lsn, old });
         }
         if dropped > 0 || sum != self.sums.get(slot) {
             self.sums.set(slot, sum);

@@ -1,4 +1,4 @@
-//! Finds the newest record of a key: in the memtable, else in the cache, else in the store unless the key filter excludes it.
+//! Finds the newest record of a key: unless the key filter excludes it, in the memtable, else in the cache, else in the store.
 
 use std::hint::black_box;
 
@@ -60,21 +60,32 @@ impl<S: Store> Engine<S> {
     /// Brings what these requests will look up into the processor's cache (group prefetching: Chen, Ailamaki, Gibbons and Mowry,
     /// *Improving Hash Join Performance through Prefetching*, 2004). Changes nothing.
     pub fn prefetch<'a>(&self, requests: impl Iterator<Item = &'a DiskRequest>) {
-        let location = |request: &DiskRequest| match request {
-            DiskRequest::Compare { records } => {
-                records.first().map(|(key, _)| Location::of_head(Slot::of_key(key), key, PREFIX))
+        // Each key with the bytes of its value that are needed.
+        let mut keys = Vec::new();
+        for request in requests {
+            keys.extend(request.slot_and_key().map(|(slot, key)| (slot, key, None)));
+            if let DiskRequest::Compare { records } = request {
+                keys.extend(records.iter().map(|(key, _)| (Slot::of_key(key), key, Some(PREFIX))));
             }
-            _ => request.slot_and_key().map(|(slot, key)| Location::of(slot, key)),
-        };
-        let locations: Vec<_> = requests.filter_map(location).collect();
-        if locations.len() < 2 {
+        }
+        if keys.len() < 2 {
             return;
         }
-        self.memtable.prefetch(&locations);
-        self.cache.prefetch(&locations);
-        for Location { slot, .. } in locations {
-            black_box((self.key_filter.prefetch(slot), self.sums.get(slot)));
+        for (slot, _, head) in &keys {
+            black_box((self.key_filter.prefetch(*slot), head.is_none().then(|| self.sums.get(*slot))));
         }
+        let (mut known, mut new) = (Vec::with_capacity(keys.len()), Vec::new());
+        for (slot, key, head) in keys {
+            match (self.key_filter.excludes(slot, key), head) {
+                (false, None) => known.push(Location::of(slot, key)),
+                (false, Some(bytes)) => known.push(Location::of_head(slot, key, bytes)),
+                (true, None) => new.push(Location::of(slot, key)),
+                (true, Some(_)) => {}
+            }
+        }
+        self.memtable.prefetch(&known);
+        self.cache.prefetch(&known);
+        self.memtable.prefetch_new(&new);
     }
 
     /// The newest record of a key, durable or not, for observers. It passes the cache by, and does not act on damage.
@@ -107,26 +118,31 @@ impl<S: Store> Engine<S> {
         Ok(current)
     }
 
-    /// Like [`read`](Engine::read), for the hash of a readable record. One that is in memory is not decoded.
+    /// Like [`read`](Engine::read), for the hash; `None` if the record is unreadable. One that is in memory is not decoded.
     pub(super) fn read_hash(
         &mut self,
         slot: Slot,
         key: &Bytes,
     ) -> Result<(Lsn, Option<RecordHash>), StoreError> {
-        let cached = || Some((Lsn(0), Some(self.cache.get(slot, key)?)));
-        if let Some((lsn, value)) = self.memtable.get(slot, key).or_else(cached) {
-            return Ok((lsn, value.map(claimed_hash)));
+        if let Some((lsn, value)) = self.value_in_memory(slot, key) {
+            return Ok((lsn, Some(value.map_or(RecordHash::ABSENT, claimed_hash))));
         }
         let Current { lsn, hash, stored } = self.read(slot, key)?;
-        Ok((lsn, matches!(stored, Stored::Present(_)).then_some(hash)))
+        Ok((lsn, (stored != Stored::Lost).then_some(hash)))
     }
 
-    /// `None` if only the store can tell.
     fn in_memory(&self, slot: Slot, key: &Bytes) -> Option<Current> {
-        if let Some((lsn, value)) = self.memtable.get(slot, key) {
-            return Some(Current::new(lsn, value.map(StoredValue::open_trusted)));
+        let (lsn, value) = self.value_in_memory(slot, key)?;
+        Some(Current::new(lsn, value.map(StoredValue::open_trusted)))
+    }
+
+    /// The entry that the key's state rests on, and its stored value unless it is absent. `None` if only the store can tell.
+    fn value_in_memory(&self, slot: Slot, key: &[u8]) -> Option<(Lsn, Option<&[u8]>)> {
+        if self.key_filter.excludes(slot, key) {
+            // A crash could still undo a removal of the key.
+            let removal = (self.last_removal > self.synced).then(|| self.memtable.get(slot, key)).flatten();
+            return removal.or(Some((Lsn(0), None)));
         }
-        let cached = self.cache.get(slot, key).map(StoredValue::open_trusted);
-        (cached.is_some() || self.key_filter.excludes(slot, key)).then(|| Current::new(Lsn(0), cached))
+        self.memtable.get(slot, key).or_else(|| Some((Lsn(0), Some(self.cache.get(slot, key)?))))
     }
 }

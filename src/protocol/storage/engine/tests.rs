@@ -50,7 +50,7 @@ fn sync(engine: &mut Engine<MemoryStore>) -> Vec<DiskReply> {
 
 fn feed(engine: &mut Engine<MemoryStore>) {
     while let Some(feed) = engine.take_feed(100) {
-        engine.store_mut().replace(&feed.batch, feed.through).unwrap();
+        feed.write_to(engine.store_mut()).unwrap();
         engine.fed(feed);
     }
 }
@@ -114,6 +114,37 @@ fn comparison_confirms_only_the_newest_readable_record_wherever_it_lies() {
 }
 
 #[test]
+fn key_that_the_filter_excludes_is_absent_only_once_its_removal_is_durable() {
+    let (mut engine, key) = (fresh(), Bytes::from_static(b"k"));
+    engine.verify(slot(1)).unwrap();
+    update(&mut engine, b"k", merge(record(1, b"v")));
+    assert_eq!(engine.read_hash(slot(1), &key), Ok((Lsn(1), Some(record(1, b"v").hash(&key)))));
+    let removal = engine.remove(slot(1), key.clone(), record(1, b"v").hash(&key)).unwrap().unwrap();
+    assert_eq!(read(&mut engine, b"k"), (removal, Stored::Absent));
+    assert_eq!(engine.read_hash(slot(1), &key), Ok((removal, Some(RecordHash::ABSENT))));
+    assert_eq!(read(&mut engine, b"another"), (Lsn(0), Stored::Absent));
+}
+
+#[test]
+fn flush_ends_when_the_key_index_has_all_keys_and_listings_have_them_meanwhile() {
+    let (mut engine, count) = (fresh(), 2 * super::super::memtable::FEED_STATES_MAX + 1);
+    for number in 0..count {
+        let key = Bytes::from(number.to_string());
+        engine.update(Slot::of_key(&key), key, &merge(record(1, b"v"))).unwrap();
+    }
+    sync(&mut engine);
+    let mut feeds = 0;
+    while let Some(feed) = engine.take_feed(count) {
+        assert_eq!(engine.fed_through(), Lsn(0));
+        feed.write_to(engine.store_mut()).unwrap();
+        engine.fed(feed);
+        feeds += 1;
+        assert_eq!(engine.key_page(&Default::default(), usize::MAX).unwrap().1.keys.len(), count);
+    }
+    assert_eq!((feeds, engine.fed_through(), engine.unfed_bytes()), (3, engine.last(), 0));
+}
+
+#[test]
 fn update_without_effect_is_not_logged() {
     let mut engine = fresh();
     update(&mut engine, b"k", put(1, Some(b"v")));
@@ -141,7 +172,7 @@ fn feed_holds_synced_entries_only() {
     // is waiting.
     assert_eq!((fed.through, fed.batch.len()), (Lsn(1), 1));
     assert_eq!(fed.batch[0].value, Some(StoredValue::seal(b"k", &record(1, b"v"))));
-    engine.store_mut().replace(&fed.batch, fed.through).unwrap();
+    fed.write_to(engine.store_mut()).unwrap();
     engine.fed(fed);
     assert_eq!(read(&mut engine, b"k").0, Lsn(2));
 }

@@ -179,3 +179,13 @@ fn arbitrary_bytes_never_panic() {
         let _ = scan(&[(1, &bytes)]);
     }
 }
+
+#[test]
+fn put_of_borrowed_parts_has_the_bytes_of_the_entry() {
+    let (key, value, old) =
+        (Bytes::from_static(b"k"), StoredValue::seal(b"k", &record(1, b"v")), RecordHash(7));
+    let (mut borrowed, mut owned) = (Group::new(Lsn(1)), Group::new(Lsn(1)));
+    borrowed.push_put(slot(258), &key, old, value.as_bytes());
+    owned.push(&Entry::Put { slot: slot(258), key, old, value });
+    assert_eq!(borrowed.seal(segment(1)), owned.seal(segment(1)));
+}

@@ -75,26 +75,18 @@ fn keys_are_indexed_over_all_slots(mut store: impl Store) {
         store.keys(from, &mut first_three).unwrap();
         keys
     }
-    let deletion = match Record::apply(&put(9, None), None) {
-        crate::protocol::causality::Applied::Changed { record, .. } => record,
-        other => panic!("{other:?}"),
-    };
-    let deleted = |key: &'static [u8]| {
-        let sealed = StoredValue::seal(key, &deletion);
-        Replacement::new(slot(4), Bytes::from_static(key), Some(sealed))
-    };
-    store
-        .replace(&[holds(9, b"a", 1), deleted(b"b"), holds(1, b"c", 3), holds(0, b"\xff", 4)], Lsn(4))
-        .unwrap();
     let (values, gone) = (KeyState::Values, KeyState::Deleted);
+    let entry = |key: &'static [u8], state| (Bytes::from_static(key), state);
+    store
+        .index(&[entry(b"a", values), entry(b"b", gone), entry(b"c", values), entry(b"\xff", values)])
+        .unwrap();
     let first = [(b"a".to_vec(), values), (b"b".to_vec(), gone), (b"c".to_vec(), values)];
     assert_eq!(listed(&store, b""), first, "a page ends when it was enough");
     assert_eq!(listed(&store, b"b\0"), [(b"c".to_vec(), values), (b"\xff".to_vec(), values)]);
-    // A replacement that leaves the state as it is does not write the index.
-    let same = Replacement { state: None, ..holds(4, b"b", 5) };
-    store.replace(&[lacks(9, b"a"), same, lacks(0, b"\xff")], Lsn(7)).unwrap();
+    // Of all replacements, only removals write the index.
+    store.replace(&[lacks(9, b"a"), holds(4, b"b", 5), lacks(0, b"\xff")], Lsn(7)).unwrap();
     assert_eq!(listed(&store, b""), [(b"b".to_vec(), gone), (b"c".to_vec(), values)]);
-    store.replace(&[holds(4, b"b", 5)], Lsn(8)).unwrap();
+    store.index(&[entry(b"b", values)]).unwrap();
     assert_eq!(listed(&store, b""), [(b"b".to_vec(), values), (b"c".to_vec(), values)]);
 }
 

@@ -14,12 +14,17 @@ use super::blocks::{BlockMap, DamagedBlock};
 const BYTES_PER_ACCESS: usize = 192;
 const ACCESSES_MAX: usize = 64;
 
+/// The same for the writer, which mostly visits several blocks of a page, and accesses it to write them, too.
+const BYTES_PER_ACCESS_OF_WRITER: usize = 768;
+
 /// The part of a database before [`SledStore::KEYS_END`].
 pub(super) struct BlockTree<'a> {
     pub(super) db: &'a Db,
     /// Rises after a block is added and before one is removed, and readers then look again, as under a sequence lock. sled's
     /// iterators are no snapshots: one may miss the first half of a split block and find the second.
     pub(super) sequence: &'a AtomicU64,
+    /// Whether blocks are read in order to be replaced.
+    pub(super) is_writing: bool,
 }
 
 impl BlockTree<'_> {
@@ -31,7 +36,8 @@ impl BlockTree<'_> {
 
     /// See [`BYTES_PER_ACCESS`].
     fn hasten_eviction(&self, key: &[u8], block: &[u8]) -> sled::Result<()> {
-        (0..(block.len() / BYTES_PER_ACCESS).min(ACCESSES_MAX))
+        let bytes_per_access = if self.is_writing { BYTES_PER_ACCESS_OF_WRITER } else { BYTES_PER_ACCESS };
+        (0..(block.len() / bytes_per_access).min(ACCESSES_MAX))
             .try_for_each(|_| self.db.contains_key(key).map(drop))
     }
 }

@@ -206,7 +206,7 @@ impl World {
             self.feeding = self.engine.take_feed(entries);
         }
         if let Some(feed) = self.feeding.take() {
-            self.engine.store_mut().replace(&feed.batch, feed.through).unwrap();
+            feed.write_to(self.engine.store_mut()).unwrap();
             self.engine.fed(feed);
         }
     }
