@@ -187,7 +187,7 @@ impl Cluster {
         let owners = key.map(|key| state.view.owners(key)).unwrap_or_default();
         let candidate = |node: NodeId| {
             let entry = state.nodes.get(&node);
-            let ConnectionLoad { pending, has_open_batch, is_silent } =
+            let ConnectionLoad { pending, has_open_batch, is_prompt, is_silent } =
                 entry.map(|entry| entry.connection.load(now)).unwrap_or_default();
             Candidate {
                 node,
@@ -195,6 +195,7 @@ impl Cluster {
                 reachability: if is_silent { Reachability::Doubtful } else { state.reachability(node, now) },
                 is_connected: state.connection(node).is_some(),
                 has_open_batch,
+                is_prompt,
                 pending,
                 refused: entry.map_or(0, |entry| entry.refusals.count(now)),
                 attempts: attempted.iter().filter(|other| **other == node).count() as u32,

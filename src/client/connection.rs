@@ -33,6 +33,9 @@ const STALE_AFTER: Duration = Duration::from_secs(1);
 /// A batch attracts further requests up to this size in bytes; beyond it, spreading the load gains more.
 const BATCH_BYTES_MAX: usize = 32 << 10;
 
+/// A connection is prompt while none of its requests has waited this long.
+const PROMPT_WITHIN: Duration = Duration::from_millis(20);
+
 /// One connection to one node.
 pub(super) struct Connection {
     sender: LinkSender,
@@ -64,6 +67,8 @@ pub(super) struct ConnectionLoad {
     pub(super) pending: usize,
     /// Whether some requests are about to be sent, so that another one would share their datagrams.
     pub(super) has_open_batch: bool,
+    /// Whether it has pending requests, all younger than [`PROMPT_WITHIN`].
+    pub(super) is_prompt: bool,
     /// Whether requests have waited for more than [`SILENT_AFTER`] without any answer.
     pub(super) is_silent: bool,
 }
@@ -71,6 +76,7 @@ pub(super) struct ConnectionLoad {
 struct PendingRequest {
     replies: Arc<ReplySender>,
     attempt: u32,
+    sent_at: Instant,
 }
 
 impl PendingRequest {
@@ -156,7 +162,11 @@ impl Connection {
             state.unanswered_since.get_or_insert(now);
             state.unacknowledged_since.get_or_insert_with(|| (now, self.sender.datagrams_received()));
             state.used_at = now;
-            let request = PendingRequest { replies: Arc::clone(&attempt.replies), attempt: attempt.number };
+            let request = PendingRequest {
+                replies: Arc::clone(&attempt.replies),
+                attempt: attempt.number,
+                sent_at: now,
+            };
             state.pending.insert(id, request);
             id
         };
@@ -206,7 +216,9 @@ impl Connection {
         let mut state = self.state();
         state.unanswered_since.take_if(|since| now - *since > SILENCE_FORGIVEN_AFTER);
         let is_silent = state.unanswered_since.is_some_and(|since| now - since > SILENT_AFTER);
-        ConnectionLoad { pending: state.pending.len(), has_open_batch, is_silent }
+        let is_prompt =
+            state.pending.values().next().is_some_and(|oldest| now - oldest.sent_at < PROMPT_WITHIN);
+        ConnectionLoad { pending: state.pending.len(), has_open_batch, is_prompt, is_silent }
     }
 
     /// Whether the node seems not to receive what is sent: see [`STALE_AFTER`]. Call it before a request is sent.

@@ -26,7 +26,7 @@ use super::options::CommonOptions;
 use super::outcome::{AttemptOutcome, Attempts, OperationOutcome};
 use super::replies::{AttemptReply, Reply, ReplyReceiver};
 use super::retry;
-use super::routing::{self, Candidate, Reachability};
+use super::routing::{self, Candidate, Preference, Reachability};
 use super::throttle::Throttle;
 use crate::protocol::id::NodeId;
 use crate::protocol::wire::client::{Answer, Code, Problem, Request};
@@ -60,6 +60,11 @@ pub(super) trait Operation {
 
     /// Whether only the node that may have executed an attempt can tell a further one from another operation.
     fn stays_with_node(&self) -> bool {
+        false
+    }
+
+    /// Whether its bytes cost a coordinator more than its share of a sync does.
+    fn is_large(&self) -> bool {
         false
     }
 
@@ -303,9 +308,15 @@ impl Run<'_> {
             return Some(*node);
         }
         let candidates = self.candidates();
-        let running = self.cluster.read_throttle.running() + self.cluster.write_throttle.running();
-        self.cluster
-            .with_rng(|rng| routing::choose(&candidates, operation.prefers_first_owner(), running, rng))
+        let writes = self.cluster.write_throttle.running();
+        let running = self.cluster.read_throttle.running() + writes;
+        let preference = match () {
+            () if operation.prefers_first_owner() => Preference::First,
+            // Reads, too: answers that arrive together bring further writes together.
+            () if writes > 0 && !operation.is_large() => Preference::Together { running },
+            () => Preference::LeastBusy { running },
+        };
+        self.cluster.with_rng(|rng| routing::choose(&candidates, preference, rng))
     }
 
     fn candidates(&self) -> Vec<Candidate> {

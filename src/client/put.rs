@@ -25,6 +25,9 @@ use crate::protocol::wire::client::{Answer, Code, Level, Outcome, Problem, Reque
 /// The pause before a write on a condition begins anew.
 const BEGIN_ANEW_AFTER: Duration = Duration::from_millis(50);
 
+/// A write of a longer value [is large](Operation::is_large).
+const SMALL_VALUE_BYTES_MAX: usize = 4 << 10;
+
 /// A put, a delete or an addition to be awaited, after its options are set. See
 /// [`Client::put_with`](super::Client::put_with), [`Client::put_blind`](super::Client::put_blind),
 /// [`Client::delete`](super::Client::delete), [`Client::delete_with`](super::Client::delete_with) and
@@ -377,6 +380,10 @@ impl Operation for WriteOperation<'_> {
 
     fn stays_with_node(&self) -> bool {
         self.write.adds.is_some()
+    }
+
+    fn is_large(&self) -> bool {
+        self.write.value.as_ref().is_some_and(|value| value.len() > SMALL_VALUE_BYTES_MAX)
     }
 
     fn prefers_first_owner(&self) -> bool {

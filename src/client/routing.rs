@@ -29,6 +29,8 @@ pub(super) struct Candidate {
     pub(super) is_connected: bool,
     /// Whether other requests are about to be sent to it.
     pub(super) has_open_batch: bool,
+    /// Whether it has requests of this client, and none of them for long.
+    pub(super) is_prompt: bool,
     /// How many requests of this client it has not answered yet.
     pub(super) pending: usize,
     /// How many it has [just refused](Refusals).
@@ -67,27 +69,55 @@ const DOWN_HANDICAP: u32 = 6;
 /// A batch attracts this many requests in any case: smaller ones cost more than they gain by running in parallel.
 const BATCH_REQUESTS_MIN: usize = 8;
 
-/// The node for the next attempt. The order is: fewest attempts (plus handicaps), then best reachability. Among equal
-/// owners it is the first one if `is_first_best`, or else a random one of those with the fewest pending requests. Among equal
-/// other nodes those with a connection come first, so that a client does not end up with a connection to every node of a large
-/// cluster.
-///
-/// Requests that are made together follow the first of them: they share datagrams, wake-ups and syncs on every hop. That ends at
-/// half of the client's `running` operations. A single batch would keep one process busy at a time, while all others wait.
-pub(super) fn choose(
-    candidates: &[Candidate],
-    is_first_best: bool,
-    running: usize,
-    rng: &mut Rng,
-) -> Option<NodeId> {
-    let pending_max = running.div_ceil(2).max(BATCH_REQUESTS_MIN);
+/// A prompt owner attracts requests until it has this many, under [`Preference::Together`].
+const TOGETHER_MAX: usize = 64;
+
+/// Which one of equally good owners gets a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Preference {
+    /// The first one, since operations of one key disturb each other unless one node runs them all.
+    First,
+    /// One with the fewest pending requests. But requests that are made together follow the first of them: they share datagrams and
+    /// wake-ups on every hop. That ends at half of the client's `running` operations. A single batch would keep one process busy
+    /// at a time, while all others wait.
+    LeastBusy { running: usize },
+    /// One that has other requests of this client and answers promptly; otherwise as above. Writes through one coordinator stay
+    /// together, and share the syncs of all owners. Through several they fall into ever smaller groups.
+    Together { running: usize },
+}
+
+impl Preference {
+    /// Lower is better.
+    fn rank(self, candidate: &Candidate) -> (u8, usize) {
+        let Candidate { pending, refused, .. } = *candidate;
+        match self {
+            Preference::First => (0, 0),
+            Preference::Together { .. } if candidate.is_prompt && refused == 0 && pending < TOGETHER_MAX => {
+                (0, TOGETHER_MAX - pending)
+            }
+            Preference::LeastBusy { running } | Preference::Together { running } => {
+                let joins_batch =
+                    candidate.has_open_batch && pending < running.div_ceil(2).max(BATCH_REQUESTS_MIN);
+                if joins_batch { (1, 0) } else { (2, pending + refused) }
+            }
+        }
+    }
+}
+
+/// The node for the next attempt. The order is: fewest attempts (plus handicaps), then best reachability, then the preference, then
+/// chance. Among nodes that are no owners those with a connection come first, so that a client does not end up with a connection to
+/// every node of a large cluster.
+pub(super) fn choose(candidates: &[Candidate], preference: Preference, rng: &mut Rng) -> Option<NodeId> {
     let rank = |candidate: &Candidate| {
         let non_owner = if candidate.is_owner { 0 } else { NON_OWNER_HANDICAP };
         let down = if candidate.reachability == Reachability::Down { DOWN_HANDICAP } else { 0 };
         let needs_connection = !candidate.is_owner && !candidate.is_connected;
-        let joins_batch = candidate.has_open_batch && candidate.pending < pending_max;
-        let load = (!is_first_best && !joins_batch).then_some(candidate.pending + candidate.refused);
-        (candidate.attempts + non_owner + down, candidate.reachability, needs_connection, load)
+        (
+            candidate.attempts + non_owner + down,
+            candidate.reachability,
+            needs_connection,
+            preference.rank(candidate),
+        )
     };
     let best = candidates.iter().map(rank).min()?;
     let equals: SmallVec<[NodeId; 4]> = candidates
@@ -95,7 +125,7 @@ pub(super) fn choose(
         .filter(|candidate| rank(candidate) == best)
         .map(|candidate| candidate.node)
         .collect();
-    if is_first_best { equals.first().copied() } else { rng.pick(&equals).copied() }
+    if preference == Preference::First { equals.first().copied() } else { rng.pick(&equals).copied() }
 }
 
 #[cfg(test)]
@@ -112,6 +142,7 @@ mod tests {
             reachability,
             is_connected: false,
             has_open_batch: false,
+            is_prompt: false,
             pending: 0,
             refused: 0,
             attempts,
@@ -121,7 +152,10 @@ mod tests {
     /// All nodes that 200 choices among `candidates` hit.
     fn chosen(candidates: &[Candidate]) -> BTreeSet<u64> {
         let mut rng = Rng::from_number(3);
-        (0..200).filter_map(|_| choose(candidates, false, 64, &mut rng)).map(|node| node.0).collect()
+        (0..200)
+            .filter_map(|_| choose(candidates, Preference::LeastBusy { running: 64 }, &mut rng))
+            .map(|node| node.0)
+            .collect()
     }
 
     #[test]
@@ -166,7 +200,7 @@ mod tests {
     fn first_owner_that_can_be_reached_is_chosen_if_asked_for() {
         let all = [candidate(1, true, Doubtful, 0), candidate(2, true, Good, 0), candidate(3, true, Good, 0)];
         let mut rng = Rng::from_number(3);
-        assert!((0..200).all(|_| choose(&all, true, 64, &mut rng) == Some(NodeId(2))));
+        assert!((0..200).all(|_| choose(&all, Preference::First, &mut rng) == Some(NodeId(2))));
     }
 
     #[test]
@@ -177,7 +211,7 @@ mod tests {
         assert_eq!(chosen(&all), [1, 2].into());
         all[1].has_open_batch = true;
         assert_eq!(chosen(&all), [2].into());
-        assert_eq!(choose(&all, true, 64, &mut Rng::from_number(3)), Some(NodeId(1)));
+        assert_eq!(choose(&all, Preference::First, &mut Rng::from_number(3)), Some(NodeId(1)));
     }
 
     #[test]
@@ -187,7 +221,19 @@ mod tests {
         assert_eq!(chosen(&all), [1].into());
         all[0].pending = 32;
         assert_eq!(chosen(&all), [3].into());
-        assert_eq!(choose(&all, true, 64, &mut Rng::from_number(3)), Some(NodeId(1)));
+        assert_eq!(choose(&all, Preference::First, &mut Rng::from_number(3)), Some(NodeId(1)));
+    }
+
+    #[test]
+    fn writes_stay_with_an_owner_until_it_is_full_slow_or_refuses() {
+        let busy = |node, pending| Candidate { is_prompt: true, pending, ..candidate(node, true, Good, 0) };
+        let chosen = |first| {
+            let all = [first, busy(2, 1), candidate(3, true, Good, 0)];
+            choose(&all, Preference::Together { running: 64 }, &mut Rng::from_number(3)).unwrap().0
+        };
+        assert_eq!([chosen(busy(1, TOGETHER_MAX - 1)), chosen(busy(1, TOGETHER_MAX))], [1, 2]);
+        assert_eq!(chosen(Candidate { is_prompt: false, ..busy(1, 9) }), 2);
+        assert_eq!(chosen(Candidate { refused: 1, ..busy(1, 9) }), 2);
     }
 
     #[test]
