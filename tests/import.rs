@@ -281,3 +281,20 @@ fn interrupted_import_prints_its_summary() {
     assert_eq!(test.get("half"), json!([]), "half a line is no record");
     drop(input);
 }
+
+#[test]
+fn new_keys_go_in_bulk_and_no_key_gets_a_sibling() {
+    let test = ImportTest::new();
+    let run = |arguments: &[&str]| test.place.run(&[arguments, &["--connect", &test.address]].concat()).ok();
+    for (key, value) in [("k1", "old"), ("k2", "v"), ("k3", "deleted")] {
+        run(&["put", key, value]);
+    }
+    run(&["delete", "k3"]);
+    let lines = String::from_iter((0..3_000).map(|number| format!("k{number}\tv\n"))) + "k0\tlast\n";
+    let summary = test.import("many.tsv", lines.as_bytes(), &[]).ok().json();
+    assert_eq!((&summary["written"], &summary["unchanged"]), (&json!(3_000), &json!(1)), "{summary}");
+    let values = ["k0", "k1", "k2", "k3", "k2999"].map(|key| test.get(key));
+    assert_eq!(values, ["last", "v", "v", "v", "v"].map(|value| json!([value])));
+    let status = run(&["status", "--json"]).json_lines().remove(0);
+    assert!(status["counts"]["reads"].as_u64().unwrap() < 2_000, "not every key was read: {status}");
+}

@@ -103,6 +103,8 @@ pub struct History {
     pub owners_change: bool,
     /// All operations, ordered by the time at which they were invoked.
     pub operations: Vec<Operation>,
+    /// The indexes of the writes that are entries of bulk inserts, ascending.
+    pub inserts: Vec<usize>,
     /// The pages of keys that clients were told.
     pub listings: Vec<Listing>,
     /// Whether a healthy cluster was asked for all of its keys and has not told them.

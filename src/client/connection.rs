@@ -332,7 +332,9 @@ fn reason_not_to_send(request: &Request, deadline_ms: u32) -> Option<Problem> {
         Request::ReadLocal(ask) => (ask.key.len(), 0, 0),
         Request::PollChanges(ask) => (ask.prefix.len(), 0, 0),
         Request::ListKeys(ask) => (ask.range.from.len() + ask.range.to.as_ref().map_or(0, Bytes::len), 0, 0),
-        Request::Topology
+        // Its link refuses one that is too long.
+        Request::Insert(_)
+        | Request::Topology
         | Request::Status
         | Request::Admin(_)
         | Request::Programs

@@ -38,6 +38,8 @@ mod connection;
 mod context;
 mod error;
 mod get;
+#[cfg(feature = "cli")]
+mod insert;
 mod inspect;
 mod latency;
 mod lease;

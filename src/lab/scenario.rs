@@ -16,7 +16,9 @@ use crate::check::scenario::target::{
 use crate::check::scenario::{Outcome, Scenario, run_on};
 use crate::client::{AskError, Bytes, Client, Condition, Context, ReadError, WriteError};
 use crate::protocol::id::NodeId;
-use crate::protocol::wire::client::{Answer, Code, ListedKeys, Outcome as Verdict, Problem, Written};
+use crate::protocol::wire::client::{
+    Answer, Code, Inserted, ListedKeys, Outcome as Verdict, Problem, Written,
+};
 
 /// Runs a scenario on a lab that has just been started, with as many nodes and replicas as the scenario wants.
 ///
@@ -225,6 +227,9 @@ async fn run(client: &Client, target_request: TargetRequest) -> Answer {
                     found: None,
                 }),
             }
+        }
+        TargetOperation::Insert { key, value, w } => {
+            Answer::Inserted(Inserted { outcomes: client.insert(&[(key, value)], w).await })
         }
         TargetOperation::Read { key, r, atomic } => {
             let get = client.get(&key).r(r).deadline(deadline);

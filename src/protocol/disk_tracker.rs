@@ -11,6 +11,7 @@ use crate::protocol::ring::slot::Slot;
 use crate::protocol::storage::op::{DiskRequest, KeyPage, Lsn, Ticket};
 use crate::protocol::time::Timestamp;
 use crate::protocol::wire::digest_read::FetchUnlessEqual;
+use crate::protocol::wire::insert::InsertReply;
 use crate::protocol::wire::ring::OfferAnswer;
 
 /// Why a disk request was made, which decides who gets the reply.
@@ -52,6 +53,22 @@ pub enum DiskPurpose {
         request: RequestId,
         /// For each record, whether this node can say if it has it.
         can_say: Vec<bool>,
+    },
+    /// The coordinator of a bulk insert, which may be this node, asks which keys are absent.
+    Probe {
+        /// The coordinator.
+        from: NodeId,
+        /// Its number for the request.
+        request: RequestId,
+        /// For each key, whether this node's answer counts.
+        votes: Vec<bool>,
+    },
+    /// A record of a bulk insert that another node coordinates.
+    Insert {
+        /// Of the [pending acknowledgement](crate::protocol::replication::insert::replica::PendingAcks).
+        number: u64,
+        /// Of the record in its message.
+        place: usize,
     },
     /// A coordinator, perhaps this node, lists keys.
     ListKeys {
@@ -180,6 +197,15 @@ pub enum SyncWaiter {
         request: RequestId,
         /// The answers.
         answers: Vec<OfferAnswer>,
+    },
+    /// The coordinator of a bulk insert, which may be this node, is to be answered.
+    Insert {
+        /// The coordinator.
+        to: NodeId,
+        /// Its number for the request.
+        request: RequestId,
+        /// The answer.
+        reply: InsertReply,
     },
     /// A coordinator, perhaps this node, waits for a page of keys.
     KeyPage {

@@ -50,6 +50,7 @@ use crate::protocol::replication::additions::RecentAdditions;
 use crate::protocol::replication::coordinator::Coordinator;
 use crate::protocol::replication::dot_issuer::DotIssuer;
 use crate::protocol::replication::env::ReplicationEnv;
+use crate::protocol::replication::insert::replica::PendingAcks;
 use crate::protocol::replication::latency::Latency;
 use crate::protocol::replication::read_affinity::ReadAffinity;
 use crate::protocol::replication::staleness::Staleness;
@@ -113,6 +114,7 @@ pub struct Node {
     /// How long replicas take to answer reads.
     latency: Latency,
     read_affinity: ReadAffinity,
+    insert_acks: PendingAcks,
     /// Matches disk replies and log syncs to the requests that wait for them.
     disk_tracker: DiskTracker,
     /// Which slots this node votes for, and the steps by which it regains its vote for the others.
@@ -154,7 +156,7 @@ struct Counts {
     reads: u64,
     /// Writes that clients of this node requested.
     writes: u64,
-    /// `Replicate` messages of other coordinators.
+    /// Records that other coordinators have sent.
     replicated: u64,
     /// `Fetch` messages of other coordinators.
     fetched: u64,
@@ -423,6 +425,7 @@ impl Node {
             staleness: &mut self.counts.staleness,
             latency: &mut self.latency,
             read_affinity: &mut self.read_affinity,
+            insert_acks: &mut self.insert_acks,
             unresponsive: &mut self.unresponsive,
             hint_holders: &mut self.hint_holders,
             repair_budget: self.antientropy.budget_mut(),

@@ -107,6 +107,8 @@ pub(crate) enum Planted {
     ContextOfLaterStates,
     RegistersBeginWithoutMarks,
     AnyRecordIsEqual,
+    InsertAsksOneOwner,
+    InsertCountsRefusals,
     /// Not in the catalog: the tests of the storage engine find it. Elsewhere the sums of the slots show what is missing
     /// before it does harm.
     FlushForgetsReplaced,

@@ -70,6 +70,10 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
                     );
                     Answer::Refused(Problem::new(Code::BadRequest, message))
                 }
+                (_, Request::Insert(_)) if let Some(peer) = driver.peers().peer_of_version_1() => {
+                    let message = format!("the node {peer} runs 0.1.0, which takes no bulk inserts");
+                    Answer::Refused(Problem::new(Code::BadRequest, message))
+                }
                 (_, Request::Programs) => Answer::Programs(driver.programs()),
                 (_, Request::Settings) => Answer::Settings(driver.settings()),
                 (_, request) => {
@@ -102,7 +106,7 @@ fn required_role(request: &Request) -> Role {
         | Request::ReadLocal(_)
         | Request::PollChanges(_)
         | Request::ListKeys(_) => Role::Reader,
-        Request::Write(_) => Role::Writer,
+        Request::Write(_) | Request::Insert(_) => Role::Writer,
         Request::Ring(request) if request.is_question() => Role::Reader,
         Request::Ring(_) | Request::Admin(_) => Role::Admin,
     }

@@ -30,6 +30,7 @@ pub fn unit(invariant: Invariant) -> &'static str {
         Invariant::Expiry => "reads of values that expire",
         Invariant::Counters => "reads of counters",
         Invariant::Registers => "operations on registers",
+        Invariant::Inserts => "entries of inserts",
         _ => "runs",
     }
 }
@@ -71,6 +72,7 @@ pub(super) fn count(history: &History, seen: &ObserverCounts) -> CheckCounts {
     counts.insert(Invariant::HonestAnswers, seen.named_nodes);
     counts.insert(Invariant::OneProcess, seen.zombies);
     counts.insert(Invariant::Watches, history.watch.as_ref().map_or(0, |watch| watch.keys.len() as u64));
+    counts.insert(Invariant::Inserts, history.inserts.len() as u64);
     counts.insert(Invariant::ListedKeys, history.listings.len() as u64);
     let reads = history.expiring.iter().map(|value| value.reads.len() as u64);
     counts.insert(Invariant::Expiry, reads.sum());

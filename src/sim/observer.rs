@@ -27,7 +27,7 @@ use super::invariants::issued_dots::Dots;
 use super::invariants::repair_only_adds::{self, ExpectedWrites};
 use crate::check::invariants::{Invariant, Violation};
 use crate::protocol::causality::{Applied, Change, Dot, OperationId, Record, Refusal};
-use crate::protocol::id::NodeId;
+use crate::protocol::id::{NodeId, SessionId};
 use crate::protocol::input::Input;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::storage::op::{DiskReply, DiskRequest, Lsn, MetaKey, Stored, Ticket};
@@ -73,6 +73,8 @@ struct ObservedHost {
     /// Slots that went through a round of reaping, according to the state that this node wrote.
     reaping: BTreeSet<Slot>,
     expected_writes: ExpectedWrites,
+    /// For each insert without an answer, how many disks must have a committed entry.
+    inserts: BTreeMap<(SessionId, u64), usize>,
 }
 
 /// What a machine holds of one key.
@@ -165,6 +167,9 @@ impl Observer {
             Input::Client { session, id, request, .. } => {
                 if let Request::Write(write) = request {
                     self.hosts[host].expected_writes.asked(write.operation);
+                }
+                if let Request::Insert(insert) = request {
+                    self.insert_requested(host, (*session, *id), insert);
                 }
                 self.hosts[host].reads.asked_by_client(*session, *id, request, self.owners, now);
             }

@@ -15,6 +15,7 @@ use crate::protocol::storage::op::{DamageKind, DiskReply, Stored};
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::{Answer, Level, Outcome, Request, Write};
 use crate::protocol::wire::exchange::Exchange;
+use crate::protocol::wire::insert::{InsertMessage, InsertReply, Insertion};
 use crate::protocol::wire::peer::PeerMessage;
 use crate::protocol::wire::reap::Reap;
 
@@ -131,12 +132,16 @@ impl Trace {
     }
 }
 
-/// The key that a message concerns, if any.
+/// The key that a message concerns, if any; of several, the first.
 pub(super) fn key_of(message: &PeerMessage) -> Option<&Bytes> {
     match message {
         PeerMessage::Replicate { key, .. }
         | PeerMessage::Fetch { key, .. }
         | PeerMessage::Hint { key, .. } => Some(key),
+        PeerMessage::Insert(InsertMessage::Probe { keys, .. }) => keys.first().map(|(_, key)| key),
+        PeerMessage::Insert(InsertMessage::Replicate { records, .. }) => {
+            records.first().map(|item| &item.key)
+        }
         PeerMessage::Forward { ask, .. } => key_of_request(ask),
         _ => None,
     }
@@ -148,6 +153,7 @@ pub(super) fn key_of_request(request: &Request) -> Option<&Bytes> {
         Request::Write(write) => Some(&write.key),
         Request::Read(read) => Some(&read.key),
         Request::Explain { key } => Some(key),
+        Request::Insert(insert) => insert.entries.first().map(|(key, _)| key),
         _ => None,
     }
 }
@@ -222,7 +228,33 @@ pub(super) fn show_message(message: &PeerMessage) -> String {
         PeerMessage::Reap(reap) => show_reap(reap),
         PeerMessage::Ring(ring) => format!("ring {ring:?}"),
         PeerMessage::History(history) => format!("history {history:?}"),
+        PeerMessage::Insert(insert) => show_insert(insert),
         PeerMessage::Keys(keys) => format!("keys {keys:?}"),
+    }
+}
+
+/// A message of a bulk insert as text.
+fn show_insert(message: &InsertMessage) -> String {
+    match message {
+        InsertMessage::Probe { request, keys } => {
+            let keys = Vec::from_iter(keys.iter().map(|(_, key)| show_key(key)));
+            format!("probe{} {}", number(*request), keys.join(" "))
+        }
+        InsertMessage::Replicate { request, records, .. } => {
+            let records =
+                records.iter().map(|item| format!(" {} {}", show_key(&item.key), show_record(&item.record)));
+            format!("replicate{}{}", number(*request), String::from_iter(records))
+        }
+        InsertMessage::Reply { request, reply: InsertReply::Absent(is_absent), .. } => {
+            format!(
+                "probed{} {} new",
+                number(*request),
+                is_absent.iter().filter(|is_absent| **is_absent).count()
+            )
+        }
+        InsertMessage::Reply { request, reply: InsertReply::Stored(entries), .. } => {
+            format!("stored{} {}", number(*request), entries.iter().filter(|entry| entry.0 > 0).count())
+        }
     }
 }
 
@@ -305,6 +337,11 @@ pub(super) fn show_request(request: &Request) -> String {
             let atomic = if read.atomic { ", atomic" } else { "" };
             format!("get {} r={}{atomic}", show_key(&read.key), show_level(read.r))
         }
+        Request::Insert(insert) => {
+            let entries =
+                insert.entries.iter().map(|(key, value)| format!(" {} {},", show_key(key), show_key(value)));
+            format!("insert{} w={}", String::from_iter(entries), show_level(insert.w))
+        }
         Request::Explain { key } => format!("explain {}", show_key(key)),
         other => format!("{other:?}"),
     }
@@ -326,6 +363,14 @@ pub(super) fn show_answer(answer: &Answer) -> String {
             if written.acks.len() == 1 { "" } else { "s" },
             written.problem.as_ref().map_or(String::new(), |problem| format!(", {}", problem.code.name())),
         ),
+        Answer::Inserted(inserted) => {
+            let show = |outcome: &Insertion| match outcome {
+                Insertion::Committed(_) => "committed",
+                Insertion::Unknown => "unknown",
+                Insertion::NotApplied => "not applied",
+            };
+            Vec::from_iter(inserted.outcomes.iter().map(show)).join(", ")
+        }
         Answer::Read(read) if read.available => {
             let values: Vec<String> =
                 read.values.iter().filter_map(|s| s.value.as_ref()).map(|value| show_key(value)).collect();

@@ -3,6 +3,7 @@
 mod additions;
 mod crowded_slots;
 mod expirations;
+mod inserts;
 mod listings;
 mod probe;
 mod profile;
@@ -26,6 +27,7 @@ use crate::protocol::wire::client::{
 
 use additions::Adder;
 use expirations::Expirer;
+use inserts::Inserter;
 use listings::Lister;
 use probe::Probe;
 pub(super) use profile::Profile;
@@ -138,8 +140,9 @@ impl Workload {
         let adder = profile.adder.map(|seed| -> Box<dyn Probe> { Box::new(Adder::new(seed)) });
         let swappers = profile.swappers.into_iter().flat_map(|seed| Swapper::all(seed, profile.clocks_agree));
         let watcher = profile.watcher.map(|seed| -> Box<dyn Probe> { Box::new(Watcher::new(seed)) });
+        let inserter = profile.inserter.map(|seed| -> Box<dyn Probe> { Box::new(Inserter::new(seed)) });
         let probes = [lister, expirer, adder].into_iter().flatten().chain(swappers).chain(watcher);
-        let probes: BTreeMap<_, _> = (clients.len()..).zip(probes).collect();
+        let probes: BTreeMap<_, _> = (clients.len()..).zip(probes.chain(inserter)).collect();
         clients.extend(probes.keys().map(|_| Client::new(Rng::from_number(0))));
         Workload {
             profile,

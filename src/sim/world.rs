@@ -405,6 +405,7 @@ impl World {
                 self.trace.event(self.now, b'a', client, id);
                 match &*answer {
                     Answer::Keys(listed) => self.trace.named_content(listed),
+                    Answer::Inserted(inserted) => self.trace.named_content(inserted),
                     Answer::Changes(page) => self.trace.named_content(page),
                     answer => {
                         self.trace.content(answer);

@@ -34,6 +34,8 @@
 //! | 27 | [`expiry`] | | reads of values that expire |
 //! | 28 | [`counters`] | | every read of a counter |
 //! | 29 | [`registers`] | | all operations on a key that is written on conditions |
+//! | 30 | [`watches`] | | what a watch was told, against the last reads |
+//! | 31 | [`inserts`] | | committed entries of bulk inserts |
 //!
 //! Each file ends with histories that violate its invariant: a checker that cannot fail is worthless.
 
@@ -52,6 +54,7 @@ pub mod durable_reads;
 pub mod exact_siblings;
 pub mod expiry;
 pub mod hints_drain;
+pub mod inserts;
 pub mod listed_keys;
 pub mod liveness;
 pub mod no_lost_write;
@@ -128,6 +131,8 @@ pub enum Invariant {
     Registers,
     /// 30: a watch misses no change.
     Watches,
+    /// 31: an insert writes new keys only.
+    Inserts,
 }
 
 impl Invariant {
@@ -165,6 +170,7 @@ impl Invariant {
             Invariant::Counters => 28,
             Invariant::Registers => 29,
             Invariant::Watches => 30,
+            Invariant::Inserts => 31,
         }
     }
 
@@ -203,6 +209,7 @@ impl Invariant {
             Invariant::Counters => "an addition counts once",
             Invariant::Registers => "registers are linearizable",
             Invariant::Watches => "a watch misses no change",
+            Invariant::Inserts => "an insert writes new keys only",
         }
     }
 }
@@ -252,7 +259,7 @@ pub type Checker = fn(&History) -> Vec<Violation>;
 
 /// The invariants that clients can see, with their checkers. Each checker reports at most one violation of each
 /// key.
-pub const CHECKERS: [(Invariant, Checker); 17] = [
+pub const CHECKERS: [(Invariant, Checker); 18] = [
     (Invariant::NoLostWrite, no_lost_write::check),
     (Invariant::OneDotOneValue, one_dot_one_value::check),
     (Invariant::NoResurrection, no_resurrection::check),
@@ -270,6 +277,7 @@ pub const CHECKERS: [(Invariant, Checker); 17] = [
     (Invariant::Counters, counters::check),
     (Invariant::Registers, registers::check),
     (Invariant::Watches, watches::check),
+    (Invariant::Inserts, inserts::check),
 ];
 
 /// Runs all checkers on a history.

@@ -14,6 +14,7 @@ use crate::protocol::causality::{ContextToken, Record, Sibling};
 use crate::protocol::time::{Moment, WallTime};
 use crate::protocol::wire::changes::{ChangePage, KeyChange, PollChanges, WatchCursor};
 use crate::protocol::wire::client::{Answer, Level, Outcome, Problem, ReadAnswer, Written};
+use crate::protocol::wire::insert::Insertion;
 
 /// The most keys that are tried to find one with the wanted owners. With five nodes one key in sixty has them.
 const CANDIDATES_MAX: u32 = 100_000;
@@ -178,18 +179,25 @@ impl Clients {
                 }
                 let expires = ttl.map(|ttl| (now + ttl.saturating_sub(CLOCKS_WITHIN), key.clone(), id));
                 self.expirations.extend(expires);
-                TargetOperation::Write {
-                    key,
-                    value: value.map(|value| match is_unchecked {
-                        true => value.clone().into(),
-                        false => id.to_labelled_value(value, size),
-                    }),
-                    context: sent.as_ref().map(|held| held.token.clone()),
-                    w: *w,
-                    sloppy: *sloppy,
-                    ttl,
-                    adds: None,
-                    condition: condition.clone(),
+                let value = value.map(|value| match is_unchecked {
+                    true => value.clone().into(),
+                    false => id.to_labelled_value(value, size),
+                });
+                match (&client_request.operation, value) {
+                    (ClientOperation::Put { is_bulk: true, .. }, Some(value)) => {
+                        self.history.inserts.extend(index);
+                        TargetOperation::Insert { key, value, w: *w }
+                    }
+                    (_, value) => TargetOperation::Write {
+                        key,
+                        value,
+                        context: sent.as_ref().map(|held| held.token.clone()),
+                        w: *w,
+                        sloppy: *sloppy,
+                        ttl,
+                        adds: None,
+                        condition: condition.clone(),
+                    },
                 }
             }
             ClientOperation::Increment { number, w, .. } => TargetOperation::Write {
@@ -259,6 +267,15 @@ impl Clients {
                     problem: written.problem.as_ref().map(name_of),
                     ..StepResult::default()
                 }
+            }
+            Answer::Inserted(inserted) => {
+                let (outcome, ending) = match inserted.outcomes[..] {
+                    [Insertion::Committed(dot)] => (Outcome::Committed, Ending::Committed(Some(dot))),
+                    [Insertion::NotApplied] => (Outcome::NotApplied, Ending::NotApplied),
+                    _ => (Outcome::Unknown, Ending::Unknown),
+                };
+                self.end(index, ending, reply);
+                StepResult { outcome: Some(outcome), ..StepResult::default() }
             }
             Answer::Read(read) if read.available => {
                 self.remember_read(client, &key_name, read);

@@ -15,22 +15,16 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use self::arguments::bytes;
+use self::requests::client_request;
 use super::command::{self, Command, VERBS};
-use super::script::{
-    ClientOperation, ClientRequest, ContextSource, KeyOwners, Scenario, Step, StepAction, StepStart,
-};
-use crate::protocol::causality::Condition;
+use super::script::{ClientOperation, ClientRequest, KeyOwners, Scenario, Step, StepAction, StepStart};
 use crate::protocol::ring::replicas::Replicas;
-use crate::protocol::wire::client::Level;
 use crate::units::{self, Bare, Kind};
 
 mod arguments;
 mod expectations;
+mod requests;
 mod sim_faults;
-
-/// The default deadline of a request, equal to that of the client library.
-const DEADLINE: Duration = Duration::from_secs(5);
 
 /// The longest time span in a scenario.
 const SPAN_MAX: Duration = Duration::from_secs(35 * 24 * 3_600);
@@ -274,103 +268,6 @@ fn with_named_node(command: Command, scenario: &mut Scenario) -> Result<Command,
         Some(old) => Command::Replace(old, Some(name)),
         None => Command::Add(Some(name)),
     })
-}
-
-fn client_request(verb: &Word, words: &mut Words, names: &[String]) -> Parsed<ClientRequest> {
-    let mut request =
-        ClientRequest { client: None, via: None, deadline: DEADLINE, operation: ClientOperation::Members };
-    if verb.text == "members" {
-        let node = words.word("the node that is asked")?;
-        request.via = Some(words.node(&node, names)?);
-        return Ok(request);
-    }
-    let key = words.word("a key")?.text;
-    let value = if verb.text == "put" { words.word("a value")?.text } else { String::new() };
-    let is_number = |word: &&Word| verb.text == "increment" && !word.text.contains('=');
-    let number = match words.peek().filter(is_number).cloned() {
-        Some(word) if !matches!(word.text.to_lowercase().as_str(), "via" | "as") => {
-            words.next();
-            let number = word.text.parse();
-            number.map_err(|_| words.wrong(&word, "is no whole number from -2^63 to 2^63 - 1"))?
-        }
-        _ => 1,
-    };
-    let (mut level, mut context, mut is_atomic, mut sloppy) =
-        (Level::default(), ContextSource::Own, false, false);
-    let (mut size, mut ttl, mut condition) = (0, None, None);
-    let known: &[&str] = match verb.text.as_str() {
-        "put" => {
-            &["via", "as", "w", "sloppy", "blind", "with", "size", "ttl", "deadline", "if-absent", "if-value"]
-        }
-        "delete" => &["via", "as", "w", "sloppy", "blind", "with", "deadline", "if-value"],
-        "increment" => &["via", "as", "w", "deadline"],
-        "get" => &["via", "as", "r", "atomic", "deadline"],
-        _ => &["via", "as", "deadline"],
-    };
-    while let Some(word) = words.next() {
-        let (name, value) = match word.text.split_once('=') {
-            Some((name, value)) => (name.to_lowercase(), Some(value.to_owned())),
-            None => (word.text.to_lowercase(), None),
-        };
-        if !known.contains(&name.as_str()) {
-            let what = format!("is unknown to {}: it knows {}", verb.text, known.join(", "));
-            return Err(words.wrong(&word, &what));
-        }
-        let mut column = word.column;
-        let value = match (name.as_str(), value) {
-            ("blind" | "atomic" | "with" | "sloppy" | "if-absent", None) => String::new(),
-            ("blind" | "atomic" | "with" | "sloppy" | "if-absent", Some(_)) => {
-                return Err(words.wrong(&word, "takes no value"));
-            }
-            ("deadline" | "ttl", Some(value)) => words.with_unit(Kind::Span, value),
-            ("size", Some(value)) => words.with_unit(Kind::Size, value),
-            (_, Some(value)) => value,
-            ("via" | "as", None) => {
-                let named = words.word("a name")?;
-                column = named.column;
-                named.text
-            }
-            (_, None) => return Err(words.wrong(&word, &format!("needs a value: {name}=..."))),
-        };
-        match name.as_str() {
-            "via" => request.via = Some(words.node(&Word { text: value, column }, names)?),
-            "as" => request.client = Some(value),
-            "deadline" => {
-                request.deadline = span(&value).map_err(|message| words.error(word.column, &message))?;
-            }
-            "ttl" => ttl = Some(span(&value).map_err(|message| words.error(word.column, &message))?),
-            "w" | "r" => {
-                level = arguments::level(&value).map_err(|message| words.error(word.column, &message))?
-            }
-            "size" => size = bytes(&value).map_err(|message| words.error(word.column, &message))?,
-            "atomic" => is_atomic = true,
-            "if-absent" => condition = Some(Condition::Absent),
-            "if-value" => condition = Some(Condition::Value(value.into())),
-            "sloppy" => sloppy = true,
-            "blind" => context = ContextSource::Blind,
-            _ => {
-                let whose = words.word("whose context, such as alice's")?;
-                let Some(name) = whose.text.strip_suffix("'s") else {
-                    return Err(words.wrong(&whose, "is nobody's: write with alice's context"));
-                };
-                words.literal("context")?;
-                context = match words.next_is("of") {
-                    true => ContextSource::OtherKey(name.to_owned(), words.word("a key")?.text),
-                    false => ContextSource::OtherClient(name.to_owned()),
-                };
-            }
-        }
-    }
-    request.operation = match verb.text.as_str() {
-        "put" => ClientOperation::Put { key, value, size, w: level, sloppy, context, ttl, condition },
-        "delete" => ClientOperation::Delete { key, w: level, sloppy, context, condition },
-        "increment" => ClientOperation::Increment { key, number, w: level },
-        "get" => ClientOperation::Get { key, r: level, atomic: is_atomic },
-        "list" => ClientOperation::List { prefix: key },
-        "watch" => ClientOperation::Watch { prefix: key },
-        _ => ClientOperation::Explain { key },
-    };
-    Ok(request)
 }
 
 /// The verb of a step, by which the parser decides what can be expected of it.

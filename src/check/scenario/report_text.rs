@@ -109,6 +109,8 @@ fn written(outcome: Outcome, found: &StepResult) -> String {
             let acks = found.acks.len();
             format!("committed by {acks}, with a hint at {}{siblings}", hinted.join(", "))
         }
+        // The answer to a bulk insert names no owners.
+        Outcome::Committed if found.acks.is_empty() => format!("committed{siblings}"),
         Outcome::Committed => format!("committed by {}{siblings}", found.acks.len()),
         Outcome::Unknown if found.acks.is_empty() => format!("unknown{}", because(found)),
         Outcome::Unknown => format!("unknown{}; on disk at {}", because(found), found.acks.len()),

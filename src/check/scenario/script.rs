@@ -127,6 +127,8 @@ pub enum ClientOperation {
         key: String,
         /// The value.
         value: String,
+        /// Whether it is sent as a bulk insert, which writes only a key that is new.
+        is_bulk: bool,
         /// The minimum size of the value in bytes.
         size: usize,
         /// How many owners must have it on disk.

@@ -62,6 +62,15 @@ pub enum TargetOperation {
         /// What has to hold of the key.
         condition: Option<Condition>,
     },
+    /// A bulk insert of one key.
+    Insert {
+        /// The key.
+        key: Bytes,
+        /// The value.
+        value: Bytes,
+        /// How many owners must have it on disk.
+        w: Level,
+    },
     /// A read.
     Read {
         /// The key.

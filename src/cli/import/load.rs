@@ -1,4 +1,4 @@
-//! Workers that write records to the cluster.
+//! Workers that write records to the cluster one by one, each after a read.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,9 +20,15 @@ pub(super) struct Job {
     /// The position in the decoded text where the record begins; the
     /// [`LowWaterMark`](super::low_water_mark::LowWaterMark) identifies the record by it.
     pub(super) position: u64,
+    /// Whether a write of it has ended with an unknown outcome.
+    pub(super) is_in_doubt: bool,
 }
 
 impl Job {
+    pub(super) fn finished(self, begun: Instant, at: Instant, result: Result<Loaded, NotLoaded>) -> Finished {
+        Finished { line: self.line, position: self.position, bytes: self.bytes(), begun, at, result }
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         (self.pair.key.len() + self.pair.value.len()) as u64
     }
@@ -34,8 +40,8 @@ impl Job {
 
 /// What workers report.
 pub(super) enum Event {
-    /// A record was loaded or given up.
-    Finished(Finished),
+    /// Records were loaded or given up.
+    Finished(Vec<Finished>),
     /// The cluster has refused a record since `since`. It is being retried.
     Refused { why: String, since: Instant },
 }
@@ -158,22 +164,13 @@ pub(super) struct Worker {
 impl Worker {
     pub(super) async fn run(self, ready: Receiver<Job>, events: Sender<Event>) {
         let mut next = ready.recv().await.ok();
-        while let Some(job) = next {
+        while let Some(mut job) = next {
             let begun = Instant::now();
-            let result = self.load(&job.pair, begun, &events).await;
+            let result = self.load(&mut job, begun, &events).await;
             // Before the event, at which the reader looks for room.
             next = self.queue.lock().unwrap_or_else(PoisonError::into_inner).finish(&job);
-            let finished = Finished {
-                line: job.line,
-                position: job.position,
-                bytes: job.bytes(),
-                begun,
-                at: Instant::now(),
-                result,
-            };
-            // An idle worker must not hold on to a value.
-            drop(job);
-            if events.send(Event::Finished(finished)).await.is_err() {
+            let finished = job.finished(begun, Instant::now(), result);
+            if events.send(Event::Finished(vec![finished])).await.is_err() {
                 return;
             }
             if next.is_none() {
@@ -183,19 +180,14 @@ impl Worker {
     }
 
     /// Retries until the record is loaded, the cluster refuses it for good, or patience ends. An unknown outcome is
-    /// retried like a failure: the read before the next write shows whether the write took effect.
-    async fn load(
-        &self,
-        pair: &KeyValue,
-        begun: Instant,
-        events: &Sender<Event>,
-    ) -> Result<Loaded, NotLoaded> {
+    /// retried like a failure: the next write replaces whatever it has left.
+    async fn load(&self, job: &mut Job, begun: Instant, events: &Sender<Event>) -> Result<Loaded, NotLoaded> {
         let mut pause = Duration::from_millis(20);
         loop {
             if self.stopped.load(Ordering::Relaxed) {
                 return Err(NotLoaded::Stopped);
             }
-            let why = match self.try_load(pair).await {
+            let why = match self.try_load(job).await {
                 Ok(loaded) => return Ok(loaded),
                 Err((code, message)) if is_final(code) => return Err(NotLoaded::Refused(message)),
                 Err((_, message)) => message,
@@ -212,7 +204,7 @@ impl Worker {
         }
     }
 
-    async fn try_load(&self, pair: &KeyValue) -> Result<Loaded, (Code, String)> {
+    async fn try_load(&self, Job { pair, is_in_doubt, .. }: &mut Job) -> Result<Loaded, (Code, String)> {
         if pair.expires.is_some_and(|moment| moment <= SystemTime::now()) {
             return Ok(Loaded::Expired);
         }
@@ -221,9 +213,10 @@ impl Worker {
             (problem.code, problem.message)
         })?;
         // If the key has a concurrent deletion beside this value, the record is written again: a client that merges the
-        // siblings could decide for the deletion.
+        // siblings could decide for the deletion. And what a write in doubt has left may be on too few owners.
         let only_this = [pair.value.clone()] == reading.values();
         if only_this
+            && !*is_in_doubt
             && reading.expires() == pair.expires
             && reading.siblings().iter().all(|sibling| sibling.value.is_some())
         {
@@ -237,7 +230,10 @@ impl Worker {
         match put.await {
             Ok(_) => Ok(Loaded::Written),
             Err(WriteError::NotApplied { problem }) => Err((problem.code, problem.message)),
-            Err(WriteError::Unknown(unknown)) => Err((unknown.problem.code, unknown.problem.message)),
+            Err(WriteError::Unknown(unknown)) => {
+                *is_in_doubt = true;
+                Err((unknown.problem.code, unknown.problem.message))
+            }
         }
     }
 }

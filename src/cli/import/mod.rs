@@ -1,13 +1,13 @@
 //! `starling import`: loads the records of a file into the cluster, many at once.
 //!
-//! Every key is read first. A record that the cluster already has is skipped; any other value is replaced, with the
+//! Every key is read first: new ones in bulk by the nodes, others by the import. A record that the cluster already has is skipped; any other value is replaced, with the
 //! context of the read. So an import creates no concurrent values of its own, and a second import of the same file
 //! changes nothing: it can be repeated after any failure. `--resume` only saves the time to read again what was
 //! loaded.
 //!
 //! The stages of an import: [`source`] opens, decompresses and decodes the file, [`window`] buffers its text,
 //! [`layout`] detects its format, [`records`] finds the records, [`parse`] parses them, [`queue`] hands them to the
-//! workers, [`load`] writes them to the cluster.
+//! workers, [`bulk`] writes new keys to the cluster, and [`load`] all others.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -25,6 +25,7 @@ use super::failure::{CommandResult, Failure};
 use super::session::Session;
 use crate::client::Client;
 
+mod bulk;
 mod layout;
 mod load;
 mod low_water_mark;
@@ -39,8 +40,9 @@ mod table;
 mod window;
 mod zstd_frames;
 
+use bulk::BulkWorker;
 use layout::LayoutArgs;
-use load::{Event, Job, SharedOutage, StallDetector, Worker};
+use load::{Event, Finished, Job, SharedOutage, StallDetector, Worker};
 use low_water_mark::LowWaterMark;
 use queue::{JobQueue, REFILL_WAIT_MAX};
 use records::Records;
@@ -70,9 +72,10 @@ pub(crate) struct ImportArgs {
     file: PathBuf,
     #[command(flatten)]
     layout: LayoutArgs,
-    /// How many records are under way at once; fewer leave more of the cluster to other clients
-    #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u16).range(1..=4096))]
-    in_flight: u16,
+    /// How many records are under way at once in batches of new keys, and how many one by one; fewer leave more of the
+    /// cluster to other clients [default: 2048 and 512]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=4096))]
+    in_flight: Option<u16>,
     /// How many owners must have each record on disk: one, majority, all or a number
     #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = super::operation::parse_level)]
     w: crate::protocol::wire::client::Level,
@@ -91,6 +94,10 @@ pub(crate) struct ImportArgs {
     #[command(flatten)]
     connection: ConnectionArgs,
 }
+
+/// The defaults of `--in-flight`.
+const IN_FLIGHT_IN_BULK: usize = 2_048;
+const IN_FLIGHT_SINGLY: usize = 512;
 
 /// How long a stopped import waits for the records in flight.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -172,9 +179,22 @@ impl ImportArgs {
         events: &Sender<Event>,
     ) -> Arc<Mutex<JobQueue>> {
         let outage = Arc::new(SharedOutage::default());
-        let (queue, ready) = JobQueue::new(self.in_flight.into());
+        let [in_bulk, singly] =
+            [IN_FLIGHT_IN_BULK, IN_FLIGHT_SINGLY].map(|default| self.in_flight.map_or(default, usize::from));
+        let (queue, ready) = JobQueue::new(in_bulk);
         let queue = Arc::new(Mutex::new(queue));
-        for _ in 0..self.in_flight {
+        let (singles, left_by_bulk) = unbounded();
+        let bulk = BulkWorker {
+            client: client.clone(),
+            queue: Arc::clone(&queue),
+            w: self.w,
+            stopped: Arc::clone(stopped),
+            events: events.clone(),
+            singles,
+            skips: Arc::default(),
+        };
+        bulk.start(&ready, in_bulk);
+        for _ in 0..singly {
             let worker = Worker {
                 queue: Arc::clone(&queue),
                 client: client.clone(),
@@ -183,7 +203,7 @@ impl ImportArgs {
                 outage: Arc::clone(&outage),
                 stopped: Arc::clone(stopped),
             };
-            async_std::task::spawn(worker.run(ready.clone(), events.clone()));
+            async_std::task::spawn(worker.run(left_by_bulk.clone(), events.clone()));
         }
         queue
     }
@@ -298,7 +318,9 @@ impl Import {
                 self.mark.hold(position);
             }
             match item.result {
-                Ok(pair) => self.queue_job(queue, Job { pair, line: item.line, position }),
+                Ok(pair) => {
+                    self.queue_job(queue, Job { pair, line: item.line, position, is_in_doubt: false })
+                }
                 Err(malformed) => {
                     self.mark.fail(position);
                     self.report.report_malformed(&malformed);
@@ -352,17 +374,19 @@ impl Import {
     }
 
     fn on_event(&mut self, event: Event) {
-        let now = Instant::now();
-        let finished = match event {
-            Event::Finished(finished) => finished,
-            Event::Refused { why, since } => return self.report.refused(why, since, now),
-        };
+        match event {
+            Event::Finished(all) => all.iter().for_each(|finished| self.on_finished(finished)),
+            Event::Refused { why, since } => self.report.refused(why, since, Instant::now()),
+        }
+    }
+
+    fn on_finished(&mut self, finished: &Finished) {
         match finished.result {
             Ok(_) => self.mark.finish(finished.position),
             Err(_) => self.mark.fail(finished.position),
         }
-        self.report.record_result(&finished);
-        if let Some(stall) = self.stall.record_result(&finished) {
+        self.report.record_result(finished);
+        if let Some(stall) = self.stall.record_result(finished) {
             self.stop(&format!(
                 "the cluster has taken no record for {} s, so the import ends. Import the file again when it serves: what \
                  is there already is skipped",

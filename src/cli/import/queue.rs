@@ -15,8 +15,8 @@ use super::load::Job;
 /// The queue is full from this size of its keys and values on.
 const BYTES_MAX: u64 = 32 << 20;
 
-/// And from this many records for each worker on.
-const JOBS_PER_WORKER: usize = 4;
+/// And from this many times the records that can be under way.
+const JOBS_PER_IN_FLIGHT: usize = 4;
 
 /// A reader that waits for half of the queue makes do with less room after this time.
 pub(super) const REFILL_WAIT_MAX: Duration = Duration::from_millis(20);
@@ -33,15 +33,15 @@ pub(super) struct JobQueue {
 }
 
 impl JobQueue {
-    /// A queue for so many workers, and the end from which they take.
-    pub(super) fn new(workers: usize) -> (JobQueue, Receiver<Job>) {
+    /// A queue for workers that have so many records under way, and the end from which they take.
+    pub(super) fn new(in_flight: usize) -> (JobQueue, Receiver<Job>) {
         let (ready, receiver) = unbounded();
         (
             JobQueue {
                 ready,
                 held_back: BTreeMap::new(),
                 jobs: 0,
-                jobs_max: workers * JOBS_PER_WORKER,
+                jobs_max: in_flight * JOBS_PER_IN_FLIGHT,
                 bytes: 0,
                 waiting_reader: None,
             },
@@ -105,6 +105,7 @@ mod tests {
             pair: KeyValue { key: key.into(), value: vec![0; bytes].into(), expires: None },
             line,
             position: line,
+            is_in_doubt: false,
         }
     }
 

@@ -384,6 +384,7 @@ mod tests {
             retries_are_exact: true,
             reaped: None,
             final_reads: BTreeMap::from([(Bytes::from_static(b"k1"), FinalReads { read: 4, owners })]),
+            inserts: Vec::new(),
             listings: Vec::new(),
             owes_listing: false,
             watch: None,

@@ -297,6 +297,7 @@ impl HistoryRecorder {
             reaped: None,
             final_reads: final_reads.into_iter().map(moved).collect(),
             operations: order.into_iter().map(|(_, operation)| operation).collect(),
+            inserts: Vec::new(),
             listings: Vec::new(),
             owes_listing: false,
             watch: None,

@@ -10,7 +10,7 @@ use crate::protocol::membership::PersistToken;
 use crate::protocol::output::{Notice, Output};
 use crate::protocol::recovery;
 use crate::protocol::replication::coordinator::Event;
-use crate::protocol::replication::{key_pages, replica};
+use crate::protocol::replication::{insert, key_pages, replica};
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::ring_change;
 use crate::protocol::storage::op::{DiskReply, Lsn, Stored};
@@ -70,6 +70,14 @@ impl Node {
                 match purpose {
                     Some(DiskPurpose::Offer { from, request, can_say }) => {
                         replica::on_compared((from, request), &can_say, &is_equal, lsn, &mut env);
+                    }
+                    Some(DiskPurpose::Probe { from, request, votes }) => {
+                        self.wait_for_sync(
+                            now,
+                            lsn,
+                            insert::replica::probed(from, request, &votes, &is_equal),
+                            out,
+                        );
                     }
                     Some(DiskPurpose::FetchUnlessEqual(from, fetch)) => {
                         replica::on_fetch_compared(from, fetch, is_equal == [true], lsn, &mut env);
@@ -171,6 +179,11 @@ impl Node {
             Some(DiskPurpose::Replicate { from, request, actor, slot, subtotal }) => {
                 if let Some((_, mut env)) = self.replication(now, out) {
                     replica::on_replicated(from, request, (actor, slot, subtotal), lsn, applied, &mut env);
+                }
+            }
+            Some(DiskPurpose::Insert { number, place }) => {
+                if let Some((lsn, waiter)) = self.insert_acks.on_merged(number, place, lsn, &applied) {
+                    self.wait_for_sync(now, lsn, waiter, out);
                 }
             }
             Some(DiskPurpose::Exchange(token)) => {
@@ -287,6 +300,14 @@ impl Node {
             SyncWaiter::Hinted { .. } | SyncWaiter::RemoveHint(_) => {
                 if let Some(mut env) = self.hinted_handoff(now, out) {
                     store::on_durable(waiter, &mut env);
+                }
+            }
+            SyncWaiter::Insert { to, request, reply } if to == self.id() => {
+                self.tell_operation(now, request, Event::Insert { from: to, reply }, out);
+            }
+            SyncWaiter::Insert { to, request, reply } => {
+                if let Some((_, mut env)) = self.replication(now, out) {
+                    insert::replica::send(to, request, reply, &mut env);
                 }
             }
             SyncWaiter::KeyPage { to, request, page } if to == self.id() => {

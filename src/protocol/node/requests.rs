@@ -11,12 +11,13 @@ use crate::protocol::local_node::RecordAtEpoch;
 use crate::protocol::output::{Destination, Output};
 use crate::protocol::replication::coordinator::Event;
 use crate::protocol::replication::env::Origin;
-use crate::protocol::replication::{key_pages, replica, watch};
+use crate::protocol::replication::{insert, key_pages, replica, watch};
 use crate::protocol::time::Now;
 use crate::protocol::wire::changes::HistoryMessage;
 use crate::protocol::wire::client::{Answer, Code, Problem, Request};
 use crate::protocol::wire::digest_read::Equal;
 use crate::protocol::wire::gossip::Body;
+use crate::protocol::wire::insert::InsertMessage;
 use crate::protocol::wire::keys::KeysMessage;
 use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
 
@@ -109,6 +110,7 @@ impl Node {
             | PeerMessage::NoHints { .. } => self.on_hint_message(now, from, message, out),
             PeerMessage::Exchange(message) => self.on_exchange(now, from, message, out),
             PeerMessage::Ring(message) => self.on_ring_message(now, from, message, out),
+            PeerMessage::Insert(message) => self.on_insert_message(now, from, message, out),
             PeerMessage::Keys(message) => self.on_keys_message(now, from, message, out),
             PeerMessage::History(HistoryMessage::Ask { request, directory, query }) => {
                 if let Some((_, mut env)) = self.replication_if_running(now, out) {
@@ -119,6 +121,27 @@ impl Node {
                 self.tell_operation(now, request, Event::History { from, directory, reply }, out);
             }
             PeerMessage::Reap(message) => self.on_reap(now, from, message, out),
+        }
+    }
+
+    fn on_insert_message(&mut self, now: Now, from: NodeId, message: InsertMessage, out: &mut Vec<Output>) {
+        match message {
+            InsertMessage::Probe { request, keys } => match self.replication_if_running(now, out) {
+                Some((_, mut env)) => insert::replica::on_probe(from, request, keys, &mut env),
+                None => self.refuse(from, request, out),
+            },
+            InsertMessage::Replicate { request, actor, records } => {
+                self.counts.replicated += records.len() as u64;
+                match self.replication_if_running(now, out) {
+                    Some((_, mut env)) => {
+                        insert::replica::on_replicate(from, request, actor, records, &mut env)
+                    }
+                    None => self.refuse(from, request, out),
+                }
+            }
+            InsertMessage::Reply { request, reply, .. } => {
+                self.tell_operation(now, request, Event::Insert { from, reply }, out);
+            }
         }
     }
 
@@ -181,6 +204,7 @@ impl Node {
                 Answer::Refused(Problem::new(Code::BadRequest, "this node cannot be administrated this way"))
             }
             Request::Write(_)
+            | Request::Insert(_)
             | Request::Read(_)
             | Request::Explain { .. }
             | Request::ReadLocal(_)
@@ -189,14 +213,16 @@ impl Node {
                 match &request {
                     Request::ReadLocal(_) | Request::PollChanges(_) => {}
                     Request::Write(_) => self.counts.writes += 1,
+                    Request::Insert(insert) => self.counts.writes += insert.entries.len() as u64,
                     _ => self.counts.reads += 1,
                 }
                 match self.replication_if_running(now, out) {
                     Some((coordinator, mut env)) => {
                         let (origin, env) = (Origin::Client { session, id }, &mut env);
                         return match request {
-                            Request::ListKeys(ask) => coordinator.start_listing(origin, ask, time_left, env),
-                            Request::PollChanges(ask) => coordinator.start_poll(origin, ask, time_left, env),
+                            Request::ListKeys(_) | Request::PollChanges(_) | Request::Insert(_) => {
+                                coordinator.start_on_all_slots(origin, request, time_left, env)
+                            }
                             request => coordinator.start(origin, request, time_left, env),
                         };
                     }

@@ -23,6 +23,7 @@ use crate::protocol::recovery::Recovery;
 use crate::protocol::replication::additions::RecentAdditions;
 use crate::protocol::replication::coordinator::Coordinator;
 use crate::protocol::replication::dot_issuer::DotIssuer;
+use crate::protocol::replication::insert::replica::PendingAcks;
 use crate::protocol::replication::latency::Latency;
 use crate::protocol::replication::read_affinity::ReadAffinity;
 use crate::protocol::ring::entry::{Entry, Name, Phase, Stage};
@@ -264,6 +265,7 @@ impl Node {
             additions: RecentAdditions::new(now),
             latency: Latency::default(),
             read_affinity: ReadAffinity::default(),
+            insert_acks: PendingAcks::default(),
             disk_tracker,
             recovery: Recovery::new(slots),
             antientropy,

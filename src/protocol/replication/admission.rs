@@ -14,6 +14,9 @@ const WORK_MIN: u64 = 512;
 /// A request is one unit of work, and one more for each time that its value has this many bytes.
 const BYTES_PER_UNIT: usize = 64 << 10;
 
+/// So many entries of a bulk insert cost about as much as a put.
+const INSERTS_PER_UNIT: usize = 3;
+
 /// An operation that has run for this many times `resend_after` waits for a faulty owner rather than in a queue.
 pub(super) const STUCK_AFTER_RESENDS: u32 = 3;
 
@@ -35,6 +38,7 @@ pub(super) fn work_of(request: &Request) -> u64 {
         Request::Write(write) => {
             1 + write.value.as_ref().map_or(0, |value| value.len() / BYTES_PER_UNIT) as u64
         }
+        Request::Insert(insert) => 1 + (insert.entries.len() / INSERTS_PER_UNIT) as u64,
         _ => 1,
     }
 }

@@ -12,6 +12,7 @@ use super::env::{Origin, ReplicationEnv};
 use super::explain::Explain;
 use super::forward::{Forward, is_addition, key_of, refusal};
 use super::get::{Get, check_key};
+use super::insert::{self, BulkInsert};
 use super::listing::Listing;
 use super::local_read::LocalRead;
 use super::put::addition::forgotten;
@@ -31,7 +32,8 @@ use crate::protocol::slots::table::SlotStatus;
 use crate::protocol::storage::history::HistoryReply;
 use crate::protocol::storage::op::KeyPage;
 use crate::protocol::time::{Moment, Timestamp};
-use crate::protocol::wire::client::{Answer, Code, ListKeys, PollChanges, Problem, Request};
+use crate::protocol::wire::client::{Answer, Code, Problem, Request};
+use crate::protocol::wire::insert::InsertReply;
 use crate::protocol::wire::peer::PeerRefusal;
 use crate::protocol::wire::reap::ReapWait;
 
@@ -97,6 +99,13 @@ pub enum Event {
         from: NodeId,
         /// The page.
         page: KeyPage,
+    },
+    /// An owner answered a question of a bulk insert. The owner may be this node.
+    Insert {
+        /// The owner.
+        from: NodeId,
+        /// The answer.
+        reply: InsertReply,
     },
     /// A member answered about its history of changes. The member may be this node.
     History {
@@ -231,11 +240,9 @@ impl Coordinator {
             return env.answer(origin, refusal(&operation, problem));
         }
         if let (Origin::Client { .. }, Request::Write(write)) = (origin, &operation)
-            && !receiver::may_have_started(write.operation, env.node.node_time())
+            && let Err(problem) = receiver::check_start(write.operation, env.node.node_time())
         {
-            let message =
-                "the operation is said to start in the future; operation ids carry the time that nodes tell";
-            return env.answer(origin, refusal(&operation, Problem::new(Code::BadRequest, message)));
+            return env.answer(origin, refusal(&operation, problem));
         }
         let work = work_of(&operation);
         if let Err(problem) = self.check_load(work, env) {
@@ -295,6 +302,7 @@ impl Coordinator {
                 | Request::Programs
                 | Request::Settings
                 | Request::Ring(_)
+                | Request::Insert(_)
                 | Request::ReadLocal(_)
                 | Request::PollChanges(_)
                 | Request::ListKeys(_) => None,
@@ -308,46 +316,28 @@ impl Coordinator {
         self.run(request, operation, Some(slot), turn, work, env);
     }
 
-    /// Starts a listing of keys, or answers at once if that is impossible. Every node can coordinate one.
-    pub fn start_listing(
+    /// Starts a client's operation on any slots: a listing, a poll of a watch or a bulk insert. Answers at once if that is
+    /// impossible. Every node can coordinate one.
+    pub fn start_on_all_slots(
         &mut self,
         origin: Origin,
-        ask: ListKeys,
+        operation: Request,
         timeout: Duration,
         env: &mut ReplicationEnv<'_>,
     ) {
-        if let Some((request, deadline)) = self.admit_for_all_slots(origin, timeout, env) {
-            let listing = boxed(Listing::start(request, origin, ask, deadline, env));
-            self.run(request, listing, None, None, 1, env);
+        let work = work_of(&operation);
+        let is_valid = if let Request::Insert(ask) = &operation { insert::check(ask, env) } else { Ok(()) };
+        if let Err(problem) = is_valid.and_then(|()| self.check_load(work, env)) {
+            return env.answer(origin, Answer::Refused(problem));
         }
-    }
-
-    /// The same for a poll of a watch.
-    pub fn start_poll(
-        &mut self,
-        origin: Origin,
-        ask: PollChanges,
-        timeout: Duration,
-        env: &mut ReplicationEnv<'_>,
-    ) {
-        if let Some((request, deadline)) = self.admit_for_all_slots(origin, timeout, env) {
-            let poll = boxed(Poll::start(request, origin, ask, deadline, env));
-            self.run(request, poll, None, None, 1, env);
-        }
-    }
-
-    /// The number and the deadline of an operation on all slots. Refuses it if the node is overloaded.
-    fn admit_for_all_slots(
-        &mut self,
-        origin: Origin,
-        timeout: Duration,
-        env: &mut ReplicationEnv<'_>,
-    ) -> Option<(RequestId, Moment)> {
-        if let Err(problem) = self.check_load(1, env) {
-            env.answer(origin, Answer::Refused(problem));
-            return None;
-        }
-        Some((self.next_request(), env.node.now.monotonic + timeout.min(TIMEOUT_MAX)))
+        let (request, deadline) = (self.next_request(), env.node.now.monotonic + timeout.min(TIMEOUT_MAX));
+        let operation = match operation {
+            Request::ListKeys(ask) => boxed(Listing::start(request, origin, ask, deadline, env)),
+            Request::PollChanges(ask) => boxed(Poll::start(request, origin, ask, deadline, env)),
+            Request::Insert(ask) => boxed(BulkInsert::start(request, origin, ask, deadline, env)),
+            other => return self.start(origin, other, timeout, env),
+        };
+        self.run(request, operation, None, None, work, env);
     }
 
     fn check_load(&mut self, work: u64, env: &ReplicationEnv<'_>) -> Result<(), Problem> {

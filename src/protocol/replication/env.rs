@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::additions::RecentAdditions;
 use super::dot_issuer::DotIssuer;
+use super::insert::replica::PendingAcks;
 use super::latency::Latency;
 use super::read_affinity::ReadAffinity;
 use super::staleness::Staleness;
@@ -68,6 +69,8 @@ pub struct ReplicationEnv<'a> {
     pub latency: &'a mut Latency,
     /// Which replicas the reads of this batch have asked.
     pub read_affinity: &'a mut ReadAffinity,
+    /// Acknowledgements of bulk inserts that wait for the own disk.
+    pub insert_acks: &'a mut PendingAcks,
     /// How often reads of one owner were stale.
     pub staleness: &'a mut Staleness,
     /// Nodes that seemed reachable and did not answer in time: the failure detector probes them at once.

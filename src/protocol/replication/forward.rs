@@ -262,6 +262,7 @@ pub(super) fn key_of(request: &Request) -> Option<&bytes::Bytes> {
         | Request::Programs
         | Request::Settings
         | Request::Ring(_)
+        | Request::Insert(_)
         | Request::PollChanges(_)
         | Request::ListKeys(_) => None,
     }

@@ -15,6 +15,7 @@ use super::additions::RecentAdditions;
 use super::coordinator::{Coordinator, Event};
 use super::dot_issuer::DotIssuer;
 use super::env::{DrivenReapRounds, Origin, ReplicationEnv};
+use super::insert::replica::PendingAcks;
 use super::latency::Latency;
 use super::read_affinity::ReadAffinity;
 use super::replica;
@@ -142,6 +143,7 @@ pub(super) struct Harness {
     additions: RecentAdditions,
     pub(super) latency: Latency,
     read_affinity: ReadAffinity,
+    insert_acks: PendingAcks,
     pub(super) hint_holders: HintHolders,
     pub(super) hints: HintStore,
     pub(super) hint_config: HintConfig,
@@ -262,6 +264,7 @@ impl Harness {
             additions: RecentAdditions::new(Now::default()),
             latency: Latency::default(),
             read_affinity: ReadAffinity::default(),
+            insert_acks: PendingAcks::default(),
             hint_holders: HintHolders::default(),
             hints: HintStore::default(),
             hint_config: HintConfig::default(),
@@ -301,6 +304,7 @@ impl Harness {
             additions: &mut self.additions,
             latency: &mut self.latency,
             read_affinity: &mut self.read_affinity,
+            insert_acks: &mut self.insert_acks,
             unresponsive: &mut self.unresponsive,
             hint_holders: &mut self.hint_holders,
             repair_budget: &mut self.repair_budget,

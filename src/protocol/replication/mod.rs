@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Each kind of operation is a state machine in a file of its own: `put`,
-//! `conditional_put`, `get`, `listing`, `watch`, `forward` and `explain`. The
+//! `conditional_put`, `insert`, `get`, `listing`, `watch`, `forward` and `explain`. The
 //! [`coordinator`] keeps those that are running.
 
 pub mod additions;
@@ -23,6 +23,7 @@ mod forward;
 mod get;
 #[cfg(test)]
 mod harness;
+pub mod insert;
 pub mod key_pages;
 pub mod latency;
 mod listing;

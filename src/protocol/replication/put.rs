@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use self::answer::problem_of;
 pub(super) use self::answer::uncommitted;
-pub(super) use self::check::check;
 use self::check::{can_commit, check_operation_is_remembered, counts_hints, guard_of};
+pub(super) use self::check::{check, check_size};
 use super::conditional_put::ConditionalPut;
 use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};
@@ -66,7 +66,7 @@ pub(super) struct Put {
 enum State {
     /// Reads what a majority holds: a retry must find its earlier attempts, a delete without a context needs
     /// the values to delete, and an own copy that is behind the client's context must catch up.
-    Reading { read: QuorumRead, context: VersionVector },
+    Reading { read: Box<QuorumRead>, context: VersionVector },
     /// The own disk makes the change.
     Applying { issued: Dot },
     /// The own disk is asked for the record that includes an addition, which an earlier attempt has made.
@@ -104,7 +104,7 @@ impl Put {
                 return apply(request, &write, context, None, ReapEpoch::default(), env);
             }
             match QuorumRead::start(request, &write.key, Level::Majority, env) {
-                Ok(read) => Ok(State::Reading { read, context }),
+                Ok(read) => Ok(State::Reading { read: Box::new(read), context }),
                 Err(problem) => Err((Outcome::NotApplied, problem)),
             }
         });
@@ -179,7 +179,7 @@ impl Put {
             token.and_then(|token| env.keyring.open(token, &self.write.key).ok()).unwrap_or_default();
         match QuorumRead::start(self.request, &self.write.key, Level::Majority, env) {
             Ok(read) => {
-                self.state = State::Reading { read, context };
+                self.state = State::Reading { read: Box::new(read), context };
                 Progress::Pending
             }
             Err(_) => self.apply(context, None, ReapEpoch::default(), env),
@@ -314,7 +314,7 @@ impl Put {
         }
         match &mut self.state {
             State::Reading { read, .. } => match read.restart(fresh, Level::Majority, env) {
-                Ok(restarted) => *read = restarted,
+                Ok(restarted) => **read = restarted,
                 Err(problem) => return self.give_up(problem, env),
             },
             // No other owner was asked yet, and the own disk replies under the old number.
@@ -539,8 +539,6 @@ impl Operation for Put {
     }
 }
 
-/// Issues a dot and sends the change to the own disk. Both happen within one input, so that the disk executes
-/// the puts of a key in the order of their dots.
 fn apply(
     request: RequestId,
     write: &Write,
@@ -549,6 +547,19 @@ fn apply(
     epoch: ReapEpoch,
     env: &mut ReplicationEnv<'_>,
 ) -> Result<State, (Outcome, Problem)> {
+    issue(request, write, context, base, epoch, env).map(|issued| State::Applying { issued })
+}
+
+/// Issues a dot and sends the change to the own disk. Both happen within one input, so that the disk executes
+/// the puts of a key in the order of their dots.
+pub(super) fn issue(
+    request: RequestId,
+    write: &Write,
+    context: VersionVector,
+    base: Option<Record>,
+    epoch: ReapEpoch,
+    env: &mut ReplicationEnv<'_>,
+) -> Result<Dot, (Outcome, Problem)> {
     check_operation_is_remembered(write, env)?;
     let Some(dot) = env.dots.issue(env.node.now.wall) else {
         let message = "the node is taking a new actor and issues no writes for the moment; try again";
@@ -562,7 +573,7 @@ fn apply(
     let adds = write.adds;
     let change = Change::Put(PutChange { context, dot, value, operation, base, age, limits, expires, adds });
     env.node.update(DiskPurpose::Operation(request), &write.key, change);
-    Ok(State::Applying { issued: dot })
+    Ok(dot)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::protocol::causality::OperationId;
 use crate::protocol::id::{NodeId, RequestId};
 use crate::protocol::time::WallTime;
+use crate::protocol::wire::client::{Code, Problem};
 
 /// How far ahead of node time the start of an operation may be. A record forgets operations that are a
 /// [lifetime](crate::protocol::causality::OPERATION_LIFETIME) older than its newest one, so an operation from
@@ -13,13 +14,18 @@ use crate::protocol::time::WallTime;
 /// much smaller than this bound.
 pub(super) const STARTED_AHEAD_MAX: Duration = Duration::from_secs(10);
 
-/// Whether an operation does not start too far in the future.
+/// Refuses an operation that starts too far in the future.
 ///
 /// Only the node that the client is connected to checks this, because the client learned node time from it.
 /// An owner that gets the write forwarded may have another estimate of node time, and would refuse every
 /// attempt of such a client.
-pub(super) fn may_have_started(operation: OperationId, node_time: WallTime) -> bool {
-    operation.started <= node_time.plus(STARTED_AHEAD_MAX)
+pub(super) fn check_start(operation: OperationId, node_time: WallTime) -> Result<(), Problem> {
+    if operation.started <= node_time.plus(STARTED_AHEAD_MAX) {
+        return Ok(());
+    }
+    let message =
+        "the operation is said to start in the future; operation ids carry the time that nodes tell";
+    Err(Problem::new(Code::BadRequest, message))
 }
 
 /// The number of forwarded attempts that are remembered. If the network repeats a message after so many

@@ -29,17 +29,28 @@ pub fn on_replicate(
     record: RecordAtEpoch,
     env: &mut ReplicationEnv<'_>,
 ) {
-    if let Err(reason) = check_request(digest, key, &env.node) {
+    if let Err(reason) = admit_record(digest, key, &record.record, env) {
         return env.node.send(from, PeerMessage::Refused { request, reason });
-    }
-    if env.node.slots.status_of(key) == SlotStatus::Closed {
-        return env.node.send(from, PeerMessage::Refused { request, reason: PeerRefusal::Refilling });
-    }
-    if let Some(newest) = record.record.siblings().iter().map(|sibling| sibling.dot.at).max() {
-        env.dots.observe(newest, env.node.now.wall);
     }
     let (slot, subtotal) = (Slot::of_key(key), record.record.subtotal_of(actor));
     env.node.merge(DiskPurpose::Replicate { from, request, actor, slot, subtotal }, key, record);
+}
+
+/// Checks that this node takes a record of the key from a coordinator, and moves its clock towards the record's.
+pub(super) fn admit_record(
+    digest: SlotDigest,
+    key: &Bytes,
+    record: &Record,
+    env: &mut ReplicationEnv<'_>,
+) -> Result<(), PeerRefusal> {
+    check_request(digest, key, &env.node)?;
+    if env.node.slots.status_of(key) == SlotStatus::Closed {
+        return Err(PeerRefusal::Refilling);
+    }
+    if let Some(newest) = record.siblings().iter().map(|sibling| sibling.dot.at).max() {
+        env.dots.observe(newest, env.node.now.wall);
+    }
+    Ok(())
 }
 
 /// The own disk has merged the record, or refused to. The coordinator is sent an acknowledgement once the
@@ -237,7 +248,11 @@ pub fn on_durable(waiter: SyncWaiter, env: &mut ReplicationEnv<'_>) {
 /// Refuses a request if this node does not own the slot, if the coordinator knows another state of its
 /// owners, or if the disk is behind. In the first two cases the coordinator is sent the entries of the owners
 /// that this node knows.
-fn check_request(digest: SlotDigest, key: &Bytes, node: &LocalNode<'_>) -> Result<(), PeerRefusal> {
+pub(super) fn check_request(
+    digest: SlotDigest,
+    key: &Bytes,
+    node: &LocalNode<'_>,
+) -> Result<(), PeerRefusal> {
     let slot = node.slots.of_key(key);
     let is_owner = slot.is_owner(node.id);
     #[cfg(test)]

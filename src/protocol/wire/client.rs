@@ -17,6 +17,7 @@ pub use super::changes::{ChangePage, PollChanges};
 pub use super::client_frame::{AnswerFrame, ClientFrame};
 pub use super::explanation::{Explanation, Reaping, ReplicaView};
 pub use super::fault::{Direction, Fault, FaultRule, Injected};
+pub use super::insert::{Insert, Inserted};
 pub use super::keys::{ListKeys, ListedKeys};
 pub use super::local_record::{LocalRecord, ReadLocal};
 pub use super::program::{NodeProgram, Program, Programs};
@@ -93,6 +94,9 @@ pub enum Request {
     /// Asks for the settings of the node; answered by the server. Not on links of version 1.
     #[serde(skip)]
     Settings,
+    /// Writes those of many keys that are new. Not on links of version 1.
+    #[serde(skip)]
+    Insert(Insert),
 }
 
 /// A put, a delete or an addition.
@@ -172,6 +176,9 @@ pub enum Answer {
     /// Answers `Settings`. Not on links of version 1.
     #[serde(skip)]
     Settings(NodeSettings),
+    /// Answers `Insert`. Not on links of version 1.
+    #[serde(skip)]
+    Inserted(Inserted),
 }
 
 /// The outcome of a write.

@@ -57,6 +57,7 @@ impl ClientFrame {
             Request::Programs
             | Request::Settings
             | Request::Ring(_)
+            | Request::Insert(_)
             | Request::ListKeys(_)
             | Request::ReadLocal(_)
             | Request::PollChanges(_) => ProtocolVersion::V2,
@@ -80,6 +81,10 @@ impl ClientFrame {
                 let ask = Deadlined { deadline_ms: self.deadline_ms, request: ask };
                 envelope::encode_added(Kind::KEYS, self.id, &ask, out);
             }
+            Request::Insert(insert) => {
+                let insert = Deadlined { deadline_ms: self.deadline_ms, request: insert };
+                envelope::encode_added(Kind::INSERT, self.id, &insert, out);
+            }
             _ => self.encode_extended(version, self.id, out),
         }
     }
@@ -102,6 +107,11 @@ impl ClientFrame {
             Frame::Added { kind: Kind::KEYS, number: id, body } => {
                 let Deadlined { deadline_ms, request } = codec::decode_named(body)?;
                 let request = Request::ListKeys(request);
+                Ok(ReceivedRequest::Known(ClientFrame { id, deadline_ms, request }))
+            }
+            Frame::Added { kind: Kind::INSERT, number: id, body } => {
+                let Deadlined { deadline_ms, request } = codec::decode_named(body)?;
+                let request = Request::Insert(request);
                 Ok(ReceivedRequest::Known(ClientFrame { id, deadline_ms, request }))
             }
             Frame::Added { kind: Kind::CHANGES, number: id, body } => {
@@ -129,6 +139,7 @@ impl AnswerFrame {
             Answer::Ring(ring) => envelope::encode_added(Kind::RING_REQUEST, self.id, ring, out),
             Answer::LocalRecord(local) => envelope::encode_added(Kind::LOCAL_RECORD, self.id, local, out),
             Answer::Changes(page) => envelope::encode_added(Kind::CHANGES, self.id, page, out),
+            Answer::Inserted(inserted) => envelope::encode_added(Kind::INSERT, self.id, inserted, out),
             Answer::Keys(keys) => envelope::encode_added(Kind::KEYS, self.id, keys, out),
             _ => self.encode_extended(version, self.id, out),
         }
@@ -152,6 +163,9 @@ impl AnswerFrame {
             }
             Frame::Added { kind: Kind::CHANGES, number: id, body } => {
                 Ok(Some(AnswerFrame { id, answer: Answer::Changes(codec::decode_named(body)?) }))
+            }
+            Frame::Added { kind: Kind::INSERT, number: id, body } => {
+                Ok(Some(AnswerFrame { id, answer: Answer::Inserted(codec::decode_named(body)?) }))
             }
             Frame::Added { kind: Kind::SETTINGS, number: id, body } => {
                 Ok(Some(AnswerFrame { id, answer: Answer::Settings(codec::decode_named(body)?) }))

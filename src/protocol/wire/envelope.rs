@@ -5,7 +5,7 @@
 //! │ kind: 0  │ a message of version 1       │   bincode, frozen byte for byte; only here values of records may expire
 //! └──────────┴──────────────────────────────┘
 //! ┌──────────┬─────────────┬────────────────┐
-//! │ kind: 1… │ number: u64 │ body           │   MessagePack: a map with the names of the fields; bincode for kinds 13 and 14
+//! │ kind: 1… │ number: u64 │ body           │   MessagePack: a map with the names of the fields; bincode for kinds 13 to 15
 //! └──────────┴─────────────┴────────────────┘
 //!   u16        0: no answer
 //!              is expected
@@ -75,6 +75,9 @@ impl Kind {
     pub const FETCH_UNLESS_EQUAL: Kind = Kind(13);
     /// [`Equal`](super::digest_read::Equal), with a fixed body.
     pub const EQUAL: Kind = Kind(14);
+    /// Between nodes [`InsertMessage`](super::insert::InsertMessage), with a fixed body; of clients
+    /// [`Insert`](super::insert::Insert), and its answer [`Inserted`](super::insert::Inserted), with named fields.
+    pub const INSERT: Kind = Kind(15);
 }
 
 /// The content of a frame.

@@ -13,6 +13,7 @@ pub mod extension;
 pub mod fault;
 pub mod frame;
 pub mod gossip;
+pub mod insert;
 pub mod keys;
 pub mod local_record;
 pub mod peer;

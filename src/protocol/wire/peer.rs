@@ -19,6 +19,7 @@
 //! owner       ──Reap───────▶ owner          forgetting deletions, see wire::reap
 //! node        ──Ring───────▶ node           versions of the ring, see wire::ring
 //! coordinator ──Keys───────▶ owner          listings of keys, see wire::keys
+//! coordinator ──Insert─────▶ owner          bulk inserts, see wire::insert
 //! ```
 //!
 //! Every message may be lost, repeated, delayed and reordered; requests are answered as often as they arrive.
@@ -37,6 +38,7 @@ use super::envelope::{self, Kind, ProtocolVersion};
 use super::exchange::Exchange;
 use super::extension::{Extensible, Extension};
 use super::gossip::Gossip;
+use super::insert::InsertMessage;
 use super::keys::KeysMessage;
 use super::reap::Reap;
 use super::ring::RingMessage;
@@ -185,6 +187,9 @@ pub enum PeerMessage {
     /// Answers `Fetch` without the record. Links of version 1 do not carry it.
     #[serde(skip)]
     Equal(Equal),
+    /// Bulk inserts; see [`insert`](super::insert). Links of version 1 do not carry it.
+    #[serde(skip)]
+    Insert(InsertMessage),
 }
 
 impl PeerMessage {
@@ -195,6 +200,7 @@ impl PeerMessage {
             PeerMessage::Stored { progress, .. }
             | PeerMessage::Fetched { progress, .. }
             | PeerMessage::Equal(Equal { progress, .. })
+            | PeerMessage::Insert(InsertMessage::Reply { progress, .. })
             | PeerMessage::Forwarded { progress, .. }
             | PeerMessage::Hinted { progress, .. }
             | PeerMessage::Ring(
@@ -211,9 +217,11 @@ impl PeerMessage {
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
         match self {
-            PeerMessage::Ring(_) | PeerMessage::Keys(_) | PeerMessage::History(_) | PeerMessage::Equal(_) => {
-                ProtocolVersion::V2
-            }
+            PeerMessage::Ring(_)
+            | PeerMessage::Keys(_)
+            | PeerMessage::History(_)
+            | PeerMessage::Equal(_)
+            | PeerMessage::Insert(_) => ProtocolVersion::V2,
             PeerMessage::Forward { ask, .. } if ask.extension().is_some() => ProtocolVersion::V2,
             message if message.records().any(|record| record.format() > 1) => ProtocolVersion::V2,
             _ => ProtocolVersion::V1,
@@ -227,6 +235,7 @@ impl PeerMessage {
             PeerMessage::Keys(message) => envelope::encode_added(Kind::KEYS, 0, message, out),
             PeerMessage::History(message) => envelope::encode_added(Kind::CHANGES, 0, message, out),
             PeerMessage::Equal(equal) => envelope::encode_fixed(Kind::EQUAL, equal, out),
+            PeerMessage::Insert(message) => envelope::encode_fixed(Kind::INSERT, message, out),
             &PeerMessage::Fetch { request, digest, ref key, known: Some(known) }
                 if version != ProtocolVersion::V1 =>
             {
@@ -246,6 +255,7 @@ impl PeerMessage {
             Kind::CHANGES => codec::decode_named(body).map(PeerMessage::History),
             Kind::FETCH_UNLESS_EQUAL => codec::decode::<FetchUnlessEqual>(body).map(PeerMessage::from),
             Kind::EQUAL => codec::decode(body).map(PeerMessage::Equal),
+            Kind::INSERT => codec::decode(body).map(PeerMessage::Insert),
             _ => return PeerMessage::decode_extended(kind, body),
         })
     }

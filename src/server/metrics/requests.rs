@@ -15,7 +15,7 @@ const BUCKETS: [f64; 16] =
     [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 /// The label of each [`Operation`], in their order.
-const LABELS: [&str; 7] = ["get", "put", "delete", "increment", "conditional", "list", "watch"];
+const LABELS: [&str; 8] = ["get", "put", "delete", "increment", "conditional", "list", "watch", "insert"];
 
 #[derive(Clone, Copy)]
 enum Operation {
@@ -26,6 +26,7 @@ enum Operation {
     Conditional,
     List,
     Watch,
+    Insert,
 }
 
 /// The metrics of requests. Each attempt of a client counts.
@@ -70,6 +71,7 @@ impl RequestMetrics {
             Request::Write(_) => Operation::Delete,
             Request::ListKeys(_) => Operation::List,
             Request::PollChanges(_) => Operation::Watch,
+            Request::Insert(_) => Operation::Insert,
             _ => return,
         };
         self.in_flight.insert(id, (operation, now));

@@ -1,9 +1,11 @@
 //! Compares the nodes that answers to writes name with the disks of those nodes.
 
-use super::Observer;
+use super::{ObservedHost, Observer};
 use crate::check::invariants::{Invariant, Violation};
 use crate::protocol::causality::Dot;
+use crate::protocol::id::SessionId;
 use crate::protocol::time::Moment;
+use crate::protocol::wire::insert::{Insert, Inserted, Insertion};
 use crate::sim::host;
 use crate::sim::invariants::honest_answers::{self, Named};
 
@@ -11,6 +13,41 @@ impl Observer {
     /// The key of a write that some disk was asked to execute.
     pub(in super::super) fn key_of_write(&self, dot: Dot) -> Option<&bytes::Bytes> {
         self.key_names.get(*self.writes.get(&dot)?)
+    }
+
+    pub(super) fn insert_requested(&mut self, host: usize, request: (SessionId, u64), insert: &Insert) {
+        let observed = &mut self.hosts[host];
+        insert.entries.iter().for_each(|_| observed.expected_writes.asked(insert.operation));
+        observed.inserts.insert(request, insert.w.of(self.owners));
+    }
+
+    /// Checks the answer to an insert, which names no nodes: enough disks have each committed entry.
+    pub(in super::super) fn inserted(
+        &mut self,
+        host: usize,
+        request: (SessionId, u64),
+        now: Moment,
+        answer: &Inserted,
+    ) {
+        let Some(required) = self.hosts[host].inserts.remove(&request) else { return };
+        for outcome in &answer.outcomes {
+            let Insertion::Committed(dot) = *outcome else { continue };
+            let Some(&key) = self.writes.get(&dot) else { continue };
+            let may_have = |host: &&ObservedHost| {
+                host.has_lost_a_disk
+                    || host.damaged_keys.contains(&key)
+                    || honest_answers::has(host.on_disk(key), dot, &self.key_writes[key])
+            };
+            let found = self.hosts.iter().filter(may_have).count();
+            self.acks_checked += required as u64;
+            if found < required {
+                let name = self.key_writes[key].name(dot);
+                let evidence = format!(
+                    "it answers that {required} owners have the inserted {name}, which is on {found} disks"
+                );
+                self.report_of(Invariant::HonestAnswers, host, key, (now, now), &evidence);
+            }
+        }
     }
 
     /// Checks an answer that names these hosts as having the write; `owners` are the hosts of the key's owners.

@@ -256,6 +256,8 @@ hunts! {
     a_watch_that_compares_with_the_present: WatchComparesWithPresent,
     a_watch_that_ignores_gaps: WatchIgnoresGaps,
     a_digest_that_is_not_compared: AnyRecordIsEqual,
+    an_insert_that_asks_one_owner: InsertAsksOneOwner,
+    an_insert_that_counts_refusals: InsertCountsRefusals,
 }
 
 #[test]

@@ -13,6 +13,7 @@ use crate::protocol::causality::Applied;
 use crate::protocol::storage::op::{DiskReply, DiskRequest, Stored, Ticket};
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::{Answer, Request};
+use crate::protocol::wire::insert::InsertMessage;
 use crate::protocol::wire::peer::PeerMessage;
 
 /// Messages that take longer, in microseconds, are marked as late when they are sent.
@@ -215,6 +216,11 @@ fn number_of(message: &PeerMessage) -> Option<u64> {
         | PeerMessage::Refused { request, .. }
         | PeerMessage::Forward { request, .. }
         | PeerMessage::Forwarded { request, .. } => request.0,
+        PeerMessage::Insert(
+            InsertMessage::Probe { request, .. }
+            | InsertMessage::Replicate { request, .. }
+            | InsertMessage::Reply { request, .. },
+        ) => request.0,
         PeerMessage::Equal(equal) => equal.request.0,
         _ => return None,
     };

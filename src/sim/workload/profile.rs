@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{additions, crowded_slots, expirations, listings, probe, swaps, watches};
+use super::{additions, crowded_slots, expirations, inserts, listings, probe, swaps, watches};
 use crate::protocol::config::{HintConfig, Limits, NodeConfig, ReapConfig};
 use crate::protocol::rng::Rng;
 
@@ -53,6 +53,8 @@ pub(in crate::sim) struct Profile {
     pub(in crate::sim) swappers: Option<u64>,
     /// The seed of a client that watches all keys; `None` if there is none.
     pub(in crate::sim) watcher: Option<u64>,
+    /// The seed of a client that sends bulk inserts; `None` if there is none.
+    pub(in crate::sim) inserter: Option<u64>,
     /// Whether the run waits until all deletions are forgotten, which takes minutes of virtual time.
     pub(in crate::sim) awaits_reaps: bool,
 }
@@ -104,6 +106,7 @@ impl Profile {
             adder: None,
             swappers: None,
             watcher: None,
+            inserter: None,
             awaits_reaps: false,
         };
         if rng.chance(150) {
@@ -132,6 +135,7 @@ impl Profile {
             adder: probe::draw(seed, additions::STREAM),
             swappers: probe::draw(seed, swaps::STREAM),
             watcher: probe::draw(seed, watches::STREAM),
+            inserter: probe::draw(seed, inserts::STREAM),
             awaits_reaps,
             ..self
         }

@@ -41,6 +41,7 @@ impl World {
         self.trace.event(self.now, b'c', client, id);
         match &request {
             Request::PollChanges(ask) => self.trace.named_content(ask),
+            Request::Insert(ask) => self.trace.named_content(ask),
             Request::ListKeys(ask) => self.trace.named_content(ask),
             request => {
                 self.trace.content(request);
@@ -90,6 +91,9 @@ impl World {
         self.observer.answered(from, Origin::Client(session, id), self.now, &answer, secret);
         if let Answer::Written(written) = &answer {
             self.check_named_nodes(from, written);
+        }
+        if let Answer::Inserted(inserted) = &answer {
+            self.observer.inserted(from, (session, id), self.now, inserted);
         }
         let client = session.0 as usize;
         if let Answer::Explained(explanation) = &answer {

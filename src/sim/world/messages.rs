@@ -15,6 +15,7 @@ use crate::protocol::output::Destination;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::wire::client::Request;
 use crate::protocol::wire::exchange::Exchange;
+use crate::protocol::wire::insert::InsertMessage;
 use crate::protocol::wire::peer::PeerMessage;
 
 /// The delay of a repeated message, in milliseconds: often longer than it takes to forget a deletion.
@@ -64,6 +65,8 @@ impl World {
             self.trace.named_content(message);
         } else if let PeerMessage::Keys(message) = &message {
             self.trace.named_content(message);
+        } else if let PeerMessage::Insert(message) = &message {
+            self.trace.content(message);
         } else if let PeerMessage::Equal(message) = &message {
             self.trace.content(message);
         } else {
@@ -101,6 +104,7 @@ impl World {
                 | PeerMessage::Hint { .. }
                 | PeerMessage::Fetched { .. }
                 | PeerMessage::Equal(_)
+                | PeerMessage::Insert(_)
                 | PeerMessage::Exchange(Exchange::Records { .. } | Exchange::PulledRecords { .. })
         );
         if !carries_records || !self.in_safety_phase {
@@ -141,6 +145,10 @@ impl World {
                     let violation = self.dots.passed(&item.key, &item.record);
                     self.violations.extend(violation);
                 }
+            }
+            PeerMessage::Insert(InsertMessage::Replicate { records, .. }) => {
+                self.violations
+                    .extend(records.iter().filter_map(|item| self.dots.passed(&item.key, &item.record)));
             }
             PeerMessage::Forward { ask: Request::Write(write), .. } => {
                 let violation = self.forward_counts.passed_on(write);

@@ -29,7 +29,7 @@ use crate::protocol::id::NodeId;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::storage::op::{KeyRange, Stored};
 use crate::protocol::time::{Moment, WallTime};
-use crate::protocol::wire::client::{ListKeys, Read, Request, RingRequest, Write};
+use crate::protocol::wire::client::{Insert, ListKeys, Read, Request, RingRequest, Write};
 use crate::protocol::wire::keys::KEYS_MAX;
 pub(super) use calls::Calls;
 
@@ -346,6 +346,10 @@ impl ScenarioTarget for SimTarget {
                     condition: condition.map(Box::new),
                 };
                 (key, Request::Write(write))
+            }
+            TargetOperation::Insert { key, value, w } => {
+                let operation = OperationId { started: WallTime(0), nonce: 0 };
+                (key.clone(), Request::Insert(Insert { entries: vec![(key, value)], operation, w }))
             }
             TargetOperation::Read { key, r, atomic } => (key.clone(), Request::Read(Read { key, r, atomic })),
             TargetOperation::Explain { key } => (key.clone(), Request::Explain { key }),

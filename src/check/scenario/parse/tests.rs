@@ -1,8 +1,11 @@
 use super::super::expectation::{Condition, MemberState};
 use super::super::link_faults::LinkFaults;
+use super::super::script::ContextSource;
 use super::super::script::{DiskState, SimFault};
 use super::super::target::{ReplicaContent, TargetKind};
+use super::requests::DEADLINE;
 use super::*;
+use crate::protocol::wire::client::Level;
 use crate::protocol::wire::client::{Health, Outcome};
 
 fn parse(text: &str) -> Scenario {
@@ -56,6 +59,7 @@ fn parses_every_element_of_the_language() {
     assert_eq!(steps[0].text, "put cart 'two # words' w=all via n3 as alice");
     let (key, value) = ("cart".into(), "two # words".into());
     let put = ClientOperation::Put {
+        is_bulk: false,
         key,
         value,
         size: 0,
@@ -224,5 +228,14 @@ fn new_nodes_have_the_next_numbers_or_the_name_of_one_that_has_left() {
     ];
     for (text, message) in wrong {
         assert!(fails(text).contains(message), "{text}: {}", fails(text));
+    }
+}
+
+#[test]
+fn bulk_put_takes_no_option_that_an_insert_lacks() {
+    assert!(Scenario::parse("at 1s put k v bulk w=all via n1\n").is_ok());
+    for options in ["bulk ttl=5s", "sloppy bulk", "bulk if-absent"] {
+        let error = Scenario::parse(&format!("at 1s put k v {options}\n")).unwrap_err();
+        assert!(error.message.contains("a bulk put has no"), "{error}");
     }
 }

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::super::coordinator::Event;
-use super::super::{key_pages, replica};
+use super::super::{insert, key_pages, replica};
 use super::{Harness, OWN};
 use crate::protocol::causality::{Applied, Record, RecordHash, Refusal};
 use crate::protocol::disk_tracker::{DiskPurpose, Reply, SyncWaiter};
@@ -107,7 +107,7 @@ impl Harness {
             DiskRequest::History(_) => panic!("this disk has no history"),
             DiskRequest::Compare { records } => {
                 let is_equal = |(key, hash): &(Bytes, RecordHash)| {
-                    self.records.get(key).is_some_and(|record| record.hash(key) == *hash)
+                    self.records.get(key).map_or(RecordHash::ABSENT, |record| record.hash(key)) == *hash
                 };
                 let is_equal = records.iter().map(is_equal).collect();
                 DiskReply::Compared { ticket, lsn: self.log_end, is_equal }
@@ -145,6 +145,11 @@ impl Harness {
                 DiskPurpose::Replicate { from, request, actor, slot, subtotal } => self.with_env(|_, env| {
                     replica::on_replicated(from, request, (actor, slot, subtotal), lsn, applied, env);
                 }),
+                DiskPurpose::Insert { number, place } => {
+                    let ack = self.insert_acks.on_merged(number, place, lsn, &applied);
+                    ready.extend(ack.and_then(|(lsn, waiter)| self.disk_tracker.wait(lsn, waiter)));
+                    Vec::new()
+                }
                 purpose @ DiskPurpose::Hint { .. } => {
                     self.with_hints_env(|env| store::on_stored(purpose, lsn, applied, env))
                 }
@@ -196,6 +201,13 @@ impl Harness {
                 DiskPurpose::Offer { from, request, can_say } => self.with_env(|_, env| {
                     replica::on_compared((from, request), &can_say, &is_equal, lsn, env);
                 }),
+                DiskPurpose::Probe { from, request, votes } => {
+                    ready.extend(
+                        self.disk_tracker
+                            .wait(lsn, insert::replica::probed(from, request, &votes, &is_equal)),
+                    );
+                    Vec::new()
+                }
                 DiskPurpose::FetchUnlessEqual(from, fetch) => self.with_env(|_, env| {
                     replica::on_fetch_compared(from, fetch, is_equal == [true], lsn, env);
                 }),
@@ -237,6 +249,12 @@ impl Harness {
                 SyncWaiter::OwnRead(request, reply) => self.with_env(|coordinator, env| {
                     coordinator.handle(request, Event::Fetched { from: OWN, reply }, env);
                 }),
+                SyncWaiter::Insert { to: OWN, request, reply } => self.with_env(|coordinator, env| {
+                    coordinator.handle(request, Event::Insert { from: OWN, reply }, env);
+                }),
+                SyncWaiter::Insert { to, request, reply } => {
+                    self.with_env(|_, env| insert::replica::send(to, request, reply, env))
+                }
                 SyncWaiter::KeyPage { to: OWN, request, page } => self.with_env(|coordinator, env| {
                     coordinator.handle(request, Event::KeysListed { from: OWN, page }, env);
                 }),

@@ -7,6 +7,7 @@ use crate::protocol::id::SessionId;
 use crate::protocol::output::{Destination, Output};
 use crate::protocol::ring::view::SlotDigest;
 use crate::protocol::storage::op::{KeyRange, Ticket};
+use crate::protocol::wire::client::Request;
 use crate::protocol::wire::peer::PeerRefusal;
 
 fn page(keys: &[(&'static str, KeyState)], through: Option<&'static str>) -> KeyPage {
@@ -47,7 +48,7 @@ fn ask() -> ListKeys {
 fn start(harness: &mut Harness) -> Vec<Output> {
     let origin = Origin::Client { session: SessionId(1), id: 1 };
     harness.with_env(|coordinator, env| {
-        coordinator.start_listing(origin, ask(), Duration::from_secs(5), env);
+        coordinator.start_on_all_slots(origin, Request::ListKeys(ask()), Duration::from_secs(5), env);
     })
 }
 

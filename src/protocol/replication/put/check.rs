@@ -20,15 +20,7 @@ pub(in crate::protocol::replication) fn check(
     env: &ReplicationEnv<'_>,
 ) -> Result<VersionVector, (Outcome, Problem)> {
     let refused = |problem| (Outcome::NotApplied, problem);
-    check_key(&write.key, env.limits.key_bytes_max).map_err(refused)?;
-    if let Some(value) = write.value.as_ref().filter(|value| value.len() > env.limits.value_bytes_max) {
-        let message = format!(
-            "the value has {} bytes; at most {} are allowed",
-            value.len(),
-            env.limits.value_bytes_max
-        );
-        return Err(refused(Problem::new(Code::ValueTooLarge, message)));
-    }
+    check_size(write, env).map_err(refused)?;
     if write.adds.is_some() && (write.value.is_some() || write.context.is_some() || write.ttl.is_some()) {
         let message = "an addition has no value and no context, and a counter cannot expire";
         return Err(refused(Problem::new(Code::BadRequest, message)));
@@ -54,6 +46,23 @@ pub(in crate::protocol::replication) fn check(
         return Err(refused(env.unavailable(slot.read_set(), quorum.required())));
     }
     Ok(context)
+}
+
+/// Refuses a key or a value beyond the limits.
+pub(in crate::protocol::replication) fn check_size(
+    write: &Write,
+    env: &ReplicationEnv<'_>,
+) -> Result<(), Problem> {
+    check_key(&write.key, env.limits.key_bytes_max)?;
+    if let Some(value) = write.value.as_ref().filter(|value| value.len() > env.limits.value_bytes_max) {
+        let message = format!(
+            "the value has {} bytes; at most {} are allowed",
+            value.len(),
+            env.limits.value_bytes_max
+        );
+        return Err(Problem::new(Code::ValueTooLarge, message));
+    }
+    Ok(())
 }
 
 /// Whether a hint counts as an acknowledgement of the owner that it is kept for.

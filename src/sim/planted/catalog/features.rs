@@ -1,10 +1,12 @@
-//! Planted bugs of key listings, of values that expire, of counters, of registers, of watches, and of digest reads.
+//! Planted bugs of key listings, of values that expire, of counters, of registers, of watches, of digest reads, and of inserts.
 
 use super::{Entry, OWN};
-use crate::check::invariants::Invariant::{Counters, Expiry, ListedKeys, Registers, RegularReads, Watches};
+use crate::check::invariants::Invariant::{
+    Counters, Expiry, HonestAnswers, Inserts, ListedKeys, Registers, RegularReads, Watches,
+};
 use crate::sim::planted::{Planted, profiles};
 
-/// Planted bugs of key listings, of values that expire, of counters, of registers, of watches, and of digest reads.
+/// Planted bugs of key listings, of values that expire, of counters, of registers, of watches, of digest reads, and of inserts.
 pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::ListingOfOneOwner,
@@ -184,6 +186,24 @@ pub(super) const FEATURES: &[Entry] = &[
         seen_in: OWN,
         profile: profiles::CONFLICTS,
         checkers: &[RegularReads],
+        budget: 50,
+    },
+    Entry {
+        bug: Planted::InsertAsksOneOwner,
+        number: "own 58",
+        name: "an insert takes a key for new that only its coordinator lacks",
+        seen_in: OWN,
+        profile: profiles::INSERTS,
+        checkers: &[Inserts],
+        budget: 50,
+    },
+    Entry {
+        bug: Planted::InsertCountsRefusals,
+        number: "own 59",
+        name: "the reply to an insert counts for the records that it refuses",
+        seen_in: OWN,
+        profile: profiles::INSERTS_ON_FULL_DISKS,
+        checkers: &[HonestAnswers],
         budget: 50,
     },
 ];

@@ -1,5 +1,5 @@
-//! Profiles with a client that lists keys all the time, writes values which expire, or adds to counters, and with clients
-//! that write registers on conditions.
+//! Profiles with a client that lists keys all the time, writes values which expire, adds to counters, or sends bulk inserts,
+//! and with clients that write registers on conditions.
 
 use std::time::Duration;
 
@@ -156,4 +156,27 @@ pub(in super::super) const REGISTERS_WITH_RETRIES: Profile = Profile {
         swarm.client_loss_per_mille = 300;
     },
     ..YOUNG_REGISTERS
+};
+
+/// Coordinators that have missed writes.
+pub(in super::super) const INSERTS: Profile = Profile {
+    description: "3 nodes; bulk inserts; a fifth of the messages lost",
+    nodes: Some(3),
+    keys: Some(400),
+    faults: |swarm| {
+        *swarm = Swarm::calm();
+        swarm.conditions.loss_per_mille = 200;
+    },
+    clients: |clients| {
+        calm(clients);
+        clients.inserter = PROBE;
+    },
+    ..SWARM
+};
+
+/// Owners that refuse the records of an insert.
+pub(in super::super) const INSERTS_ON_FULL_DISKS: Profile = Profile {
+    description: "3 nodes; bulk inserts; disks that are full",
+    faults: |swarm| *swarm = single_faults(&[FaultKind::FullDisk], 2_000, 3_000),
+    ..INSERTS
 };

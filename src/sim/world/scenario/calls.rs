@@ -95,6 +95,10 @@ impl World {
                 write.operation = OperationId { started: client_times[host], nonce };
             }
         }
+        if let Request::Insert(insert) = &mut call.request {
+            insert.operation = OperationId { started: client_times[host], nonce };
+            call.next_at = Moment::NEVER;
+        }
         calls.numbers += 1;
         let (id, request) = (calls.numbers, call.request.clone());
         call.awaited.insert(id);
@@ -130,7 +134,8 @@ impl World {
                 return;
             }
         };
-        let may_pass = problem.as_ref().is_none_or(|problem| may_pass(problem.code));
+        let may_pass = !matches!(call.request, Request::Insert(_))
+            && problem.as_ref().is_none_or(|problem| may_pass(problem.code));
         call.partial_answer.problem = problem.or(call.partial_answer.problem.take());
         call.failures += 1;
         let pause = RETRY_PAUSES.0.saturating_mul(1 << call.failures.min(10)).min(RETRY_PAUSES.1);
@@ -150,7 +155,7 @@ impl World {
         let silent = || Problem::new(Code::Timeout, "no answer in time");
         let problem = call.partial_answer.problem.clone().unwrap_or_else(silent);
         let answer = match &call.request {
-            Request::Write(_) if call.in_doubt || !call.awaited.is_empty() => {
+            Request::Write(_) | Request::Insert(_) if call.in_doubt || !call.awaited.is_empty() => {
                 Answer::Written(WriteAnswer { problem: Some(problem), ..call.partial_answer })
             }
             _ => Answer::Refused(problem),

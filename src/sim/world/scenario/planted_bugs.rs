@@ -40,6 +40,7 @@ const RULES: &[(&str, Planted)] = &[
     ("counter", Planted::OneSubtotalForAll),
     ("expiry", Planted::ExpiriesNotMerged),
     ("digest_read", Planted::AnyRecordIsEqual),
+    ("bulk_insert", Planted::InsertAsksOneOwner),
     ("split_brain", Planted::LaterClockWins),
 ];
 

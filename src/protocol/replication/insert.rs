@@ -1,0 +1,289 @@
+//! A [bulk insert](crate::protocol::wire::insert) at its coordinator: a Request Batch (*Patterns of Distributed Systems*) all the
+//! way to the other owners.
+//!
+//! ```text
+//! Probing ─────────────▶ Applying ─────────▶ Replicating ──▶ answered
+//!   until a majority       the own disk        until W owners
+//!   lacks each key, or     writes the keys     have each record
+//!   some owner has it      that are new        on disk
+//! ```
+//!
+//! This is the quick way for healthy clusters only. It forwards nothing, sends nothing twice, makes no hints, and ends at a change
+//! of the ring. The client puts what it leaves.
+
+use std::collections::BTreeMap;
+
+use super::coordinator::{Event, Operation, Progress};
+use super::env::{Origin, ReplicationEnv};
+use super::quorum::{Quorum, QuorumStatus};
+use super::{put, receiver};
+use crate::protocol::causality::{Applied, Dot, VersionVector};
+use crate::protocol::id::{NodeId, ReapEpoch, RequestId};
+#[cfg(test)]
+use crate::protocol::planted::{self, Planted};
+use crate::protocol::ring::slot::Slot;
+use crate::protocol::time::Moment;
+use crate::protocol::wire::client::{Answer, Code, Level, Problem, Write};
+use crate::protocol::wire::insert::{
+    INSERT_ENTRIES_MAX, Insert, InsertMessage, InsertReply, Inserted, InsertedRecord, Insertion,
+};
+use crate::protocol::wire::peer::PeerMessage;
+
+pub mod replica;
+
+/// See the [module](self).
+#[derive(Debug)]
+pub(super) struct BulkInsert {
+    request: RequestId,
+    origin: Origin,
+    deadline: Moment,
+    /// The answer, if it were given now.
+    outcomes: Vec<Insertion>,
+    /// The entries that take part in the present state.
+    entries: Vec<Entry>,
+    /// For each owner that was asked and has not replied, the places in `entries` of the keys in its question.
+    asked: BTreeMap<NodeId, Vec<usize>>,
+    state: State,
+    /// Changes that the own disk has made, and that are not known to be in the synced log.
+    unlogged: usize,
+}
+
+#[derive(Debug)]
+struct Entry {
+    /// In the request.
+    place: usize,
+    slot: Slot,
+    write: Write,
+    /// Of the probe at first, then of the write.
+    quorum: Quorum,
+    /// Once it is issued.
+    dot: Option<Dot>,
+    /// Whether it has dropped out.
+    is_dropped: bool,
+}
+
+#[derive(Debug)]
+enum State {
+    Probing,
+    /// The disk replies in the order of the entries.
+    Applying {
+        applied: usize,
+        records: BTreeMap<NodeId, Vec<InsertedRecord>>,
+    },
+    Replicating,
+}
+
+/// Refuses a request that is invalid as a whole.
+pub(super) fn check(insert: &Insert, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
+    let count = insert.entries.len();
+    if count > INSERT_ENTRIES_MAX {
+        let message = format!("the request has {count} entries; at most {INSERT_ENTRIES_MAX} are allowed");
+        return Err(Problem::new(Code::BadRequest, message));
+    }
+    receiver::check_start(insert.operation, env.node.node_time())
+}
+
+impl BulkInsert {
+    /// Starts an insert. Answers at once and returns `None` if it can write no entry.
+    pub(super) fn start(
+        request: RequestId,
+        origin: Origin,
+        Insert { entries, operation, w }: Insert,
+        deadline: Moment,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Option<BulkInsert> {
+        let outcomes = vec![Insertion::NotApplied; entries.len()];
+        let mut admitted = Vec::with_capacity(entries.len());
+        admitted.extend(entries.into_iter().enumerate().filter_map(|(place, (key, value))| {
+            let (value, context, ttl, adds, condition) = (Some(value), None, None, None, None);
+            let write =
+                Write { key, value, context, operation, attempt: 1, w, sloppy: false, ttl, adds, condition };
+            Entry::admit(place, write, env)
+        }));
+        let (entries, asked, state) = (admitted, BTreeMap::new(), State::Probing);
+        let mut insert =
+            BulkInsert { request, origin, deadline, outcomes, entries, asked, state, unlogged: 0 };
+        insert.probe(env);
+        (insert.advance(env) == Progress::Pending).then_some(insert)
+    }
+
+    /// Asks all owners, so that a slow one needs no second round.
+    fn probe(&mut self, env: &mut ReplicationEnv<'_>) {
+        for (place, entry) in self.entries.iter().enumerate() {
+            entry.quorum.members().for_each(|owner| self.asked.entry(owner).or_default().push(place));
+        }
+        for (&owner, places) in &self.asked {
+            let entries = places.iter().map(|place| &self.entries[*place]);
+            let keys =
+                entries.map(|entry| (env.node.slots.view.slot(entry.slot).digest, entry.write.key.clone()));
+            let (request, keys) = (self.request, keys.collect());
+            if owner == env.node.id {
+                replica::on_probe(owner, request, keys, env);
+            } else {
+                env.node.send(owner, PeerMessage::Insert(InsertMessage::Probe { request, keys }));
+            }
+        }
+    }
+
+    /// Has the own disk write the keys that a majority lacks.
+    fn apply(&mut self, env: &mut ReplicationEnv<'_>) {
+        self.entries.retain_mut(|entry| {
+            if !entry.is_dropped && entry.quorum.status() == QuorumStatus::Reached {
+                let (context, epoch) = (VersionVector::new(), ReapEpoch::default());
+                entry.dot = put::issue(self.request, &entry.write, context, None, epoch, env).ok();
+            }
+            if entry.dot.is_some() {
+                self.outcomes[entry.place] = Insertion::Unknown;
+                entry.quorum = Quorum::of_writes(&env.node.slots.view.slot(entry.slot), entry.write.w);
+            }
+            entry.dot.is_some()
+        });
+        self.asked.clear();
+        self.state = State::Applying { applied: 0, records: BTreeMap::new() };
+    }
+
+    fn on_applied(&mut self, result: Applied, env: &mut ReplicationEnv<'_>) {
+        let State::Applying { applied, records } = &mut self.state else { return };
+        let Some(entry) = self.entries.get_mut(*applied) else { return };
+        self.unlogged += usize::from(!matches!(result, Applied::Refused(_)));
+        match result {
+            Applied::Changed { record, .. } if record.siblings().len() == 1 => {
+                let slots = &env.node.slots;
+                let (digest, epoch) = (slots.view.slot(entry.slot).digest, slots.read_epoch(entry.slot));
+                for owner in entry.quorum.members().filter(|owner| *owner != env.node.id) {
+                    let (key, record) = (entry.write.key.clone(), record.clone());
+                    records.entry(owner).or_default().push(InsertedRecord { digest, epoch, key, record });
+                    self.asked.entry(owner).or_default().push(*applied);
+                }
+            }
+            Applied::Refused(_) => {
+                (entry.is_dropped, self.outcomes[entry.place]) = (true, Insertion::NotApplied)
+            }
+            // Another write of the key came in between. The client resolves that; such records together might not fit into a frame.
+            _ => entry.is_dropped = true,
+        }
+        *applied += 1;
+    }
+
+    fn on_reply(&mut self, from: NodeId, reply: InsertReply, env: &mut ReplicationEnv<'_>) {
+        match (&self.state, reply) {
+            (State::Probing, InsertReply::Absent(is_absent)) => {
+                for (place, is_absent) in self.asked.remove(&from).into_iter().flatten().zip(is_absent) {
+                    self.entries[place].quorum.accept(from);
+                    self.entries[place].is_dropped |= !is_absent;
+                }
+            }
+            (State::Replicating, InsertReply::Stored(stored)) => {
+                for (place, stored) in self.asked.remove(&from).into_iter().flatten().zip(stored) {
+                    let Entry { quorum, dot, .. } = &mut self.entries[place];
+                    let is_proof = dot.is_some_and(|dot| env.dots.accepts_ack(dot, stored));
+                    #[cfg(test)]
+                    let is_proof = is_proof || planted::is(Planted::InsertCountsRefusals);
+                    if is_proof { quorum.accept(from) } else { quorum.decline(from) }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Goes on to the next state, as far as no entry is waited for.
+    fn advance(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
+        let is_decided = |entry: &Entry| entry.is_dropped || entry.quorum.status() != QuorumStatus::Pending;
+        if matches!(self.state, State::Probing)
+            && !self.asked.contains_key(&env.node.id)
+            && self.entries.iter().all(is_decided)
+        {
+            if env.node.now.monotonic >= self.deadline {
+                return self.answer(env);
+            }
+            self.apply(env);
+        }
+        if let State::Applying { applied, records } = &mut self.state
+            && *applied == self.entries.len()
+        {
+            // All dots were issued within one input, so they have one actor.
+            let actor =
+                self.entries.iter().find_map(|entry| entry.dot).map_or(env.node.actor, |dot| dot.actor);
+            for (owner, records) in std::mem::take(records) {
+                let message = InsertMessage::Replicate { request: self.request, actor, records };
+                env.node.send(owner, PeerMessage::Insert(message));
+            }
+            self.state = State::Replicating;
+        }
+        if matches!(self.state, State::Replicating) && self.unlogged == 0 {
+            self.entries.iter_mut().for_each(|entry| entry.quorum.accept(env.node.id));
+            if self.entries.iter().all(is_decided) {
+                return self.answer(env);
+            }
+        }
+        Progress::Pending
+    }
+
+    fn answer(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
+        for entry in &self.entries {
+            if let Some(dot) = entry.dot
+                && !entry.is_dropped
+                && entry.quorum.status() == QuorumStatus::Reached
+            {
+                self.outcomes[entry.place] = Insertion::Committed(dot);
+            }
+        }
+        let outcomes = std::mem::take(&mut self.outcomes);
+        env.answer(self.origin, Answer::Inserted(Inserted { outcomes }));
+        Progress::Done
+    }
+}
+
+impl Entry {
+    /// `None` unless the write is valid, this node can coordinate it, and all owners can be reached.
+    fn admit(place: usize, write: Write, env: &ReplicationEnv<'_>) -> Option<Entry> {
+        let slot = Slot::of_key(&write.key);
+        let view = env.node.slots.view.slot(slot);
+        let is_admitted = view.is_owner(env.node.id)
+            && !env.node.slots.gained.contains(slot)
+            && !env.is_clock_off()
+            && view.read_set().iter().all(|owner| env.node.can_reach(*owner))
+            && put::check_size(&write, env).is_ok();
+        let quorum = Quorum::of_reads(&view, Level::Majority);
+        #[cfg(test)]
+        let quorum = if planted::is(Planted::InsertAsksOneOwner) {
+            Quorum::of_reads(&view, Level::One)
+        } else {
+            quorum
+        };
+        is_admitted.then_some(Entry { place, slot, write, quorum, dot: None, is_dropped: false })
+    }
+}
+
+impl Operation for BulkInsert {
+    fn handle(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> Progress {
+        match event {
+            Event::Insert { from, reply } => self.on_reply(from, reply, env),
+            Event::Applied(applied) => self.on_applied(applied, env),
+            Event::Logged => self.unlogged -= 1,
+            Event::Refused { from, .. } => {
+                let places = self.asked.get(&from).into_iter().flatten();
+                places.for_each(|place| self.entries[*place].quorum.decline(from));
+            }
+            Event::Deadline => {
+                let own = env.node.id;
+                self.asked
+                    .keys()
+                    .filter(|owner| **owner != own)
+                    .for_each(|owner| env.report_unresponsive(*owner));
+                return self.answer(env);
+            }
+            // Quorums that are complete were so under one digest.
+            Event::RingChanged { .. } => return self.answer(env),
+            _ => {}
+        }
+        self.advance(env)
+    }
+
+    fn due(&self) -> Moment {
+        self.deadline
+    }
+}
+
+#[cfg(test)]
+mod tests;
