@@ -21,18 +21,22 @@ const DEADLINE: Duration = Duration::from_secs(2);
 
 impl Client {
     /// Writes those of these distinct keys that have no record yet, with one request to each of a few owners. Returns the
-    /// outcomes in the order of the entries, which have to fit into one request.
-    pub(crate) async fn insert(&self, entries: &[(Bytes, Bytes)], w: Level) -> Vec<Insertion> {
+    /// outcomes in the order of the entries, which have to fit into one request, and the operation for a put that
+    /// [repeats](super::Put::repeating) one.
+    pub(crate) async fn insert(&self, entries: &[(Bytes, Bytes)], w: Level) -> (Vec<Insertion>, OperationId) {
+        let nonce = self.cluster.with_rng(|rng| rng.bits());
+        let operation = OperationId { started: self.cluster.view().time_at(clock::now()), nonce };
         let groups = group_by_owner(&self.cluster, entries);
         let requests = groups.iter().map(|(node, places)| {
-            run(&self.cluster, *node, places.iter().map(|place| entries[*place].clone()).collect(), w)
+            let entries = places.iter().map(|place| entries[*place].clone()).collect();
+            run(&self.cluster, *node, Insert { entries, operation, w })
         });
         let answers = batch::run(Vec::from_iter(requests)).await;
         let mut outcomes = vec![Insertion::NotApplied; entries.len()];
         for (place, outcome) in groups.into_iter().flat_map(|(_, places)| places).zip(answers.concat()) {
             outcomes[place] = outcome;
         }
-        outcomes
+        (outcomes, operation)
     }
 }
 
@@ -56,11 +60,10 @@ fn group_by_owner(cluster: &Cluster, entries: &[(Bytes, Bytes)]) -> Vec<(NodeId,
 }
 
 /// Makes the only attempt.
-async fn run(cluster: &Arc<Cluster>, node: NodeId, entries: Vec<(Bytes, Bytes)>, w: Level) -> Vec<Insertion> {
-    let (count, nonce) = (entries.len(), cluster.with_rng(|rng| rng.bits()));
-    let operation = OperationId { started: cluster.view().time_at(clock::now()), nonce };
+async fn run(cluster: &Arc<Cluster>, node: NodeId, insert: Insert) -> Vec<Insertion> {
+    let count = insert.entries.len();
     let options = CommonOptions { deadline: DEADLINE, attempts: 1, wait_for_owners: Duration::MAX };
-    match operation::run(cluster, Target::Node(node), options, None, Insert { entries, operation, w }).await {
+    match operation::run(cluster, Target::Node(node), options, None, insert).await {
         Ok(success) => success.value,
         Err(failure) if failure.outcome == OperationOutcome::NotApplied => vec![Insertion::NotApplied; count],
         Err(_) => vec![Insertion::Unknown; count],

@@ -49,6 +49,8 @@ pub struct Put {
     /// Refuse the write if there is no context: nodes take a delete without one for "delete every current value".
     requires_context: bool,
     expiry: Option<Expiry>,
+    /// The operation whose first attempt was made in another way.
+    repeats: Option<OperationId>,
     options: WriteOptions,
 }
 
@@ -81,13 +83,30 @@ impl Put {
         context: Option<ContextToken>,
     ) -> Put {
         let options = WriteOptions::new(&cluster.options.deadlines);
-        let (adds, condition, expiry) = (None, None, None);
-        Put { cluster, key, value, adds, context, condition, requires_context: false, expiry, options }
+        let (adds, condition, expiry, repeats) = (None, None, None, None);
+        Put {
+            cluster,
+            key,
+            value,
+            adds,
+            context,
+            condition,
+            requires_context: false,
+            expiry,
+            repeats,
+            options,
+        }
     }
 
     /// Adds a number. Additions do not exclude each other, so hints count from the start.
     pub(super) fn adding(cluster: Arc<Cluster>, key: Bytes, number: i64) -> Put {
         Put { adds: Some(number), ..Put::new(cluster, key, None, None).sloppy() }
+    }
+
+    /// Makes the write a further attempt of a bulk insert of the same value. If that was applied, the context has no effect.
+    #[cfg(feature = "cli")]
+    pub(crate) fn repeating(self, operation: OperationId) -> Put {
+        Put { repeats: Some(operation), ..self }
     }
 
     /// Makes the write depend on this.
@@ -219,6 +238,7 @@ impl Put {
             if !is_too_old || self.options.common.deadline.is_zero() {
                 return result;
             }
+            self.repeats = None;
             // The time that operations carry may be late.
             self.cluster.request_refresh();
             Timer::after(BEGIN_ANEW_AFTER).await;
@@ -227,7 +247,8 @@ impl Put {
 
     /// Runs all attempts of one operation.
     async fn run_operation(self) -> Result<(Bytes, Success<Written>), FailedWrite> {
-        let Put { cluster, key, value, adds, context, condition, requires_context, expiry, options } = self;
+        let Put { cluster, key, value, adds, context, condition, requires_context, expiry, repeats, options } =
+            self;
         let mut reported = ReportedCopies::default();
         if requires_context && context.is_none() {
             let problem =
@@ -238,7 +259,7 @@ impl Put {
         }
         let started = clock::now();
         let nonce = cluster.with_rng(|rng| rng.bits());
-        let operation = OperationId { started: cluster.view().time_at(started), nonce };
+        let operation = repeats.unwrap_or(OperationId { started: cluster.view().time_at(started), nonce });
         let ttl = expiry.map(|expiry| expiry.ttl(operation.started));
         let WriteOptions { w, sloppy, .. } = options;
         let write = Write {
@@ -246,7 +267,7 @@ impl Put {
             value,
             context,
             operation,
-            attempt: 1,
+            attempt: 1 + u32::from(repeats.is_some()),
             w,
             sloppy,
             ttl,
@@ -340,7 +361,7 @@ impl Operation for WriteOperation<'_> {
     }
 
     fn request(&self, attempt: u32) -> Request {
-        Request::Write(Write { attempt, ..self.write.clone() })
+        Request::Write(Write { attempt: self.write.attempt - 1 + attempt, ..self.write.clone() })
     }
 
     fn interpret(&mut self, answer: Answer) -> Interpretation<Written> {

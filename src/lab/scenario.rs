@@ -229,7 +229,7 @@ async fn run(client: &Client, target_request: TargetRequest) -> Answer {
             }
         }
         TargetOperation::Insert { key, value, w } => {
-            Answer::Inserted(Inserted { outcomes: client.insert(&[(key, value)], w).await })
+            Answer::Inserted(Inserted { outcomes: client.insert(&[(key, value)], w).await.0 })
         }
         TargetOperation::Read { key, r, atomic } => {
             let get = client.get(&key).r(r).deadline(deadline);

@@ -238,7 +238,7 @@ impl Peers {
         if table.enqueue_or_dial(
             first,
             now,
-            // Messages that version 1 lacks are repeated anyway, and the version of the new link is not known yet.
+            // The version of the new link is not known yet. What version 1 lacks is repeated, or written in another way.
             (must_enqueue && message.since() == ProtocolVersion::V1)
                 .then(|| PendingMessage { to, message: codec::encode(message) }),
         ) {

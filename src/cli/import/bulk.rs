@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use async_std::channel::{Receiver, Sender};
 
-use super::load::{Event, Job, Loaded};
+use super::load::{Doubt, Event, Job, Loaded};
 use super::queue::JobQueue;
 use crate::client::Client;
 use crate::protocol::wire::client::Level;
@@ -78,7 +78,7 @@ impl BulkWorker {
     async fn insert(&self, batch: Vec<Job>) {
         let begun = Instant::now();
         let entries = Vec::from_iter(batch.iter().map(|job| (job.pair.key.clone(), job.pair.value.clone())));
-        let outcomes = self.client.insert(&entries, self.w).await;
+        let (outcomes, operation) = self.client.insert(&entries, self.w).await;
         if !outcomes.iter().any(|outcome| matches!(outcome, Insertion::Committed(_))) {
             self.skips.store(BATCHES_SKIPPED, Ordering::Relaxed);
         }
@@ -89,7 +89,8 @@ impl BulkWorker {
                 queue.finish(&job).into_iter().for_each(|next| self.pass_on(next));
                 finished.push(job.finished(begun, at, Ok(Loaded::Written)));
             } else {
-                self.pass_on(Job { is_in_doubt: outcome == Insertion::Unknown, ..job });
+                let doubt = (outcome == Insertion::Unknown).then_some(Doubt::Insert(operation));
+                self.pass_on(Job { doubt, ..job });
             }
         }
         drop(queue);

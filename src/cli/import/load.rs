@@ -9,6 +9,7 @@ use async_std::channel::{Receiver, Sender};
 use super::parse::KeyValue;
 use super::queue::JobQueue;
 use crate::client::{Client, ReadError, WriteError};
+use crate::protocol::causality::OperationId;
 use crate::protocol::ring::slot::key_hash;
 use crate::protocol::wire::client::{Code, Level};
 
@@ -20,8 +21,19 @@ pub(super) struct Job {
     /// The position in the decoded text where the record begins; the
     /// [`LowWaterMark`](super::low_water_mark::LowWaterMark) identifies the record by it.
     pub(super) position: u64,
-    /// Whether a write of it has ended with an unknown outcome.
-    pub(super) is_in_doubt: bool,
+    pub(super) doubt: Option<Doubt>,
+}
+
+/// What an earlier write of a record has left open.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Doubt {
+    /// A bulk insert had an unknown outcome. It is repeated as the same operation: otherwise a copy that turns up later would be a
+    /// sibling of the key's next value.
+    Insert(OperationId),
+    /// That repetition is committed. It has replaced no other value if it found the insert applied.
+    Siblings,
+    /// A put had an unknown outcome, so the value may be on too few owners.
+    Put,
 }
 
 impl Job {
@@ -188,7 +200,8 @@ impl Worker {
                 return Err(NotLoaded::Stopped);
             }
             let why = match self.try_load(job).await {
-                Ok(loaded) => return Ok(loaded),
+                Ok(Some(loaded)) => return Ok(loaded),
+                Ok(None) => continue,
                 Err((code, message)) if is_final(code) => return Err(NotLoaded::Refused(message)),
                 Err((_, message)) => message,
             };
@@ -204,34 +217,42 @@ impl Worker {
         }
     }
 
-    async fn try_load(&self, Job { pair, is_in_doubt, .. }: &mut Job) -> Result<Loaded, (Code, String)> {
+    /// `None` if the key has to be read once more.
+    async fn try_load(&self, Job { pair, doubt, .. }: &mut Job) -> Result<Option<Loaded>, (Code, String)> {
         if pair.expires.is_some_and(|moment| moment <= SystemTime::now()) {
-            return Ok(Loaded::Expired);
+            return Ok(Some(Loaded::Expired));
         }
         let reading = self.client.get(&pair.key).await.map_err(|error| {
             let (ReadError::Unavailable(problem) | ReadError::Refused(problem)) = error;
             (problem.code, problem.message)
         })?;
         // If the key has a concurrent deletion beside this value, the record is written again: a client that merges the
-        // siblings could decide for the deletion. And what a write in doubt has left may be on too few owners.
-        let only_this = [pair.value.clone()] == reading.values();
-        if only_this
-            && !*is_in_doubt
+        // siblings could decide for the deletion.
+        let is_there = [pair.value.clone()] == reading.values()
             && reading.expires() == pair.expires
-            && reading.siblings().iter().all(|sibling| sibling.value.is_some())
-        {
-            return Ok(Loaded::Unchanged);
+            && reading.siblings().iter().all(|sibling| sibling.value.is_some());
+        let mut put = self.client.put_with(reading.context(), pair.value.clone()).w(self.w);
+        match *doubt {
+            None if is_there => return Ok(Some(Loaded::Unchanged)),
+            Some(Doubt::Siblings) if is_there => return Ok(Some(Loaded::Written)),
+            Some(Doubt::Insert(operation)) => put = put.repeating(operation),
+            _ => {}
         }
-        let context = reading.into_context();
-        let mut put = self.client.put_with(&context, pair.value.clone()).w(self.w);
         if let Some(moment) = pair.expires {
             put = put.expires_at(moment);
         }
+        let is_repetition = matches!(doubt, Some(Doubt::Insert(_)));
         match put.await {
-            Ok(_) => Ok(Loaded::Written),
+            Ok(_) if is_repetition => {
+                *doubt = Some(Doubt::Siblings);
+                Ok(None)
+            }
+            Ok(_) => Ok(Some(Loaded::Written)),
             Err(WriteError::NotApplied { problem }) => Err((problem.code, problem.message)),
             Err(WriteError::Unknown(unknown)) => {
-                *is_in_doubt = true;
+                if !is_repetition || unknown.problem.code == Code::OperationExpired {
+                    *doubt = Some(Doubt::Put);
+                }
                 Err((unknown.problem.code, unknown.problem.message))
             }
         }

@@ -318,9 +318,7 @@ impl Import {
                 self.mark.hold(position);
             }
             match item.result {
-                Ok(pair) => {
-                    self.queue_job(queue, Job { pair, line: item.line, position, is_in_doubt: false })
-                }
+                Ok(pair) => self.queue_job(queue, Job { pair, line: item.line, position, doubt: None }),
                 Err(malformed) => {
                     self.mark.fail(position);
                     self.report.report_malformed(&malformed);

@@ -105,7 +105,7 @@ mod tests {
             pair: KeyValue { key: key.into(), value: vec![0; bytes].into(), expires: None },
             line,
             position: line,
-            is_in_doubt: false,
+            doubt: None,
         }
     }
 

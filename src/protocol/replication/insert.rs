@@ -261,9 +261,10 @@ impl Operation for BulkInsert {
             Event::Insert { from, reply } => self.on_reply(from, reply, env),
             Event::Applied(applied) => self.on_applied(applied, env),
             Event::Logged => self.unlogged -= 1,
-            Event::Refused { from, .. } => {
-                let places = self.asked.get(&from).into_iter().flatten();
-                places.for_each(|place| self.entries[*place].quorum.decline(from));
+            // While the own disk applies, no question is open.
+            Event::Refused { from, .. } if !matches!(self.state, State::Applying { .. }) => {
+                let places = self.asked.remove(&from).into_iter().flatten();
+                places.for_each(|place| self.entries[place].quorum.decline(from));
             }
             Event::Deadline => {
                 let own = env.node.id;

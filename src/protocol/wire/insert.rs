@@ -24,7 +24,8 @@ use crate::protocol::time::Timestamp;
 /// The most entries of one request.
 pub const INSERT_ENTRIES_MAX: usize = 1_024;
 
-/// Asks a node to write those keys that are new. It is never repeated: what it leaves is written by ordinary puts.
+/// Asks a node to write those keys that are new. It is never repeated: what it leaves is written by ordinary puts. After an
+/// unknown outcome that put is a further attempt of the same operation, so that a copy which turns up later is no new sibling.
 ///
 /// For each key it does what a majority read and a put without a context do. So it is no test-and-set: a concurrent write of
 /// the key becomes a sibling.

@@ -1,6 +1,8 @@
 use bytes::Bytes;
 
-use super::super::harness::{B, C, Harness, OTHER, OWN, STRANGER, TIMEOUT, key, operation, written};
+use super::super::harness::{
+    B, C, Harness, OTHER, OWN, STRANGER, TIMEOUT, key, operation, put, written, written_answer,
+};
 use super::*;
 use crate::protocol::causality::Refusal;
 use crate::protocol::id::SessionId;
@@ -8,6 +10,7 @@ use crate::protocol::output::{Destination, Output};
 use crate::protocol::ring::view::SlotDigest;
 use crate::protocol::time::Timestamp;
 use crate::protocol::wire::client::Request;
+use crate::protocol::wire::peer::PeerRefusal;
 
 fn start(harness: &mut Harness, keys: &[&'static str], w: Level) -> Vec<Output> {
     let entries = keys.iter().map(|key| (Bytes::from(*key), Bytes::from("v"))).collect();
@@ -130,6 +133,23 @@ fn key_that_is_written_meanwhile_or_named_twice_is_left_to_the_client() {
     harness.records.insert("raced".into(), written(5, Some("other")));
     assert_eq!(replicated(&reply(&mut harness, B, InsertReply::Absent(vec![true; 3]))), [(B, 1), (C, 1)]);
     assert_eq!(outcomes(&harness.sync_disk()), "c??");
+}
+
+#[test]
+fn put_that_repeats_an_unknown_insert_takes_its_dot() {
+    let mut harness = Harness::new();
+    let dot = harness.dot();
+    start(&mut harness, &["starling"], Level::Majority);
+    reply(&mut harness, B, InsertReply::Absent(vec![true]));
+    harness.sync_disk();
+    assert_eq!(harness.refused_by(B, PeerRefusal::Overloaded), []);
+    assert_eq!(outcomes(&harness.wait_for(TIMEOUT)), "?");
+    assert_eq!(harness.unresponsive, [C]);
+    harness.send_request(Request::Write(Write { attempt: 2, ..put("v") }));
+    harness.run_disk();
+    harness.fetched_from(B, None);
+    harness.run_disk();
+    assert_eq!(written_answer(&harness.stored_by(B, dot.at)).dot, Some(dot));
 }
 
 #[test]
