@@ -4,16 +4,18 @@ use std::time::{Duration, Instant};
 
 use crate::protocol::storage::op::Lsn;
 
-/// A checkpoint is due when nothing was logged for this long. Under load it would take the CPU of seconds of writes, to save a
-/// start less than that; now no write waits for it.
+/// A checkpoint is due when no record was read or written for this long, and the last one is as old. Under load it would
+/// take the CPU of seconds of requests, to save a start less than that; now nobody waits for it.
 pub(super) const QUIET_SPAN: Duration = Duration::from_secs(30);
 
 /// The state of the checkpoints of one disk.
 pub(super) struct CheckpointSchedule {
     /// Bytes written to the log since the last checkpoint began.
     pub(super) logged_bytes: u64,
-    /// When a group was last written.
-    pub(super) logged_at: Instant,
+    /// When a record was last read or written.
+    pub(super) used_at: Instant,
+    /// Whether one was since `used_at` was set, which happens once for a batch.
+    pub(super) is_used: bool,
     /// When the last checkpoint began.
     pub(super) last: Instant,
     /// The position of the last checkpoint's log entry.
@@ -33,7 +35,8 @@ impl CheckpointSchedule {
     pub(super) fn new(now: Instant, entry: Lsn, after_replay: bool) -> CheckpointSchedule {
         CheckpointSchedule {
             logged_bytes: 0,
-            logged_at: now,
+            used_at: now,
+            is_used: false,
             last: now,
             entry,
             wanted: None,

@@ -22,6 +22,9 @@ impl Disk {
     /// The next job of the idle feeder: feeding and maintenance in turn, and a checkpoint when the store has all that it
     /// has to contain.
     pub(super) fn next_feeder_job(&mut self) -> Option<FeederJob> {
+        if std::mem::take(&mut self.checkpoints.is_used) {
+            self.checkpoints.used_at = Instant::now();
+        }
         if self.is_checkpoint_due() {
             let last = self.engine.last();
             if self.engine.fed_through() >= *self.checkpoints.wanted.get_or_insert(last) {
@@ -62,7 +65,7 @@ impl Disk {
                 || checkpoints.logged_bytes >= self.space.deferred_bytes_max(&self.options)
                 || checkpoints.logged_bytes >= FLUSH_CHECKPOINT_BYTES && self.is_memtable_full()
                 || checkpoints.last.elapsed() >= self.options.checkpoint_interval
-                || checkpoints.logged_at.elapsed() >= QUIET_SPAN
+                || checkpoints.used_at.max(checkpoints.last).elapsed() >= QUIET_SPAN
                 || checkpoints.after_replay && self.engine.is_replayed())
     }
 

@@ -234,6 +234,7 @@ impl Disk {
         }
         self.directory.raise_format(request.format()).map_err(|error| self.poison(error.to_string()))?;
         let slot_of_key = request.slot_and_key().map(|(slot, _)| slot);
+        self.checkpoints.is_used |= slot_of_key.is_some() || matches!(request, DiskRequest::Compare { .. });
         self.engine.submit(ticket, request, replies).map_err(|StoreError(reason)| self.poison(reason))?;
         if let Some(reply) = replies.last_mut() {
             self.suspect_slots.check_reply(slot_of_key, reply);
@@ -291,8 +292,7 @@ impl Disk {
     pub fn dispatch_jobs(&mut self) {
         if let Some(group) = self.engine.take_group() {
             self.checkpoints.logged_bytes += group.len() as u64;
-            self.checkpoints.logged_at = Instant::now();
-            self.writer_busy_since = Some(self.checkpoints.logged_at);
+            self.writer_busy_since = Some(Instant::now());
             self.writer.send(WriterJob::Write(group));
         }
         if self.feeder_busy_since.is_none() {

@@ -11,8 +11,8 @@ pub struct DiskOptions {
     pub segment_bytes: u64,
     /// Bytes of log after which a checkpoint is made. Default 1 GiB. Limits the time of a replay.
     pub checkpoint_bytes: u64,
-    /// Time after which a checkpoint is made if there are new entries. Default 5 minutes. A node also makes one when nothing
-    /// was logged for 30 s.
+    /// Time after which a checkpoint is made if there are new entries. Default 5 minutes. A node also makes one when no record
+    /// was read or written for 30 s.
     pub checkpoint_interval: Duration,
     /// Memory of new records, in bytes, above which they are written to the store. Until then, or until a checkpoint is
     /// due, a record that is replaced again costs the store nothing. At most half of `backlog_bytes_max` and four

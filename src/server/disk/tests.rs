@@ -11,6 +11,7 @@ use crate::protocol::storage::store::contract::{put, record};
 use crate::protocol::storage::store::{Replacement, Store};
 
 mod blocks;
+mod checkpoints;
 mod compaction;
 mod large_records;
 mod suspect_slots;
@@ -211,26 +212,6 @@ fn updates_are_refused_while_the_backlog_exceeds_its_limit() {
     wait_until(&mut disk, |disk| !disk.is_saturated());
     let (_, applied) = update(&mut disk, key(99), put(100, Some(b"v")));
     assert!(matches!(applied, Applied::Changed { .. }));
-}
-
-#[test]
-fn a_record_that_is_replaced_in_memory_never_reaches_the_store() {
-    let folder = tempfile::tempdir().unwrap();
-    let options = DiskOptions { memtable_bytes: 1 << 20, ..small_options() };
-    let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
-    for number in 0..20 {
-        update(&mut disk, key(number % 2), put(number + 1, Some(b"v")));
-    }
-    let last = disk.engine.last();
-    wait_until(&mut disk, |disk| disk.durable() == last);
-    assert_eq!((disk.fed_through(), disk.engine.store().through().unwrap()), (Lsn(0), Lsn(0)));
-    assert!(disk.engine.unfed_bytes() < 20 * 200, "of 20 records, 2 are left: {}", disk.engine.unfed_bytes());
-    // Much log asks for a checkpoint, and that for all records.
-    disk.checkpoints.logged_bytes = disk.options.checkpoint_bytes;
-    wait_until(&mut disk, |disk| disk.checkpoints.entry > last);
-    assert_eq!((disk.engine.unfed_bytes(), disk.is_dirty()), (0, false));
-    assert!(disk.fed_through() >= last);
-    disk.close().unwrap();
 }
 
 #[test]
