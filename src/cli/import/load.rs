@@ -181,6 +181,7 @@ impl Worker {
             let result = self.load(&mut job, begun, &events).await;
             // Before the event, at which the reader looks for room.
             next = self.queue.lock().unwrap_or_else(PoisonError::into_inner).finish(&job);
+            // This drops the job: an idle worker must not hold on to a value.
             let finished = job.finished(begun, Instant::now(), result);
             if events.send(Event::Finished(vec![finished])).await.is_err() {
                 return;

@@ -1,9 +1,9 @@
 //! `starling import`: loads the records of a file into the cluster, many at once.
 //!
-//! Every key is read first: new ones in bulk by the nodes, others by the import. A record that the cluster already has is skipped; any other value is replaced, with the
-//! context of the read. So an import creates no concurrent values of its own, and a second import of the same file
-//! changes nothing: it can be repeated after any failure. `--resume` only saves the time to read again what was
-//! loaded.
+//! Every key is read first: new ones in bulk by the nodes, others by the import. A record that the cluster already
+//! has is skipped; any other value is replaced, with the context of the read. So an import creates no concurrent values
+//! of its own, and a second import of the same file changes nothing: it can be repeated after any failure. `--resume`
+//! only saves the time to read again what was loaded.
 //!
 //! The stages of an import: [`source`] opens, decompresses and decodes the file, [`window`] buffers its text,
 //! [`layout`] detects its format, [`records`] finds the records, [`parse`] parses them, [`queue`] hands them to the
