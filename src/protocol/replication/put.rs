@@ -101,7 +101,8 @@ impl Put {
             }
             let needs_read = write.attempt > 1 || (write.value.is_none() && write.context.is_none());
             if !needs_read {
-                return apply(request, &write, context, None, ReapEpoch::default(), env);
+                let issued = issue(request, &write, context, None, ReapEpoch::default(), env)?;
+                return Ok(State::Applying { issued });
             }
             match QuorumRead::start(request, &write.key, Level::Majority, env) {
                 Ok(read) => Ok(State::Reading { read: Box::new(read), context }),
@@ -158,9 +159,9 @@ impl Put {
         epoch: ReapEpoch,
         env: &mut ReplicationEnv<'_>,
     ) -> Progress {
-        match apply(self.request, &self.write, context, Some(base.unwrap_or_default()), epoch, env) {
-            Ok(state) => {
-                self.state = state;
+        match issue(self.request, &self.write, context, Some(base.unwrap_or_default()), epoch, env) {
+            Ok(issued) => {
+                self.state = State::Applying { issued };
                 Progress::Pending
             }
             Err((outcome, problem)) => {
@@ -537,17 +538,6 @@ impl Operation for Put {
         };
         due.min(self.deadline)
     }
-}
-
-fn apply(
-    request: RequestId,
-    write: &Write,
-    context: VersionVector,
-    base: Option<Record>,
-    epoch: ReapEpoch,
-    env: &mut ReplicationEnv<'_>,
-) -> Result<State, (Outcome, Problem)> {
-    issue(request, write, context, base, epoch, env).map(|issued| State::Applying { issued })
 }
 
 /// Issues a dot and sends the change to the own disk. Both happen within one input, so that the disk executes

@@ -1,6 +1,6 @@
 //! Additions to counters: what differs from other writes.
 
-use super::{Put, State, apply, uncommitted};
+use super::{Put, State, issue, uncommitted};
 use crate::protocol::causality::{Applied, Record, Refusal, VersionVector};
 use crate::protocol::disk_tracker::{DiskPurpose, Reply};
 use crate::protocol::id::{ReapEpoch, RequestId};
@@ -39,12 +39,10 @@ pub(super) fn start(
             Err(forgotten())
         }
         Memory::Nothing | Memory::Forgotten => {
-            let state = apply(request, write, VersionVector::new(), None, ReapEpoch::default(), env)?;
-            if let State::Applying { issued: dot } = state {
-                let execution = Execution { dot, digest, is_made: false };
-                env.additions.add(write.operation, Memory::Executed(execution), env.node.now.monotonic);
-            }
-            Ok(state)
+            let dot = issue(request, write, VersionVector::new(), None, ReapEpoch::default(), env)?;
+            let execution = Execution { dot, digest, is_made: false };
+            env.additions.add(write.operation, Memory::Executed(execution), env.node.now.monotonic);
+            Ok(State::Applying { issued: dot })
         }
     }
 }
