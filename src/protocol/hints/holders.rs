@@ -117,7 +117,7 @@ impl HintHolders {
         for member in view.members() {
             let is_owner = |slot| view.ring().owns(member, slot) && view.next_owners(slot).contains(&member);
             let not_owned: SlotSet = slots.iter().filter(|slot| !is_owner(*slot)).collect();
-            self.suspects.entry(member).or_default().extend(not_owned.iter());
+            self.suspects.entry(member).or_default().unite(&not_owned);
         }
         self.suspects.retain(|_, slots| !slots.is_empty());
         self.ignore_earlier_answers();

@@ -26,6 +26,7 @@ pub mod edit;
 pub mod entry;
 pub mod hash_range;
 pub mod member;
+mod owner_lists;
 pub mod owner_sets;
 pub mod placement;
 pub mod preference;

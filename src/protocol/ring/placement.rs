@@ -29,6 +29,7 @@ use ranking::Ranking;
 use share::{PlacementTargets, SHARE_BITS};
 
 use super::member::RingMember;
+use super::owner_lists::OwnerLists;
 use super::replicas::Replicas;
 use super::slot::{SLOTS, Slot};
 use crate::protocol::id::NodeId;
@@ -53,8 +54,7 @@ pub struct Ring {
     ranking: Ranking,
     caps: Vec<u32>,
     loads: Vec<u32>,
-    /// The owners of all slots in one piece: a lookup is one multiplication and one read.
-    owners: Vec<NodeId>,
+    pub(super) owners: OwnerLists,
 }
 
 impl Ring {
@@ -75,7 +75,8 @@ impl Ring {
         let ranking = Ranking::new(&seeds, &rate::rates(&seeds, &targets), &targets);
         let caps = caps(&targets, &seeds);
         let selection = selection::select(&ranking, &targets, &caps);
-        let owners = selection.owners.iter().map(|member| members[*member].node).collect();
+        let owners =
+            OwnerLists::new(&Vec::from_iter(selection.owners.iter().map(|member| members[*member].node)));
         Ring { replicas, members, by_node, targets, ranking, caps, loads: selection.loads, owners }
     }
 
@@ -87,9 +88,9 @@ impl Ring {
 
     /// The owners of a slot, min(N, members) of them; the first bids least and is the natural coordinator.
     #[must_use]
+    #[inline]
     pub fn owners(&self, slot: Slot) -> &[NodeId] {
-        let count = self.targets.owners;
-        &self.owners[slot.index() * count..][..count]
+        self.owners.of(slot)
     }
 
     /// The owners of the slot of a key.
@@ -100,6 +101,7 @@ impl Ring {
 
     /// True if the node owns the slot.
     #[must_use]
+    #[inline]
     pub fn owns(&self, node: NodeId, slot: Slot) -> bool {
         self.owners(slot).contains(&node)
     }

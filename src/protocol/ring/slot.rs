@@ -31,6 +31,7 @@ pub struct Slot(u16);
 
 impl Slot {
     /// The slot with this number, or an error for numbers from [`SLOTS`] on.
+    #[inline]
     pub fn new(index: u16) -> Result<Slot, NoSuchSlot> {
         if index < SLOTS { Ok(Slot(index)) } else { Err(NoSuchSlot(index)) }
     }
@@ -50,12 +51,14 @@ impl Slot {
 
     /// The number of the slot, below [`SLOTS`]; fit to index an array.
     #[must_use]
+    #[inline]
     pub fn index(self) -> usize {
         usize::from(self.0)
     }
 
     /// The number of the slot, below [`SLOTS`].
     #[must_use]
+    #[inline]
     pub fn get(self) -> u16 {
         self.0
     }

@@ -31,6 +31,7 @@ impl SlotSet {
     }
 
     /// Adds a slot. Returns whether it is new.
+    #[inline]
     pub fn insert(&mut self, slot: Slot) -> bool {
         let (word, bit) = place(slot);
         let is_new = self.words[word] & bit == 0;
@@ -40,6 +41,7 @@ impl SlotSet {
     }
 
     /// Removes a slot. Returns whether it was in the set.
+    #[inline]
     pub fn remove(&mut self, slot: Slot) -> bool {
         let (word, bit) = place(slot);
         let was_there = self.words[word] & bit != 0;
@@ -50,6 +52,7 @@ impl SlotSet {
 
     /// Whether the set contains the slot.
     #[must_use]
+    #[inline]
     pub fn contains(&self, slot: Slot) -> bool {
         let (word, bit) = place(slot);
         self.words[word] & bit != 0
@@ -141,6 +144,7 @@ fn bits(at: usize, word: u64) -> impl Iterator<Item = Slot> {
     words.filter_map(move |rest| Slot::new((at * 64) as u16 + rest.trailing_zeros() as u16).ok())
 }
 
+#[inline]
 fn place(slot: Slot) -> (usize, u64) {
     (slot.index() / 64, 1 << (slot.index() % 64))
 }

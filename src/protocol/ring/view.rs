@@ -48,6 +48,7 @@ struct RingState {
     change: Option<OwnerChange>,
     /// The bytes that each member contributes to slot digests.
     owner_bytes: BTreeMap<NodeId, OwnerBytes>,
+    /// For each distinct list of owners; in the joint stage of a change for each slot.
     digests: Vec<SlotDigest>,
     /// For each member the slots that it shares with each other one, computed on first use.
     shared_slots: BTreeMap<NodeId, OnceLock<SharedWithOthers>>,
@@ -66,6 +67,8 @@ struct OwnerChange {
     next: Arc<Ring>,
     /// For each slot its owners before the change, then those that it gains.
     holders: Vec<Box<[NodeId]>>,
+    /// The slots that get other owners.
+    changed: SlotSet,
     /// Whether requests need the owners that a slot gains, too.
     is_joint: bool,
 }
@@ -77,7 +80,9 @@ impl OwnerChange {
             let gained = next.owners(slot).iter().filter(|owner| !present.contains(owner));
             present.iter().chain(gained).copied().collect()
         };
-        OwnerChange { holders: Slot::all().map(all).collect(), next, is_joint }
+        let changed =
+            Slot::all().filter(|slot| are_others(present.owners(*slot), next.owners(*slot))).collect();
+        OwnerChange { holders: Slot::all().map(all).collect(), changed, next, is_joint }
     }
 }
 
@@ -114,6 +119,7 @@ pub struct SlotView<'a> {
 impl<'a> SlotView<'a> {
     /// The owners that reads ask, in the order of preference.
     #[must_use]
+    #[inline]
     pub fn read_set(&self) -> &'a [NodeId] {
         self.owners
     }
@@ -127,6 +133,7 @@ impl<'a> SlotView<'a> {
 
     /// Whether `node` is an owner.
     #[must_use]
+    #[inline]
     pub fn is_owner(&self, node: NodeId) -> bool {
         self.owners.contains(&node)
     }
@@ -227,6 +234,7 @@ impl RingView {
 
     /// The ring; during a change the one before it.
     #[must_use]
+    #[inline]
     pub fn ring(&self) -> &Ring {
         &self.0.ring
     }
@@ -264,6 +272,7 @@ impl RingView {
 
     /// The owners of a slot after the change that is under way; the present ones if there is none.
     #[must_use]
+    #[inline]
     pub fn next_owners(&self, slot: Slot) -> &[NodeId] {
         self.0.change.as_ref().map_or_else(|| self.0.ring.owners(slot), |change| change.next.owners(slot))
     }
@@ -271,19 +280,20 @@ impl RingView {
     /// The slots to which the change that is under way gives other owners.
     #[must_use]
     pub fn changed_slots(&self) -> SlotSet {
-        let is_changed = |slot: &Slot| are_others(self.0.ring.owners(*slot), self.next_owners(*slot));
-        if self.is_changing() { Slot::all().filter(is_changed).collect() } else { SlotSet::new() }
+        self.0.change.as_ref().map(|change| change.changed.clone()).unwrap_or_default()
     }
 
     /// The owners and the digest of a slot.
     #[must_use]
+    #[inline]
     pub fn slot(&self, slot: Slot) -> SlotView<'_> {
-        let (digest, present) = (self.0.digests[slot.index()], self.0.ring.owners(slot));
+        let present = self.0.ring.owners(slot);
         let Some(change) = self.0.change.as_ref().filter(|change| change.is_joint) else {
+            let digest = self.0.digests[self.0.ring.owners.number_of(slot)];
             return SlotView { slot, digest, owners: present, quorum_sets: (present, None) };
         };
-        let next = change.next.owners(slot);
-        let quorum_sets = (present, Some(next).filter(|next| are_others(present, next)));
+        let (digest, next) = (self.0.digests[slot.index()], change.next.owners(slot));
+        let quorum_sets = (present, change.changed.contains(slot).then_some(next));
         SlotView { slot, digest, owners: &change.holders[slot.index()], quorum_sets }
     }
 
@@ -291,7 +301,8 @@ impl RingView {
     #[must_use]
     pub fn digest(&self) -> SlotDigest {
         *self.0.digest.get_or_init(|| {
-            let bytes: Vec<u8> = self.0.digests.iter().flat_map(|digest| digest.0.to_le_bytes()).collect();
+            let bytes: Vec<u8> =
+                Slot::all().flat_map(|slot| self.slot(slot).digest.0.to_le_bytes()).collect();
             SlotDigest(xxh3_64(&bytes))
         })
     }
@@ -312,6 +323,7 @@ impl RingView {
     /// The nodes that hold the records of a slot: its owners, and those that are to own it after the change that is under
     /// way. They copy it before requests need them.
     #[must_use]
+    #[inline]
     pub fn holders(&self, slot: Slot) -> &[NodeId] {
         let change = self.0.change.as_ref();
         change.map_or_else(|| self.0.ring.owners(slot), |change| &change.holders[slot.index()])
@@ -319,6 +331,7 @@ impl RingView {
 
     /// Whether `node` is one of the [holders](RingView::holders) of a slot.
     #[must_use]
+    #[inline]
     pub fn is_holder(&self, node: NodeId, slot: Slot) -> bool {
         self.holders(slot).contains(&node)
     }
@@ -361,7 +374,7 @@ impl From<&Entry> for RingMember {
     }
 }
 
-/// The digest of every slot. That of version 1 is frozen: nodes of 0.1.0 compute it, too.
+/// See [`RingState::digests`]. That of version 1 is frozen: nodes of 0.1.0 compute it, too.
 fn digests(
     cluster: ClusterId,
     version: RingVersion,
@@ -375,17 +388,16 @@ fn digests(
         bytes.extend(version.0.to_le_bytes());
     }
     let common = bytes.len();
-    let digest = |slot: Slot| {
+    let mut digest = |present: &[NodeId], next: &[NodeId]| {
         bytes.truncate(common);
-        let mut add = |owners: &[NodeId]| {
-            owners.iter().filter_map(|owner| owner_bytes.get(owner)).for_each(|of| bytes.extend(of));
-        };
-        add(ring.owners(slot));
         // The version tells where the first set ends: it has one ring only.
-        joint.into_iter().for_each(|next| add(next.owners(slot)));
+        present.iter().chain(next).filter_map(|owner| owner_bytes.get(owner)).for_each(|of| bytes.extend(of));
         SlotDigest(xxh3_64(&bytes))
     };
-    Slot::all().map(digest).collect()
+    match joint {
+        None => ring.owners.distinct().map(|owners| digest(owners, &[])).collect(),
+        Some(next) => Slot::all().map(|slot| digest(ring.owners(slot), next.owners(slot))).collect(),
+    }
 }
 
 /// The entries that are in the ring, as ring members and as their contributions to slot digests.

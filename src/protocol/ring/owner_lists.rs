@@ -1,0 +1,74 @@
+//! The owners of all slots, with each distinct list of them kept once.
+//!
+//! Three nodes make six lists and ten make 720, so the table fits into the processor's cache. Every request looks into it.
+
+use std::collections::BTreeMap;
+
+use super::slot::{SLOTS, Slot};
+use crate::protocol::id::NodeId;
+
+/// See the [module](self).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct OwnerLists {
+    /// The length of each list.
+    length: usize,
+    /// The distinct lists, one behind the other, in the order of their first slots.
+    lists: Vec<NodeId>,
+    /// For each slot the number of its list.
+    numbers: Vec<u16>,
+}
+
+impl OwnerLists {
+    /// From the lists of all slots, one behind the other.
+    pub(super) fn new(owners: &[NodeId]) -> OwnerLists {
+        let length = owners.len() / usize::from(SLOTS);
+        let (mut known, mut lists) = (BTreeMap::new(), Vec::new());
+        let number_of = |slot: Slot| {
+            // There are no more lists than slots.
+            let (list, next) = (&owners[slot.index() * length..][..length], known.len() as u16);
+            *known.entry(list).or_insert_with(|| {
+                lists.extend(list);
+                next
+            })
+        };
+        let numbers = Slot::all().map(number_of).collect();
+        OwnerLists { length, lists, numbers }
+    }
+
+    /// The owners of a slot.
+    #[inline]
+    pub(super) fn of(&self, slot: Slot) -> &[NodeId] {
+        &self.lists[self.number_of(slot) * self.length..][..self.length]
+    }
+
+    /// The place of a slot's list among the [distinct](OwnerLists::distinct) ones.
+    #[inline]
+    pub(super) fn number_of(&self, slot: Slot) -> usize {
+        usize::from(self.numbers[slot.index()])
+    }
+
+    /// Every list once. A ring without members has one, which is empty.
+    pub(super) fn distinct(&self) -> impl Iterator<Item = &[NodeId]> {
+        self.lists.chunks(self.length.max(1)).chain(self.lists.is_empty().then_some(&[][..]))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_slot_has_its_list_however_many_are_distinct() {
+        for (length, distinct) in [(0, 1), (1, 1), (3, 6), (2, u64::from(SLOTS))] {
+            let list =
+                |slot: Slot| Vec::from_iter((0..length).map(|n| NodeId(slot.index() as u64 % distinct + n)));
+            let lists = OwnerLists::new(&Vec::from_iter(Slot::all().flat_map(list)));
+            let all = Vec::from_iter(lists.distinct());
+            assert_eq!(all.len() as u64, distinct);
+            assert!(
+                Slot::all()
+                    .all(|slot| lists.of(slot) == list(slot) && all[lists.number_of(slot)] == list(slot))
+            );
+        }
+    }
+}
