@@ -1,15 +1,12 @@
 //! Records: what a replica stores for a key, and [`Record::apply`], the one function that changes them.
 
-use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
-use xxhash_rust::xxh3::Xxh3Default;
 
 use super::short_list::ShortList;
 use super::{Dot, KeyState, OperationId, OperationMark, Operations, RecordAge, VersionVector};
-use crate::protocol::codec;
 use crate::protocol::config::Limits;
 use crate::protocol::id::{Actor, ReapEpoch};
 #[cfg(test)]
@@ -20,6 +17,7 @@ mod compaction;
 mod counter;
 mod encoding;
 mod expiry;
+mod hash;
 mod refusal;
 mod register;
 mod shown;
@@ -28,6 +26,7 @@ mod size;
 pub use compaction::Compact;
 use encoding::DecodedParts;
 use expiry::Expiry;
+pub use hash::RecordHash;
 pub use refusal::Refusal;
 use register::Register;
 pub use register::{Condition, ConditionalWrite, Decision, Guard};
@@ -90,21 +89,6 @@ struct Parts {
     subtotals: Vec<Dot>,
     /// If the key is a register.
     register: Option<Register>,
-}
-
-/// 128 bits over a key and the canonical bytes of its record. Sums of them make up the hash tree of a slot.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct RecordHash(pub u128);
-
-impl RecordHash {
-    /// Stands for the hash of a key without a record.
-    pub const ABSENT: RecordHash = RecordHash(0);
-}
-
-impl fmt::Debug for RecordHash {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "RecordHash({:032x})", self.0)
-    }
 }
 
 /// A change to the record of one key. It is sent to the disk as data and executed there by [`Record::apply`].
@@ -269,24 +253,6 @@ impl Record {
     pub(in crate::protocol) fn size_of(actors: u64, values: u64, marks: u64) -> u64 {
         // Must agree with `Parts` under the codec: fixed-width integers, 64-bit lengths, one byte for an option.
         8 + (8 + 16 * actors) + (8 + (16 + 1 + 8) * values) + (8 + 32 * marks)
-    }
-
-    /// The hash of the canonical bytes together with the key.
-    #[must_use]
-    pub fn hash(&self, key: &[u8]) -> RecordHash {
-        let mut canonical = Vec::with_capacity(self.encoded_len() as usize);
-        codec::encode_into(self, &mut canonical);
-        Record::hash_of(key, &canonical)
-    }
-
-    /// The same hash, from the canonical bytes of the record.
-    #[must_use]
-    pub fn hash_of(key: &[u8], canonical: &[u8]) -> RecordHash {
-        let mut hasher = Xxh3Default::new();
-        hasher.update(&(key.len() as u64).to_le_bytes());
-        hasher.update(key);
-        hasher.update(canonical);
-        RecordHash(hasher.digest128())
     }
 
     /// Executes a change on what is stored (`None`: the key is absent, which is the empty record).

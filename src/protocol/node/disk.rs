@@ -80,7 +80,7 @@ impl Node {
                         );
                     }
                     Some(DiskPurpose::FetchUnlessEqual(from, fetch)) => {
-                        replica::on_fetch_compared(from, fetch, is_equal == [true], lsn, &mut env);
+                        replica::on_fetch_compared(from, fetch, is_equal[..] == [true], lsn, &mut env);
                     }
                     Some(_) | None => {}
                 }

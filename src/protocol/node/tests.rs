@@ -122,9 +122,11 @@ impl Harness {
                 DiskRequest::ListKeys { .. } => DiskReply::KeysListed { ticket, lsn, page: None },
                 DiskRequest::History(_) => panic!("this disk has no history"),
                 DiskRequest::ReadMany { .. } => DiskReply::ReadMany { ticket, found: Vec::new() },
-                DiskRequest::Compare { records } => {
-                    DiskReply::Compared { ticket, lsn: Lsn(0), is_equal: vec![false; records.len()] }
-                }
+                DiskRequest::Compare { records } => DiskReply::Compared {
+                    ticket,
+                    lsn: Lsn(0),
+                    is_equal: smallvec::smallvec![false; records.len()],
+                },
                 DiskRequest::Mend { .. } => DiskReply::Mended { ticket, lsn, dropped: 0 },
             };
             out.extend(self.handle(Input::Disk(reply)));

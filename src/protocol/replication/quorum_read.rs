@@ -28,7 +28,7 @@ pub(super) struct QuorumRead {
     deferred: usize,
     /// The own record that those owners were told the hash of.
     known: Option<(RecordHash, Record)>,
-    replies: Vec<(NodeId, Reply)>,
+    replies: SmallVec<[(NodeId, Reply); 2]>,
     /// The owners whose first reply was read before a reap round that another owner has completed; they were
     /// asked once more.
     outdated: Vec<NodeId>,
@@ -114,7 +114,7 @@ impl QuorumRead {
             asked: SmallVec::new(),
             deferred: 0,
             known: None,
-            replies: Vec::new(),
+            replies: SmallVec::new(),
             outdated: Vec::new(),
             hedge_at: now + env.latency.p95().max(env.config.hedge_min),
             resend_at: now + env.config.resend_after,
@@ -201,11 +201,10 @@ impl QuorumRead {
     /// declined.
     fn withdraw_outdated_replies(&mut self, env: &mut ReplicationEnv<'_>) {
         let committed = self.replies.iter().map(|(_, reply)| reply.committed).max().unwrap_or_default();
-        let outdated: Vec<NodeId> = self
-            .replies
-            .extract_if(.., |(_, reply)| reply.raised < committed)
-            .map(|(owner, _)| owner)
-            .collect();
+        let is_outdated = |reply: &Reply| reply.raised < committed;
+        let outdated: Owners =
+            self.replies.iter().filter(|(_, reply)| is_outdated(reply)).map(|(owner, _)| *owner).collect();
+        self.replies.retain(|(_, reply)| !is_outdated(reply));
         for owner in outdated {
             self.quorum.withdraw(owner);
             if self.outdated.contains(&owner) {
@@ -284,7 +283,7 @@ impl QuorumRead {
         let replies = std::mem::take(&mut self.replies);
         let from = replies.iter().map(|(owner, _)| *owner).collect();
         let epoch = replies.iter().map(|(_, reply)| reply.raised).min().unwrap_or_default();
-        let mut replies: Vec<(NodeId, Option<Record>)> =
+        let mut replies: SmallVec<[(NodeId, Option<Record>); 3]> =
             replies.into_iter().map(|(owner, reply)| (owner, reply.record)).collect();
         // The others are merged into the first record, so that equal replies need no copy.
         let Some(first) = replies.iter().position(|(_, record)| record.is_some()) else {

@@ -173,7 +173,7 @@ pub fn on_fetch(
         (Ok(()), None) => env.node.read(DiskPurpose::Fetch { from, request, slot: Slot::of_key(key) }, key),
         (Ok(()), Some(known)) => {
             let fetch = FetchUnlessEqual { request, digest, key: key.clone(), known };
-            let compare = DiskRequest::Compare { records: vec![(key.clone(), known)] };
+            let compare = DiskRequest::Compare { records: [(key.clone(), known)].into() };
             env.node.ask_disk(DiskPurpose::FetchUnlessEqual(from, fetch), compare);
         }
         (Err(reason), _) => env.node.send(from, PeerMessage::Refused { request, reason }),

@@ -9,14 +9,14 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use self::lookup::Current;
+use self::lookup::{Current, Expectation};
 use super::cache::RecordCache;
 pub use super::feed::Feed;
 use super::history::ChangeHistory;
 use super::key_filter::KeyFilter;
 use super::log::{Checkpoint, Entry, Group, Scan, Untrusted};
 use super::memtable::{Memtable, Version};
-use super::op::{DiskReply, DiskRequest, Lsn, MetaKey, Stored, Ticket};
+use super::op::{DiskReply, DiskRequest, Lsn, MetaKey, PerKey, Stored, Ticket};
 use super::store::{Store, StoreError, StoredValue, claimed_hash, seal_into};
 use super::sums::Sums;
 use crate::protocol::causality::{Applied, Change, KeyState, Record, RecordHash, Refusal};
@@ -303,10 +303,10 @@ impl<S: Store> Engine<S> {
     }
 
     /// Whether each key has this hash, and the newest position that those records rest on.
-    fn compare(&mut self, records: Vec<(Bytes, RecordHash)>) -> Result<(Lsn, Vec<bool>), StoreError> {
-        let (mut newest, mut is_equal) = (Lsn(0), Vec::with_capacity(records.len()));
+    fn compare(&mut self, records: PerKey<(Bytes, RecordHash)>) -> Result<(Lsn, PerKey<bool>), StoreError> {
+        let (mut newest, mut is_equal) = (Lsn(0), PerKey::with_capacity(records.len()));
         for (key, asked) in records {
-            let (lsn, hash) = self.read_hash(Slot::of_key(&key), &key)?;
+            let (lsn, hash) = self.read_hash(Slot::of_key(&key), &key, Expectation::of(asked))?;
             is_equal.push(hash == Some(asked));
             if is_equal.last() == Some(&true) {
                 newest = newest.max(lsn);

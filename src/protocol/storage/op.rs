@@ -5,6 +5,7 @@
 //!                       ──Durable──▶ node    the log is synced that far: acknowledge now
 //! ```
 
+use smallvec::SmallVec;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -141,7 +142,7 @@ pub enum DiskRequest {
     /// Tell which of these keys have a readable record with this hash, or none if it is [`RecordHash::ABSENT`].
     Compare {
         /// The keys, each with a hash.
-        records: Vec<(Bytes, RecordHash)>,
+        records: PerKey<(Bytes, RecordHash)>,
     },
     /// Replace pieces of the state that does not belong to a record, all at once; `None` removes one.
     Meta {
@@ -213,6 +214,9 @@ impl DiskRequest {
         one.into_iter().chain(keys.map(|key| Slot::of_key(key)))
     }
 }
+
+/// Something for each key of a comparison. That of a digest read has one key, and allocates nothing.
+pub type PerKey<T> = SmallVec<[T; 1]>;
 
 /// What is wrong with the contents of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -358,7 +362,7 @@ pub enum DiskReply {
         /// As in `Applied`, for all of the equal records.
         lsn: Lsn,
         /// For each key of the request, in its order.
-        is_equal: Vec<bool>,
+        is_equal: PerKey<bool>,
     },
     /// The state that does not belong to a record was replaced, in memory and in the log's next group.
     MetaApplied {

@@ -101,7 +101,7 @@ impl SuspectSlots {
             }
             // A readable record of such a slot may be older than one that the node has acknowledged.
             DiskRequest::Compare { records } if request.slots().any(|slot| self.slots.contains(&slot)) => {
-                Some(DiskReply::Compared { ticket, lsn, is_equal: vec![false; records.len()] })
+                Some(DiskReply::Compared { ticket, lsn, is_equal: smallvec::smallvec![false; records.len()] })
             }
             DiskRequest::List { slot, .. } if self.slots.contains(slot) => {
                 Some(DiskReply::Listed { ticket, page: None })
@@ -199,7 +199,7 @@ mod tests {
         let mut suspects = SuspectSlots::default();
         let read = DiskRequest::Read { slot: of_key, key: key.clone() };
         assert_eq!(suspects.answer(TICKET, &read), None);
-        let compare = DiskRequest::Compare { records: vec![(key.clone(), Default::default())] };
+        let compare = DiskRequest::Compare { records: [(key.clone(), Default::default())].into() };
         assert_eq!(suspects.answer(TICKET, &compare), None);
         // A read that finds an unreadable record makes its slot suspect.
         let mut reply = DiskReply::Read { ticket: TICKET, lsn: Lsn(1), stored: Stored::Lost };
@@ -207,7 +207,8 @@ mod tests {
         assert_eq!(suspects.damaged(), 1);
         let lost = DiskReply::Read { ticket: TICKET, lsn: Lsn(0), stored: Stored::Lost };
         assert_eq!(suspects.answer(TICKET, &read), Some(lost));
-        let unequal = DiskReply::Compared { ticket: TICKET, lsn: Lsn(0), is_equal: vec![false] };
+        let unequal =
+            DiskReply::Compared { ticket: TICKET, lsn: Lsn(0), is_equal: smallvec::smallvec![false] };
         assert_eq!(suspects.answer(TICKET, &compare), Some(unequal));
         let list = DiskRequest::List { slot: of_key, after: None, keys_max: 9 };
         assert_eq!(suspects.answer(TICKET, &list), Some(DiskReply::Listed { ticket: TICKET, page: None }));

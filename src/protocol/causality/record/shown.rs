@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use super::expiry::Expiry;
 use super::{Record, Sibling};
 use crate::protocol::time::WallTime;
@@ -31,9 +33,10 @@ impl Record {
     /// The siblings with a value as clients see them: oldest dot first, equal values once.
     #[must_use]
     pub fn distinct_values(&self) -> Vec<Sibling> {
-        let mut siblings: Vec<&Sibling> = self.siblings().iter().filter(|s| s.value.is_some()).collect();
+        let mut siblings: SmallVec<[&Sibling; 4]> =
+            self.siblings().iter().filter(|s| s.value.is_some()).collect();
         siblings.sort_by_key(|sibling| (sibling.dot.at, sibling.dot.actor));
-        let mut distinct: Vec<Sibling> = Vec::new();
+        let mut distinct: Vec<Sibling> = Vec::with_capacity(siblings.len());
         for sibling in siblings {
             if !distinct.iter().any(|earlier| earlier.value == sibling.value) {
                 distinct.push(sibling.clone());

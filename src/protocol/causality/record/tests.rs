@@ -1,6 +1,7 @@
 //! The rules of records by example. Three nodes A, B and C write the dots `dot_a(1)`, `dot_b(1)` and so on.
 
 use super::*;
+use crate::protocol::codec;
 
 mod counters;
 mod registers;

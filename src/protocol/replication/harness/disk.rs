@@ -209,7 +209,7 @@ impl Harness {
                     Vec::new()
                 }
                 DiskPurpose::FetchUnlessEqual(from, fetch) => self.with_env(|_, env| {
-                    replica::on_fetch_compared(from, fetch, is_equal == [true], lsn, env);
+                    replica::on_fetch_compared(from, fetch, is_equal[..] == [true], lsn, env);
                 }),
                 _ => Vec::new(),
             },

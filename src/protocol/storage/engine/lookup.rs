@@ -1,4 +1,4 @@
-//! Finds the newest record of a key: unless the key filter excludes it, in the memtable, else in the cache, else in the store.
+//! Finds the newest record of a key: in the memtable, else in the cache, else in the store, unless the key filter excludes it.
 
 use std::hint::black_box;
 
@@ -35,6 +35,22 @@ impl Current {
     }
 }
 
+/// What a lookup will probably find. It decides where to look first, since each place costs misses of the processor's cache.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Expectation {
+    /// Memtable and cache come before the key filter.
+    Present,
+    /// The key filter comes first.
+    MayBeNew,
+}
+
+impl Expectation {
+    /// Of a comparison with this hash.
+    pub(super) fn of(hash: RecordHash) -> Expectation {
+        if hash == RecordHash::ABSENT { Expectation::MayBeNew } else { Expectation::Present }
+    }
+}
+
 impl<S: Store> Engine<S> {
     /// Sets the memory for memtable and cache together, in bytes. A new engine has no cache.
     pub fn set_memory(&mut self, bytes: u64) {
@@ -60,27 +76,38 @@ impl<S: Store> Engine<S> {
     /// Brings what these requests will look up into the processor's cache (group prefetching: Chen, Ailamaki, Gibbons and Mowry,
     /// *Improving Hash Join Performance through Prefetching*, 2004). Changes nothing.
     pub fn prefetch<'a>(&self, requests: impl Iterator<Item = &'a DiskRequest>) {
-        // Each key with the bytes of its value that are needed.
-        let mut keys = Vec::new();
+        let mut known = Vec::with_capacity(requests.size_hint().1.unwrap_or_default());
+        // Keys that may be new, each with whether it is about to change.
+        let mut unknown = Vec::new();
         for request in requests {
-            keys.extend(request.slot_and_key().map(|(slot, key)| (slot, key, None)));
-            if let DiskRequest::Compare { records } = request {
-                keys.extend(records.iter().map(|(key, _)| (Slot::of_key(key), key, Some(PREFIX))));
+            match request {
+                DiskRequest::Read { slot, key } => known.push(Location::of(*slot, key)),
+                DiskRequest::Compare { records } => {
+                    for (key, hash) in records {
+                        match Expectation::of(*hash) {
+                            Expectation::Present => {
+                                known.push(Location::of_head(Slot::of_key(key), key, PREFIX))
+                            }
+                            Expectation::MayBeNew => unknown.push((Slot::of_key(key), key, false)),
+                        }
+                    }
+                }
+                _ => unknown.extend(request.slot_and_key().map(|(slot, key)| (slot, key, true))),
             }
         }
-        if keys.len() < 2 {
+        if known.len() + unknown.len() < 2 {
             return;
         }
-        for (slot, _, head) in &keys {
-            black_box((self.key_filter.prefetch(*slot), head.is_none().then(|| self.sums.get(*slot))));
+        for (slot, _, changes) in &unknown {
+            black_box((self.key_filter.prefetch(*slot), changes.then(|| self.sums.get(*slot))));
         }
-        let (mut known, mut new) = (Vec::with_capacity(keys.len()), Vec::new());
-        for (slot, key, head) in keys {
-            match (self.key_filter.excludes(slot, key), head) {
-                (false, None) => known.push(Location::of(slot, key)),
-                (false, Some(bytes)) => known.push(Location::of_head(slot, key, bytes)),
-                (true, None) => new.push(Location::of(slot, key)),
-                (true, Some(_)) => {}
+        let mut new = Vec::new();
+        for (slot, key, changes) in unknown {
+            match (self.key_filter.excludes(slot, key), changes) {
+                (false, true) => known.push(Location::of(slot, key)),
+                (false, false) => known.push(Location::of_head(slot, key, PREFIX)),
+                (true, true) => new.push(Location::of(slot, key)),
+                (true, false) => {}
             }
         }
         self.memtable.prefetch(&known);
@@ -98,7 +125,7 @@ impl<S: Store> Engine<S> {
 
     /// Adds nothing to the cache: for a record that is about to change, or that a repair passes over.
     pub(super) fn current(&self, slot: Slot, key: &Bytes) -> Result<Current, StoreError> {
-        match self.in_memory(slot, key) {
+        match self.in_memory(slot, key, Expectation::MayBeNew) {
             Some(current) => Ok(current),
             None => Ok(Current::from_store(key, self.store.get(slot, key)?.as_ref())),
         }
@@ -106,7 +133,7 @@ impl<S: Store> Engine<S> {
 
     /// Like [`current`](Engine::current), and caches a record of the store.
     pub(super) fn read(&mut self, slot: Slot, key: &Bytes) -> Result<Current, StoreError> {
-        if let Some(current) = self.in_memory(slot, key) {
+        if let Some(current) = self.in_memory(slot, key, Expectation::Present) {
             return Ok(current);
         }
         let value = self.store.get(slot, key)?;
@@ -123,26 +150,30 @@ impl<S: Store> Engine<S> {
         &mut self,
         slot: Slot,
         key: &Bytes,
+        expected: Expectation,
     ) -> Result<(Lsn, Option<RecordHash>), StoreError> {
-        if let Some((lsn, value)) = self.value_in_memory(slot, key) {
+        if let Some((lsn, value)) = self.value_in_memory(slot, key, expected) {
             return Ok((lsn, Some(value.map_or(RecordHash::ABSENT, claimed_hash))));
         }
         let Current { lsn, hash, stored } = self.read(slot, key)?;
         Ok((lsn, (stored != Stored::Lost).then_some(hash)))
     }
 
-    fn in_memory(&self, slot: Slot, key: &Bytes) -> Option<Current> {
-        let (lsn, value) = self.value_in_memory(slot, key)?;
+    fn in_memory(&self, slot: Slot, key: &Bytes, expected: Expectation) -> Option<Current> {
+        let (lsn, value) = self.value_in_memory(slot, key, expected)?;
         Some(Current::new(lsn, value.map(StoredValue::open_trusted)))
     }
 
     /// The entry that the key's state rests on, and its stored value unless it is absent. `None` if only the store can tell.
-    fn value_in_memory(&self, slot: Slot, key: &[u8]) -> Option<(Lsn, Option<&[u8]>)> {
-        if self.key_filter.excludes(slot, key) {
-            // A crash could still undo a removal of the key.
-            let removal = (self.last_removal > self.synced).then(|| self.memtable.get(slot, key)).flatten();
-            return removal.or(Some((Lsn(0), None)));
+    fn value_in_memory(&self, slot: Slot, key: &[u8], expected: Expectation) -> Option<(Lsn, Option<&[u8]>)> {
+        let in_tables =
+            || self.memtable.get(slot, key).or_else(|| Some((Lsn(0), Some(self.cache.get(slot, key)?))));
+        let excluded = || self.key_filter.excludes(slot, key).then_some((Lsn(0), None));
+        // A crash could still undo a removal, of which only the memtable has the position.
+        if expected == Expectation::Present || self.last_removal > self.synced {
+            in_tables().or_else(excluded)
+        } else {
+            excluded().or_else(in_tables)
         }
-        self.memtable.get(slot, key).or_else(|| Some((Lsn(0), Some(self.cache.get(slot, key)?))))
     }
 }

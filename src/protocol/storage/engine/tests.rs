@@ -92,7 +92,8 @@ fn comparison_confirms_only_the_newest_readable_record_wherever_it_lies() {
     let (mut engine, key) = (fresh(), Bytes::from_static(b"k"));
     let slot = Slot::of_key(&key);
     let compare = |engine: &mut Engine<MemoryStore>, record: &Record| {
-        engine.compare(vec![(key.clone(), record.hash(&key))]).unwrap()
+        let (lsn, is_equal) = engine.compare([(key.clone(), record.hash(&key))].into()).unwrap();
+        (lsn, is_equal.into_vec())
     };
     let (held, other, unequal) = (record(1, b"v"), record(2, b"w"), (Lsn(0), vec![false]));
     engine.set_memory(1 << 20);
@@ -118,10 +119,14 @@ fn key_that_the_filter_excludes_is_absent_only_once_its_removal_is_durable() {
     let (mut engine, key) = (fresh(), Bytes::from_static(b"k"));
     engine.verify(slot(1)).unwrap();
     update(&mut engine, b"k", merge(record(1, b"v")));
-    assert_eq!(engine.read_hash(slot(1), &key), Ok((Lsn(1), Some(record(1, b"v").hash(&key)))));
+    let hashes = |engine: &mut Engine<MemoryStore>| {
+        [Expectation::Present, Expectation::MayBeNew]
+            .map(|expected| engine.read_hash(slot(1), &key, expected).unwrap())
+    };
+    assert_eq!(hashes(&mut engine), [(Lsn(1), Some(record(1, b"v").hash(&key))); 2]);
     let removal = engine.remove(slot(1), key.clone(), record(1, b"v").hash(&key)).unwrap().unwrap();
     assert_eq!(read(&mut engine, b"k"), (removal, Stored::Absent));
-    assert_eq!(engine.read_hash(slot(1), &key), Ok((removal, Some(RecordHash::ABSENT))));
+    assert_eq!(hashes(&mut engine), [(removal, Some(RecordHash::ABSENT)); 2]);
     assert_eq!(read(&mut engine, b"another"), (Lsn(0), Stored::Absent));
 }
 
