@@ -20,7 +20,7 @@ use super::cluster_view::ClusterView;
 use super::connection::{Attempt, Connection, ConnectionLoad};
 use super::latency::ReadLatency;
 use super::options::ConnectOptions;
-use super::routing::{Candidate, Reachability, Refusals};
+use super::routing::{Candidate, Candidates, Reachability, Refusals};
 use super::throttle::Throttle;
 use crate::protocol::id::NodeId;
 use crate::protocol::rng::Rng;
@@ -181,8 +181,7 @@ impl Cluster {
 
     /// The nodes that may take a request for `key`, or any request if it is `None`. `attempted` has the node of each
     /// earlier attempt of the operation.
-    pub(super) fn candidates(&self, key: Option<&[u8]>, attempted: &[NodeId]) -> Vec<Candidate> {
-        let now = clock::now();
+    pub(super) fn candidates(&self, key: Option<&[u8]>, attempted: &[NodeId], now: Instant) -> Candidates {
         let state = self.state();
         let owners = key.map(|key| state.view.owners(key)).unwrap_or_default();
         let candidate = |node: NodeId| {
@@ -203,7 +202,7 @@ impl Cluster {
         };
         // Checking all members for each request would be slow in a large cluster. The owners are enough while one of
         // them has good reachability and no attempt.
-        let from_owners: Vec<Candidate> = owners.iter().copied().map(candidate).collect();
+        let from_owners: Candidates = owners.iter().copied().map(candidate).collect();
         if from_owners.iter().any(|owner| owner.reachability == Reachability::Good && owner.attempts == 0) {
             return from_owners;
         }
@@ -218,7 +217,7 @@ impl Cluster {
     }
 
     /// Sends an attempt to a node, over the open connection or over a new one. The reply goes to `attempt.replies`.
-    pub(super) fn send(self: &Arc<Cluster>, node: NodeId, attempt: Attempt) {
+    pub(super) fn send(self: &Arc<Cluster>, node: NodeId, attempt: Attempt, now: Instant) {
         let mut state = self.state();
         if state.closed {
             drop(state);
@@ -226,10 +225,10 @@ impl Cluster {
         }
         let entry = state.nodes.entry(node).or_default();
         match &mut entry.connection {
-            NodeConnection::Open(connection) if !connection.is_stale() => {
+            NodeConnection::Open(connection) if !connection.is_stale(now) => {
                 let connection = Arc::clone(connection);
                 drop(state);
-                self.send_over(node, &connection, attempt);
+                self.send_over(node, &connection, attempt, now);
             }
             NodeConnection::Dialling { waiting, .. } => waiting.push(attempt),
             current @ (NodeConnection::Open(_) | NodeConnection::None) => {
@@ -241,16 +240,22 @@ impl Cluster {
                     }
                     NodeConnection::None | NodeConnection::Dialling { .. } => None,
                 };
-                *current = NodeConnection::Dialling { since: clock::now(), waiting: vec![attempt], replaces };
+                *current = NodeConnection::Dialling { since: now, waiting: vec![attempt], replaces };
                 drop(state);
                 async_std::task::spawn(Arc::clone(self).dial(node));
             }
         }
     }
 
-    fn send_over(self: &Arc<Cluster>, node: NodeId, connection: &Arc<Connection>, attempt: Attempt) {
-        if let Some(unsent) = connection.send(attempt) {
-            self.send(node, unsent);
+    fn send_over(
+        self: &Arc<Cluster>,
+        node: NodeId,
+        connection: &Arc<Connection>,
+        attempt: Attempt,
+        now: Instant,
+    ) {
+        if let Some(unsent) = connection.send(attempt, now) {
+            self.send(node, unsent, now);
         }
     }
 
@@ -391,7 +396,7 @@ impl Cluster {
             .end_dial();
         drop(state);
         for attempt in waiting.into_iter().filter(|attempt| attempt.replies.is_open()) {
-            self.send_over(node, &connection, attempt);
+            self.send_over(node, &connection, attempt, clock::now());
         }
     }
 

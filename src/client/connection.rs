@@ -133,8 +133,7 @@ impl Connection {
     /// Sends a request. The reply goes to `attempt.replies`, at once if the request cannot be sent. Returns the attempt if
     /// another connection has [replaced](Connection::drain) this one.
     #[must_use]
-    pub(super) fn send(self: &Arc<Connection>, attempt: Attempt) -> Option<Attempt> {
-        let now = clock::now();
+    pub(super) fn send(self: &Arc<Connection>, attempt: Attempt, now: Instant) -> Option<Attempt> {
         let deadline_ms = clock::remaining_ms(now, attempt.deadline);
         if let Some(problem) = reason_not_to_send(&attempt.request, deadline_ms) {
             attempt.fail(problem);
@@ -222,9 +221,8 @@ impl Connection {
     }
 
     /// Whether the node seems not to receive what is sent: see [`STALE_AFTER`]. Call it before a request is sent.
-    pub(super) fn is_stale(&self) -> bool {
+    pub(super) fn is_stale(&self, now: Instant) -> bool {
         let mut state = self.state();
-        let now = clock::now();
         let Some((_, before)) = state.unacknowledged_since.filter(|(since, _)| now - *since >= STALE_AFTER)
         else {
             return false;

@@ -26,7 +26,7 @@ use super::options::CommonOptions;
 use super::outcome::{AttemptOutcome, Attempts, OperationOutcome};
 use super::replies::{AttemptReply, Reply, ReplyReceiver};
 use super::retry;
-use super::routing::{self, Candidate, Preference, Reachability};
+use super::routing::{self, Candidate, Candidates, Preference, Reachability};
 use super::throttle::Throttle;
 use crate::protocol::id::NodeId;
 use crate::protocol::wire::client::{Answer, Code, Problem, Request};
@@ -186,7 +186,7 @@ pub(super) async fn run<O: Operation>(
         let owners_until = run.wait_for_owners_until;
         let wake_times = [next_at, owners_until, owners_until.map(|until| until + operation.patience(1))];
         let until = wake_times.into_iter().flatten().filter(|at| *at > now).fold(run.deadline, Instant::min);
-        let Some(AttemptReply { attempt, reply }) = run.replies.next(until).await else { continue };
+        let Some(AttemptReply { attempt, reply }) = run.replies.next(now, until).await else { continue };
         let (outcome, problem) = match reply {
             Reply::Answer(answer) => match operation.interpret(answer) {
                 Interpretation::Success(value) => {
@@ -279,10 +279,10 @@ impl Run<'_> {
             replies: Arc::clone(self.replies.sender()),
         };
         let former = in_doubt.first().map(|attempt| self.sent[*attempt as usize - 1].0);
-        match former.or_else(|| self.choose_node(operation)) {
+        match former.or_else(|| self.choose_node(operation, now)) {
             Some(node) => {
                 self.sent.push((node, now));
-                self.cluster.send(node, attempt);
+                self.cluster.send(node, attempt, now);
             }
             None => {
                 // A topology contains at least the node that sent it, so this happens only if that node is faulty.
@@ -303,11 +303,11 @@ impl Run<'_> {
         self.attempts.in_doubt()
     }
 
-    fn choose_node<O: Operation>(&self, operation: &O) -> Option<NodeId> {
+    fn choose_node<O: Operation>(&self, operation: &O, now: Instant) -> Option<NodeId> {
         if let Target::Node(node) = &self.target {
             return Some(*node);
         }
-        let candidates = self.candidates();
+        let candidates = self.candidates(now);
         let writes = self.cluster.write_throttle.running();
         let running = self.cluster.read_throttle.running() + writes;
         let preference = match () {
@@ -319,10 +319,10 @@ impl Run<'_> {
         self.cluster.with_rng(|rng| routing::choose(&candidates, preference, rng))
     }
 
-    fn candidates(&self) -> Vec<Candidate> {
+    fn candidates(&self, now: Instant) -> Candidates {
         let key = if let Target::Key(key) = &self.target { Some(*key) } else { None };
         let attempted: Vec<NodeId> = self.sent.iter().map(|(node, _)| *node).collect();
-        self.cluster.candidates(key, &attempted)
+        self.cluster.candidates(key, &attempted, now)
     }
 
     /// Whether the time to wait for owners is over, and every owner with good reachability has been tried: one of them
@@ -341,7 +341,7 @@ impl Run<'_> {
         };
         let has_one_node = matches!(self.target, Target::Node(_))
             || (operation.stays_with_node() && !self.attempts.in_doubt().is_empty());
-        has_one_node || !self.candidates().iter().any(is_untried_owner)
+        has_one_node || !self.candidates(now).iter().any(is_untried_owner)
     }
 
     fn succeeded<T>(&self, value: T, attempt: u32) -> Success<T> {

@@ -4,6 +4,8 @@
 //! commit the write, so the outcome of the operation is unknown. An operation is *not applied* only if every single
 //! attempt ended with an explicit "nothing was changed" or was never sent.
 
+use smallvec::SmallVec;
+
 /// What is known of one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AttemptOutcome {
@@ -29,7 +31,7 @@ pub(super) enum OperationOutcome {
 
 /// The outcomes of all attempts of one operation, in the order in which they were begun. Attempts count from 1.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Attempts(Vec<AttemptOutcome>);
+pub(super) struct Attempts(SmallVec<[AttemptOutcome; 8]>);
 
 impl Attempts {
     /// Begins the next attempt and returns its number.

@@ -120,8 +120,8 @@ impl ReplyReceiver {
     }
 
     /// The next reply, or `None` at `until`.
-    pub(super) async fn next(&self, until: Instant) -> Option<AttemptReply> {
-        let mut timer = pin!(shared_timer::deadline(until));
+    pub(super) async fn next(&self, now: Instant, until: Instant) -> Option<AttemptReply> {
+        let mut timer = pin!(shared_timer::deadline(now, until));
         poll_fn(|context| {
             let mut state = self.0.state();
             if !state.arrived.is_empty() {
@@ -199,11 +199,11 @@ mod tests {
         let until = clock::now() + Duration::from_secs(10);
         sender.send(reply_to(1));
         task::block_on(async {
-            assert_eq!(receiver.next(until).await, Some(reply_to(1)));
+            assert_eq!(receiver.next(clock::now(), until).await, Some(reply_to(1)));
             let later = task::spawn(async move { sender.send(reply_to(2)) });
-            assert_eq!(receiver.next(until).await, Some(reply_to(2)));
+            assert_eq!(receiver.next(clock::now(), until).await, Some(reply_to(2)));
             later.await;
-            assert_eq!(receiver.next(clock::now()).await, None);
+            assert_eq!(receiver.next(clock::now(), clock::now()).await, None);
         });
     }
 

@@ -39,6 +39,9 @@ pub(super) struct Candidate {
     pub(super) attempts: u32,
 }
 
+/// The nodes that might take a request: usually the owners of its key.
+pub(super) type Candidates = SmallVec<[Candidate; 3]>;
+
 /// The latest refusals of a node. They count like pending requests, or the node that refuses quickest would seem the least busy.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Refusals {

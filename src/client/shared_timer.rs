@@ -16,13 +16,21 @@ use super::clock;
 /// Deadlines within one such interval share a timer until it begins.
 const DEADLINE_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Deadlines that are nearer than that, such as those of hedges, share a timer at the next multiple of this.
+const TICK: Duration = Duration::from_millis(1);
+
 /// A shared timer of a deadline fires after this time at the latest, which bounds their number.
 const SHARED_MAX: Duration = Duration::from_secs(5);
 
-/// Waits until `deadline`, and is cheap if it is dropped long before.
-pub(super) async fn deadline(deadline: Instant) {
-    at(round_down(deadline.min(clock::now() + SHARED_MAX), DEADLINE_INTERVAL)).await;
-    Timer::at(deadline).await;
+/// Waits until `deadline`, or up to [`TICK`] longer. It is cheap if it is dropped before.
+pub(super) async fn deadline(now: Instant, deadline: Instant) {
+    let soon = round_down(deadline.min(now + SHARED_MAX), DEADLINE_INTERVAL);
+    if soon > now {
+        at(soon).await;
+        Timer::at(deadline).await;
+    } else {
+        at(round_down(deadline + TICK, TICK)).await;
+    }
 }
 
 /// Waits for more than half of `span`, and for `span` at most.
@@ -95,7 +103,7 @@ mod tests {
     fn no_deadline_comes_early() {
         for millis in [0, 1, 70] {
             let moment = clock::now() + Duration::from_millis(millis);
-            block_on(deadline(moment));
+            block_on(deadline(clock::now(), moment));
             assert!(clock::now() >= moment);
         }
     }

@@ -85,7 +85,7 @@ impl Throttle {
             Poll::Pending
         });
         let too_late = async {
-            shared_timer::deadline(now + time / 5 * 4).await;
+            shared_timer::deadline(now, now + time / 5 * 4).await;
             false
         };
         future::or(admitted, too_late).await.then_some(permit)
