@@ -72,7 +72,7 @@ impl Get {
         let target = via.map_or(Target::Key(&key), Target::Node);
         let success =
             operation::run(&cluster, target, options.common, None, read).await.map_err(ReadError::new)?;
-        cluster.with_read_latency(|latency| latency.record(success.latency));
+        cluster.with_read_latency(|latency| latency.record(success.began, success.latency));
         Ok(Reading::new(key, success.value, success.node))
     }
 }
@@ -117,11 +117,12 @@ impl Operation for ReadOperation<'_> {
         }
     }
 
-    /// The first attempt is hedged after the 95th percentile of read latencies, unless all reads go through one node.
+    /// The first attempt is hedged when it is slower than is usual, unless all reads go through one node.
     fn patience(&self, attempt: u32) -> Duration {
         let deadlines = &self.cluster.options.deadlines;
         let may_hedge = attempt == 1 && self.cluster.options.hedge && self.via.is_none();
-        let p95 = if may_hedge { self.cluster.with_read_latency(|latency| latency.p95()) } else { None };
-        p95.map_or(deadlines.patience, |p95| p95.clamp(deadlines.hedge_min, deadlines.patience))
+        let after =
+            if may_hedge { self.cluster.with_read_latency(|latency| latency.hedge_after()) } else { None };
+        after.map_or(deadlines.patience, |after| after.clamp(deadlines.hedge_min, deadlines.patience))
     }
 }

@@ -1,6 +1,6 @@
-//! Estimates the 95th percentile of read latencies. Reads that take longer are hedged.
+//! Estimates the 95th percentile of read latencies, and from it when a read is hedged.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The number of samples that the estimate covers.
 const SAMPLES_MAX: usize = 256;
@@ -8,26 +8,34 @@ const SAMPLES_MAX: usize = 256;
 /// The estimate is recomputed after this many samples: sorting on every read would cost too much.
 const SAMPLES_PER_ESTIMATE: usize = 32;
 
-/// The 95th percentile of the latencies of the last reads. Hedging after this time repeats one read in twenty and
-/// cuts off the tail (*The Tail at Scale*, Dean and Barroso, 2013).
-///
-/// When all reads get slower, the estimate rises with them, so hedging does not add load to an overloaded cluster for
-/// long.
+/// Reads that begin within this time give one sample. They travel in one batch, and a few batches would fill the window.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Hedging cuts off the tail of latencies (*The Tail at Scale*, Dean and Barroso, 2013). When all reads get slower, the estimate
+/// rises with them, so hedging does not add load to an overloaded cluster for long.
 #[derive(Clone, Debug)]
 pub(super) struct ReadLatency {
     /// A ring buffer, in microseconds.
     samples: Vec<u32>,
     next: usize,
+    /// When the read of the latest sample began.
+    sampled: Option<Instant>,
     p95: Option<Duration>,
 }
 
 impl ReadLatency {
     pub(super) fn new() -> ReadLatency {
-        ReadLatency { samples: Vec::with_capacity(SAMPLES_MAX), next: 0, p95: None }
+        ReadLatency { samples: Vec::with_capacity(SAMPLES_MAX), next: 0, sampled: None, p95: None }
     }
 
-    /// Adds the latency of one read.
-    pub(super) fn record(&mut self, latency: Duration) {
+    /// Adds the latency of one read. Until there is an estimate, every read counts.
+    pub(super) fn record(&mut self, began: Instant, latency: Duration) {
+        // A slow read ends after others that began later.
+        let is_near = |other: Instant| began.max(other) - began.min(other) < SAMPLE_INTERVAL;
+        if self.p95.is_some() && self.sampled.is_some_and(is_near) {
+            return;
+        }
+        self.sampled = Some(began);
         let micros = u32::try_from(latency.as_micros()).unwrap_or(u32::MAX);
         if self.samples.len() < SAMPLES_MAX {
             self.samples.push(micros);
@@ -43,28 +51,42 @@ impl ReadLatency {
         }
     }
 
-    /// The estimate; `None` before the first [`SAMPLES_PER_ESTIMATE`] reads.
-    pub(super) fn p95(&self) -> Option<Duration> {
-        self.p95
+    /// Twice the percentile; `None` before the first [`SAMPLES_PER_ESTIMATE`] reads. At the percentile itself, one read in twenty
+    /// would be repeated, and most of them just before their answers arrive.
+    pub(super) fn hedge_after(&self) -> Option<Duration> {
+        self.p95.map(|p95| p95 * 2)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::clock;
     use super::*;
+
+    fn millis(count: u64) -> Duration {
+        Duration::from_millis(count)
+    }
 
     #[test]
     fn estimate_is_the_percentile_and_follows_a_change() {
-        let mut latency = ReadLatency::new();
-        assert_eq!(latency.p95(), None);
-        for millis in 0..200 {
-            latency.record(Duration::from_millis(millis % 100));
+        let (mut latency, start) = (ReadLatency::new(), clock::now());
+        assert_eq!(latency.hedge_after(), None);
+        for read in 0..200 {
+            latency.record(start + millis(read), millis(read % 100));
         }
-        let early = latency.p95().unwrap();
-        assert!((Duration::from_millis(90)..Duration::from_millis(99)).contains(&early), "{early:?}");
-        for _ in 0..2 * SAMPLES_MAX {
-            latency.record(Duration::from_millis(500));
+        let early = latency.hedge_after().unwrap();
+        assert!((millis(2 * 90)..millis(2 * 99)).contains(&early), "{early:?}");
+        for read in 0..2 * SAMPLES_MAX as u64 {
+            latency.record(start + millis(200 + read), millis(500));
         }
-        assert_eq!(latency.p95(), Some(Duration::from_millis(500)));
+        assert_eq!(latency.hedge_after(), Some(millis(1_000)));
+    }
+
+    #[test]
+    fn one_quick_batch_does_not_displace_what_came_before() {
+        let (mut latency, start) = (ReadLatency::new(), clock::now());
+        (0..SAMPLES_MAX as u64).for_each(|read| latency.record(start + millis(read), millis(8)));
+        (0..4 * SAMPLES_MAX).for_each(|_| latency.record(start + millis(1_000), millis(1)));
+        assert_eq!(latency.hedge_after(), Some(millis(16)));
     }
 }

@@ -110,6 +110,8 @@ pub(super) struct Success<T> {
     pub(super) node: NodeId,
     /// The number of the attempt, from 1.
     pub(super) attempt: u32,
+    /// When that attempt began.
+    pub(super) began: Instant,
     /// The time from the start of that attempt to its answer.
     pub(super) latency: Duration,
 }
@@ -345,8 +347,8 @@ impl Run<'_> {
     }
 
     fn succeeded<T>(&self, value: T, attempt: u32) -> Success<T> {
-        let (node, started) = self.sent[attempt as usize - 1];
-        Success { value, node, attempt, latency: clock::now() - started }
+        let (node, began) = self.sent[attempt as usize - 1];
+        Success { value, node, attempt, began, latency: clock::now() - began }
     }
 
     fn failed(mut self, deadline: Duration) -> Failure {
