@@ -81,7 +81,7 @@ pub(super) async fn run(
 ) -> Result<Updated, UpdateError> {
     let deadlines = &cluster.options.deadlines;
     let (read_options, write_options) = (ReadOptions::new(deadlines), WriteOptions::new(deadlines));
-    debug_assert_eq!(read_options.common, write_options.common);
+    assert_eq!(read_options.common, write_options.common);
     let read = || Get::new(Arc::clone(&cluster), key.clone()).run();
     let until = clock::now() + write_options.common.deadline;
     let write = |reading: &Reading, edit: Edit| {
