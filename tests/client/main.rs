@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod cluster;
+#[cfg(feature = "cli")]
+mod import;
 #[cfg(feature = "server")]
 mod manual;
 mod outcomes;
