@@ -6,6 +6,7 @@
 mod growth;
 mod load;
 mod servers;
+mod steal;
 mod stores;
 mod table;
 
@@ -16,6 +17,7 @@ use clap::Parser;
 
 use load::{Load, Window, Work};
 use servers::{Cluster, Program};
+use steal::StealMeter;
 use stores::Connection;
 use table::Row;
 
@@ -104,11 +106,13 @@ async fn main() -> Result<(), Error> {
         load.run(Work::Preload, &mut connections).await?;
         stores.push(Store { name, cluster, connections });
     }
-    let mut results = Vec::new();
+    let (mut results, mut stolen) = (Vec::new(), Vec::new());
     for work in arguments.work {
+        let steal = StealMeter::start()?;
         results.push((work, measure(&mut stores, load, work, arguments.rounds).await?));
+        stolen.push(format!("{work} {} %", steal.percent()?));
     }
-    println!("{}", table::text(&results));
+    println!("{}\nsteal time: {}", table::text(&results), stolen.join(", "));
     Ok(())
 }
 

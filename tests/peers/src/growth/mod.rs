@@ -13,6 +13,7 @@ use clap::ValueEnum;
 use self::curve::Curve;
 use self::lab::{Figures, Lab};
 use crate::Error;
+use crate::steal::StealMeter;
 
 const KEYS: u32 = 50_000;
 
@@ -54,6 +55,7 @@ impl Arguments {
         for experiment in
             if self.experiments.is_empty() { Experiment::value_variants() } else { &self.experiments }
         {
+            let steal = StealMeter::start()?;
             let curve = match experiment {
                 Experiment::Concurrency => self.concurrency(program),
                 Experiment::Values => self.values(program),
@@ -62,6 +64,7 @@ impl Arguments {
                 Experiment::Faults => self.faults(program),
                 Experiment::Overload => self.overload(program),
             }?;
+            println!("steal time: {} %", steal.percent()?);
             if let Some(folder) = &self.pictures {
                 fs::create_dir_all(folder)?;
                 curve.draw(&folder.join(format!("{experiment:?}.svg").to_lowercase()))?;

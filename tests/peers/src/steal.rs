@@ -1,0 +1,32 @@
+//! Steal time: how much of a virtual machine's cores its host gives to others. It slows stores unequally, so it belongs to
+//! every result.
+
+use std::fs;
+
+use crate::Error;
+
+/// Counts steal time from its start on.
+pub(crate) struct StealMeter {
+    /// In clock ticks since the start of the system.
+    stolen: u64,
+    total: u64,
+}
+
+impl StealMeter {
+    pub(crate) fn start() -> Result<StealMeter, Error> {
+        // The first line: "cpu", then user, nice, system, idle, iowait, irq, softirq and steal; see proc_stat(5).
+        let stat = fs::read_to_string("/proc/stat")?;
+        let ticks: Vec<u64> =
+            stat.split_whitespace().skip(1).take(8).map(str::parse).collect::<Result<_, _>>()?;
+        Ok(StealMeter {
+            stolen: *ticks.get(7).ok_or("/proc/stat has no steal time")?,
+            total: ticks.iter().sum(),
+        })
+    }
+
+    /// The share of all cores' time since the start.
+    pub(crate) fn percent(&self) -> Result<u64, Error> {
+        let now = StealMeter::start()?;
+        Ok(100 * now.stolen.saturating_sub(self.stolen) / now.total.saturating_sub(self.total).max(1))
+    }
+}
