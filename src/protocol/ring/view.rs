@@ -374,7 +374,8 @@ impl From<&Entry> for RingMember {
     }
 }
 
-/// See [`RingState::digests`]. That of version 1 is frozen: nodes of 0.1.0 compute it, too.
+/// The digest of each distinct list of owners, or of each slot if there is a `joint` ring. Those of version 1 are frozen: nodes
+/// of 0.1.0 compute them, too.
 fn digests(
     cluster: ClusterId,
     version: RingVersion,
@@ -451,6 +452,24 @@ mod tests {
 
     fn digests(view: &RingView) -> Vec<SlotDigest> {
         Slot::all().map(|slot| view.slot(slot).digest).collect()
+    }
+
+    #[test]
+    fn digests_of_version_1_are_over_the_bytes_that_the_first_release_hashes() {
+        let mut entries: Vec<Entry> = (1..=5).map(entry).collect();
+        (entries[1].amnesia, entries[1].phase.generation) = (9, 8);
+        let view = build(7, Replicas::THREE, &entries);
+        for slot in Slot::all() {
+            let mut bytes = [&ClusterId(7).0.to_le_bytes()[..], &[3]].concat();
+            for owner in view.ring().owners(slot) {
+                let Entry { id, phase, amnesia, .. } = &entries[owner.0 as usize - 1];
+                bytes.extend(id.0.to_le_bytes());
+                bytes.extend(phase.generation.to_le_bytes());
+                bytes.push(phase.stage as u8);
+                bytes.extend(amnesia.to_le_bytes());
+            }
+            assert_eq!(view.slot(slot).digest, SlotDigest(xxh3_64(&bytes)), "{slot:?}");
+        }
     }
 
     #[test]

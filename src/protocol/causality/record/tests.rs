@@ -403,3 +403,13 @@ fn expiry_is_merged_with_its_value_and_survives_the_encoding() {
     let replaced = after(&merged, put(&[dot_a(1), dot_b(1)], dot_a(2), "stays"));
     assert_eq!((replaced.gone_from(), merged.merged(&replaced)), (None, replaced.clone()));
 }
+
+#[test]
+fn hash_of_a_record_is_that_of_its_canonical_bytes() {
+    // xxh3 changes its method at 240 bytes, and buffers 256.
+    for length in (0..300).chain([1 << 10, 100 << 10]) {
+        let change = Change::Put(put(&[], dot_a(1), &"v".repeat(length)));
+        let Applied::Changed { record, .. } = Record::apply(&change, None) else { panic!("{length}") };
+        assert_eq!(record.hash(b"k"), Record::hash_of(b"k", &codec::encode(&record)), "{length}");
+    }
+}
