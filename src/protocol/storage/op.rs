@@ -5,11 +5,11 @@
 //!                       ──Durable──▶ node    the log is synced that far: acknowledge now
 //! ```
 
-use smallvec::SmallVec;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 use super::history::{HistoryQuery, HistoryReply};
 use super::sums::SlotSum;
@@ -215,7 +215,7 @@ impl DiskRequest {
     }
 }
 
-/// Something for each key of a comparison. That of a digest read has one key, and allocates nothing.
+/// One `T` for each key of a [`DiskRequest::Compare`]. A digest read compares a single key, which needs no allocation.
 pub type PerKey<T> = SmallVec<[T; 1]>;
 
 /// What is wrong with the contents of a slot.

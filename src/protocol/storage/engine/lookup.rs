@@ -76,42 +76,46 @@ impl<S: Store> Engine<S> {
     /// Brings what these requests will look up into the processor's cache (group prefetching: Chen, Ailamaki, Gibbons and Mowry,
     /// *Improving Hash Join Performance through Prefetching*, 2004). Changes nothing.
     pub fn prefetch<'a>(&self, requests: impl Iterator<Item = &'a DiskRequest>) {
-        let mut known = Vec::with_capacity(requests.size_hint().1.unwrap_or_default());
-        // Keys that may be new, each with whether it is about to change.
-        let mut unknown = Vec::new();
+        let mut requests = requests.peekable();
+        if requests.peek().is_none() {
+            return;
+        }
+        let mut present = Vec::with_capacity(requests.size_hint().1.unwrap_or_default());
+        // Keys that may be new, each with whether the request writes it.
+        let mut maybe_new = Vec::new();
         for request in requests {
             match request {
-                DiskRequest::Read { slot, key } => known.push(Location::of(*slot, key)),
+                DiskRequest::Read { slot, key } => present.push(Location::of(*slot, key)),
                 DiskRequest::Compare { records } => {
                     for (key, hash) in records {
                         match Expectation::of(*hash) {
                             Expectation::Present => {
-                                known.push(Location::of_head(Slot::of_key(key), key, PREFIX))
+                                present.push(Location::of_head(Slot::of_key(key), key, PREFIX))
                             }
-                            Expectation::MayBeNew => unknown.push((Slot::of_key(key), key, false)),
+                            Expectation::MayBeNew => maybe_new.push((Slot::of_key(key), key, false)),
                         }
                     }
                 }
-                _ => unknown.extend(request.slot_and_key().map(|(slot, key)| (slot, key, true))),
+                _ => maybe_new.extend(request.slot_and_key().map(|(slot, key)| (slot, key, true))),
             }
         }
-        if known.len() + unknown.len() < 2 {
+        if present.len() + maybe_new.len() < 2 {
             return;
         }
-        for (slot, _, changes) in &unknown {
-            black_box((self.key_filter.prefetch(*slot), changes.then(|| self.sums.get(*slot))));
+        for (slot, _, is_write) in &maybe_new {
+            black_box((self.key_filter.prefetch(*slot), is_write.then(|| self.sums.get(*slot))));
         }
         let mut new = Vec::new();
-        for (slot, key, changes) in unknown {
-            match (self.key_filter.excludes(slot, key), changes) {
-                (false, true) => known.push(Location::of(slot, key)),
-                (false, false) => known.push(Location::of_head(slot, key, PREFIX)),
+        for (slot, key, is_write) in maybe_new {
+            match (self.key_filter.excludes(slot, key), is_write) {
+                (false, true) => present.push(Location::of(slot, key)),
+                (false, false) => present.push(Location::of_head(slot, key, PREFIX)),
                 (true, true) => new.push(Location::of(slot, key)),
                 (true, false) => {}
             }
         }
-        self.memtable.prefetch(&known);
-        self.cache.prefetch(&known);
+        self.memtable.prefetch(&present);
+        self.cache.prefetch(&present);
         self.memtable.prefetch_new(&new);
     }
 
