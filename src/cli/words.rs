@@ -55,9 +55,13 @@ fn first_command(text: &str) -> (String, usize) {
             command.push('\\');
         }
         command.push(c);
-        let is_blank = is_plain && matches!(c, ' ' | '\t');
-        words += usize::from(!is_blank && !is_in_word);
-        is_in_word = !is_blank;
+        // A backslash before a line feed continues the line: neither of the two begins or ends a word.
+        let continues_line = if is_escaped { c == '\n' } else { is_plain && text[at..].starts_with("\\\n") };
+        if !continues_line {
+            let is_blank = is_plain && matches!(c, ' ' | '\t');
+            words += usize::from(!is_blank && !is_in_word);
+            is_in_word = !is_blank;
+        }
         match (quote, c) {
             _ if is_escaped => is_escaped = false,
             (None | Some('"'), '\\') => is_escaped = true,
@@ -110,6 +114,12 @@ mod tests {
         assert_eq!(words("#it's all a comment"), [""; 0]);
         assert_eq!(words("ring #note"), ["ring"]);
         assert_eq!(words("ring '#key'"), ["ring", "#key"]);
+    }
+
+    #[test]
+    fn continued_line_begins_no_word() {
+        assert_eq!(words("put color \\\n#ff0000"), ["put", "color", "#ff0000"]);
+        assert_eq!(words("\\\n#'\n'\n'"), ["\n"]);
     }
 
     #[test]
