@@ -142,6 +142,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::protocol::rng::seeded_cases(256))]
+
         #[test]
         fn words_are_split_as_in_a_shell(line in "[a-c #\"'\\\\\n]{0,12}") {
             prop_assert_eq!(split(&line).ok(), shell_words::split(&line).ok());

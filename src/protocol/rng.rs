@@ -68,6 +68,13 @@ impl Rng {
     }
 }
 
+/// The settings of a property test: the same cases in every run. `PROPTEST_RNG_SEED` and `PROPTEST_CASES` choose others.
+#[cfg(test)]
+pub(crate) fn seeded_cases(cases: u32) -> proptest::test_runner::Config {
+    use proptest::test_runner::{Config, RngSeed};
+    Config { cases, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -186,7 +186,7 @@ fn step_of_counters() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(crate::protocol::rng::seeded_cases(96))]
 
     #[test]
     fn the_laws_hold_for_random_runs(steps in proptest::collection::vec(step(), 1..60)) {

@@ -196,6 +196,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::protocol::rng::seeded_cases(256))]
+
         #[test]
         fn any_chunking_yields_the_same_payloads(
             payloads in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..300), 0..20),

@@ -243,7 +243,7 @@ fn any_members() -> impl Strategy<Value = Vec<RingMember>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(crate::protocol::rng::seeded_cases(64))]
 
     #[test]
     fn every_slot_has_its_owners_spread_over_zones(members in any_members(), count in 1..=7_u8) {
