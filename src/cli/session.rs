@@ -211,7 +211,9 @@ async fn run(client: &Client, operation: &Operation, wait_for_owners: Duration) 
     let options = &operation.options;
     match &operation.action {
         Action::Get => {
-            let mut get = client.get(&operation.key).r(options.r).wait_for_owners(wait_for_owners);
+            // Whoever cuts a network wants to see what the nodes can do, in the fiftieth get as in the first.
+            let mut get =
+                client.get(&operation.key).coordinated().r(options.r).wait_for_owners(wait_for_owners);
             if options.atomic {
                 get = get.atomic();
             }

@@ -18,7 +18,7 @@ use super::bootstrap::{self, ContactedNode};
 use super::clock;
 use super::cluster_view::ClusterView;
 use super::connection::{Attempt, Connection, ConnectionLoad};
-use super::latency::ReadLatency;
+use super::latency::ReadLatencies;
 use super::options::ConnectOptions;
 use super::routing::{Candidate, Candidates, Reachability, Refusals};
 use super::throttle::Throttle;
@@ -55,7 +55,7 @@ pub(super) struct Cluster {
     host_names: Mutex<Vec<String>>,
     state: Mutex<State>,
     rng: Mutex<Rng>,
-    read_latency: Mutex<ReadLatency>,
+    read_latencies: Mutex<ReadLatencies>,
     /// Whether the topology should be refreshed soon. Keeps the request while the refresh task is busy.
     refresh_requested: AtomicBool,
     /// Wakes the refresh task.
@@ -129,7 +129,7 @@ impl Cluster {
                 credentials_version: 0,
             }),
             rng: Mutex::new(rng),
-            read_latency: Mutex::new(ReadLatency::new()),
+            read_latencies: Mutex::default(),
             refresh_requested: AtomicBool::new(false),
             refresh_event: Event::new(),
         }
@@ -158,9 +158,9 @@ impl Cluster {
         draw(&mut lock(&self.rng))
     }
 
-    /// Calls `access` with the latency estimate of reads.
-    pub(super) fn with_read_latency<T>(&self, access: impl FnOnce(&mut ReadLatency) -> T) -> T {
-        access(&mut lock(&self.read_latency))
+    /// Calls `access` with the latency estimates of reads.
+    pub(super) fn with_read_latencies<T>(&self, access: impl FnOnce(&mut ReadLatencies) -> T) -> T {
+        access(&mut lock(&self.read_latencies))
     }
 
     /// Asks the refresh task to refresh the topology soon.
@@ -186,7 +186,7 @@ impl Cluster {
         let owners = key.map(|key| state.view.owners(key)).unwrap_or_default();
         let candidate = |node: NodeId| {
             let entry = state.nodes.get(&node);
-            let ConnectionLoad { pending, has_open_batch, is_prompt, is_silent } =
+            let ConnectionLoad { pending, has_open_batch, is_prompt, is_silent, takes_direct_reads } =
                 entry.map(|entry| entry.connection.load(now)).unwrap_or_default();
             Candidate {
                 node,
@@ -195,6 +195,7 @@ impl Cluster {
                 is_connected: state.connection(node).is_some(),
                 has_open_batch,
                 is_prompt,
+                takes_direct_reads,
                 pending,
                 refused: entry.map_or(0, |entry| entry.refusals.count(now)),
                 attempts: attempted.iter().filter(|other| **other == node).count() as u32,

@@ -12,6 +12,7 @@ use super::replies::{AttemptReply, Reply, ReplySender};
 use crate::protocol::codec;
 use crate::protocol::wire::client::{Answer, AnswerFrame, ClientFrame, Code, Problem, Request};
 use crate::protocol::wire::client_frame::unsupported;
+use crate::protocol::wire::envelope::ProtocolVersion;
 use crate::protocol::wire::frame::CLIENT_REQUEST_BYTES_MAX;
 use crate::transport::link::{CloseCode, Link, LinkError, LinkReceiver, LinkSender, PushError};
 
@@ -36,6 +37,9 @@ const BATCH_BYTES_MAX: usize = 32 << 10;
 /// A connection is prompt while none of its requests has waited this long.
 const PROMPT_WITHIN: Duration = Duration::from_millis(20);
 
+/// A node that has declined a direct read gets none for this long. Most reasons last, and each try costs a round trip.
+const DIRECT_READ_PAUSE: Duration = Duration::from_millis(200);
+
 /// One connection to one node.
 pub(super) struct Connection {
     sender: LinkSender,
@@ -58,6 +62,8 @@ struct State {
     used_at: Instant,
     /// Whether the connection is closed as soon as no request is pending.
     is_draining: bool,
+    /// When the node last declined a direct read.
+    declined_at: Option<Instant>,
 }
 
 /// How busy a connection is.
@@ -71,12 +77,15 @@ pub(super) struct ConnectionLoad {
     pub(super) is_prompt: bool,
     /// Whether requests have waited for more than [`SILENT_AFTER`] without any answer.
     pub(super) is_silent: bool,
+    /// Whether the link can carry direct reads, and the node has not just declined one.
+    pub(super) takes_direct_reads: bool,
 }
 
 struct PendingRequest {
     replies: Arc<ReplySender>,
     attempt: u32,
     sent_at: Instant,
+    is_direct_read: bool,
 }
 
 impl PendingRequest {
@@ -115,6 +124,7 @@ impl Connection {
             unacknowledged_since: None,
             used_at: clock::now(),
             is_draining: false,
+            declined_at: None,
         };
         let connection = Arc::new(Connection { sender: link.sender, state: Mutex::new(state) });
         let reader = Arc::clone(&connection);
@@ -165,6 +175,7 @@ impl Connection {
                 replies: Arc::clone(&attempt.replies),
                 attempt: attempt.number,
                 sent_at: now,
+                is_direct_read: matches!(attempt.request, Request::DirectRead(_)),
             };
             state.pending.insert(id, request);
             id
@@ -217,7 +228,15 @@ impl Connection {
         let is_silent = state.unanswered_since.is_some_and(|since| now - since > SILENT_AFTER);
         let is_prompt =
             state.pending.values().next().is_some_and(|oldest| now - oldest.sent_at < PROMPT_WITHIN);
-        ConnectionLoad { pending: state.pending.len(), has_open_batch, is_prompt, is_silent }
+        let takes_direct_reads = self.sender.version() > ProtocolVersion::V1
+            && state.declined_at.is_none_or(|at| now >= at + DIRECT_READ_PAUSE);
+        ConnectionLoad {
+            pending: state.pending.len(),
+            has_open_batch,
+            is_prompt,
+            is_silent,
+            takes_direct_reads,
+        }
     }
 
     /// Whether the node seems not to receive what is sent: see [`STALE_AFTER`]. Call it before a request is sent.
@@ -272,8 +291,11 @@ impl Connection {
             for payload in payloads.drain(..) {
                 match AnswerFrame::decode(self.sender.version(), &payload) {
                     Ok(Some(frame)) => {
-                        let request = state.pending.remove(&frame.id);
-                        answered.extend(request.map(|request| (request, frame.answer)));
+                        let Some(request) = state.pending.remove(&frame.id) else { continue };
+                        if request.is_direct_read && !matches!(frame.answer, Answer::Direct(Some(_))) {
+                            state.declined_at = Some(clock::now());
+                        }
+                        answered.push((request, frame.answer));
                     }
                     Ok(None) => {}
                     Err(error) => {
@@ -326,6 +348,7 @@ fn reason_not_to_send(request: &Request, deadline_ms: u32) -> Option<Problem> {
             write.context.as_ref().map_or(0, |context| context.as_bytes().len()),
         ),
         Request::Read(read) => (read.key.len(), 0, 0),
+        Request::DirectRead(read) => (read.key.len(), 0, 0),
         Request::Explain { key } => (key.len(), 0, 0),
         Request::ReadLocal(ask) => (ask.key.len(), 0, 0),
         Request::PollChanges(ask) => (ask.prefix.len(), 0, 0),

@@ -1,16 +1,19 @@
-//! Reads: answered by a quorum, hedged when they are slow.
+//! Reads: from the owners directly or through a coordinator, and hedged when they are slow.
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_lite::future;
 
+use super::clock;
 use super::cluster::Cluster;
+use super::direct_read::{self, DirectRequests, DirectResult};
 use super::error::ReadError;
 use super::operation::{self, Interpretation, Operation, Target};
-use super::options::ReadOptions;
+use super::options::{CommonOptions, ReadOptions};
 use super::outcome::AttemptOutcome;
 use super::reading::Reading;
 use super::throttle::Throttle;
@@ -45,6 +48,16 @@ impl Get {
         self
     }
 
+    /// Always lets a node coordinate the read, so that it shows whether that node reaches the owners.
+    ///
+    /// By default a client that has done some thirty reads begins to read *directly*: it asks a majority of the owners
+    /// itself, and a coordinator only if they differ or are slow. That saves a round trip and promises the same. Atomic reads,
+    /// and those of other levels, always have a coordinator.
+    pub fn coordinated(mut self) -> Get {
+        self.options.coordinated = true;
+        self
+    }
+
     /// The time limit for all attempts together. Default: [`Deadlines::request`](super::Deadlines::request).
     pub fn deadline(mut self, deadline: Duration) -> Get {
         self.options.common.deadline = deadline;
@@ -66,15 +79,107 @@ impl Get {
     }
 
     pub(super) async fn run(self) -> Result<Reading, ReadError> {
+        let (started, options) = (clock::now(), self.options.common);
+        let admitted = operation::admit(&self.cluster.read_throttle, started, options.deadline).await;
+        let permit = admitted.map_err(ReadError::new)?;
+        let (answer, node) = match self.start_directly(started) {
+            Some(direct) => self.finish_directly(started, direct).await?,
+            None => self.ask_coordinator(started, options, &[]).await?,
+        };
+        permit.succeed();
+        Ok(Reading::new(self.key, answer, node))
+    }
+
+    /// Sends the requests of a direct read, if this can be one. It needs a second attempt to fall back on, and an estimate
+    /// of when to make it.
+    fn start_directly(&self, started: Instant) -> Option<DirectAttempt> {
+        let Get { cluster, key, options } = self;
+        let may_hedge = cluster.options.hedge && cluster.options.via.is_none() && options.common.attempts > 1;
+        if options.atomic || options.coordinated || !may_hedge {
+            return None;
+        }
+        let hedge_after = cluster.with_read_latencies(|latencies| {
+            latencies.direct.hedge_after().or_else(|| latencies.coordinated.hedge_after())
+        })?;
+        let (now, deadline) = (clock::now(), started + options.common.deadline);
+        // A coordinator gets at least half of the time.
+        let hedge_at = now + hedge_within_limits(hedge_after, cluster).min((deadline - now) / 2);
+        let owners = direct_read::choose_owners(cluster, key, options.r, now)?;
+        Some(DirectAttempt {
+            requests: DirectRequests::send(cluster, key, owners, now, deadline),
+            began: now,
+            hedge_at,
+        })
+    }
+
+    /// Awaits a direct read. Asks a coordinator if it fails, and beside it if it is slow.
+    async fn finish_directly(&self, started: Instant, direct: DirectAttempt) -> ReadResult {
+        let DirectAttempt { requests, began, hedge_at } = &direct;
+        let succeed = |answer| {
+            let latency = clock::now() - *began;
+            self.cluster.with_read_latencies(|latencies| latencies.direct.record(*began, latency));
+            Ok((answer, requests.first_owner()))
+        };
+        let options = CommonOptions { attempts: self.options.common.attempts - 1, ..self.options.common };
+        match requests.result(*began, *hedge_at).await {
+            DirectResult::Agreed(answer) => return succeed(answer),
+            DirectResult::Failed => return self.ask_coordinator(started, options, &[]).await,
+            DirectResult::Pending => {}
+        }
+        let (slow_owners, deadline) = (requests.slow_owners(), started + options.deadline);
+        let mut has_ended = false;
+        let late = async {
+            if let DirectResult::Agreed(answer) = requests.result(clock::now(), deadline).await {
+                return succeed(answer);
+            }
+            has_ended = true;
+            future::pending().await
+        };
+        // Boxed, or every read would be as large as this rare case.
+        let first = Box::pin(future::or(late, self.ask_coordinator(started, options, &slow_owners))).await;
+        // The attempts are used up, but the owners may still answer.
+        if matches!(first, Err(ReadError::Unavailable(_)))
+            && !has_ended
+            && options.wait_for_owners >= options.deadline
+            && let DirectResult::Agreed(answer) = requests.result(clock::now(), deadline).await
+        {
+            return succeed(answer);
+        }
+        first
+    }
+
+    async fn ask_coordinator(
+        &self,
+        started: Instant,
+        common: CommonOptions,
+        slow_nodes: &[NodeId],
+    ) -> ReadResult {
         let Get { cluster, key, options } = self;
         let via = cluster.via();
-        let read = ReadOperation { key: &key, options, cluster: &cluster, via };
-        let target = via.map_or(Target::Key(&key), Target::Node);
-        let success =
-            operation::run(&cluster, target, options.common, None, read).await.map_err(ReadError::new)?;
-        cluster.with_read_latency(|latency| latency.record(success.began, success.latency));
-        Ok(Reading::new(key, success.value, success.node))
+        let read = ReadOperation { key, options: *options, cluster, via, slow_nodes };
+        let target = via.map_or(Target::Key(key), Target::Node);
+        let success = operation::run_admitted(cluster, target, common, started, None, read)
+            .await
+            .map_err(ReadError::new)?;
+        cluster.with_read_latencies(|latencies| latencies.coordinated.record(success.began, success.latency));
+        Ok((success.value, success.node))
     }
+}
+
+/// The answer, and the node that sent the values.
+type ReadResult = Result<(ReadAnswer, NodeId), ReadError>;
+
+/// A direct read that is under way.
+struct DirectAttempt {
+    requests: DirectRequests,
+    began: Instant,
+    /// When a coordinator is asked, too.
+    hedge_at: Instant,
+}
+
+fn hedge_within_limits(after: Duration, cluster: &Cluster) -> Duration {
+    let deadlines = &cluster.options.deadlines;
+    after.max(deadlines.hedge_min).min(deadlines.patience)
 }
 
 impl IntoFuture for Get {
@@ -91,6 +196,7 @@ struct ReadOperation<'a> {
     options: ReadOptions,
     cluster: &'a Cluster,
     via: Option<NodeId>,
+    slow_nodes: &'a [NodeId],
 }
 
 impl Operation for ReadOperation<'_> {
@@ -119,10 +225,14 @@ impl Operation for ReadOperation<'_> {
 
     /// The first attempt is hedged when it is slower than is usual, unless all reads go through one node.
     fn patience(&self, attempt: u32) -> Duration {
-        let deadlines = &self.cluster.options.deadlines;
         let may_hedge = attempt == 1 && self.cluster.options.hedge && self.via.is_none();
-        let after =
-            if may_hedge { self.cluster.with_read_latency(|latency| latency.hedge_after()) } else { None };
-        after.map_or(deadlines.patience, |after| after.clamp(deadlines.hedge_min, deadlines.patience))
+        let estimate = || self.cluster.with_read_latencies(|latencies| latencies.coordinated.hedge_after());
+        let after = may_hedge.then(estimate).flatten();
+        after
+            .map_or(self.cluster.options.deadlines.patience, |after| hedge_within_limits(after, self.cluster))
+    }
+
+    fn slow_nodes(&self) -> &[NodeId] {
+        self.slow_nodes
     }
 }

@@ -166,7 +166,7 @@ impl Client {
     }
 
     /// The node of this name. Refreshes the topology if no member has it.
-    async fn node(&self, name: &Name) -> Option<NodeId> {
+    pub(super) async fn node(&self, name: &Name) -> Option<NodeId> {
         let known = self.cluster.view().node_named(name);
         if known.is_none() {
             let _ = refresh(&self.cluster).await;

@@ -11,9 +11,16 @@ const SAMPLES_PER_ESTIMATE: usize = 32;
 /// Reads that begin within this time give one sample. They travel in one batch, and a few batches would fill the window.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(1);
 
+/// One estimate for each kind of read, since one takes twice as many hops as the other.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ReadLatencies {
+    pub(super) coordinated: ReadLatency,
+    pub(super) direct: ReadLatency,
+}
+
 /// Hedging cuts off the tail of latencies (*The Tail at Scale*, Dean and Barroso, 2013). When all reads get slower, the estimate
 /// rises with them, so hedging does not add load to an overloaded cluster for long.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct ReadLatency {
     /// A ring buffer, in microseconds.
     samples: Vec<u32>,
@@ -24,10 +31,6 @@ pub(super) struct ReadLatency {
 }
 
 impl ReadLatency {
-    pub(super) fn new() -> ReadLatency {
-        ReadLatency { samples: Vec::with_capacity(SAMPLES_MAX), next: 0, sampled: None, p95: None }
-    }
-
     /// Adds the latency of one read. Until there is an estimate, every read counts.
     pub(super) fn record(&mut self, began: Instant, latency: Duration) {
         // A slow read ends after others that began later.
@@ -69,7 +72,7 @@ mod tests {
 
     #[test]
     fn estimate_is_the_percentile_and_follows_a_change() {
-        let (mut latency, start) = (ReadLatency::new(), clock::now());
+        let (mut latency, start) = (ReadLatency::default(), clock::now());
         assert_eq!(latency.hedge_after(), None);
         for read in 0..200 {
             latency.record(start + millis(read), millis(read % 100));
@@ -84,7 +87,7 @@ mod tests {
 
     #[test]
     fn one_quick_batch_does_not_displace_what_came_before() {
-        let (mut latency, start) = (ReadLatency::new(), clock::now());
+        let (mut latency, start) = (ReadLatency::default(), clock::now());
         (0..SAMPLES_MAX as u64).for_each(|read| latency.record(start + millis(read), millis(8)));
         (0..4 * SAMPLES_MAX).for_each(|_| latency.record(start + millis(1_000), millis(1)));
         assert_eq!(latency.hedge_after(), Some(millis(16)));

@@ -136,7 +136,7 @@ async fn next_keys(
     let undecided: Vec<usize> = undecided.into_iter().map(|place| place as usize).collect();
     let read = |place: &usize| {
         let get = Get::new(Arc::clone(cluster), keys.get(*place).cloned().unwrap_or_default());
-        let get = get.deadline(options.deadline).wait_for_owners(options.wait_for_owners);
+        let get = get.coordinated().deadline(options.deadline).wait_for_owners(options.wait_for_owners);
         // The values are dropped at once: there may be many large ones.
         async move { get.await.map(|reading| reading.is_absent()) }
     };

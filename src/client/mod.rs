@@ -36,6 +36,7 @@ mod cluster_view;
 mod conditional_put;
 mod connection;
 mod context;
+mod direct_read;
 mod error;
 mod get;
 #[cfg(feature = "cli")]

@@ -27,7 +27,7 @@ use super::outcome::{AttemptOutcome, Attempts, OperationOutcome};
 use super::replies::{AttemptReply, Reply, ReplyReceiver};
 use super::retry;
 use super::routing::{self, Candidate, Candidates, Preference, Reachability};
-use super::throttle::Throttle;
+use super::throttle::{Permit, Throttle};
 use crate::protocol::id::NodeId;
 use crate::protocol::wire::client::{Answer, Code, Problem, Request};
 
@@ -71,6 +71,11 @@ pub(super) trait Operation {
     /// Whether operations of one key disturb each other unless one node runs them all.
     fn prefers_first_owner(&self) -> bool {
         false
+    }
+
+    /// Nodes that have not answered something that was asked before the first attempt. Others are tried first.
+    fn slow_nodes(&self) -> &[NodeId] {
+        &[]
     }
 }
 
@@ -143,15 +148,34 @@ pub(super) async fn run<O: Operation>(
     target: Target<'_>,
     options: CommonOptions,
     last_start: Option<Instant>,
-    mut operation: O,
+    operation: O,
 ) -> Result<Success<O::Output>, Failure> {
     let started = clock::now();
-    let throttle = operation.throttle(cluster);
     let time = last_start.map_or(options.deadline, |last| options.deadline.min(last - started));
-    let permit = match throttle {
-        Some(throttle) => Some(throttle.admit(started, time).await.ok_or_else(Failure::throttled)?),
+    let permit = match operation.throttle(cluster) {
+        Some(throttle) => Some(admit(throttle, started, time).await?),
         None => None,
     };
+    let success = run_admitted(cluster, target, options, started, last_start, operation).await?;
+    permit.into_iter().for_each(Permit::succeed);
+    Ok(success)
+}
+
+/// Waits until the throttle lets an operation begin that has `time` for all its attempts.
+pub(super) async fn admit(throttle: &Throttle, now: Instant, time: Duration) -> Result<Permit<'_>, Failure> {
+    throttle.admit(now, time).await.ok_or_else(Failure::throttled)
+}
+
+/// Like [`run`], for an operation that is [admitted](admit) already. Its deadline counts from `started`.
+pub(super) async fn run_admitted<O: Operation>(
+    cluster: &Arc<Cluster>,
+    target: Target<'_>,
+    options: CommonOptions,
+    started: Instant,
+    last_start: Option<Instant>,
+    mut operation: O,
+) -> Result<Success<O::Output>, Failure> {
+    let throttle = operation.throttle(cluster);
     let mut run = Run {
         cluster,
         target,
@@ -191,12 +215,7 @@ pub(super) async fn run<O: Operation>(
         let Some(AttemptReply { attempt, reply }) = run.replies.next(now, until).await else { continue };
         let (outcome, problem) = match reply {
             Reply::Answer(answer) => match operation.interpret(answer) {
-                Interpretation::Success(value) => {
-                    if let Some(permit) = permit {
-                        permit.succeed();
-                    }
-                    return Ok(run.succeeded(value, attempt));
-                }
+                Interpretation::Success(value) => return Ok(run.succeeded(value, attempt)),
                 Interpretation::Failure(outcome, problem) => (outcome, problem),
             },
             Reply::Lost(problem) => (AttemptOutcome::Unknown, problem),
@@ -246,7 +265,7 @@ pub(super) async fn run<O: Operation>(
             run.problem = Some(problem);
         }
     }
-    Err(run.failed(options.deadline))
+    Err(run.failed(options.deadline, operation.slow_nodes()))
 }
 
 /// The state of a running operation.
@@ -309,7 +328,7 @@ impl Run<'_> {
         if let Target::Node(node) = &self.target {
             return Some(*node);
         }
-        let candidates = self.candidates(now);
+        let candidates = self.candidates(operation.slow_nodes(), now);
         let writes = self.cluster.write_throttle.running();
         let running = self.cluster.read_throttle.running() + writes;
         let preference = match () {
@@ -321,9 +340,10 @@ impl Run<'_> {
         self.cluster.with_rng(|rng| routing::choose(&candidates, preference, rng))
     }
 
-    fn candidates(&self, now: Instant) -> Candidates {
+    fn candidates(&self, slow_nodes: &[NodeId], now: Instant) -> Candidates {
         let key = if let Target::Key(key) = &self.target { Some(*key) } else { None };
-        let attempted: Vec<NodeId> = self.sent.iter().map(|(node, _)| *node).collect();
+        let attempted: Vec<NodeId> =
+            self.sent.iter().map(|(node, _)| node).chain(slow_nodes).copied().collect();
         self.cluster.candidates(key, &attempted, now)
     }
 
@@ -343,7 +363,7 @@ impl Run<'_> {
         };
         let has_one_node = matches!(self.target, Target::Node(_))
             || (operation.stays_with_node() && !self.attempts.in_doubt().is_empty());
-        has_one_node || !self.candidates(now).iter().any(is_untried_owner)
+        has_one_node || !self.candidates(&[], now).iter().any(is_untried_owner)
     }
 
     fn succeeded<T>(&self, value: T, attempt: u32) -> Success<T> {
@@ -351,7 +371,7 @@ impl Run<'_> {
         Success { value, node, attempt, began, latency: clock::now() - began }
     }
 
-    fn failed(mut self, deadline: Duration) -> Failure {
+    fn failed(mut self, deadline: Duration, slow_nodes: &[NodeId]) -> Failure {
         // Attempts that still wait for a connection were not sent, and cannot be sent once `replies` is closed.
         let sent = self.replies.close();
         for number in (1..=self.attempts.count()).filter(|number| !sent.contains(number)) {
@@ -359,7 +379,8 @@ impl Run<'_> {
         }
         let no_answer = || {
             let view = self.cluster.view();
-            let mut nodes: Vec<String> = self.sent.iter().map(|(node, _)| view.name_of(*node)).collect();
+            let silent = slow_nodes.iter().chain(self.sent.iter().map(|(node, _)| node));
+            let mut nodes: Vec<String> = silent.map(|node| view.name_of(*node)).collect();
             nodes.dedup();
             let text = format!("no answer within {} ms from {}", deadline.as_millis(), nodes.join(", "));
             Problem::new(Code::Timeout, text)

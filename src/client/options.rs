@@ -19,7 +19,8 @@ pub struct ConnectOptions {
     /// Sends every request to the node of this name, owner of the key or not. To inspect what one node sees; for
     /// other uses it only adds a hop and a point of failure.
     pub via: Option<Name>,
-    /// Whether a read that is slower than most is also sent to another owner. Default true.
+    /// Whether a read that is slower than most is also sent to another owner. Default true. Without it no read is
+    /// [direct](super::Get::coordinated), since that waits for the slowest of several owners.
     pub hedge: bool,
 }
 
@@ -80,6 +81,8 @@ impl Default for Deadlines {
 pub(super) struct ReadOptions {
     pub(super) r: Level,
     pub(super) atomic: bool,
+    /// Whether it is never a direct read.
+    pub(super) coordinated: bool,
     pub(super) common: CommonOptions,
 }
 
@@ -110,7 +113,12 @@ impl CommonOptions {
 
 impl ReadOptions {
     pub(super) fn new(deadlines: &Deadlines) -> ReadOptions {
-        ReadOptions { r: Level::default(), atomic: false, common: CommonOptions::new(deadlines) }
+        ReadOptions {
+            r: Level::default(),
+            atomic: false,
+            coordinated: false,
+            common: CommonOptions::new(deadlines),
+        }
     }
 }
 

@@ -157,7 +157,7 @@ impl Reading {
         &self.replies
     }
 
-    /// The node that coordinated the read.
+    /// The node that coordinated the read; of a [direct](super::Get::coordinated) one, the owner that sent the values.
     #[must_use]
     pub fn coordinator(&self) -> NodeId {
         self.coordinator

@@ -25,6 +25,7 @@ use crate::protocol::wire::client::{Answer, Problem};
 
 /// How an attempt ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "nearly every reply is an answer")]
 pub(super) enum Reply {
     /// The node answered.
     Answer(Answer),
@@ -42,17 +43,22 @@ pub(super) struct AttemptReply {
     pub(super) reply: Reply,
 }
 
+/// Most operations have one attempt, and most direct reads ask two owners.
+pub(super) type Replies = SmallVec<[AttemptReply; 2]>;
+
 /// The sending end, which connections hold.
 #[derive(Debug, Default)]
 pub(super) struct ReplySender(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The oldest first. Most operations have one attempt.
-    arrived: SmallVec<[AttemptReply; 1]>,
+    /// The oldest first.
+    arrived: Replies,
+    /// Is woken when `awaited` replies are there.
     waker: Option<Waker>,
+    awaited: usize,
     /// Requests that were sent or are about to be. Their connections forget them when the operation ends.
-    sent: SmallVec<[SentRequest; 1]>,
+    sent: SmallVec<[SentRequest; 2]>,
     /// Attempts that must not be sent any more.
     withdrawn: Vec<u32>,
     /// The operation ended or its future was dropped.
@@ -85,7 +91,7 @@ impl ReplySender {
             return;
         }
         state.arrived.push(reply);
-        let waker = state.waker.take();
+        let waker = if state.arrived.len() >= state.awaited { state.waker.take() } else { None };
         drop(state);
         if let Some(waker) = waker {
             waker.wake();
@@ -121,12 +127,28 @@ impl ReplyReceiver {
 
     /// The next reply, or `None` at `until`.
     pub(super) async fn next(&self, now: Instant, until: Instant) -> Option<AttemptReply> {
+        self.wait_for(1, now, until, |arrived| arrived.remove(0)).await
+    }
+
+    /// All replies as soon as there are `count`, or `None` at `until`.
+    pub(super) async fn all(&self, count: usize, now: Instant, until: Instant) -> Option<Replies> {
+        self.wait_for(count, now, until, std::mem::take).await
+    }
+
+    async fn wait_for<T>(
+        &self,
+        count: usize,
+        now: Instant,
+        until: Instant,
+        take: impl Fn(&mut Replies) -> T,
+    ) -> Option<T> {
         let mut timer = pin!(shared_timer::deadline(now, until));
         poll_fn(|context| {
             let mut state = self.0.state();
-            if !state.arrived.is_empty() {
-                return Poll::Ready(Some(state.arrived.remove(0)));
+            if state.arrived.len() >= count {
+                return Poll::Ready(Some(take(&mut state.arrived)));
             }
+            state.awaited = count;
             if !state.waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
                 state.waker = Some(context.waker().clone());
             }
@@ -134,6 +156,11 @@ impl ReplyReceiver {
             timer.as_mut().poll(context).map(|()| None)
         })
         .await
+    }
+
+    /// Whether the reply to this attempt waits to be taken.
+    pub(super) fn has_arrived(&self, attempt: u32) -> bool {
+        self.0.state().arrived.iter().any(|reply| reply.attempt == attempt)
     }
 
     /// The attempts that were sent so far. Others may still wait for a connection.

@@ -31,6 +31,8 @@ pub(super) struct Candidate {
     pub(super) has_open_batch: bool,
     /// Whether it has requests of this client, and none of them for long.
     pub(super) is_prompt: bool,
+    /// Whether it is connected, and likely to answer a direct read.
+    pub(super) takes_direct_reads: bool,
     /// How many requests of this client it has not answered yet.
     pub(super) pending: usize,
     /// How many it has [just refused](Refusals).
@@ -146,6 +148,7 @@ mod tests {
             is_connected: false,
             has_open_batch: false,
             is_prompt: false,
+            takes_direct_reads: false,
             pending: 0,
             refused: 0,
             attempts,

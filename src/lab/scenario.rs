@@ -11,7 +11,7 @@ use super::process::State;
 use crate::check::scenario::command::{Command, WAIT_DEFAULT};
 use crate::check::scenario::script::SimFault;
 use crate::check::scenario::target::{
-    ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetOperation, TargetRequest,
+    ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetOperation, TargetRequest, direct_answer,
 };
 use crate::check::scenario::{Outcome, Scenario, run_on};
 use crate::client::{AskError, Bytes, Client, Condition, Context, ReadError, WriteError};
@@ -232,7 +232,7 @@ async fn run(client: &Client, target_request: TargetRequest) -> Answer {
             Answer::Inserted(Inserted { outcomes: client.insert(&[(key, value)], w).await.0 })
         }
         TargetOperation::Read { key, r, atomic } => {
-            let get = client.get(&key).r(r).deadline(deadline);
+            let get = client.get(&key).coordinated().r(r).deadline(deadline);
             let get = if atomic { get.atomic() } else { get };
             match get.await {
                 Ok(reading) => Answer::Read(reading.into()),
@@ -240,6 +240,9 @@ async fn run(client: &Client, target_request: TargetRequest) -> Answer {
                     Answer::Refused(problem)
                 }
             }
+        }
+        TargetOperation::DirectRead { key, from } => {
+            direct_answer(client.get_from(&key, &from, deadline).await)
         }
         TargetOperation::Explain { key } => {
             client.explain(&key).await.map_or_else(refused, Answer::Explained)

@@ -5,10 +5,11 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::protocol::causality::{Dot, Record, RecordHash};
-use crate::protocol::id::{Actor, NodeId, ReapEpoch, RequestId};
+use crate::protocol::id::{Actor, NodeId, ReapEpoch, RequestId, SessionId};
 use crate::protocol::output::Output;
 use crate::protocol::ring::slot::Slot;
-use crate::protocol::storage::op::{DiskRequest, KeyPage, Lsn, Ticket};
+use crate::protocol::ring::view::SlotDigest;
+use crate::protocol::storage::op::{DiskRequest, HashedRecord, KeyPage, Lsn, Ticket};
 use crate::protocol::time::Timestamp;
 use crate::protocol::wire::digest_read::FetchUnlessEqual;
 use crate::protocol::wire::insert::InsertReply;
@@ -45,6 +46,8 @@ pub enum DiskPurpose {
     },
     /// A coordinator asked for a record, unless it is the one that it has.
     FetchUnlessEqual(NodeId, FetchUnlessEqual),
+    /// A client reads directly.
+    DirectRead(PendingDirectRead),
     /// A former owner of slots has offered records of them.
     Offer {
         /// The former owner.
@@ -155,6 +158,23 @@ pub struct EqualReply {
     pub committed: ReapEpoch,
 }
 
+/// A request of a [direct read](crate::protocol::replication::direct_read) that is not answered yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PendingDirectRead {
+    /// The client's connection.
+    pub session: SessionId,
+    /// The client's number for the request.
+    pub id: u64,
+    /// The key.
+    pub key: Bytes,
+    /// Its slot.
+    pub slot: Slot,
+    /// The digest of the slot when the request came.
+    pub digest: SlotDigest,
+    /// Whether the client has asked for the values.
+    pub wants_values: bool,
+}
+
 /// What is done once the log is synced up to some position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SyncWaiter {
@@ -189,6 +209,8 @@ pub enum SyncWaiter {
         /// The answer.
         reply: EqualReply,
     },
+    /// A client that reads directly waits until the record that was read is durable.
+    DirectRead(PendingDirectRead, HashedRecord),
     /// A former owner waits for a `Compared`.
     Compared {
         /// The former owner.

@@ -154,6 +154,8 @@ enum RunState {
 struct Counts {
     /// Reads and explanations that clients of this node requested.
     reads: u64,
+    /// Requests of direct reads, for values or for a hash.
+    direct_reads: u64,
     /// Writes that clients of this node requested.
     writes: u64,
     /// Records that other coordinators have sent.

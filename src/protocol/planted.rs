@@ -109,6 +109,10 @@ pub(crate) enum Planted {
     AnyRecordIsEqual,
     InsertAsksOneOwner,
     InsertCountsRefusals,
+    DirectRepliesNotCompared,
+    VotelessReadDirectly,
+    StrangersReadDirectly,
+    JointSlotsReadDirectly,
     /// Not in the catalog: the tests of the storage engine find it. Elsewhere the sums of the slots show what is missing
     /// before it does harm.
     FlushForgetsReplaced,

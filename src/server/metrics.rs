@@ -15,6 +15,7 @@ use crate::transport::validity::Lifetime;
 const COUNTS: &[(&str, &str, &str)] = &[
     ("actor_changes", "actor_changes_total", "Times that the node took a new actor id."),
     ("cached_record_bytes", "cached_record_bytes", "Memory of the record cache."),
+    ("direct_reads", "direct_reads_total", "Requests of reads that clients coordinate."),
     ("disk_bytes", "disk_bytes", "Size of the data directory."),
     ("disk_compactions", "disk_compactions_total", "Rewrites of the store."),
     ("disk_damaged_records", "disk_damaged_records_total", "Records that could not be read."),

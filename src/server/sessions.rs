@@ -103,6 +103,7 @@ fn required_role(request: &Request) -> Role {
         | Request::Status
         | Request::Programs
         | Request::Settings
+        | Request::DirectRead(_)
         | Request::ReadLocal(_)
         | Request::PollChanges(_)
         | Request::ListKeys(_) => Role::Reader,

@@ -217,14 +217,10 @@ impl Disk {
                 self.suspect_slots.report_new(&mut replies);
                 continue;
             }
-            let asked = match &request {
-                DiskRequest::Read { slot, .. } | DiskRequest::Update { slot, .. } => Some(*slot),
-                DiskRequest::Mend { slot, .. } => {
-                    self.suspect_slots.mended(*slot);
-                    None
-                }
-                _ => None,
-            };
+            let asked = request.slot_and_key().map(|(slot, _)| slot);
+            if let DiskRequest::Mend { slot } = &request {
+                self.suspect_slots.mended(*slot);
+            }
             let compared = match &request {
                 DiskRequest::Compare { records } => records.iter().map(|(key, _)| key.clone()).collect(),
                 _ => Vec::new(),

@@ -248,11 +248,13 @@ impl Observer {
                 self.hosts[host].reaping.extend(slots);
                 return;
             }
-            // What exchanges read is observed when it is sent, and what they change when it is merged.
+            // What exchanges read is observed when it is sent, and what they change when it is merged. What a
+            // client reads directly shows in its history.
             DiskRequest::Sums { .. }
             | DiskRequest::List { .. }
             | DiskRequest::ListKeys { .. }
             | DiskRequest::History(_)
+            | DiskRequest::ReadHash { .. }
             | DiskRequest::ReadMany { .. }
             | DiskRequest::Compare { .. } => return,
             DiskRequest::Mend { slot } => return self.slot_discarded(host, ticket, *slot),
@@ -329,6 +331,7 @@ impl Observer {
             | DiskReply::Listed { .. }
             | DiskReply::KeysListed { .. }
             | DiskReply::History { .. }
+            | DiskReply::ReadHash { .. }
             | DiskReply::ReadMany { .. }
             | DiskReply::Compared { .. }
             | DiskReply::DamageFound { .. } => return,

@@ -266,7 +266,8 @@ impl BugInjector {
             !(self.is(Planted::Panics) && matches!(reply, DiskReply::Applied { .. })),
             "planted for a test"
         );
-        if let DiskReply::Read { lsn, .. } | DiskReply::Compared { lsn, .. } = &mut reply
+        if let DiskReply::Read { lsn, .. } | DiskReply::ReadHash { lsn, .. } | DiskReply::Compared { lsn, .. } =
+            &mut reply
             && self.is(Planted::ReadBeforeDurable)
         {
             *lsn = Lsn(0);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::options::Recording;
-use crate::protocol::causality::Record;
+use crate::protocol::causality::{Record, Sibling};
 use crate::protocol::id::RequestId;
 use crate::protocol::storage::op::{DamageKind, DiskReply, Stored};
 use crate::protocol::time::Moment;
@@ -152,6 +152,7 @@ pub(super) fn key_of_request(request: &Request) -> Option<&Bytes> {
     match request {
         Request::Write(write) => Some(&write.key),
         Request::Read(read) => Some(&read.key),
+        Request::DirectRead(read) => Some(&read.key),
         Request::Explain { key } => Some(key),
         Request::Insert(insert) => insert.entries.first().map(|(key, _)| key),
         _ => None,
@@ -342,9 +343,21 @@ pub(super) fn show_request(request: &Request) -> String {
                 insert.entries.iter().map(|(key, value)| format!(" {} {},", show_key(key), show_key(value)));
             format!("insert{} w={}", String::from_iter(entries), show_level(insert.w))
         }
+        Request::DirectRead(read) => {
+            format!(
+                "get {} directly, {}",
+                show_key(&read.key),
+                if read.wants_values { "values" } else { "hash" }
+            )
+        }
         Request::Explain { key } => format!("explain {}", show_key(key)),
         other => format!("{other:?}"),
     }
+}
+
+fn show_values(siblings: &[Sibling], deleted: bool) -> String {
+    let values = Vec::from_iter(siblings.iter().filter_map(|sibling| sibling.value.as_deref()).map(show_key));
+    format!("[{}]{}", values.join(" "), if deleted { " deleted" } else { "" })
 }
 
 /// An answer as text.
@@ -371,11 +384,12 @@ pub(super) fn show_answer(answer: &Answer) -> String {
             };
             Vec::from_iter(inserted.outcomes.iter().map(show)).join(", ")
         }
-        Answer::Read(read) if read.available => {
-            let values: Vec<String> =
-                read.values.iter().filter_map(|s| s.value.as_ref()).map(|value| show_key(value)).collect();
-            format!("[{}]{}", values.join(" "), if read.deleted { " deleted" } else { "" })
+        Answer::Direct(None) => "declined".to_owned(),
+        Answer::Direct(Some(reply)) => {
+            let values = reply.shown.as_ref().map(|shown| show_values(&shown.values, shown.deleted) + ", ");
+            format!("{}hash {:08x}", values.unwrap_or_default(), reply.hash.0 as u32)
         }
+        Answer::Read(read) if read.available => show_values(&read.values, read.deleted),
         Answer::Read(read) => {
             format!(
                 "unavailable: {}",
@@ -423,6 +437,10 @@ pub(super) fn show_disk_reply(reply: &DiskReply) -> String {
             Stored::Present(record) => format!("disk: reads {}", show_record(record)),
             Stored::Lost => "disk: reads that the record is lost".to_owned(),
         },
+        DiskReply::ReadHash { found: Some(found), .. } => {
+            format!("disk: reads hash {:08x}", found.hash.0 as u32)
+        }
+        DiskReply::ReadHash { found: None, .. } => "disk: reads that the record is lost".to_owned(),
         DiskReply::Removed { lsn, is_gone: true, .. } => format!("disk: removed (entry {})", lsn.0),
         DiskReply::Removed { .. } => "disk: not removed, since it has changed".to_owned(),
         DiskReply::MetaApplied { lsn, .. } => format!("disk: state replaced, durable with {}", lsn.0),

@@ -2,6 +2,7 @@
 
 mod additions;
 mod crowded_slots;
+mod direct_reads;
 mod expirations;
 mod inserts;
 mod listings;
@@ -25,16 +26,10 @@ use crate::protocol::wire::client::{
     Answer, Code, Explanation, Level, Outcome, Read, ReadAnswer, Request, Write, Written,
 };
 
-use additions::Adder;
-use expirations::Expirer;
-use inserts::Inserter;
-use listings::Lister;
 use probe::Probe;
 pub(super) use profile::Profile;
-use swaps::Swapper;
 use tasks::Route;
 pub(super) use tasks::{CoreWorkload, Task};
-use watches::Watcher;
 
 /// An action that the simulation executes for a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,15 +129,7 @@ struct ActiveOperation {
 impl Workload {
     pub(super) fn new(profile: Profile, clients: u32, history: History, rng: &mut Rng) -> Workload {
         let mut clients: Vec<Client> = (0..clients).map(|_| Client::new(rng.fork())).collect();
-        let lister = profile.lister.map(|seed| -> Box<dyn Probe> { Box::new(Lister::new(seed)) });
-        let expirer = profile.expirer.filter(|_| profile.clocks_agree);
-        let expirer = expirer.map(|seed| -> Box<dyn Probe> { Box::new(Expirer::new(seed)) });
-        let adder = profile.adder.map(|seed| -> Box<dyn Probe> { Box::new(Adder::new(seed)) });
-        let swappers = profile.swappers.into_iter().flat_map(|seed| Swapper::all(seed, profile.clocks_agree));
-        let watcher = profile.watcher.map(|seed| -> Box<dyn Probe> { Box::new(Watcher::new(seed)) });
-        let inserter = profile.inserter.map(|seed| -> Box<dyn Probe> { Box::new(Inserter::new(seed)) });
-        let probes = [lister, expirer, adder].into_iter().flatten().chain(swappers).chain(watcher);
-        let probes: BTreeMap<_, _> = (clients.len()..).zip(probes.chain(inserter)).collect();
+        let probes: BTreeMap<_, _> = (clients.len()..).zip(probe::all(&profile)).collect();
         clients.extend(probes.keys().map(|_| Client::new(Rng::from_number(0))));
         Workload {
             profile,

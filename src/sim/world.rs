@@ -407,6 +407,9 @@ impl World {
                     Answer::Keys(listed) => self.trace.named_content(listed),
                     Answer::Inserted(inserted) => self.trace.named_content(inserted),
                     Answer::Changes(page) => self.trace.named_content(page),
+                    Answer::Direct(reply) => {
+                        self.trace.content(reply);
+                    }
                     answer => {
                         self.trace.content(answer);
                     }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod cluster;
+mod direct_reads;
 #[cfg(feature = "cli")]
 mod import;
 #[cfg(feature = "server")]

@@ -58,13 +58,14 @@ fn slow_read_is_hedged_and_the_first_answer_wins() {
     options.hedge = true;
     let client = block_on(Client::connect(options)).unwrap();
     for _ in 0..64 {
-        block_on(client.get("k").into_future()).unwrap();
+        block_on(client.get("k").coordinated().into_future()).unwrap();
     }
     slow.store(cluster.owners("k")[0], Ordering::SeqCst);
     let before = cluster.seen().len();
     for _ in 0..20 {
         // The deadline is shorter than the patience of 1.5 s, so only hedged reads succeed.
-        let reading = block_on(client.get("k").deadline(Duration::from_secs(1)).into_future()).unwrap();
+        let reading =
+            block_on(client.get("k").coordinated().deadline(Duration::from_secs(1)).into_future()).unwrap();
         assert_ne!(reading.coordinator().0 as usize - 1, slow.load(Ordering::SeqCst));
     }
     assert!(cluster.seen()[before..].iter().any(|(node, _)| *node == slow.load(Ordering::SeqCst)));

@@ -57,6 +57,54 @@ async fn cut(client: &Client, one: (&str, SocketAddr), others: &[(&str, SocketAd
     }
 }
 
+/// The sum of a count over the three nodes.
+async fn total(client: &Client, count: &str) -> u64 {
+    let mut total = 0;
+    for node in ["n1", "n2", "n3"] {
+        let counts = client.status(&name(node)).await.unwrap().counts;
+        total += counts.into_iter().find(|(known, _)| known == count).unwrap().1;
+    }
+    total
+}
+
+#[test]
+fn direct_reads_never_show_what_a_stale_owner_has() {
+    block_on(async {
+        let dir = tempfile::tempdir().unwrap();
+        let authority = Authority::create("test").unwrap();
+        let n1 = start(&authority, dir.path(), "n1", &[]).await;
+        let n2 = start(&authority, dir.path(), "n2", &[n1.address]).await;
+        let n3 = start(&authority, dir.path(), "n3", &[n1.address]).await;
+        let credentials = authority.issue_client("tester", Role::Admin).unwrap().credentials().unwrap();
+        let options = ConnectOptions::new([n1.address], credentials);
+        let client = Client::connect(options.clone()).await.unwrap();
+        let written =
+            client.put_blind("cart", "old").w(Level::All).deadline(Duration::from_secs(30)).await.unwrap();
+        let coordinated = client.get("cart").coordinated().await.unwrap();
+        for _ in 0..100 {
+            let reading = client.get("cart").await.unwrap();
+            assert_eq!(
+                (reading.siblings(), reading.context()),
+                (coordinated.siblings(), coordinated.context())
+            );
+        }
+        let before = total(&client, "direct_reads").await;
+        assert!(before > 0);
+
+        cut(&client, ("n3", n3.address), &[("n1", n1.address), ("n2", n2.address)], true).await;
+        let writer = Client::connect(options.via(name("n1"))).await.unwrap();
+        writer.put_with(&written.context, "new").await.unwrap();
+        for _ in 0..100 {
+            assert_eq!(client.get("cart").await.unwrap().values(), ["new"]);
+        }
+        assert!(total(&client, "direct_reads").await > before);
+        for node in [n1, n2, n3] {
+            node.stop.send(()).await.unwrap();
+            node.ended.await.unwrap();
+        }
+    });
+}
+
 #[test]
 fn values_written_on_both_sides_of_a_partition_are_merged_after_it() {
     block_on(async {

@@ -210,9 +210,12 @@ impl Clients {
                 adds: Some(*number),
                 condition: None,
             },
-            ClientOperation::Get { r, atomic, .. } => {
+            ClientOperation::Get { r, atomic, from, .. } => {
                 index = Some(self.begin(client, &key, Action::Read { r: *r, atomic: *atomic }, now));
-                TargetOperation::Read { key, r: *r, atomic: *atomic }
+                match from.is_empty() {
+                    true => TargetOperation::Read { key, r: *r, atomic: *atomic },
+                    false => TargetOperation::DirectRead { key, from: from.clone() },
+                }
             }
             ClientOperation::Explain { .. } => TargetOperation::Explain { key },
             ClientOperation::Members => TargetOperation::Members,

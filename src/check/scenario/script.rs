@@ -172,6 +172,8 @@ pub enum ClientOperation {
         r: Level,
         /// Whether the values must be on a majority before they are returned.
         atomic: bool,
+        /// The nodes that the client reads from directly; empty if it asks a coordinator.
+        from: Vec<String>,
     },
     /// Ask what each owner holds.
     Explain {

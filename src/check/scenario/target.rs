@@ -9,7 +9,7 @@ use super::command::Command;
 use super::script::SimFault;
 use crate::protocol::causality::{Condition, ContextToken};
 use crate::protocol::id::NodeId;
-use crate::protocol::wire::client::{Answer, Level, PollChanges};
+use crate::protocol::wire::client::{Answer, Code, Level, PollChanges, Problem, ReadAnswer};
 
 /// The kind of cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,6 +80,13 @@ pub enum TargetOperation {
         /// Whether the values must be on a majority before they are returned.
         atomic: bool,
     },
+    /// One attempt of a majority read without a coordinator.
+    DirectRead {
+        /// The key.
+        key: Bytes,
+        /// The nodes that are asked; the first one for the values.
+        from: Vec<String>,
+    },
     /// Ask what each owner holds.
     Explain {
         /// The key.
@@ -94,6 +101,14 @@ pub enum TargetOperation {
         /// The beginning of the keys.
         prefix: Bytes,
     },
+}
+
+/// The answer to a [direct read](TargetOperation::DirectRead), from what the nodes have agreed on.
+#[must_use]
+pub fn direct_answer(agreed: Option<ReadAnswer>) -> Answer {
+    let problem =
+        || Problem::new(Code::Unavailable, "these nodes are no majority of owners with the same record");
+    agreed.map_or_else(|| Answer::Refused(problem()), Answer::Read)
 }
 
 /// The answer to a request.

@@ -10,7 +10,7 @@ use crate::protocol::membership::PersistToken;
 use crate::protocol::output::{Notice, Output};
 use crate::protocol::recovery;
 use crate::protocol::replication::coordinator::Event;
-use crate::protocol::replication::{insert, key_pages, replica};
+use crate::protocol::replication::{direct_read, insert, key_pages, replica};
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::ring_change;
 use crate::protocol::storage::op::{DiskReply, Lsn, Stored};
@@ -52,6 +52,13 @@ impl Node {
                 }
                 Some(_) | None => {}
             },
+            DiskReply::ReadHash { ticket, lsn, found } => {
+                if let Some(DiskPurpose::DirectRead(pending)) = self.disk_tracker.take_purpose(ticket)
+                    && let Some((_, mut env)) = self.replication(now, out)
+                {
+                    direct_read::on_read(pending, lsn, found, &mut env);
+                }
+            }
             DiskReply::Removed { ticket, lsn, is_gone } => {
                 self.membership.on_own_write(lsn);
                 match self.disk_tracker.take_purpose(ticket) {
@@ -262,6 +269,11 @@ impl Node {
             SyncWaiter::OwnRead(request, reply) => {
                 let event = Event::Fetched { from: self.id(), reply };
                 self.tell_operation(now, request, event, out);
+            }
+            SyncWaiter::DirectRead(pending, found) => {
+                if let Some((_, mut env)) = self.replication(now, out) {
+                    direct_read::on_durable(pending, found, &mut env);
+                }
             }
             SyncWaiter::Start(actor) => {
                 self.dot_issuer.became_durable(actor);

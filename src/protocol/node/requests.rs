@@ -11,7 +11,7 @@ use crate::protocol::local_node::RecordAtEpoch;
 use crate::protocol::output::{Destination, Output};
 use crate::protocol::replication::coordinator::Event;
 use crate::protocol::replication::env::Origin;
-use crate::protocol::replication::{insert, key_pages, replica, watch};
+use crate::protocol::replication::{direct_read, insert, key_pages, replica, watch};
 use crate::protocol::time::Now;
 use crate::protocol::wire::changes::HistoryMessage;
 use crate::protocol::wire::client::{Answer, Code, Problem, Request};
@@ -200,6 +200,14 @@ impl Node {
             Request::Topology => Answer::Topology(self.topology(now)),
             Request::Status => Answer::Status(self.status(now)),
             Request::Ring(request) => self.answer_ring_request(now, request, out),
+            Request::DirectRead(read) => {
+                self.counts.direct_reads += 1;
+                self.counts.reads += u64::from(read.wants_values);
+                match self.replication_if_running(now, out) {
+                    Some((_, mut env)) => return direct_read::on_request(session, id, read, &mut env),
+                    None => Answer::Direct(None),
+                }
+            }
             Request::Admin(_) | Request::Programs | Request::Settings => {
                 Answer::Refused(Problem::new(Code::BadRequest, "this node cannot be administrated this way"))
             }

@@ -136,6 +136,7 @@ impl Node {
             ("records_compacted", reaping.compacted),
             ("slots_to_reap", self.reaper.waiting() as u64),
             ("tombstones_reaped", reaping.reaped),
+            ("direct_reads", self.counts.direct_reads),
             ("reads", self.counts.reads),
             ("records_dropped", recovery.records_dropped),
             ("records_fetched_for_peers", self.counts.fetched),

@@ -120,6 +120,7 @@ impl Harness {
                 }
                 DiskRequest::List { .. } => DiskReply::Listed { ticket, page: None },
                 DiskRequest::ListKeys { .. } => DiskReply::KeysListed { ticket, lsn, page: None },
+                DiskRequest::ReadHash { .. } => DiskReply::ReadHash { ticket, lsn, found: None },
                 DiskRequest::History(_) => panic!("this disk has no history"),
                 DiskRequest::ReadMany { .. } => DiskReply::ReadMany { ticket, found: Vec::new() },
                 DiskRequest::Compare { records } => DiskReply::Compared {

@@ -303,6 +303,7 @@ impl Coordinator {
                 | Request::Settings
                 | Request::Ring(_)
                 | Request::Insert(_)
+                | Request::DirectRead(_)
                 | Request::ReadLocal(_)
                 | Request::PollChanges(_)
                 | Request::ListKeys(_) => None,

@@ -263,6 +263,7 @@ pub(super) fn key_of(request: &Request) -> Option<&bytes::Bytes> {
         | Request::Settings
         | Request::Ring(_)
         | Request::Insert(_)
+        | Request::DirectRead(_)
         | Request::PollChanges(_)
         | Request::ListKeys(_) => None,
     }

@@ -10,12 +10,13 @@
 //!
 //! Each kind of operation is a state machine in a file of its own: `put`,
 //! `conditional_put`, `insert`, `get`, `listing`, `watch`, `forward` and `explain`. The
-//! [`coordinator`] keeps those that are running.
+//! [`coordinator`] keeps those that are running. A [`direct_read`] has no coordinator but the client.
 
 pub mod additions;
 mod admission;
 mod conditional_put;
 pub mod coordinator;
+pub mod direct_read;
 pub mod dot_issuer;
 pub mod env;
 mod explain;

@@ -183,6 +183,10 @@ impl<S: Store> Engine<S> {
                 let Current { lsn, stored, .. } = self.read(slot, &key)?;
                 DiskReply::Read { ticket, lsn, stored }
             }
+            DiskRequest::ReadHash { slot, key, with_record } => {
+                let (lsn, found) = self.read_hashed(slot, &key, with_record)?;
+                DiskReply::ReadHash { ticket, lsn, found }
+            }
             DiskRequest::Remove { slot, key, certified } => {
                 let (lsn, is_gone) = match self.remove(slot, key.clone(), certified)? {
                     Some(lsn) => (lsn, true),

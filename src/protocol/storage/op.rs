@@ -132,6 +132,15 @@ pub enum DiskRequest {
     },
     /// Read the history of changes.
     History(HistoryQuery),
+    /// Read the stored hash of a key's record. Without the record, one that is in memory is not decoded.
+    ReadHash {
+        /// The slot of the key.
+        slot: Slot,
+        /// The key.
+        key: Bytes,
+        /// Whether the record is needed, too.
+        with_record: bool,
+    },
     /// Read several keys, in the order in which they are asked for.
     ReadMany {
         /// The keys.
@@ -172,7 +181,9 @@ impl DiskRequest {
     #[must_use]
     pub fn slot_and_key(&self) -> Option<(Slot, &Bytes)> {
         match self {
-            DiskRequest::Read { slot, key } | DiskRequest::Update { slot, key, .. } => Some((*slot, key)),
+            DiskRequest::Read { slot, key }
+            | DiskRequest::ReadHash { slot, key, .. }
+            | DiskRequest::Update { slot, key, .. } => Some((*slot, key)),
             _ => None,
         }
     }
@@ -200,6 +211,7 @@ impl DiskRequest {
         let (one, keys, records) = match self {
             DiskRequest::Update { slot, .. }
             | DiskRequest::Read { slot, .. }
+            | DiskRequest::ReadHash { slot, .. }
             | DiskRequest::List { slot, .. }
             | DiskRequest::Remove { slot, .. } => (Some(*slot), &[][..], &[][..]),
             DiskRequest::ReadMany { keys, .. } => (None, &keys[..], &[][..]),
@@ -225,6 +237,15 @@ pub enum DamageKind {
     Damaged,
     /// Count and sum of its records are not the expected ones.
     Mismatch,
+}
+
+/// What a [`DiskRequest::ReadHash`] has found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HashedRecord {
+    /// [`RecordHash::ABSENT`] if the key has no record.
+    pub hash: RecordHash,
+    /// The record, if there is one and it was asked for.
+    pub record: Option<Record>,
 }
 
 /// What the storage holds of a key.
@@ -347,6 +368,15 @@ pub enum DiskReply {
         ticket: Ticket,
         /// The answer.
         reply: HistoryReply,
+    },
+    /// The hash of a key's record.
+    ReadHash {
+        /// The ticket of the request.
+        ticket: Ticket,
+        /// As in `Applied`.
+        lsn: Lsn,
+        /// `None` if the record is [lost](Stored::Lost).
+        found: Option<HashedRecord>,
     },
     /// What the store holds of several keys.
     ReadMany {

@@ -96,6 +96,9 @@ impl SuspectSlots {
             DiskRequest::Read { slot, .. } if self.slots.contains(slot) => {
                 Some(DiskReply::Read { ticket, lsn, stored: Stored::Lost })
             }
+            DiskRequest::ReadHash { slot, .. } if self.slots.contains(slot) => {
+                Some(DiskReply::ReadHash { ticket, lsn, found: None })
+            }
             DiskRequest::Remove { slot, .. } if self.slots.contains(slot) => {
                 Some(DiskReply::Removed { ticket, lsn, is_gone: false })
             }
@@ -118,6 +121,7 @@ impl SuspectSlots {
     pub fn check_reply(&mut self, asked: Option<Slot>, reply: &mut DiskReply) {
         let is_lost = match reply {
             DiskReply::Read { stored, .. } => *stored == Stored::Lost,
+            DiskReply::ReadHash { found, .. } => found.is_none(),
             DiskReply::Applied { applied, .. } => *applied == Applied::Refused(Refusal::Lost),
             _ => false,
         };

@@ -15,6 +15,7 @@ use thiserror::Error;
 
 pub use super::changes::{ChangePage, PollChanges};
 pub use super::client_frame::{AnswerFrame, ClientFrame};
+pub use super::direct_read::{DirectRead, DirectReply};
 pub use super::explanation::{Explanation, Reaping, ReplicaView};
 pub use super::fault::{Direction, Fault, FaultRule, Injected};
 pub use super::insert::{Insert, Inserted};
@@ -97,6 +98,9 @@ pub enum Request {
     /// Writes those of many keys that are new. Not on links of version 1.
     #[serde(skip)]
     Insert(Insert),
+    /// Asks for the node's part of a read that the client coordinates. Not on links of version 1.
+    #[serde(skip)]
+    DirectRead(DirectRead),
 }
 
 /// A put, a delete or an addition.
@@ -179,6 +183,9 @@ pub enum Answer {
     /// Answers `Insert`. Not on links of version 1.
     #[serde(skip)]
     Inserted(Inserted),
+    /// Answers `DirectRead`; `None` if the node leaves the read to a coordinator. Not on links of version 1.
+    #[serde(skip)]
+    Direct(Option<DirectReply>),
 }
 
 /// The outcome of a write.

@@ -58,6 +58,7 @@ impl ClientFrame {
             | Request::Settings
             | Request::Ring(_)
             | Request::Insert(_)
+            | Request::DirectRead(_)
             | Request::ListKeys(_)
             | Request::ReadLocal(_)
             | Request::PollChanges(_) => ProtocolVersion::V2,
@@ -73,6 +74,7 @@ impl ClientFrame {
             Request::Settings => envelope::encode_added(Kind::SETTINGS, self.id, &AskSettings {}, out),
             Request::Ring(request) => envelope::encode_added(Kind::RING_REQUEST, self.id, request, out),
             Request::ReadLocal(ask) => envelope::encode_added(Kind::LOCAL_RECORD, self.id, ask, out),
+            Request::DirectRead(read) => envelope::encode_fixed(Kind::DIRECT_READ, self.id, read, out),
             Request::PollChanges(ask) => {
                 let ask = Deadlined { deadline_ms: self.deadline_ms, request: ask };
                 envelope::encode_added(Kind::CHANGES, self.id, &ask, out);
@@ -122,6 +124,9 @@ impl ClientFrame {
             Frame::Added { kind: Kind::LOCAL_RECORD, number, body } => {
                 added(number, Request::ReadLocal(codec::decode_named(body)?))
             }
+            Frame::Added { kind: Kind::DIRECT_READ, number, body } => {
+                added(number, Request::DirectRead(codec::decode(body)?))
+            }
             Frame::Added { kind, number: id, body } => match ClientFrame::decode_extended(kind, body) {
                 Some(frame) => frame.map(ReceivedRequest::Known),
                 None => Ok(ReceivedRequest::Unknown { id }),
@@ -140,6 +145,7 @@ impl AnswerFrame {
             Answer::LocalRecord(local) => envelope::encode_added(Kind::LOCAL_RECORD, self.id, local, out),
             Answer::Changes(page) => envelope::encode_added(Kind::CHANGES, self.id, page, out),
             Answer::Inserted(inserted) => envelope::encode_added(Kind::INSERT, self.id, inserted, out),
+            Answer::Direct(reply) => envelope::encode_fixed(Kind::DIRECT_READ, self.id, reply, out),
             Answer::Keys(keys) => envelope::encode_added(Kind::KEYS, self.id, keys, out),
             _ => self.encode_extended(version, self.id, out),
         }
@@ -172,6 +178,9 @@ impl AnswerFrame {
             }
             Frame::Added { kind: Kind::LOCAL_RECORD, number: id, body } => {
                 Ok(Some(AnswerFrame { id, answer: Answer::LocalRecord(codec::decode_named(body)?) }))
+            }
+            Frame::Added { kind: Kind::DIRECT_READ, number: id, body } => {
+                Ok(Some(AnswerFrame { id, answer: Answer::Direct(codec::decode(body)?) }))
             }
             Frame::Added { kind, body, .. } => AnswerFrame::decode_extended(kind, body).transpose(),
         }

@@ -5,7 +5,7 @@
 //! │ kind: 0  │ a message of version 1       │   bincode, frozen byte for byte; only here values of records may expire
 //! └──────────┴──────────────────────────────┘
 //! ┌──────────┬─────────────┬────────────────┐
-//! │ kind: 1… │ number: u64 │ body           │   MessagePack: a map with the names of the fields; bincode for kinds 13 to 15
+//! │ kind: 1… │ number: u64 │ body           │   MessagePack: a map with the names of the fields; bincode for kinds 13 to 16
 //! └──────────┴─────────────┴────────────────┘
 //!   u16        0: no answer
 //!              is expected
@@ -78,6 +78,9 @@ impl Kind {
     /// Between nodes [`InsertMessage`](super::insert::InsertMessage), with a fixed body; of clients
     /// [`Insert`](super::insert::Insert), and its answer [`Inserted`](super::insert::Inserted), with named fields.
     pub const INSERT: Kind = Kind(15);
+    /// [`DirectRead`](super::direct_read::DirectRead), and its answer, an optional
+    /// [`DirectReply`](super::direct_read::DirectReply); with fixed bodies.
+    pub const DIRECT_READ: Kind = Kind(16);
 }
 
 /// The content of a frame.
@@ -152,9 +155,9 @@ pub fn encode_added<T: Serialize>(kind: Kind, number: u64, body: &T, out: &mut V
     codec::encode_named_into(body, out);
 }
 
-/// Appends such a message between nodes with a body in bincode, which is quicker and can never change.
-pub fn encode_fixed<T: Serialize>(kind: Kind, body: &T, out: &mut Vec<u8>) {
-    codec::encode_into(&(kind.0, 0_u64, body), out);
+/// Appends such a message with a body in bincode, which is quicker and can never change.
+pub fn encode_fixed<T: Serialize>(kind: Kind, number: u64, body: &T, out: &mut Vec<u8>) {
+    codec::encode_into(&(kind.0, number, body), out);
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ pub mod changes;
 pub mod client;
 pub mod client_frame;
 pub mod digest_read;
+pub mod direct_read;
 pub mod envelope;
 pub mod exchange;
 pub mod explanation;

@@ -234,13 +234,13 @@ impl PeerMessage {
             PeerMessage::Ring(message) => envelope::encode_added(Kind::RING, 0, message, out),
             PeerMessage::Keys(message) => envelope::encode_added(Kind::KEYS, 0, message, out),
             PeerMessage::History(message) => envelope::encode_added(Kind::CHANGES, 0, message, out),
-            PeerMessage::Equal(equal) => envelope::encode_fixed(Kind::EQUAL, equal, out),
-            PeerMessage::Insert(message) => envelope::encode_fixed(Kind::INSERT, message, out),
+            PeerMessage::Equal(equal) => envelope::encode_fixed(Kind::EQUAL, 0, equal, out),
+            PeerMessage::Insert(message) => envelope::encode_fixed(Kind::INSERT, 0, message, out),
             &PeerMessage::Fetch { request, digest, ref key, known: Some(known) }
                 if version != ProtocolVersion::V1 =>
             {
                 let body = FetchUnlessEqual { request, digest, key: key.clone(), known };
-                envelope::encode_fixed(Kind::FETCH_UNLESS_EQUAL, &body, out);
+                envelope::encode_fixed(Kind::FETCH_UNLESS_EQUAL, 0, &body, out);
             }
             message => message.encode_extended(version, 0, out),
         }

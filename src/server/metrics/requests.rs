@@ -65,6 +65,8 @@ impl RequestMetrics {
     pub(in crate::server) fn begin(&mut self, id: (SessionId, u64), request: &Request, now: Moment) {
         let operation = match request {
             Request::Read(_) => Operation::Get,
+            // A direct read counts at the one owner that sends the values.
+            Request::DirectRead(read) if read.wants_values => Operation::Get,
             Request::Write(Write { condition: Some(_), .. }) => Operation::Conditional,
             Request::Write(Write { adds: Some(_), .. }) => Operation::Increment,
             Request::Write(Write { value: Some(_), .. }) => Operation::Put,
@@ -79,6 +81,10 @@ impl RequestMetrics {
 
     pub(in crate::server) fn end(&mut self, id: (SessionId, u64), answer: &Answer, now: Moment) {
         let Some((operation, began)) = self.in_flight.remove(&id) else { return };
+        if matches!(answer, Answer::Direct(None)) {
+            // The read counts at the coordinator that the client asks instead.
+            return;
+        }
         let (successes, quorum_failures, durations) = &self.series[operation as usize];
         durations.observe(now.since(began).as_secs_f64());
         let problem = match answer {

@@ -258,6 +258,10 @@ hunts! {
     a_digest_that_is_not_compared: AnyRecordIsEqual,
     an_insert_that_asks_one_owner: InsertAsksOneOwner,
     an_insert_that_counts_refusals: InsertCountsRefusals,
+    direct_replies_that_are_not_compared: DirectRepliesNotCompared,
+    a_direct_read_without_a_vote: VotelessReadDirectly,
+    a_direct_read_of_a_stranger: StrangersReadDirectly,
+    a_direct_read_in_the_joint_stage: JointSlotsReadDirectly,
 }
 
 #[test]

@@ -124,7 +124,7 @@ impl Trace {
         if !self.records_keys() {
             return;
         }
-        if let DiskRequest::Update { key, .. } | DiskRequest::Read { key, .. } = request {
+        if let Some((_, key)) = request.slot_and_key() {
             self.reply_keys.tickets.insert((index, ticket.0), key.clone());
         }
     }
@@ -135,9 +135,9 @@ impl Trace {
             return;
         }
         let key = match reply {
-            DiskReply::Applied { ticket, .. } | DiskReply::Read { ticket, .. } => {
-                self.reply_keys.tickets.remove(&(index, ticket.0))
-            }
+            DiskReply::Applied { ticket, .. }
+            | DiskReply::Read { ticket, .. }
+            | DiskReply::ReadHash { ticket, .. } => self.reply_keys.tickets.remove(&(index, ticket.0)),
             _ => None,
         };
         let about = key.as_ref().map_or(About::Chatter, |key| About::Key(key));

@@ -1,6 +1,13 @@
 //! Clients that exercise one feature each, under some seeds, beside those that read and write.
 
-use super::{ClientAction, ClusterView};
+use super::additions::Adder;
+use super::direct_reads::DirectReader;
+use super::expirations::Expirer;
+use super::inserts::Inserter;
+use super::listings::Lister;
+use super::swaps::Swapper;
+use super::watches::Watcher;
+use super::{ClientAction, ClusterView, Profile};
 use crate::check::history::History;
 use crate::protocol::rng::Rng;
 use crate::protocol::time::Moment;
@@ -16,7 +23,23 @@ pub(super) fn draw(seed: u64, stream: u64) -> Option<u64> {
     rng.chance(PER_MILLE).then(|| rng.bits())
 }
 
-/// Such a client. It has one request under way at a time.
+/// The clients that a run has.
+pub(super) fn all(profile: &Profile) -> Vec<Box<dyn Probe>> {
+    fn boxed(probe: impl Probe + 'static) -> Box<dyn Probe> {
+        Box::new(probe)
+    }
+    let mut probes = Vec::new();
+    probes.extend(profile.lister.map(Lister::new).map(boxed));
+    probes.extend(profile.expirer.filter(|_| profile.clocks_agree).map(Expirer::new).map(boxed));
+    probes.extend(profile.adder.map(Adder::new).map(boxed));
+    probes.extend(profile.swappers.into_iter().flat_map(|seed| Swapper::all(seed, profile.clocks_agree)));
+    probes.extend(profile.watcher.map(Watcher::new).map(boxed));
+    probes.extend(profile.inserter.map(Inserter::new).map(boxed));
+    probes.extend(profile.direct_reader.map(DirectReader::new).map(boxed));
+    probes
+}
+
+/// Such a client. It has one operation under way at a time.
 pub(super) trait Probe: Send {
     /// Sends the next request. Returns when to wake the client again; `None` if it has ended.
     fn wake(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{additions, crowded_slots, expirations, inserts, listings, probe, swaps, watches};
+use super::{additions, crowded_slots, direct_reads, expirations, inserts, listings, probe, swaps, watches};
 use crate::protocol::config::{HintConfig, Limits, NodeConfig, ReapConfig};
 use crate::protocol::rng::Rng;
 
@@ -55,6 +55,8 @@ pub(in crate::sim) struct Profile {
     pub(in crate::sim) watcher: Option<u64>,
     /// The seed of a client that sends bulk inserts; `None` if there is none.
     pub(in crate::sim) inserter: Option<u64>,
+    /// The seed of a client that reads directly from owners; `None` if there is none.
+    pub(in crate::sim) direct_reader: Option<u64>,
     /// Whether the run waits until all deletions are forgotten, which takes minutes of virtual time.
     pub(in crate::sim) awaits_reaps: bool,
 }
@@ -107,6 +109,7 @@ impl Profile {
             swappers: None,
             watcher: None,
             inserter: None,
+            direct_reader: None,
             awaits_reaps: false,
         };
         if rng.chance(150) {
@@ -136,6 +139,7 @@ impl Profile {
             swappers: probe::draw(seed, swaps::STREAM),
             watcher: probe::draw(seed, watches::STREAM),
             inserter: probe::draw(seed, inserts::STREAM),
+            direct_reader: probe::draw(seed, direct_reads::STREAM),
             awaits_reaps,
             ..self
         }

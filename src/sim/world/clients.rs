@@ -43,6 +43,9 @@ impl World {
             Request::PollChanges(ask) => self.trace.named_content(ask),
             Request::Insert(ask) => self.trace.named_content(ask),
             Request::ListKeys(ask) => self.trace.named_content(ask),
+            Request::DirectRead(read) => {
+                self.trace.content(read);
+            }
             request => {
                 self.trace.content(request);
             }

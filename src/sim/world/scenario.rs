@@ -352,6 +352,10 @@ impl ScenarioTarget for SimTarget {
                 (key.clone(), Request::Insert(Insert { entries: vec![(key, value)], operation, w }))
             }
             TargetOperation::Read { key, r, atomic } => (key.clone(), Request::Read(Read { key, r, atomic })),
+            TargetOperation::DirectRead { key, from } => {
+                let hosts = self.hosts(&from);
+                return self.world.call_directly(number, &hosts, target_request.deadline, &key);
+            }
             TargetOperation::Explain { key } => (key.clone(), Request::Explain { key }),
             TargetOperation::Members => (Bytes::new(), Request::Topology),
             TargetOperation::Watch(ask) => (ask.prefix.clone(), Request::PollChanges(ask)),

@@ -323,6 +323,7 @@ impl World {
             | DiskReply::Listed { .. }
             | DiskReply::KeysListed { .. }
             | DiskReply::History { .. }
+            | DiskReply::ReadHash { .. }
             | DiskReply::ReadMany { .. }
             | DiskReply::Compared { .. }
             | DiskReply::Mended { .. }

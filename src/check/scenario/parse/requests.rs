@@ -35,6 +35,7 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
     let (mut level, mut context, mut is_atomic, mut sloppy) =
         (Level::default(), ContextSource::Own, false, false);
     let (mut size, mut ttl, mut condition, mut is_bulk) = (0, None, None, false);
+    let mut from = Vec::new();
     let known: &[&str] = match verb.text.as_str() {
         "put" => &[
             "via",
@@ -52,7 +53,7 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
         ],
         "delete" => &["via", "as", "w", "sloppy", "blind", "with", "deadline", "if-value"],
         "increment" => &["via", "as", "w", "deadline"],
-        "get" => &["via", "as", "r", "atomic", "deadline"],
+        "get" => &["via", "as", "r", "atomic", "from", "deadline"],
         _ => &["via", "as", "deadline"],
     };
     while let Some(word) = words.next() {
@@ -66,10 +67,11 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
         }
         let mut column = word.column;
         let value = match (name.as_str(), value) {
-            ("blind" | "atomic" | "with" | "sloppy" | "if-absent" | "bulk", None) => String::new(),
+            ("blind" | "atomic" | "with" | "sloppy" | "if-absent" | "bulk" | "from", None) => String::new(),
             ("blind" | "atomic" | "with" | "sloppy" | "if-absent" | "bulk", Some(_)) => {
                 return Err(words.wrong(&word, "takes no value"));
             }
+            ("from", Some(_)) => return Err(words.wrong(&word, "is written with a space: from n1,n2")),
             ("deadline" | "ttl", Some(value)) => words.with_unit(Kind::Span, value),
             ("size", Some(value)) => words.with_unit(Kind::Size, value),
             (_, Some(value)) => value,
@@ -92,6 +94,7 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
             }
             "size" => size = bytes(&value).map_err(|message| words.error(word.column, &message))?,
             "atomic" => is_atomic = true,
+            "from" => from = words.node_list(names)?.0,
             "if-absent" => condition = Some(Condition::Absent),
             "if-value" => condition = Some(Condition::Value(value.into())),
             "sloppy" => sloppy = true,
@@ -112,6 +115,10 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
         if is_bulk && (sloppy || ttl.is_some() || condition.is_some() || context != ContextSource::Blind) {
             return Err(words.wrong(&word, "is too much: a bulk put has no context, condition, ttl or hints"));
         }
+        if !from.is_empty() && (is_atomic || request.via.is_some() || level != Level::Majority) {
+            return Err(words
+                .wrong(&word, "is too much: a direct read has no coordinator, no level, and is not atomic"));
+        }
     }
     request.operation = match verb.text.as_str() {
         "put" => {
@@ -119,7 +126,7 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
         }
         "delete" => ClientOperation::Delete { key, w: level, sloppy, context, condition },
         "increment" => ClientOperation::Increment { key, number, w: level },
-        "get" => ClientOperation::Get { key, r: level, atomic: is_atomic },
+        "get" => ClientOperation::Get { key, r: level, atomic: is_atomic, from },
         "list" => ClientOperation::List { prefix: key },
         "watch" => ClientOperation::Watch { prefix: key },
         _ => ClientOperation::Explain { key },

@@ -82,7 +82,10 @@ fn parses_every_element_of_the_language() {
     );
     assert_eq!(expected[1].any_of, [Condition::Acks(["n1".to_owned(), "n2".to_owned()].into())]);
     let StepAction::Request(get) = &steps[1].action else { panic!() };
-    assert_eq!(get.operation, ClientOperation::Get { key: "cart".into(), r: Level::Count(2), atomic: true });
+    assert_eq!(
+        get.operation,
+        ClientOperation::Get { key: "cart".into(), r: Level::Count(2), atomic: true, from: Vec::new() }
+    );
     assert_eq!((get.deadline, get.via.as_deref()), (Duration::from_millis(1_500), Some("n1")));
     let values = ["apple".to_owned(), "two # words".to_owned()];
     assert_eq!(steps[1].expectations[0].any_of, [Condition::Values(values.into()), Condition::Absent]);

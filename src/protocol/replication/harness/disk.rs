@@ -4,14 +4,16 @@
 use bytes::Bytes;
 
 use super::super::coordinator::Event;
-use super::super::{insert, key_pages, replica};
+use super::super::{direct_read, insert, key_pages, replica};
 use super::{Harness, OWN};
 use crate::protocol::causality::{Applied, Record, RecordHash, Refusal};
 use crate::protocol::disk_tracker::{DiskPurpose, Reply, SyncWaiter};
 use crate::protocol::hints::{replay, scan, store};
 use crate::protocol::output::Output;
 use crate::protocol::ring::slot::Slot;
-use crate::protocol::storage::op::{DiskReply, DiskRequest, KeyPage, Lsn, Page, Stored, Ticket};
+use crate::protocol::storage::op::{
+    DiskReply, DiskRequest, HashedRecord, KeyPage, Lsn, Page, Stored, Ticket,
+};
 use crate::protocol::storage::sums::SlotSum;
 use crate::protocol::wire::peer::PeerRefusal;
 
@@ -68,6 +70,13 @@ impl Harness {
                     None => Stored::Absent,
                 };
                 DiskReply::Read { ticket, lsn: self.position(&key), stored }
+            }
+            DiskRequest::ReadHash { key, with_record, .. } => {
+                let record = self.records.get(&key);
+                let hash = record.map_or(RecordHash::ABSENT, |record| record.hash(&key));
+                let found = HashedRecord { hash, record: record.filter(|_| with_record).cloned() };
+                let found = (!self.damaged_keys.contains(&key)).then_some(found);
+                DiskReply::ReadHash { ticket, lsn: self.position(&key), found }
             }
             DiskRequest::Remove { key, certified, .. } => {
                 let is_certified = self.records.get(&key).is_none_or(|record| record.hash(&key) == certified);
@@ -181,6 +190,12 @@ impl Harness {
                 DiskPurpose::ReadHint(key) => self.with_hints_env(|env| replay::on_read(key, stored, env)),
                 _ => Vec::new(),
             },
+            DiskReply::ReadHash { ticket, lsn, found } => match self.take_purpose(ticket) {
+                DiskPurpose::DirectRead(pending) => {
+                    self.with_env(|_, env| direct_read::on_read(pending, lsn, found, env))
+                }
+                _ => Vec::new(),
+            },
             DiskReply::Durable { through } => {
                 ready = self.disk_tracker.synced(through);
                 Vec::new()
@@ -260,6 +275,9 @@ impl Harness {
                 }),
                 SyncWaiter::KeyPage { to, request, page } => {
                     self.with_env(|_, env| key_pages::send(to, request, page, env))
+                }
+                SyncWaiter::DirectRead(pending, found) => {
+                    self.with_env(|_, env| direct_read::on_durable(pending, found, env))
                 }
                 waiter => self.with_env(|_, env| replica::on_durable(waiter, env)),
             });

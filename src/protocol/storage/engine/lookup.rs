@@ -5,7 +5,7 @@ use std::hint::black_box;
 use bytes::Bytes;
 
 use super::super::cache::RecordCache;
-use super::super::op::{DiskRequest, Lsn, Stored};
+use super::super::op::{DiskRequest, HashedRecord, Lsn, Stored};
 use super::super::record_map::{KeyValue, Location};
 use super::super::store::{Damaged, PREFIX, Store, StoreError, StoredValue, claimed_hash};
 use super::Engine;
@@ -85,7 +85,12 @@ impl<S: Store> Engine<S> {
         let mut maybe_new = Vec::new();
         for request in requests {
             match request {
-                DiskRequest::Read { slot, key } => present.push(Location::of(*slot, key)),
+                DiskRequest::Read { slot, key } | DiskRequest::ReadHash { slot, key, with_record: true } => {
+                    present.push(Location::of(*slot, key))
+                }
+                DiskRequest::ReadHash { slot, key, .. } => {
+                    present.push(Location::of_head(*slot, key, PREFIX))
+                }
                 DiskRequest::Compare { records } => {
                     for (key, hash) in records {
                         match Expectation::of(*hash) {
@@ -161,6 +166,26 @@ impl<S: Store> Engine<S> {
         }
         let Current { lsn, hash, stored } = self.read(slot, key)?;
         Ok((lsn, (stored != Stored::Lost).then_some(hash)))
+    }
+
+    /// Executes a [`DiskRequest::ReadHash`].
+    pub(super) fn read_hashed(
+        &mut self,
+        slot: Slot,
+        key: &Bytes,
+        with_record: bool,
+    ) -> Result<(Lsn, Option<HashedRecord>), StoreError> {
+        if !with_record {
+            let (lsn, hash) = self.read_hash(slot, key, Expectation::Present)?;
+            return Ok((lsn, hash.map(|hash| HashedRecord { hash, record: None })));
+        }
+        let Current { lsn, hash, stored } = self.read(slot, key)?;
+        let record = match stored {
+            Stored::Absent => None,
+            Stored::Present(record) => Some(record),
+            Stored::Lost => return Ok((lsn, None)),
+        };
+        Ok((lsn, Some(HashedRecord { hash, record })))
     }
 
     fn in_memory(&self, slot: Slot, key: &Bytes, expected: Expectation) -> Option<Current> {

@@ -79,6 +79,29 @@ fn read_of_a_damaged_record_makes_the_slot_suspect_until_mended() {
 }
 
 #[test]
+fn hash_is_read_with_or_without_the_record_but_not_of_a_damaged_one() {
+    for with_record in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let mut disk = disk_with_200_keys(folder.path(), 0);
+        let slot = corrupt(&mut disk, 7, false);
+        let mut read_hash = |key: Bytes| {
+            let (request, mut replies) =
+                (DiskRequest::ReadHash { slot: Slot::of_key(&key), key, with_record }, Vec::new());
+            disk.submit(Ticket(1), request, &mut replies).unwrap();
+            let DiskReply::ReadHash { found, .. } = replies.remove(0) else { panic!() };
+            (found.map(|found| (found.hash, found.record)), replies)
+        };
+        let whole = record(9, &value(8));
+        let found = Some((whole.hash(&key(8)), with_record.then_some(whole)));
+        // From the store, and then from the cache.
+        assert_eq!([read_hash(key(8)), read_hash(key(8))], [(found.clone(), vec![]), (found, vec![])]);
+        assert_eq!(read_hash(key(999)), (Some((Default::default(), None)), vec![]));
+        let doubted = DiskReply::DamageFound { slots: vec![slot], why: DamageKind::Damaged };
+        assert_eq!([read_hash(key(7)), read_hash(key(7))], [(None, vec![doubted]), (None, vec![])]);
+    }
+}
+
+#[test]
 fn scrub_finds_damage_that_no_read_hits() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = disk_with_200_keys(folder.path(), 1 << 30);

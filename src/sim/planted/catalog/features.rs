@@ -1,12 +1,13 @@
-//! Planted bugs of key listings, of values that expire, of counters, of registers, of watches, of digest reads, and of inserts.
+//! Planted bugs of key listings, values that expire, counters, registers, watches, digest reads, inserts, and direct reads.
 
 use super::{Entry, OWN};
 use crate::check::invariants::Invariant::{
-    Counters, Expiry, HonestAnswers, Inserts, ListedKeys, Registers, RegularReads, Watches,
+    Counters, DurableReads, Expiry, HonestAnswers, Inserts, ListedKeys, NoLostWrite, Registers, RegularReads,
+    Watches,
 };
 use crate::sim::planted::{Planted, profiles};
 
-/// Planted bugs of key listings, of values that expire, of counters, of registers, of watches, of digest reads, and of inserts.
+/// Planted bugs of key listings, values that expire, counters, registers, watches, digest reads, inserts, and direct reads.
 pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::ListingOfOneOwner,
@@ -205,5 +206,41 @@ pub(super) const FEATURES: &[Entry] = &[
         profile: profiles::INSERTS_ON_FULL_DISKS,
         checkers: &[HonestAnswers],
         budget: 50,
+    },
+    Entry {
+        bug: Planted::DirectRepliesNotCompared,
+        number: "own 60",
+        name: "a client that reads directly does not compare the hashes",
+        seen_in: OWN,
+        profile: profiles::DIRECT_READS,
+        checkers: &[RegularReads, NoLostWrite, DurableReads],
+        budget: 20,
+    },
+    Entry {
+        bug: Planted::VotelessReadDirectly,
+        number: "own 61",
+        name: "a node without a vote answers a direct read",
+        seen_in: OWN,
+        profile: profiles::DIRECT_READS_OF_LOST_DISKS,
+        checkers: &[RegularReads, NoLostWrite, DurableReads],
+        budget: 200,
+    },
+    Entry {
+        bug: Planted::StrangersReadDirectly,
+        number: "own 62",
+        name: "a node answers a direct read of a slot that it does not own",
+        seen_in: OWN,
+        profile: profiles::DIRECT_READS,
+        checkers: &[RegularReads, NoLostWrite, DurableReads],
+        budget: 20,
+    },
+    Entry {
+        bug: Planted::JointSlotsReadDirectly,
+        number: "own 63",
+        name: "in the joint stage a direct read asks the present owners alone",
+        seen_in: OWN,
+        profile: profiles::DIRECT_READS_IN_RING_CHANGES,
+        checkers: &[RegularReads, NoLostWrite, DurableReads],
+        budget: 100,
     },
 ];

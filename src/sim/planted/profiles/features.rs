@@ -1,9 +1,11 @@
-//! Profiles with a client that lists keys all the time, writes values which expire, adds to counters, or sends bulk inserts,
-//! and with clients that write registers on conditions.
+//! Profiles with a client that lists keys all the time, writes values which expire, adds to counters, sends bulk inserts
+//! or reads directly, and with clients that write registers on conditions.
 
 use std::time::Duration;
 
-use super::{CRASHES, FaultKind, Profile, REAPS, SWARM, Swarm, calm, single_faults};
+use super::{
+    CRASHES, FaultKind, LOST_DISKS, Profile, REAPS, RING_SCHEDULES, SWARM, Swarm, calm, single_faults,
+};
 use crate::sim::workload::Profile as Clients;
 
 /// Any seed will do: the simulation has other random numbers, too.
@@ -179,4 +181,32 @@ pub(in super::super) const INSERTS_ON_FULL_DISKS: Profile = Profile {
     description: "3 nodes; bulk inserts; disks that are full",
     faults: |swarm| *swarm = single_faults(&[FaultKind::FullDisk], 2_000, 3_000),
     ..INSERTS
+};
+
+/// Owners that have missed writes, and nodes that are no owners.
+pub(in super::super) const DIRECT_READS: Profile = Profile {
+    description: "5 nodes; direct reads; a fifth of the messages lost",
+    nodes: Some(5),
+    clients: |clients| {
+        calm(clients);
+        clients.direct_reader = PROBE;
+    },
+    ..INSERTS
+};
+
+/// Owners that have lost writes, beside others that have missed them.
+pub(in super::super) const DIRECT_READS_OF_LOST_DISKS: Profile = Profile {
+    description: "3 nodes; direct reads; a slow network; crashes, three in ten of which cost the disk",
+    clients: |clients| {
+        (LOST_DISKS.clients)(clients);
+        clients.direct_reader = PROBE;
+    },
+    ..LOST_DISKS
+};
+
+/// Former owners that have not heard of the end of a change.
+pub(in super::super) const DIRECT_READS_IN_RING_CHANGES: Profile = Profile {
+    description: "7 nodes, 20 keys, few clients; direct reads; schedules, most of which are about members that leave",
+    clients: DIRECT_READS_OF_LOST_DISKS.clients,
+    ..RING_SCHEDULES
 };

@@ -3,11 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::super::{Event, World};
+use crate::check::scenario::target::direct_answer;
 use crate::protocol::causality::OperationId;
+use crate::protocol::replication::direct_read::agreed;
 use crate::protocol::time::{Moment, WallTime};
 use crate::protocol::wire::client::{
-    Answer, Code, Outcome as Written, Problem, Request, Written as WriteAnswer,
+    Answer, Code, DirectRead, Outcome as Written, Problem, Request, Written as WriteAnswer,
 };
 
 /// After this time without an answer an attempt is repeated, while the first one may still be answered; as in the
@@ -21,10 +25,21 @@ const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration:
 #[derive(Default)]
 pub(in super::super) struct Calls {
     open: BTreeMap<usize, Call>,
+    /// For each direct read, how many nodes were asked, and their answers so far.
+    direct: BTreeMap<usize, (usize, Vec<Answer>)>,
     /// The links on which messages with records are delivered a second time, and how much later.
     pub(super) echoes: BTreeMap<(usize, usize), Duration>,
     pub(super) done: VecDeque<(usize, Answer, Moment, u32)>,
     numbers: u64,
+}
+
+impl Calls {
+    /// Ends the direct read of this number, if there is one, with the answers that it has.
+    fn end_direct_read(&mut self, number: usize, now: Moment) {
+        if let Some((_, answers)) = self.direct.remove(&number) {
+            self.done.push_back((number, direct_answer(agreed(answers)), now, 1));
+        }
+    }
 }
 
 /// A request with all of its attempts.
@@ -73,13 +88,24 @@ impl World {
         self.call_wakes(number);
     }
 
+    /// Asks each of these hosts once; the first one for the values.
+    pub(super) fn call_directly(&mut self, number: usize, hosts: &[usize], deadline: Duration, key: &Bytes) {
+        let Some(calls) = &mut self.scenario_calls else { return };
+        calls.direct.insert(number, (hosts.len(), Vec::new()));
+        for (host, id) in hosts.iter().zip(1..) {
+            let request = Request::DirectRead(DirectRead { key: key.clone(), wants_values: id == 1 });
+            self.asked(number, *host, id, u32::MAX, request);
+        }
+        self.enqueue(self.now + deadline, Event::ClientWake { client: number });
+    }
+
     /// A timer of a request expired: makes the next attempt or ends the request.
     pub(in super::super) fn call_wakes(&mut self, number: usize) {
         let (now, client_times): (Moment, Vec<WallTime>) =
             (self.now, self.hosts.iter().map(|host| host.client_time(self.now)).collect());
         let nonce = self.rng.bits();
         let Some(calls) = &mut self.scenario_calls else { return };
-        let Some(call) = calls.open.get_mut(&number) else { return };
+        let Some(call) = calls.open.get_mut(&number) else { return calls.end_direct_read(number, now) };
         if now >= call.until {
             return self.call_ends(number);
         }
@@ -112,6 +138,13 @@ impl World {
     pub(in super::super) fn call_answered(&mut self, number: usize, id: u64, answer: Answer) {
         let now = self.now;
         let Some(calls) = &mut self.scenario_calls else { return };
+        if let Some((asked, answers)) = calls.direct.get_mut(&number) {
+            answers.push(answer);
+            if answers.len() == *asked {
+                calls.end_direct_read(number, now);
+            }
+            return;
+        }
         let Some(call) = calls.open.get_mut(&number) else { return };
         if !call.awaited.remove(&id) {
             return;

@@ -41,6 +41,8 @@ const RULES: &[(&str, Planted)] = &[
     ("expiry", Planted::ExpiriesNotMerged),
     ("digest_read", Planted::AnyRecordIsEqual),
     ("bulk_insert", Planted::InsertAsksOneOwner),
+    ("direct_read", Planted::DirectRepliesNotCompared),
+    ("direct_read", Planted::StrangersReadDirectly),
     ("split_brain", Planted::LaterClockWins),
 ];
 

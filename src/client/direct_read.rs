@@ -1,0 +1,133 @@
+//! Sends the requests of a [direct read](crate::protocol::replication::direct_read), and awaits their answers.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use super::cluster::Cluster;
+use super::connection::Attempt;
+use super::replies::{Reply, ReplyReceiver};
+use super::routing::{self, Preference, Reachability};
+use super::{Client, clock};
+use crate::protocol::id::NodeId;
+use crate::protocol::replication::direct_read::agreed;
+use crate::protocol::ring::entry::Name;
+use crate::protocol::wire::client::{DirectRead, Level, ReadAnswer, Request};
+
+/// The owners that a read asks. The first one sends the values.
+pub(super) type Owners = SmallVec<[NodeId; 3]>;
+
+/// The requests of one read.
+pub(super) struct DirectRequests {
+    owners: Owners,
+    replies: ReplyReceiver,
+}
+
+/// How a direct read stands.
+pub(super) enum DirectResult {
+    /// The owners have the same record.
+    Agreed(ReadAnswer),
+    /// They differ, or one has declined or lost its connection.
+    Failed,
+    /// Some have not answered yet.
+    Pending,
+}
+
+/// The least busy majority of the key's owners; `None` if the read is better left to a coordinator.
+pub(super) fn choose_owners(cluster: &Cluster, key: &[u8], r: Level, now: Instant) -> Option<Owners> {
+    let (reads, writes) = (cluster.read_throttle.running(), cluster.write_throttle.running());
+    // Among mostly writes, reads go where those go: see `Preference::Together`.
+    if writes > reads {
+        return None;
+    }
+    let mut candidates = cluster.candidates(Some(key), &[], now);
+    candidates.retain(|candidate| candidate.is_owner);
+    let majority = Level::Majority.of(candidates.len());
+    if majority < 2 || r.of(candidates.len()) != majority {
+        return None;
+    }
+    candidates.retain(|owner| owner.reachability == Reachability::Good);
+    // Coordinated reads dial the owner before long. Direct ones would never use it.
+    if candidates.iter().any(|owner| !owner.is_connected) {
+        return None;
+    }
+    candidates.retain(|owner| owner.takes_direct_reads);
+    cluster.with_rng(|rng| {
+        let choose_next = |_| {
+            let node = routing::choose(&candidates, Preference::LeastBusy { running: reads + writes }, rng)?;
+            candidates.retain(|owner| owner.node != node);
+            Some(node)
+        };
+        (0..majority).map(choose_next).collect()
+    })
+}
+
+impl DirectRequests {
+    pub(super) fn send(
+        cluster: &Arc<Cluster>,
+        key: &Bytes,
+        owners: Owners,
+        now: Instant,
+        deadline: Instant,
+    ) -> DirectRequests {
+        let replies = ReplyReceiver::new();
+        for (owner, number) in owners.iter().zip(1..) {
+            let request = Request::DirectRead(DirectRead { key: key.clone(), wants_values: number == 1 });
+            let replies = Arc::clone(replies.sender());
+            cluster.send(*owner, Attempt { number, request, deadline, replies }, now);
+        }
+        DirectRequests { owners, replies }
+    }
+
+    /// Waits for all answers, but not beyond `until`.
+    pub(super) async fn result(&self, now: Instant, until: Instant) -> DirectResult {
+        let Some(replies) = self.replies.all(self.owners.len(), now, until).await else {
+            return DirectResult::Pending;
+        };
+        let answers = replies.into_iter().filter_map(|reply| match reply.reply {
+            Reply::Answer(answer) => Some(answer),
+            Reply::Lost(_) | Reply::NotSent(_) => None,
+        });
+        agreed(answers).map_or(DirectResult::Failed, DirectResult::Agreed)
+    }
+
+    /// The owner that was asked for the values.
+    pub(super) fn first_owner(&self) -> NodeId {
+        self.owners[0]
+    }
+
+    /// The owners that have not answered yet.
+    pub(super) fn slow_owners(&self) -> Owners {
+        let numbered = self.owners.iter().zip(1..);
+        numbered.filter(|(_, number)| !self.replies.has_arrived(*number)).map(|(owner, _)| *owner).collect()
+    }
+}
+
+impl Client {
+    /// One direct read from the nodes of these names, whatever they own. `None` unless they agree.
+    #[cfg_attr(
+        not(feature = "cli"),
+        expect(dead_code, reason = "only scenarios in the lab choose the nodes")
+    )]
+    pub(crate) async fn get_from(
+        &self,
+        key: &Bytes,
+        names: &[String],
+        deadline: Duration,
+    ) -> Option<ReadAnswer> {
+        let mut nodes = Owners::new();
+        for name in names {
+            nodes.push(self.node(&Name::new(name.clone()).ok()?).await?);
+        }
+        let now = clock::now();
+        match DirectRequests::send(&self.cluster, key, nodes, now, now + deadline)
+            .result(now, now + deadline)
+            .await
+        {
+            DirectResult::Agreed(answer) => Some(answer),
+            DirectResult::Failed | DirectResult::Pending => None,
+        }
+    }
+}

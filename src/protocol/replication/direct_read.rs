@@ -1,0 +1,129 @@
+//! A majority read that the client coordinates itself (client-driven coordination: the Dynamo paper, section 6.4). It
+//! takes one round trip instead of two.
+//!
+//! ```text
+//! client ──DirectRead { values }──▶ owner A ──DirectReply { hash, values }──▶ client
+//! client ──DirectRead { hash }────▶ owner B ──DirectReply { hash }──────────▶ client
+//! ```
+//!
+//! The client only compares. If the records differ, or an owner declines, it asks a coordinator, which merges and repairs.
+//! Since nothing is merged, reap epochs do not matter: the result is what each of the owners holds.
+
+use super::env::ReplicationEnv;
+use super::get::{check_key, shown};
+use crate::protocol::causality::Record;
+use crate::protocol::disk_tracker::{DiskPurpose, PendingDirectRead, SyncWaiter};
+use crate::protocol::id::SessionId;
+use crate::protocol::local_node::LocalNode;
+use crate::protocol::output::Output;
+#[cfg(test)]
+use crate::protocol::planted::{self, Planted};
+use crate::protocol::ring::slot::Slot;
+use crate::protocol::ring::view::SlotView;
+use crate::protocol::slots::table::SlotStatus;
+use crate::protocol::storage::op::{DiskRequest, HashedRecord, Lsn};
+use crate::protocol::wire::client::{Answer, Level, ReadAnswer};
+use crate::protocol::wire::direct_read::{DirectRead, DirectReply, Shown};
+
+/// A client asks for this node's record: reads it from the own disk, or declines.
+pub fn on_request(session: SessionId, id: u64, read: DirectRead, env: &mut ReplicationEnv<'_>) {
+    let DirectRead { key, wants_values } = read;
+    let can_read = check_key(&key, env.limits.key_bytes_max).is_ok() && !env.node.is_disk_behind();
+    let Some(SlotView { slot, digest, .. }) = countable(Slot::of_key(&key), &env.node).filter(|_| can_read)
+    else {
+        return respond(session, id, None, env);
+    };
+    let request = DiskRequest::ReadHash { slot, key: key.clone(), with_record: wants_values };
+    let pending = PendingDirectRead { session, id, key, slot, digest, wants_values };
+    env.node.ask_disk(DiskPurpose::DirectRead(pending), request);
+}
+
+/// The own disk has read the record. The client is sent this state of it once that is durable.
+pub fn on_read(
+    pending: PendingDirectRead,
+    lsn: Lsn,
+    found: Option<HashedRecord>,
+    env: &mut ReplicationEnv<'_>,
+) {
+    // A damaged record is no reply. Registers are left to coordinators, and the owner that sends the values sees to that.
+    let Some(found) = found.filter(|found| !found.record.as_ref().is_some_and(Record::is_register)) else {
+        return respond(pending.session, pending.id, None, env);
+    };
+    if let Some(SyncWaiter::DirectRead(pending, found)) =
+        env.node.disk.wait(lsn, SyncWaiter::DirectRead(pending, found))
+    {
+        on_durable(pending, found, env);
+    }
+}
+
+/// The record that was read is durable: replies, unless the slot's digest or this node's vote has changed meanwhile.
+pub fn on_durable(pending: PendingDirectRead, found: HashedRecord, env: &mut ReplicationEnv<'_>) {
+    let PendingDirectRead { session, id, key, slot, digest, wants_values } = pending;
+    let reply = countable(slot, &env.node).filter(|slot| slot.digest == digest).map(|slot| DirectReply {
+        node: env.node.id,
+        digest,
+        majority: u8::try_from(Level::Majority.of(slot.quorum_sets().next().map_or(0, <[_]>::len)))
+            .unwrap_or(u8::MAX),
+        hash: found.hash,
+        shown: wants_values.then(|| {
+            let ReadAnswer { values, deleted, context, expires, others_expire, .. } =
+                shown(found.record.as_ref(), &key, Vec::new(), env);
+            Shown { values, deleted, context, expires, others_expire }
+        }),
+    });
+    respond(session, id, reply, env);
+}
+
+/// The owners of a slot, if a client may count this node towards their majority. In the joint stage of a change a read needs
+/// two majorities, which is left to coordinators.
+fn countable<'a>(slot: Slot, node: &LocalNode<'a>) -> Option<SlotView<'a>> {
+    let votes = node.slots.statuses.status(slot) == SlotStatus::Votes;
+    let slot = node.slots.view.slot(slot);
+    let is_owner = slot.is_owner(node.id);
+    let is_joint = slot.quorum_sets().nth(1).is_some();
+    #[cfg(test)]
+    let (is_owner, votes, is_joint) = (
+        is_owner || planted::is(Planted::StrangersReadDirectly),
+        votes || planted::is(Planted::VotelessReadDirectly),
+        is_joint && !planted::is(Planted::JointSlotsReadDirectly),
+    );
+    (is_owner && votes && !is_joint).then_some(slot)
+}
+
+fn respond(session: SessionId, id: u64, reply: Option<DirectReply>, env: &mut ReplicationEnv<'_>) {
+    env.node.out.push(Output::Respond { session, id, answer: Answer::Direct(reply) });
+}
+
+/// The client's side: the result of the read, if these are the answers of a majority that has one record under one digest.
+#[must_use]
+pub fn agreed(answers: impl IntoIterator<Item = Answer>) -> Option<ReadAnswer> {
+    let (mut first, mut values, mut replies) = (None, None, Vec::new());
+    for answer in answers {
+        let Answer::Direct(Some(DirectReply { node, digest, majority, hash, shown })) = answer else {
+            return None;
+        };
+        #[cfg(test)]
+        let hash = if planted::is(Planted::DirectRepliesNotCompared) { Default::default() } else { hash };
+        if *first.get_or_insert((digest, hash, majority)) != (digest, hash, majority)
+            || replies.contains(&node)
+        {
+            return None;
+        }
+        replies.push(node);
+        values = values.or(shown);
+    }
+    let ((_, _, majority), Shown { values, deleted, context, expires, others_expire }) = (first?, values?);
+    (replies.len() >= usize::from(majority)).then_some(ReadAnswer {
+        available: true,
+        values,
+        deleted,
+        context,
+        replies,
+        problem: None,
+        expires,
+        others_expire,
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,126 @@
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::*;
+use crate::protocol::causality::RecordHash;
+use crate::protocol::consensus::Ballot;
+use crate::protocol::id::{NodeId, ReapEpoch};
+use crate::protocol::replication::harness::*;
+use crate::protocol::ring::view::SlotDigest;
+use crate::protocol::wire::client::{Request, Write};
+
+fn ask(harness: &mut Harness, key: Bytes, wants_values: bool) -> Vec<Output> {
+    let mut out =
+        harness.with_env(|_, env| on_request(SessionId(1), 7, DirectRead { key, wants_values }, env));
+    out.extend(harness.run_disk());
+    out
+}
+
+/// The answer among these outputs; `None` if the node has declined.
+fn reply_in(out: Vec<Output>) -> Option<DirectReply> {
+    match &out[..] {
+        [Output::Respond { id: 7, answer: Answer::Direct(reply), .. }] => reply.clone(),
+        _ => panic!("{out:?}"),
+    }
+}
+
+fn reply_of(mut harness: Harness) -> Option<DirectReply> {
+    reply_in(ask(&mut harness, key(), true))
+}
+
+#[test]
+fn owner_sends_the_hash_and_if_asked_the_values() {
+    let (mut harness, record) = (Harness::new(), written(5, Some("v1")));
+    assert_eq!(reply_in(ask(&mut harness, key(), false)).unwrap().hash, RecordHash::ABSENT);
+    harness.records.insert(key(), record.clone());
+    let of_hash = DirectReply {
+        node: OWN,
+        digest: harness.digest(),
+        majority: 2,
+        hash: record.hash(&key()),
+        shown: None,
+    };
+    assert_eq!(reply_in(ask(&mut harness, key(), false)), Some(of_hash.clone()));
+    let shown = Shown {
+        values: record.siblings().to_vec(),
+        context: Some(harness.context(&record)),
+        ..Shown::default()
+    };
+    assert_eq!(reply_of(harness), Some(DirectReply { shown: Some(shown), ..of_hash }));
+}
+
+/// A harness whose record is not durable yet, and which a client has asked for it.
+fn waiting_for_sync(write: Write) -> Harness {
+    let mut harness = Harness::new();
+    harness.send_request(Request::Write(write));
+    harness.run_disk();
+    assert_eq!(ask(&mut harness, key(), true), []);
+    harness
+}
+
+fn reply_after_sync(mut harness: Harness) -> Option<DirectReply> {
+    let mut out = harness.sync_disk();
+    out.retain(|output| matches!(output, Output::Respond { id: 7, .. }));
+    reply_in(out)
+}
+
+#[test]
+fn record_is_shown_once_it_is_durable_and_until_it_expires() {
+    let expiring = || Write { ttl: Some(Duration::from_secs(2)), ..put("v1") };
+    let shown = reply_after_sync(waiting_for_sync(expiring())).unwrap().shown.unwrap();
+    assert_eq!((shown.values.len(), shown.expires.map(|at| at.0 - WALL.0)), (1, Some(2_000)));
+    let mut harness = waiting_for_sync(expiring());
+    harness.wait_for(Duration::from_secs(2));
+    assert_eq!(reply_after_sync(harness).unwrap().shown.unwrap().values, []);
+}
+
+#[test]
+fn owner_declines_if_its_vote_or_the_digest_changes_while_it_waits() {
+    let mut harness = waiting_for_sync(put("v1"));
+    harness.lose_vote(false);
+    assert_eq!(reply_after_sync(harness), None);
+    let mut harness = waiting_for_sync(put("v1"));
+    harness.change_ring(&[OWN, B, C]);
+    assert_eq!(reply_after_sync(harness), None);
+}
+
+#[test]
+fn node_declines_what_a_client_cannot_count() {
+    let spoiled = |spoil: fn(&mut Harness)| {
+        let mut harness = Harness::new();
+        spoil(&mut harness);
+        reply_of(harness)
+    };
+    assert!(spoiled(|_| {}).is_some());
+    assert_eq!(spoiled(|harness| harness.lose_vote(false)), None);
+    assert_eq!(spoiled(|harness| harness.damaged_keys.push(key())), None);
+    assert_eq!(spoiled(|harness| harness.config.requests_max = 0), None);
+    let promise = |harness: &mut Harness| {
+        harness.records.insert(key(), Record::promise(Ballot { round: 1, actor: OTHER }, ReapEpoch(0)));
+    };
+    assert_eq!(spoiled(promise), None);
+    assert_eq!(reply_of(Harness::with_members(&[B, C])), None);
+    assert_eq!(reply_of(Harness::in_joint_stage(&[OWN, B, C], &[OWN, B, STRANGER])), None);
+    assert_eq!(reply_in(ask(&mut Harness::new(), Bytes::new(), true)), None);
+}
+
+#[test]
+fn client_accepts_one_record_of_a_majority_under_one_digest() {
+    let values = written(5, Some("v1")).siblings().to_vec();
+    let of_hash =
+        DirectReply { node: B, digest: SlotDigest(1), majority: 2, hash: RecordHash(2), shown: None };
+    let shown = Some(Shown { values: values.clone(), ..Shown::default() });
+    let of_values = DirectReply { node: C, shown, ..of_hash.clone() };
+    let of = |replies: &[Option<DirectReply>]| agreed(replies.iter().cloned().map(Answer::Direct));
+    let beside = |other: DirectReply| of(&[Some(other), Some(of_values.clone())]);
+    let answer = beside(of_hash.clone()).unwrap();
+    assert_eq!((answer.values, answer.replies), (values, vec![B, C]));
+    assert_eq!(beside(DirectReply { hash: RecordHash(3), ..of_hash.clone() }), None);
+    assert_eq!(beside(DirectReply { digest: SlotDigest(3), ..of_hash.clone() }), None);
+    assert_eq!(beside(DirectReply { node: C, ..of_hash.clone() }), None);
+    assert_eq!(of(&[Some(of_values.clone())]), None);
+    assert_eq!(of(&[Some(of_values.clone()), None]), None);
+    assert_eq!(of(&[Some(of_hash.clone()), Some(DirectReply { node: NodeId(4), ..of_hash.clone() })]), None);
+    assert_eq!(of(&[of_hash, of_values].map(|reply| Some(DirectReply { majority: 3, ..reply }))), None);
+}

@@ -1,0 +1,106 @@
+//! The messages of a [direct read](crate::protocol::replication::direct_read). Most reads of a busy client send them, so
+//! their bodies are bincode, and cannot gain fields.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::causality::{ContextToken, RecordHash, Sibling};
+use crate::protocol::id::NodeId;
+use crate::protocol::ring::view::SlotDigest;
+use crate::protocol::time::WallTime;
+
+/// Asks one owner about its own record of a key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DirectRead {
+    /// The key.
+    pub key: Bytes,
+    /// Whether the owner is to send the values, and not only the hash.
+    pub wants_values: bool,
+}
+
+/// What one owner has on disk of a key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DirectReply {
+    /// The owner. Its name would not tell it from the member that it has replaced.
+    pub node: NodeId,
+    /// Its digest of the key's slot.
+    pub digest: SlotDigest,
+    /// How many owners are a majority under that digest.
+    pub majority: u8,
+    /// Of its record; [`RecordHash::ABSENT`] if it has none.
+    pub hash: RecordHash,
+    /// The values, if they were asked for.
+    pub shown: Option<Shown>,
+}
+
+/// What clients are shown of a record. The fields are those of a [`ReadAnswer`](super::client::ReadAnswer).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shown {
+    /// The concurrent values.
+    pub values: Vec<Sibling>,
+    /// Whether the key was deleted.
+    pub deleted: bool,
+    /// For the next write of the key.
+    pub context: Option<ContextToken>,
+    /// When the newest value expires.
+    pub expires: Option<WallTime>,
+    /// When each of the others does.
+    pub others_expire: Vec<Option<WallTime>>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::causality::Dot;
+    use crate::protocol::id::Actor;
+    use crate::protocol::time::Timestamp;
+    use crate::protocol::wire::client::{Answer, AnswerFrame, ClientFrame, Request};
+    use crate::protocol::wire::client_frame::ReceivedRequest;
+    use crate::protocol::wire::envelope::ProtocolVersion::V2;
+
+    /// Kind 16, and the number 3.
+    const ENVELOPE: [u8; 10] = [16, 0, 3, 0, 0, 0, 0, 0, 0, 0];
+
+    fn words(words: &[u64]) -> Vec<u8> {
+        words.iter().flat_map(|word| word.to_le_bytes()).collect()
+    }
+
+    #[test]
+    fn request_has_the_pinned_bytes_and_fails_to_decode_when_cut_off() {
+        let request = Request::DirectRead(DirectRead { key: "k".into(), wants_values: true });
+        assert_eq!(ClientFrame::since(&request), V2);
+        let (frame, mut bytes) = (ClientFrame { id: 3, deadline_ms: u32::MAX, request }, Vec::new());
+        frame.encode(V2, &mut bytes);
+        assert_eq!(bytes, [&ENVELOPE[..], &words(&[1]), b"k", &[1]].concat());
+        assert_eq!(ClientFrame::decode(V2, &bytes), Ok(ReceivedRequest::Known(frame)));
+        assert!((0..bytes.len()).all(|end| ClientFrame::decode(V2, &bytes[..end]).is_err()));
+    }
+
+    #[test]
+    fn answers_have_the_pinned_bytes_and_fail_to_decode_when_cut_off() {
+        let (node, digest, hash) = (NodeId(0x11), SlotDigest(0x22), RecordHash(0x33));
+        let of_hash = DirectReply { node, digest, majority: 2, hash, shown: None };
+        let head = [&[1][..], &words(&[0x11, 0x22]), &[2], &words(&[0x33, 0])].concat();
+        let value = Sibling { dot: Dot { actor: Actor(0x44), at: Timestamp(0x55) }, value: Some("v".into()) };
+        let shown = Shown {
+            values: vec![value],
+            deleted: false,
+            context: Some(Bytes::from("c").into()),
+            expires: Some(WallTime(0x66)),
+            others_expire: vec![None],
+        };
+        let values = [&words(&[1, 0x44, 0x55])[..], &[1], &words(&[1]), b"v"].concat();
+        let rest = [&[0, 1][..], &words(&[1]), b"c", &[1], &words(&[0x66, 1]), &[0]].concat();
+        for (reply, body) in [
+            (None, vec![0]),
+            (Some(of_hash.clone()), [&head[..], &[0]].concat()),
+            (Some(DirectReply { shown: Some(shown), ..of_hash }), [head, vec![1], values, rest].concat()),
+        ] {
+            let (frame, mut bytes) = (AnswerFrame { id: 3, answer: Answer::Direct(reply) }, Vec::new());
+            frame.encode(V2, &mut bytes);
+            assert_eq!(bytes, [&ENVELOPE[..], &body].concat());
+            assert_eq!(AnswerFrame::decode(V2, &bytes), Ok(Some(frame)));
+            assert!((0..bytes.len()).all(|end| AnswerFrame::decode(V2, &bytes[..end]).is_err()));
+        }
+    }
+}

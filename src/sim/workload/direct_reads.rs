@@ -1,0 +1,133 @@
+//! A client that reads directly from owners, under some seeds. It never falls back on a coordinator: other clients ask those.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::probe::Probe;
+use super::{ClientAction, ClusterView};
+use crate::check::history::{Action, Ending, History, Operation, Seen};
+use crate::protocol::replication::direct_read::agreed;
+use crate::protocol::ring::slot::Slot;
+use crate::protocol::rng::Rng;
+use crate::protocol::time::Moment;
+use crate::protocol::wire::client::{Answer, DirectRead, Level, Request};
+
+/// Separates these random numbers from all others, so that those do not depend on them.
+pub(super) const STREAM: u64 = 0x6469_7265_6374;
+
+/// How long the client waits for the answers.
+const PATIENCE: Duration = Duration::from_millis(300);
+
+/// Keys are drawn from so many of the latest writes, which some owner may have missed.
+const LATEST: usize = 10;
+
+/// Reads in a thousand that ask any nodes, as a client with an outdated topology would.
+const MISDIRECTED_PER_MILLE: u32 = 200;
+
+/// The client. Each read is a majority read in the history, so all checkers of reads see it.
+pub(super) struct DirectReader {
+    rng: Rng,
+    requests: u64,
+    pending: Option<PendingRead>,
+    is_stopped: bool,
+}
+
+struct PendingRead {
+    /// Its place in the history.
+    index: usize,
+    /// The number of its first request.
+    first: u64,
+    asked: usize,
+    answers: Vec<Answer>,
+}
+
+impl DirectReader {
+    pub(super) fn new(seed: u64) -> DirectReader {
+        DirectReader { rng: Rng::from_number(seed), requests: 0, pending: None, is_stopped: false }
+    }
+
+    fn draw_key(&mut self, history: &History) -> Option<Bytes> {
+        let is_write = |operation: &&Operation| matches!(operation.action, Action::Write { .. });
+        let latest = Vec::from_iter(history.operations.iter().rev().filter(is_write).take(LATEST));
+        self.rng.pick(&latest).map(|operation| operation.key.clone())
+    }
+
+    /// As many hosts as are a majority of the key's owners, according to some node. One may be among them twice.
+    fn draw_hosts(&mut self, key: &[u8], cluster: &ClusterView<'_>) -> Option<Vec<usize>> {
+        let view = self.rng.pick(cluster.hosts)?.process.as_ref()?.node.ring_view()?;
+        let owners = view.ring().owners(Slot::of_key(key));
+        let host_of = |owner: &_| cluster.hosts.iter().position(|host| host.id == Some(*owner));
+        let mut hosts = Vec::from_iter(owners.iter().filter_map(host_of));
+        let is_misdirected = self.rng.chance(MISDIRECTED_PER_MILLE);
+        let draw = |_| match hosts.len() {
+            left if left > 0 && !is_misdirected => hosts.swap_remove(self.rng.index(left)),
+            _ => self.rng.index(cluster.hosts.len()),
+        };
+        Some((0..Level::Majority.of(owners.len())).map(draw).collect())
+    }
+
+    fn end(&mut self, now: Moment, history: &mut History) {
+        let Some(PendingRead { index, answers, .. }) = self.pending.take() else { return };
+        let operation = &mut history.operations[index];
+        operation.ended = now;
+        operation.ending = agreed(answers)
+            .map_or(Ending::Unavailable, |read| Ending::Answered(Seen::of(&read.values, read.deleted)));
+    }
+}
+
+impl Probe for DirectReader {
+    fn wake(
+        &mut self,
+        client: usize,
+        cluster: &ClusterView<'_>,
+        history: &mut History,
+        actions: &mut Vec<ClientAction>,
+    ) -> Option<Moment> {
+        self.end(cluster.now, history);
+        if self.is_stopped {
+            return None;
+        }
+        let again_at = Some(cluster.now + PATIENCE);
+        let Some(key) = self.draw_key(history) else { return again_at };
+        let Some(hosts) = self.draw_hosts(&key, cluster) else { return again_at };
+        let (index, first) = (history.operations.len(), self.requests + 1);
+        self.pending = Some(PendingRead { index, first, asked: hosts.len(), answers: Vec::new() });
+        for (host, id) in hosts.into_iter().zip(first..) {
+            let request = Request::DirectRead(DirectRead { key: key.clone(), wants_values: id == first });
+            actions.push(ClientAction::Ask { client, host, id, deadline_ms: u32::MAX, request });
+            self.requests = id;
+        }
+        history.operations.push(Operation {
+            client: client as u32 + 1,
+            key,
+            action: Action::Read { r: Level::Majority, atomic: false },
+            invoked: cluster.now,
+            ended: Moment::NEVER,
+            ending: Ending::Open,
+            attempts: 1,
+            must_succeed_by: None,
+        });
+        again_at
+    }
+
+    fn answer(&mut self, id: u64, answer: Answer, now: Moment, history: &mut History) -> Option<Moment> {
+        let pending = self.pending.as_mut().filter(|pending| id >= pending.first)?;
+        pending.answers.push(answer);
+        if pending.answers.len() < pending.asked {
+            return None;
+        }
+        self.end(now, history);
+        Some(now + Duration::from_millis(self.rng.between(1, 100)))
+    }
+
+    fn begin_final_phase(&mut self, _history: &mut History) {}
+
+    fn stop(&mut self) {
+        self.is_stopped = true;
+    }
+
+    fn is_idle(&self) -> bool {
+        self.pending.is_none()
+    }
+}

@@ -1,0 +1,174 @@
+//! Reads that the client coordinates itself, and when it leaves them to a node.
+
+use std::sync::Mutex;
+
+use starling::client::{Get, Reading};
+use starling::protocol::causality::RecordHash;
+use starling::protocol::ring::view::SlotDigest;
+use starling::protocol::wire::direct_read::{DirectReply, Shown};
+
+use super::*;
+
+/// What an owner does with a direct read.
+#[derive(Clone, Copy)]
+enum Owner {
+    Has(u128),
+    IsSlow,
+    Declines,
+    HangsUp,
+    IsSilent,
+}
+
+/// Three owners, and a client that reads from them directly. The value of a read says how it was done.
+struct Setup {
+    cluster: Cluster,
+    client: Client,
+    owners: Arc<Mutex<[Owner; 3]>>,
+}
+
+impl Setup {
+    /// The client hedges after `hedge_after`. Coordinators answer the key `k`, refuse `refused`, and ignore others.
+    fn new(hedge_after: Duration) -> Setup {
+        let owners = Arc::new(Mutex::new([Owner::Has(1); 3]));
+        let script = Arc::clone(&owners);
+        let cluster =
+            Cluster::start(3, move |node, frame| match (&frame.request, script.lock().unwrap()[node]) {
+                (_, Owner::IsSilent) => Reaction::Silence,
+                (Request::DirectRead(read), Owner::Has(hash)) => {
+                    Reaction::Answer(reply(node, hash, read.wants_values))
+                }
+                (Request::DirectRead(read), Owner::IsSlow) => {
+                    Reaction::Later(SHORT, reply(node, 1, read.wants_values))
+                }
+                (Request::DirectRead(_), Owner::Declines) => Reaction::Answer(Answer::Direct(None)),
+                (Request::DirectRead(_), Owner::HangsUp) => Reaction::HangUp,
+                (Request::Read(read), _) if read.key == "k" => Reaction::Answer(value("coordinated")),
+                (Request::Read(read), _) if read.key == "refused" => {
+                    Reaction::Answer(refused(Code::Unavailable, "cut off"))
+                }
+                _ => Reaction::Silence,
+            });
+        let mut options = cluster.options();
+        options.hedge = true;
+        (options.deadlines.hedge_min, options.deadlines.patience) = (hedge_after, Duration::from_secs(60));
+        let setup = Setup { client: block_on(Client::connect(options)).unwrap(), cluster, owners };
+        assert_eq!(read(setup.get()).values(), ["coordinated"], "it has no estimate of latencies yet");
+        let mut replied = BTreeSet::new();
+        poll("direct reads from all owners", || {
+            let readings = block_on(setup.client.batch((0..8).map(|_| setup.get())));
+            let direct = readings.into_iter().flatten().filter(|reading| reading.values() == ["direct"]);
+            direct.for_each(|reading| replied.extend(reading.replies().to_vec()));
+            (replied.len() == 3).then_some(())
+        });
+        setup
+    }
+
+    fn get(&self) -> Get {
+        self.client.get("k")
+    }
+
+    fn set(&self, owners: [Owner; 3]) {
+        *self.owners.lock().unwrap() = owners;
+    }
+
+    /// The result of a read, and the requests that nodes got meanwhile.
+    fn watch(&self, get: Get) -> (Reading, Vec<(usize, Request)>) {
+        let before = self.cluster.seen().len();
+        let reading = read(get);
+        (reading, self.cluster.seen().drain(before..).map(|(node, frame)| (node, frame.request)).collect())
+    }
+}
+
+/// Never, within the time of a test.
+const NO_HEDGING: Duration = Duration::from_secs(60);
+
+fn reply(node: usize, hash: u128, wants_values: bool) -> Answer {
+    let values = vec![Sibling { dot: dot(1), value: Some("direct".into()) }];
+    Answer::Direct(Some(DirectReply {
+        node: NodeId(node as u64 + 1),
+        digest: SlotDigest(1),
+        majority: 2,
+        hash: RecordHash(hash),
+        shown: wants_values.then(|| Shown { values, ..Shown::default() }),
+    }))
+}
+
+fn read(get: Get) -> Reading {
+    block_on(get.into_future()).unwrap()
+}
+
+#[test]
+fn one_owner_sends_the_values_and_another_the_hash() {
+    let setup = Setup::new(NO_HEDGING);
+    let (reading, requests) = setup.watch(setup.get());
+    assert_eq!(reading.values(), ["direct"]);
+    let role = |(node, request): &(usize, Request)| match request {
+        Request::DirectRead(read) => (read.wants_values, NodeId(*node as u64 + 1)),
+        other => panic!("{other:?}"),
+    };
+    let [(false, other), (true, sender)] =
+        Vec::from_iter(requests.iter().map(role).collect::<BTreeSet<_>>())[..]
+    else {
+        panic!("{requests:?}")
+    };
+    assert_eq!(reading.coordinator(), sender);
+    assert_eq!(BTreeSet::from_iter(reading.replies()), [&other, &sender].into());
+}
+
+#[test]
+fn other_kinds_of_reads_have_a_coordinator() {
+    let setup = Setup::new(NO_HEDGING);
+    let get = || setup.get();
+    for get in
+        [get().coordinated(), get().atomic(), get().r(Level::One), get().r(Level::All), get().attempts(1)]
+    {
+        let (_, requests) = setup.watch(get);
+        assert!(matches!(requests[..], [(_, Request::Read(_))]), "{requests:?}");
+    }
+    assert_eq!(read(get().r(Level::Count(2))).values(), ["direct"]);
+}
+
+#[test]
+fn coordinator_is_asked_at_once_if_owners_differ_decline_or_hang_up() {
+    for owners in [[1, 2, 3].map(Owner::Has), [Owner::Declines; 3], [Owner::HangsUp; 3]] {
+        let setup = Setup::new(NO_HEDGING);
+        setup.set(owners);
+        // Without a failure, the coordinator would be asked after half of this time.
+        let get = setup.get().deadline(Duration::from_secs(120)).into_future();
+        let reading = block_on(async_std::future::timeout(Duration::from_secs(30), get)).unwrap().unwrap();
+        assert_eq!(reading.values(), ["coordinated"]);
+    }
+}
+
+#[test]
+fn owners_that_decline_are_left_alone_for_a_while() {
+    let setup = Setup::new(NO_HEDGING);
+    setup.set([Owner::Declines; 3]);
+    poll("a read without a direct attempt", || {
+        read(setup.get());
+        matches!(setup.watch(setup.get()).1[..], [(_, Request::Read(_))]).then_some(())
+    });
+    setup.set([Owner::Has(1); 3]);
+    poll("direct reads again", || (read(setup.get()).values() == ["direct"]).then_some(()));
+}
+
+#[test]
+fn silent_owner_is_not_asked_to_coordinate_the_read_that_waits_for_it() {
+    let setup = Setup::new(Duration::from_millis(250));
+    setup.set([Owner::IsSilent, Owner::Has(1), Owner::Has(1)]);
+    let is_direct_to_silent =
+        |(node, request): &(usize, Request)| *node == 0 && matches!(request, Request::DirectRead(_));
+    let (reading, requests) = poll("a read that asks the silent owner", || {
+        Some(setup.watch(setup.get())).filter(|(_, requests)| requests.iter().any(is_direct_to_silent))
+    });
+    assert_eq!(reading.values(), ["coordinated"]);
+    assert_eq!(requests.iter().filter(|(node, _)| *node == 0).count(), 1, "{requests:?}");
+}
+
+#[test]
+fn late_answers_of_the_owners_still_count() {
+    let setup = Setup::new(Duration::from_millis(20));
+    setup.set([Owner::IsSlow; 3]);
+    assert_eq!(read(setup.client.get("ignored")).values(), ["direct"]);
+    assert_eq!(read(setup.client.get("refused").attempts(2)).values(), ["direct"]);
+}
