@@ -129,6 +129,20 @@ fn other_kinds_of_reads_have_a_coordinator() {
 }
 
 #[test]
+fn reads_have_a_coordinator_while_more_writes_are_under_way() {
+    let setup = Setup::new(NO_HEDGING);
+    let begin_write = || {
+        let mut write = setup.client.put_blind("ignored", "v").into_future();
+        assert!(block_on(futures_lite::future::poll_once(&mut write)).is_none());
+        write
+    };
+    let writes = [begin_write(), begin_write()];
+    assert_eq!(read(setup.get()).values(), ["coordinated"]);
+    drop(writes);
+    poll("direct reads again", || (read(setup.get()).values() == ["direct"]).then_some(()));
+}
+
+#[test]
 fn coordinator_is_asked_at_once_if_owners_differ_decline_or_hang_up() {
     for owners in [[1, 2, 3].map(Owner::Has), [Owner::Declines; 3], [Owner::HangsUp; 3]] {
         let setup = Setup::new(NO_HEDGING);

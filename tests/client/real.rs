@@ -47,6 +47,13 @@ pub(super) async fn start(authority: &Authority, dir: &Path, node: &str, seeds: 
     Running { address: heard.recv().await.unwrap(), stop, ended }
 }
 
+async fn start_three(authority: &Authority, dir: &Path) -> [Running; 3] {
+    let n1 = start(authority, dir, "n1", &[]).await;
+    let n2 = start(authority, dir, "n2", &[n1.address]).await;
+    let n3 = start(authority, dir, "n3", &[n1.address]).await;
+    [n1, n2, n3]
+}
+
 /// Cuts the links between `one` and `others`, or restores them.
 async fn cut(client: &Client, one: (&str, SocketAddr), others: &[(&str, SocketAddr)], is_cut: bool) {
     let fault = Fault { cut: is_cut, ..Fault::default() };
@@ -72,9 +79,7 @@ fn direct_reads_never_show_what_a_stale_owner_has() {
     block_on(async {
         let dir = tempfile::tempdir().unwrap();
         let authority = Authority::create("test").unwrap();
-        let n1 = start(&authority, dir.path(), "n1", &[]).await;
-        let n2 = start(&authority, dir.path(), "n2", &[n1.address]).await;
-        let n3 = start(&authority, dir.path(), "n3", &[n1.address]).await;
+        let [n1, n2, n3] = start_three(&authority, dir.path()).await;
         let credentials = authority.issue_client("tester", Role::Admin).unwrap().credentials().unwrap();
         let options = ConnectOptions::new([n1.address], credentials);
         let client = Client::connect(options.clone()).await.unwrap();
@@ -110,9 +115,7 @@ fn values_written_on_both_sides_of_a_partition_are_merged_after_it() {
     block_on(async {
         let dir = tempfile::tempdir().unwrap();
         let authority = Authority::create("test").unwrap();
-        let n1 = start(&authority, dir.path(), "n1", &[]).await;
-        let n2 = start(&authority, dir.path(), "n2", &[n1.address]).await;
-        let n3 = start(&authority, dir.path(), "n3", &[n1.address]).await;
+        let [n1, n2, n3] = start_three(&authority, dir.path()).await;
         let options = |seed: &Running| {
             let credentials = authority.issue_client("tester", Role::Admin).unwrap().credentials().unwrap();
             ConnectOptions::new([seed.address], credentials)
