@@ -1,7 +1,7 @@
 //! Workers that write new keys in [bulk](crate::protocol::wire::insert), and pass all other records on to [those](super::load)
 //! that read and write them one by one.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
@@ -22,8 +22,26 @@ const RECORD_BYTES_MAX: u64 = 4 << 10;
 /// A batch takes no further record from this size on, since requests of other clients wait while a node handles it.
 const BATCH_BYTES_MAX: u64 = 256 << 10;
 
-/// After a batch of which nothing was written, so many are not tried: the keys exist, or a node is missing.
-const BATCHES_SKIPPED: u32 = 15;
+/// For each record of a batch of which nothing was written, so many records are not tried in bulk.
+const SKIPS_PER_RECORD: usize = 15;
+
+/// Suspends bulk inserts when they are in vain: the keys exist, or a node is missing. It counts records, since a batch
+/// has whatever was ready, which may be a single key.
+#[derive(Default)]
+pub(super) struct Backoff {
+    records_to_skip: AtomicUsize,
+}
+
+impl Backoff {
+    fn record_futile_batch(&self, records: usize) {
+        self.records_to_skip.fetch_max(records * SKIPS_PER_RECORD, Ordering::Relaxed);
+    }
+
+    fn skips_batch(&self, records: usize) -> bool {
+        let take = |left: usize| left.checked_sub(records);
+        self.records_to_skip.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+    }
+}
 
 /// Loads the records of the queue in batches.
 #[derive(Clone)]
@@ -35,8 +53,7 @@ pub(super) struct BulkWorker {
     pub(super) events: Sender<Event>,
     /// To the workers that load records one by one.
     pub(super) singles: Sender<Job>,
-    /// How many batches are still to be [skipped](BATCHES_SKIPPED).
-    pub(super) skips: Arc<AtomicU32>,
+    pub(super) backoff: Arc<Backoff>,
 }
 
 impl BulkWorker {
@@ -63,7 +80,10 @@ impl BulkWorker {
                     break;
                 }
             }
-            if batch.is_empty() || self.stopped.load(Ordering::Relaxed) || self.takes_skip() {
+            if batch.is_empty()
+                || self.stopped.load(Ordering::Relaxed)
+                || self.backoff.skips_batch(batch.len())
+            {
                 batch.into_iter().for_each(|job| self.pass_on(job));
             } else {
                 self.insert(batch).await;
@@ -71,16 +91,12 @@ impl BulkWorker {
         }
     }
 
-    fn takes_skip(&self) -> bool {
-        self.skips.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |skips| skips.checked_sub(1)).is_ok()
-    }
-
     async fn insert(&self, batch: Vec<Job>) {
         let begun = Instant::now();
         let entries = Vec::from_iter(batch.iter().map(|job| (job.pair.key.clone(), job.pair.value.clone())));
         let (outcomes, operation) = self.client.insert(&entries, self.w).await;
         if !outcomes.iter().any(|outcome| matches!(outcome, Insertion::Committed(_))) {
-            self.skips.store(BATCHES_SKIPPED, Ordering::Relaxed);
+            self.backoff.record_futile_batch(batch.len());
         }
         let (at, mut finished) = (Instant::now(), Vec::with_capacity(batch.len()));
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
@@ -101,5 +117,20 @@ impl BulkWorker {
     fn pass_on(&self, job: Job) {
         // The import notices by the end of their events if the workers are gone.
         let _ = self.singles.try_send(job);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backoff_is_proportional_to_the_futile_batch() {
+        let backoff = Backoff::default();
+        backoff.record_futile_batch(1);
+        assert!(!backoff.skips_batch(512), "one key that exists says little about the file");
+        backoff.record_futile_batch(512);
+        backoff.record_futile_batch(1);
+        assert_eq!((0..100).filter(|_| backoff.skips_batch(512)).count(), 15);
     }
 }

@@ -191,7 +191,7 @@ impl ImportArgs {
             stopped: Arc::clone(stopped),
             events: events.clone(),
             singles,
-            skips: Arc::default(),
+            backoff: Arc::default(),
         };
         bulk.start(&ready, in_bulk);
         for _ in 0..singly {
