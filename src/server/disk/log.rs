@@ -4,11 +4,15 @@
 //! log/00000000000000000007.seg   closed; kept until the store has all of its entries
 //! log/00000000000000000008.seg   current; zeros are written ahead of the log's end
 //! log/00000000000000000003.spare no longer needed; becomes the next segment with a new generation
+//! log/00000000000000000000.spare a new file of zeros, while there is no other spare
 //! ```
 //!
 //! Zeros are written ahead because a sync that must also persist a new file length or new blocks costs a commit of the
 //! file system's journal: 4 ms instead of 0.2 ms, measured on a busy machine. They are written in steps, so that
 //! neither the first write nor a new segment waits for a whole segment of zeros. A recycled file needs none.
+//!
+//! Each step in the current segment costs such a commit, too, and holds up the groups behind it. So a log without a spare
+//! prepares one between its groups, as fast as it grows itself. That file needs no sync until it becomes a segment.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -22,6 +26,12 @@ use crate::protocol::storage::op::Lsn;
 
 /// Zeros that the idle writer keeps ready ahead of the log's end, in bytes.
 const FILL_AHEAD_BYTES: u64 = 4 << 20;
+
+/// Step in which a new spare is written, in bytes: a group that arrives meanwhile waits for it.
+const SPARE_STEP_BYTES: u64 = 256 << 10;
+
+/// The name of a new spare. No segment has generation zero.
+const NEW_SPARE: &str = "00000000000000000000.spare";
 
 /// Files that a log without load keeps for recycling.
 const IDLE_SPARES: usize = 1;
@@ -41,6 +51,8 @@ pub(super) struct SegmentedLog {
     current: Segment,
     closed: Vec<ClosedSegment>,
     spares: Vec<PathBuf>,
+    /// The file [`NEW_SPARE`], if this process is writing it. It is not among `spares` then.
+    new_spare: Option<SegmentFile>,
 }
 
 #[derive(Debug)]
@@ -128,7 +140,7 @@ impl FoundLog {
         let spare = self.spares.pop();
         let current = Segment::create(&self.folder, self.generation + 1, segment_bytes, spare, self.end)?;
         let FoundLog { folder, log, closed, spares, .. } = self;
-        let mut log = SegmentedLog { folder, log, segment_bytes, current, closed, spares };
+        let mut log = SegmentedLog { folder, log, segment_bytes, current, closed, spares, new_spare: None };
         log.release_spares()?;
         log.append(Group::seal_at(self.end))?;
         // The log's directory itself may be new.
@@ -159,15 +171,41 @@ impl SegmentedLog {
         Ok(())
     }
 
-    /// Writes one step of zeros ahead if too few are left. Returns whether there was anything to do.
+    /// Writes one step of zeros ahead if too few are left, or else one of a new spare. Returns whether there was anything
+    /// to do.
     pub(super) fn fill_ahead(&mut self) -> io::Result<bool> {
         let segment = &mut self.current.file;
-        match segment.fill_ahead(FILL_AHEAD_BYTES) {
-            Ok(true) => segment.file().sync_data().map(|()| true),
+        let filled = match segment.fill_ahead(FILL_AHEAD_BYTES, FILL_BYTES) {
+            Ok(true) => return segment.file().sync_data().map(|()| true),
+            Ok(false) => self.fill_new_spare(),
+            failed => failed,
+        };
+        match filled {
             // No error: nothing is lost. If the disk stays full, writing a group will fail.
             Err(error) if is_out_of_space(&error) => Ok(false),
             other => other,
         }
+    }
+
+    /// Writes one step of a new spare, unless that is as long as the log in the current segment.
+    fn fill_new_spare(&mut self) -> io::Result<bool> {
+        let wanted = self.current.file.len();
+        if wanted < SPARE_STEP_BYTES || !self.spares.is_empty() {
+            return Ok(false);
+        }
+        let spare = match &mut self.new_spare {
+            Some(spare) => spare,
+            none => {
+                let file = File::create(self.folder.join(NEW_SPARE))?;
+                none.insert(SegmentFile::new(file, self.segment_bytes)?)
+            }
+        };
+        spare.fill_ahead(wanted, SPARE_STEP_BYTES)
+    }
+
+    /// Stops writing the new spare, and returns its path.
+    fn take_new_spare(&mut self) -> Option<PathBuf> {
+        self.new_spare.take().map(|_| self.folder.join(NEW_SPARE))
     }
 
     /// Frees the segments that contain no entry after the low-water mark. As many files are kept for recycling: the
@@ -194,13 +232,17 @@ impl SegmentedLog {
     }
 
     fn keep_spares(&mut self, count: usize) -> io::Result<()> {
+        if !self.spares.is_empty() {
+            self.take_new_spare().map_or(Ok(()), fs::remove_file)?;
+        }
         self.spares.drain(count.min(self.spares.len())..).try_for_each(fs::remove_file)
     }
 
     fn roll(&mut self, needed: u64) -> io::Result<()> {
         let capacity = self.segment_bytes.max(needed);
         let (generation, last) = (self.current.generation + 1, self.current.last);
-        let next = Segment::create(&self.folder, generation, capacity, self.spares.pop(), last)?;
+        let spare = self.spares.pop().or_else(|| self.take_new_spare());
+        let next = Segment::create(&self.folder, generation, capacity, spare, last)?;
         let full = std::mem::replace(&mut self.current, next);
         self.closed.push(ClosedSegment { path: full.path, last: full.last });
         Ok(())

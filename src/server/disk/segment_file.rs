@@ -7,6 +7,7 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::sync::LazyLock;
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
@@ -15,6 +16,9 @@ const BLOCK_BYTES: usize = 4 << 10;
 
 /// Step in which zeros are written, in bytes.
 pub(super) const FILL_BYTES: u64 = 1 << 20;
+
+/// Enough zeros for one step, wherever the first block begins in them.
+static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; FILL_BYTES as usize + BLOCK_BYTES]);
 
 /// A file that is written from its beginning on, whatever it held before.
 #[derive(Debug)]
@@ -55,6 +59,11 @@ impl SegmentFile {
         &self.file
     }
 
+    /// Bytes that were appended.
+    pub(super) fn len(&self) -> u64 {
+        self.position
+    }
+
     /// Bytes that can still be appended.
     pub(super) fn room(&self) -> u64 {
         self.capacity - self.position
@@ -62,7 +71,7 @@ impl SegmentFile {
 
     /// Appends bytes for which there is [room](SegmentFile::room), without a sync.
     pub(super) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        while self.fill_ahead(bytes.len() as u64)? {}
+        while self.fill_ahead(bytes.len() as u64, FILL_BYTES)? {}
         let (tail, length) = (self.tail.len(), self.tail.len() + bytes.len());
         let blocks = aligned(&mut self.buffer, length.next_multiple_of(BLOCK_BYTES));
         blocks[..tail].copy_from_slice(&self.tail);
@@ -74,14 +83,14 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// Writes one step of zeros, unless the next `bytes` are allocated already. Returns whether it wrote.
-    pub(super) fn fill_ahead(&mut self, bytes: u64) -> io::Result<bool> {
+    /// Writes one step of zeros, unless the next `bytes` are allocated already. Returns whether it wrote. A step is whole
+    /// blocks, and [`FILL_BYTES`] at most.
+    pub(super) fn fill_ahead(&mut self, bytes: u64, step: u64) -> io::Result<bool> {
         if self.filled >= self.capacity.min(self.position + bytes) {
             return Ok(false);
         }
-        let step = FILL_BYTES.min(self.capacity - self.filled);
-        let zeros = aligned(&mut self.buffer, step as usize);
-        zeros.fill(0);
+        let step = step.min(self.capacity - self.filled);
+        let zeros = &ZEROS[before_first_block(&ZEROS)..][..step as usize];
         write(&self.file, &mut self.is_direct, zeros, self.filled)?;
         self.filled += step;
         Ok(true)
@@ -93,8 +102,13 @@ fn aligned(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
     if buffer.len() < length + BLOCK_BYTES {
         *buffer = vec![0; length + BLOCK_BYTES];
     }
-    let skipped = buffer.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
+    let skipped = before_first_block(buffer);
     &mut buffer[skipped..skipped + length]
+}
+
+/// How many bytes lie before the first address of a block.
+fn before_first_block(memory: &[u8]) -> usize {
+    memory.as_ptr().addr().wrapping_neg() % BLOCK_BYTES
 }
 
 fn write(file: &File, is_direct: &mut bool, blocks: &[u8], offset: u64) -> io::Result<()> {

@@ -85,6 +85,37 @@ fn zeros_are_written_ahead_up_to_the_limit() {
 }
 
 #[test]
+fn new_spare_keeps_pace_with_the_log_and_becomes_its_next_segment() {
+    let folder = tempfile::tempdir().unwrap();
+    let spare_bytes = || folder.path().join(NEW_SPARE).metadata().ok().map(|found| found.len());
+    let write = |log: &mut SegmentedLog, lsn, bytes| {
+        append(log, lsn, bytes);
+        while log.fill_ahead().unwrap() {}
+    };
+    let (mut log, _) = open(folder.path()).unwrap();
+    write(&mut log, 1, 10);
+    assert_eq!(spare_bytes(), None, "a log that is hardly used takes no more space");
+    write(&mut log, 2, 300_000);
+    assert_eq!(spare_bytes(), Some(2 * SPARE_STEP_BYTES));
+    write(&mut log, 3, 600_000);
+    assert_eq!(spare_bytes(), Some(SEGMENT));
+    append(&mut log, 4, 300_000);
+    assert_eq!((spare_bytes(), log.files()), (None, (2, 0)));
+
+    write(&mut log, 5, 10);
+    assert!(spare_bytes().is_some());
+    drop(log);
+    let (mut log, scan) = open(folder.path()).unwrap();
+    assert_eq!((scan.end, scan.tail, spare_bytes()), (Lsn(5), Tail::Clean, None), "a start uses it");
+
+    write(&mut log, 6, 300_000);
+    assert!(spare_bytes().is_some());
+    log.free(Lsn(3), Lsn(3)).unwrap();
+    write(&mut log, 7, 300_000);
+    assert_eq!((spare_bytes(), log.files()), (None, (2, 1)), "a freed segment takes its place");
+}
+
+#[test]
 fn a_torn_tail_is_cut_and_the_log_goes_on_behind_it() {
     let folder = tempfile::tempdir().unwrap();
     let (mut log, _) = open(folder.path()).unwrap();
