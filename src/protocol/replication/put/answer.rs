@@ -27,7 +27,8 @@ impl Put {
             written.dot = Some(*dot);
             // Equal values count once, as in the answer to a get: a client must not be told of a conflict
             // where a get shows a single value.
-            written.siblings = others.map_or(record.values().len().max(1), |others| others + 1) as u32;
+            written.siblings =
+                others.map_or_else(|| record.values().len().max(1), |others| others + 1) as u32;
             written.acks = quorum.accepted().to_vec();
             written.hinted = self.fallbacks.holding();
             // The record's context also covers values that this client has not read. With that context the
@@ -85,5 +86,8 @@ pub(super) fn problem_of(refusal: Refusal, node: &LocalNode<'_>) -> Problem {
 /// count once, and tombstones do not count. `None` if the write is superseded already.
 fn count_other_values(record: &Record, dot: Dot) -> Option<usize> {
     let own = record.siblings().iter().find(|sibling| sibling.dot == dot)?;
+    if record.siblings().len() == 1 {
+        return Some(0);
+    }
     Some(record.values().iter().filter(|value| own.value.as_ref() != Some(*value)).count())
 }
