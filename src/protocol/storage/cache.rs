@@ -48,8 +48,8 @@ impl RecordCache {
         }
     }
 
-    pub(super) fn remove(&mut self, slot: Slot, key: &[u8]) {
-        self.records.remove(slot, key);
+    pub(super) fn remove(&mut self, slot: Slot, key: &[u8]) -> Option<KeyValue> {
+        self.records.remove(slot, key).map(|(record, _)| record)
     }
 
     pub(super) fn remove_slot(&mut self, slot: Slot) {

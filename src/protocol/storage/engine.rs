@@ -73,6 +73,8 @@ pub struct Engine<S> {
     groups: VecDeque<Group>,
     /// The group that is being written: where it ends, and its size in bytes.
     in_flight: Option<(Lsn, usize)>,
+    /// The size of the longest of the latest groups, in bytes; older ones count less.
+    recent_group_bytes: usize,
     is_feeding: bool,
     last: Lsn,
     synced: Lsn,
@@ -103,6 +105,7 @@ impl<S: Store> Engine<S> {
             sealed: Vec::new(),
             groups: VecDeque::new(),
             in_flight: None,
+            recent_group_bytes: 0,
             is_feeding: false,
             last: scan.end,
             synced: scan.end,
@@ -163,7 +166,7 @@ impl<S: Store> Engine<S> {
         }
         if lsn > self.fed {
             let value = value.as_ref().map(|value| &value.as_bytes()[..]);
-            self.memtable.insert(slot, &key, value, state, Version { lsn, old });
+            self.memtable.insert(slot, &key, value, state, Version { lsn, old }, || None);
         }
     }
 
@@ -327,8 +330,8 @@ impl<S: Store> Engine<S> {
     fn append(&mut self, push: impl FnOnce(&mut Group) -> Lsn) -> Lsn {
         if self.groups.back().is_none_or(|group| group.len() >= GROUP_BYTES_MAX) {
             let mut group = Group::new(Lsn(self.last.0 + 1));
-            // It will be about as long as the one that is being written, and growing would copy it.
-            group.reserve(self.in_flight.map_or(0, |(_, bytes)| bytes));
+            // It will be about as long as those before it, and growing would copy it.
+            group.reserve(self.recent_group_bytes);
             self.groups.push_back(group);
         }
         if let Some(group) = self.groups.back_mut() {
@@ -355,13 +358,11 @@ impl<S: Store> Engine<S> {
             (true, false) => self.key_filter.remove(slot, key),
             _ => {}
         }
-        let was_in_memtable = self.memtable.insert(slot, key, value, state, version);
-        let may_be_cached = !was_in_memtable && had_record;
+        let may_be_cached = had_record;
         #[cfg(test)]
         let may_be_cached = may_be_cached && !planted::is(Planted::CacheKeepsRemoved);
-        if may_be_cached {
-            self.cache.remove(slot, key);
-        }
+        let take_cached = || may_be_cached.then(|| self.cache.remove(slot, key))?;
+        self.memtable.insert(slot, key, value, state, version, take_cached);
         self.cache.shrink_to(self.cache_bytes_max());
     }
 
@@ -382,6 +383,7 @@ impl<S: Store> Engine<S> {
         let mut group = self.groups.pop_front()?;
         group.note_synced(self.synced);
         self.in_flight = Some((group.through(), group.len()));
+        self.recent_group_bytes = group.len().max(self.recent_group_bytes / 8 * 7);
         Some(group)
     }
 

@@ -127,7 +127,10 @@ impl Memtable {
     }
 
     /// Adds a version that is newer than all others. Without a value the key is removed. `state` is what the key index says
-    /// from now on, unless it says that already. Returns whether the version replaces one that no flush has frozen.
+    /// from now on, unless it says that already.
+    ///
+    /// Unless the version replaces one that no flush has frozen, `take_cached` is called. The former record that it gives is
+    /// [overwritten](KeyValue::set_value).
     pub(super) fn insert(
         &mut self,
         slot: Slot,
@@ -135,7 +138,8 @@ impl Memtable {
         value: Option<&[u8]>,
         state: Option<KeyState>,
         new: Version,
-    ) -> bool {
+        take_cached: impl FnOnce() -> Option<KeyValue>,
+    ) {
         #[cfg(test)]
         if planted::is(Planted::FlushForgetsReplaced) {
             self.frozen.records.remove(slot, key);
@@ -153,9 +157,15 @@ impl Memtable {
             version.lsn = new.lsn;
         });
         if !is_replaced {
-            records.insert(slot, KeyValue::new(key, bytes), new);
+            let record = match take_cached() {
+                Some(mut former) => {
+                    former.set_value(bytes);
+                    former
+                }
+                None => KeyValue::new(key, bytes),
+            };
+            records.insert(slot, record, new);
         }
-        is_replaced
     }
 
     /// Begins a flush of everything up to `last`, unless one is under way. Returns its end; `None` if there is nothing
