@@ -72,13 +72,15 @@ impl Load {
             _ => tokio::spawn(self.work(work, connection, number)),
         };
         let workers: Vec<_> = workers.map(spawn).collect();
-        let mut latencies = Histogram::new(3)?;
+        let mut measured = Vec::new();
         for worker in workers {
-            let (connection, measured) = worker.await??;
+            let (connection, latencies) = worker.await??;
             connections.push(connection);
-            latencies.add(measured)?;
+            measured.push(latencies);
         }
-        Ok(Window { seconds: begun.elapsed().as_secs_f64(), latencies })
+        let mut window = Window { seconds: begun.elapsed().as_secs_f64(), ..Window::empty()? };
+        measured.iter().flatten().try_for_each(|micros| window.latencies.record(*micros))?;
+        Ok(window)
     }
 
     fn work(
@@ -86,11 +88,11 @@ impl Load {
         work: Work,
         mut connection: Connection,
         number: u32,
-    ) -> impl Future<Output = Result<(Connection, Histogram<u64>), Error>> + Send + 'static {
+    ) -> impl Future<Output = Result<(Connection, Vec<u64>), Error>> + Send + 'static {
         let load = *self;
         async move {
             let own: Vec<u32> = (number..load.keys).step_by(load.in_flight as usize).collect();
-            let mut latencies = Histogram::new(3)?;
+            let mut latencies = Vec::new();
             let mut value = vec![0; load.value_size];
             if work == Work::Preload {
                 for key in own {
@@ -109,7 +111,7 @@ impl Load {
                 } else {
                     connection.get(*key).await?;
                 }
-                latencies.record(begun.elapsed().as_micros().max(1) as u64)?;
+                latencies.push(begun.elapsed().as_micros().max(1) as u64);
             }
             Ok((connection, latencies))
         }

@@ -1,7 +1,7 @@
 //! One client for each store, and the operations that are measured. All writes are on the disks of a majority when they
 //! are answered.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use bytes::Bytes;
@@ -17,8 +17,9 @@ use crate::servers::Program;
 
 /// The connection of one worker. Each worker has keys of its own.
 pub(crate) enum Connection {
-    /// Puts replace the value that was there: they carry the context of the worker's last put.
-    Starling { client: Client, contexts: BTreeMap<u32, Context> },
+    /// Puts replace the value that was there: they carry the context of the worker's last put. Only its token is kept: the
+    /// generator shares the cores, and a whole `Context` that has left their caches costs it several misses.
+    Starling { client: Client, tokens: HashMap<u32, Vec<u8>> },
     /// A put goes through the Raft log, and a get is linearizable.
     Etcd(Grpc<Channel>),
     /// A put waits for one of the two replicas. A get asks the primary alone.
@@ -59,7 +60,7 @@ impl Connection {
                     .credentials()?;
                 let nodes = ports.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
                 let client = Client::connect(ConnectOptions::new(nodes, credentials)).await?;
-                Connection::Starling { client, contexts: BTreeMap::new() }
+                Connection::Starling { client, tokens: HashMap::new() }
             }
             Program::Etcd => {
                 let channel = Channel::from_shared(format!("http://127.0.0.1:{port}"))?.connect().await?;
@@ -76,7 +77,7 @@ impl Connection {
     pub(crate) fn share(&self) -> Option<Connection> {
         match self {
             Connection::Starling { client, .. } => {
-                Some(Connection::Starling { client: client.clone(), contexts: BTreeMap::new() })
+                Some(Connection::Starling { client: client.clone(), tokens: HashMap::new() })
             }
             Connection::Etcd(grpc) => Some(Connection::Etcd(grpc.clone())),
             // While one waits for its replicas, the others would, too.
@@ -106,13 +107,16 @@ impl Connection {
     pub(crate) async fn put(&mut self, key: u32, value: &[u8]) -> Result<(), Error> {
         let name = key_name(key);
         match self {
-            Connection::Starling { client, contexts } => {
-                let context = match contexts.remove(&key) {
-                    Some(context) => context,
-                    None => client.get(&name).await?.into_context(),
+            Connection::Starling { client, tokens } => {
+                let token = tokens.entry(key).or_default();
+                let context = if token.is_empty() {
+                    client.get(&name).await?.into_context()
+                } else {
+                    Context::from_token(&name, Some(Bytes::copy_from_slice(token).into()))
                 };
                 let receipt = client.put_with(&context, value.to_vec()).await?;
-                contexts.insert(key, receipt.context);
+                token.clear();
+                token.extend_from_slice(receipt.context.token().map_or(&[], |new| new.as_bytes()));
             }
             Connection::Etcd(grpc) => {
                 let request = PutRequest { key: name.into(), value: value.to_vec().into() };
