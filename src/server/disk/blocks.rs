@@ -1,4 +1,4 @@
-//! Packs neighbouring entries of an ordered map into *blocks*, since sled takes about as long for 4 KiB as for a few bytes.
+//! Packs neighbouring entries of an ordered map into *blocks*, since sled takes about as long for a KiB as for a few bytes.
 //!
 //! A block is stored under its last key. So a key belongs to the first block at or behind it, and a map without blocks is one
 //! whose blocks all have a single entry: it needs no migration.
