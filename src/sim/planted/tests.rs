@@ -105,7 +105,9 @@ const FIRST_SEEDS: &[(Planted, u64)] = &[
     (Planted::ActorSurvives, 10),
     (Planted::FeedMerges, 9),
     (Planted::AnyDigestServed, 8),
+    (Planted::JointSlotsReadDirectly, 7),
     (Planted::HintsAreNoObstacle, 4),
+    (Planted::ActorInTheBackup, 3),
 ];
 
 fn hunt(bug: Planted) {
