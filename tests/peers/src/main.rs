@@ -11,7 +11,7 @@ mod stores;
 mod table;
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Parser;
 
@@ -22,6 +22,13 @@ use stores::Connection;
 use table::Row;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
+
+/// The stores are idle when all of them together take less than this much CPU time within [`IDLE_SPAN`].
+const IDLE_CPU_MAX: Duration = Duration::from_millis(100);
+const IDLE_SPAN: Duration = Duration::from_millis(300);
+
+/// How long a window waits for that.
+const IDLE_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Measures Starling beside etcd and Redis, three nodes of each on this machine
 #[derive(Debug, Parser)]
@@ -106,6 +113,7 @@ async fn main() -> Result<(), Error> {
         load.run(Work::Preload, &mut connections).await?;
         stores.push(Store { name, cluster, connections });
     }
+    wait_until_idle(&stores).await?;
     let (mut results, mut stolen) = (Vec::new(), Vec::new());
     for work in arguments.work {
         let steal = StealMeter::start()?;
@@ -136,10 +144,27 @@ async fn measure(stores: &mut [Store], load: Load, work: Work, rounds: u32) -> R
             // Another one comes first in each round.
             let next = (round + turn) % stores.len();
             rows[next].window.add(load.run(work, &mut stores[next].connections).await?)?;
+            wait_until_idle(stores).await?;
         }
     }
     for (row, store) in rows.iter_mut().zip(stores) {
         row.cpu = store.cluster.cpu_time()? - row.cpu;
     }
     Ok(rows)
+}
+
+/// Lets the stores finish what they have put off, such as the rewrite of a log. It would slow the next window, which is
+/// that of another store.
+async fn wait_until_idle(stores: &[Store]) -> Result<(), Error> {
+    let cpu_time = || stores.iter().map(|store| store.cluster.cpu_time()).sum::<Result<Duration, _>>();
+    let begun = Instant::now();
+    while begun.elapsed() < IDLE_WAIT_MAX {
+        let before = cpu_time()?;
+        tokio::time::sleep(IDLE_SPAN).await;
+        if cpu_time()?.saturating_sub(before) < IDLE_CPU_MAX {
+            return Ok(());
+        }
+    }
+    eprintln!("the stores are still busy after {IDLE_WAIT_MAX:?} without load, which slows the next window");
+    Ok(())
 }

@@ -121,19 +121,26 @@ impl Cluster {
         Ok(connections)
     }
 
-    /// CPU time of all nodes since they started, of user and system.
+    /// CPU time of all nodes since they started, of user and system. Their child processes count: Redis rewrites its log in one.
     pub(crate) fn cpu_time(&self) -> Result<Duration, Error> {
         let mut ticks = 0;
-        for node in &self.nodes {
-            let stat = fs::read_to_string(format!("/proc/{}/stat", node.id()))?;
-            // The second field, a name in brackets, may have blanks.
-            let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace();
-            for field in fields.skip(11).take(2) {
-                ticks += field.parse::<u64>()?;
-            }
+        for node in self.nodes.iter().map(Child::id) {
+            ticks += cpu_ticks(&node.to_string())?;
+            let children =
+                fs::read_to_string(format!("/proc/{node}/task/{node}/children")).unwrap_or_default();
+            // One may have ended meanwhile.
+            ticks += children.split_whitespace().filter_map(|child| cpu_ticks(child).ok()).sum::<u64>();
         }
         Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
     }
+}
+
+/// The CPU time of a process and of its children that have ended: fields 14 to 17 in `proc_pid_stat(5)`.
+fn cpu_ticks(pid: &str) -> Result<u64, Error> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    // The second field, a name in brackets, may have blanks.
+    let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace();
+    Ok(fields.skip(11).take(4).map(str::parse::<u64>).sum::<Result<u64, _>>()?)
 }
 
 impl Drop for Cluster {
