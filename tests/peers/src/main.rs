@@ -2,6 +2,7 @@
 //! alternating rounds. `docs/performance.md` says how to run it and how to read it.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
+#![allow(clippy::disallowed_types, reason = "nothing here depends on the order of a hash map")]
 
 mod growth;
 mod load;
