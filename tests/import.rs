@@ -291,7 +291,8 @@ fn new_keys_go_in_bulk_and_no_key_gets_a_sibling() {
     }
     run(&["delete", "k3"]);
     let lines = String::from_iter((0..3_000).map(|number| format!("k{number}\tv\n"))) + "k0\tlast\n";
-    let summary = test.import("many.tsv", lines.as_bytes(), &[]).ok().json();
+    // An idle node admits two batches of 1,024 records at a time.
+    let summary = test.import("many.tsv", lines.as_bytes(), &["--in-flight", "4096"]).ok().json();
     assert_eq!((&summary["written"], &summary["unchanged"]), (&json!(3_000), &json!(1)), "{summary}");
     let values = ["k0", "k1", "k2", "k3", "k2999"].map(|key| test.get(key));
     assert_eq!(values, ["last", "v", "v", "v", "v"].map(|value| json!([value])));

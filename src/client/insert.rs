@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_io::Timer;
 use bytes::Bytes;
 
 use super::cluster::Cluster;
@@ -10,10 +11,10 @@ use super::operation::{self, Interpretation, Operation, Target};
 use super::options::CommonOptions;
 use super::outcome::{AttemptOutcome, OperationOutcome};
 use super::routing::{self, Preference};
-use super::{Client, batch, clock};
+use super::{Client, batch, clock, retry};
 use crate::protocol::causality::OperationId;
 use crate::protocol::id::NodeId;
-use crate::protocol::wire::client::{Answer, Level, Request};
+use crate::protocol::wire::client::{Answer, Code, Level, Request};
 use crate::protocol::wire::insert::{Insert, Insertion};
 
 /// Shorter than that of other requests: what is late is only written in another way.
@@ -59,22 +60,28 @@ fn group_by_owner(cluster: &Cluster, entries: &[(Bytes, Bytes)]) -> Vec<(NodeId,
     groups
 }
 
-/// Makes the only attempt.
+/// Makes one attempt that may have an effect. It waits for an overloaded node, to which single puts would be more work.
 async fn run(cluster: &Arc<Cluster>, node: NodeId, insert: Insert) -> Vec<Insertion> {
-    let count = insert.entries.len();
+    let (count, until, mut refusals) = (insert.entries.len(), clock::now() + DEADLINE, 0);
     let options = CommonOptions { deadline: DEADLINE, attempts: 1, wait_for_owners: Duration::MAX };
-    match operation::run(cluster, Target::Node(node), options, None, insert).await {
-        Ok(success) => success.value,
-        Err(failure) if failure.outcome == OperationOutcome::NotApplied => vec![Insertion::NotApplied; count],
-        Err(_) => vec![Insertion::Unknown; count],
+    loop {
+        match operation::run(cluster, Target::Node(node), options, None, &insert).await {
+            Ok(success) => return success.value,
+            Err(failure) if failure.outcome != OperationOutcome::NotApplied => {
+                return vec![Insertion::Unknown; count];
+            }
+            Err(failure) if failure.problem.code == Code::Overloaded && clock::now() < until => refusals += 1,
+            Err(_) => return vec![Insertion::NotApplied; count],
+        }
+        Timer::after(cluster.with_rng(|rng| retry::backoff(refusals, rng))).await;
     }
 }
 
-impl Operation for Insert {
+impl Operation for &Insert {
     type Output = Vec<Insertion>;
 
     fn request(&self, _attempt: u32) -> Request {
-        Request::Insert(self.clone())
+        Request::Insert(Insert::clone(self))
     }
 
     fn interpret(&mut self, answer: Answer) -> Interpretation<Vec<Insertion>> {

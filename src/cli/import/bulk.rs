@@ -22,7 +22,7 @@ const RECORD_BYTES_MAX: u64 = 4 << 10;
 /// A batch takes no further record from this size on, since requests of other clients wait while a node handles it.
 const BATCH_BYTES_MAX: u64 = 256 << 10;
 
-/// For each record of a batch of which nothing was written, so many records are not tried in bulk.
+/// For each record of a batch of which nothing was written, this many records are not tried in bulk.
 const SKIPS_PER_RECORD: usize = 15;
 
 /// Suspends bulk inserts when they are in vain: the keys exist, or a node is missing. It counts records, since a batch
@@ -37,6 +37,7 @@ impl Backoff {
         self.records_to_skip.fetch_max(records * SKIPS_PER_RECORD, Ordering::Relaxed);
     }
 
+    /// A batch with more records than are left to skip is tried.
     fn skips_batch(&self, records: usize) -> bool {
         let take = |left: usize| left.checked_sub(records);
         self.records_to_skip.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
