@@ -12,7 +12,8 @@
 //! neither the first write nor a new segment waits for a whole segment of zeros. A recycled file needs none.
 //!
 //! Each step in the current segment costs such a commit, too, and holds up the groups behind it. So a log without a spare
-//! prepares one between its groups, as fast as it grows itself. That file needs no sync until it becomes a segment.
+//! prepares one between its groups, and keeps it as long as the used part of the current segment. That file needs no sync
+//! until it becomes a segment.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -64,6 +65,8 @@ struct Segment {
     last: Lsn,
     /// Whether the file's name and length may not be durable yet.
     is_new: bool,
+    /// Whether a new spare may be written while this is the current segment: not after a failure.
+    prepares_successor: bool,
 }
 
 #[derive(Debug)]
@@ -171,26 +174,33 @@ impl SegmentedLog {
         Ok(())
     }
 
-    /// Writes one step of zeros ahead if too few are left, or else one of a new spare. Returns whether there was anything
-    /// to do.
+    /// Writes one step of zeros: into the current segment if too few are left there, otherwise into a new spare. Returns
+    /// whether there was anything to do.
     pub(super) fn fill_ahead(&mut self) -> io::Result<bool> {
         let segment = &mut self.current.file;
-        let filled = match segment.fill_ahead(FILL_AHEAD_BYTES, FILL_BYTES) {
-            Ok(true) => return segment.file().sync_data().map(|()| true),
-            Ok(false) => self.fill_new_spare(),
-            failed => failed,
-        };
-        match filled {
+        match segment.fill_ahead(FILL_AHEAD_BYTES, FILL_BYTES) {
+            Ok(true) => segment.file().sync_data().map(|()| true),
+            Ok(false) => self.fill_new_spare().or_else(|error| self.give_up_new_spare(&error)),
             // No error: nothing is lost. If the disk stays full, writing a group will fail.
-            Err(error) if is_out_of_space(&error) => Ok(false),
-            other => other,
+            Err(error) if is_out_of_space(&error) => self.give_up_new_spare(&error),
+            failed => failed,
         }
     }
 
-    /// Writes one step of a new spare, unless that is as long as the log in the current segment.
+    /// The log works without a new spare, and may need its space.
+    fn give_up_new_spare(&mut self, error: &io::Error) -> io::Result<bool> {
+        if std::mem::take(&mut self.current.prepares_successor) {
+            tracing::warn!(%error, "the next segment of the log is not prepared");
+            self.take_new_spare().map_or(Ok(()), fs::remove_file)?;
+        }
+        Ok(false)
+    }
+
+    /// Writes one step of a new spare, if one is needed and is shorter than the log in the current segment. A log of less
+    /// than one step needs none.
     fn fill_new_spare(&mut self) -> io::Result<bool> {
         let wanted = self.current.file.len();
-        if wanted < SPARE_STEP_BYTES || !self.spares.is_empty() {
+        if wanted < SPARE_STEP_BYTES || !self.spares.is_empty() || !self.current.prepares_successor {
             return Ok(false);
         }
         let spare = match &mut self.new_spare {
@@ -232,6 +242,7 @@ impl SegmentedLog {
     }
 
     fn keep_spares(&mut self, count: usize) -> io::Result<()> {
+        // A freed segment is whole, and takes the place of a new spare.
         if !self.spares.is_empty() {
             self.take_new_spare().map_or(Ok(()), fs::remove_file)?;
         }
@@ -270,7 +281,14 @@ impl Segment {
             }
             None => OpenOptions::new().write(true).create_new(true).open(&path)?,
         };
-        Ok(Segment { generation, path, file: SegmentFile::new(file, capacity)?, last, is_new: true })
+        Ok(Segment {
+            generation,
+            path,
+            file: SegmentFile::new(file, capacity)?,
+            last,
+            is_new: true,
+            prepares_successor: true,
+        })
     }
 }
 

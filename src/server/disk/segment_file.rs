@@ -83,8 +83,8 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// Writes one step of zeros, unless the next `bytes` are allocated already. Returns whether it wrote. A step is whole
-    /// blocks, and [`FILL_BYTES`] at most.
+    /// Writes one step of zeros, unless the next `bytes` are allocated already. Returns whether it wrote. `step` must be
+    /// whole blocks, and [`FILL_BYTES`] at most.
     pub(super) fn fill_ahead(&mut self, bytes: u64, step: u64) -> io::Result<bool> {
         if self.filled >= self.capacity.min(self.position + bytes) {
             return Ok(false);

@@ -316,6 +316,7 @@ fn open_fails_when_store_is_missing_or_log_is_damaged() {
     fs::rename(&aside, &store).unwrap();
     let log = folder.path().join("log");
     let mut segments: Vec<PathBuf> = fs::read_dir(&log).unwrap().map(|file| file.unwrap().path()).collect();
+    segments.retain(|path| path.extension().is_some_and(|extension| extension == "seg"));
     segments.sort();
     let first = fs::OpenOptions::new().read(true).write(true).open(&segments[0]).unwrap();
     let mut byte = [0];

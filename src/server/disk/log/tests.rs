@@ -116,6 +116,20 @@ fn new_spare_keeps_pace_with_the_log_and_becomes_its_next_segment() {
 }
 
 #[test]
+fn log_goes_on_without_a_new_spare_that_fails_and_tries_again_in_its_next_segment() {
+    let folder = tempfile::tempdir().unwrap();
+    let spare = folder.path().join(NEW_SPARE);
+    let (mut log, _) = open(folder.path()).unwrap();
+    fs::create_dir(&spare).unwrap();
+    append(&mut log, 1, 600_000);
+    assert!(!log.fill_ahead().unwrap());
+    fs::remove_dir(&spare).unwrap();
+    assert!(!log.fill_ahead().unwrap() && !spare.exists());
+    append(&mut log, 2, 600_000);
+    assert!(log.fill_ahead().unwrap() && spare.exists());
+}
+
+#[test]
 fn a_torn_tail_is_cut_and_the_log_goes_on_behind_it() {
     let folder = tempfile::tempdir().unwrap();
     let (mut log, _) = open(folder.path()).unwrap();
