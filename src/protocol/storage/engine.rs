@@ -73,7 +73,7 @@ pub struct Engine<S> {
     groups: VecDeque<Group>,
     /// The group that is being written: where it ends, and its size in bytes.
     in_flight: Option<(Lsn, usize)>,
-    /// The size of the longest of the latest groups, in bytes; older ones count less.
+    /// The maximum of the sizes of recent groups, in bytes. It decays by an eighth with each group.
     recent_group_bytes: usize,
     is_feeding: bool,
     last: Lsn,

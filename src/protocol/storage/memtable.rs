@@ -129,8 +129,8 @@ impl Memtable {
     /// Adds a version that is newer than all others. Without a value the key is removed. `state` is what the key index says
     /// from now on, unless it says that already.
     ///
-    /// Unless the version replaces one that no flush has frozen, `take_cached` is called. The former record that it gives is
-    /// [overwritten](KeyValue::set_value).
+    /// At the key's first version since the last flush began, `take_cached` must remove its outdated record from the cache. That
+    /// record's memory is [reused](KeyValue::set_value).
     pub(super) fn insert(
         &mut self,
         slot: Slot,
