@@ -68,8 +68,8 @@ const INDEX_PREFIX: [u8; 2] = [0xff, 0xfe];
 /// Starling lack it. If one of those writes a store with an index, the position stays behind the applied one.
 const INDEXED_LSN_KEY: &[u8] = b"\xff\xffindexed";
 
-/// The size from which on a block is split. sled reads up to 16 of them to find one, and a scattered write rewrites a block
-/// on its own.
+/// The size from which on a block of small entries is split. Smaller blocks cost imports more writes. Larger ones cost reads
+/// more, since sled reads up to 16 of them to find one.
 const BLOCK_BYTES: u16 = 1 << 10;
 
 /// Entries that are removed together when the key index is built anew.

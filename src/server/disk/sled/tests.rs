@@ -26,12 +26,12 @@ fn scan_misses_no_record_of_blocks_that_are_split_under_it() {
     let record = |number: u16, bytes| {
         Replacement::new(slot, number.to_be_bytes().to_vec().into(), Some(Bytes::from(vec![1; bytes]).into()))
     };
-    writer.replace(&Vec::from_iter((0..2_000).map(|number| record(number, 100))), Lsn(1)).unwrap();
+    writer.replace(&Vec::from_iter((0..2_000).map(|number| record(number, 400))), Lsn(1)).unwrap();
     let mut next = 0_u16;
     let mut split_ahead = |_, key: &[u8], _: &StoredValue| {
         assert_eq!(key, next.to_be_bytes());
         next += 1;
-        writer.replace(&[record((next + 30).min(1_999), 750)], Lsn(2)).unwrap();
+        writer.replace(&[record((next + 30).min(1_999), 3_000)], Lsn(2)).unwrap();
     };
     reader.scan(slot, slot, &mut split_ahead).unwrap();
     assert_eq!(next, 2_000);
