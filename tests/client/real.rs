@@ -5,7 +5,7 @@ use std::path::Path;
 
 use async_std::channel::{Sender, bounded};
 use async_std::task::JoinHandle;
-use starling::client::Fault;
+use starling::client::{Fault, Reading};
 use starling::protocol::config::NodeConfig;
 use starling::server::disk::DiskOptions;
 use starling::server::{RunError, ServerOptions, run};
@@ -74,6 +74,20 @@ async fn total(client: &Client, count: &str) -> u64 {
     total
 }
 
+/// Reads the cart, a hundred times at least, until the nodes have counted some direct reads. A client makes none before it
+/// is connected to all owners, nor for a while after one has declined.
+async fn read_until_direct(client: &Client, check: impl Fn(Reading)) {
+    let before = total(client, "direct_reads").await;
+    let reads = async {
+        while total(client, "direct_reads").await < before + 20 {
+            for _ in 0..100 {
+                check(client.get("cart").await.unwrap());
+            }
+        }
+    };
+    async_std::future::timeout(Duration::from_secs(60), reads).await.expect("the client reads directly");
+}
+
 #[test]
 fn direct_reads_never_show_what_a_stale_owner_has() {
     block_on(async {
@@ -86,23 +100,18 @@ fn direct_reads_never_show_what_a_stale_owner_has() {
         let written =
             client.put_blind("cart", "old").w(Level::All).deadline(Duration::from_secs(30)).await.unwrap();
         let coordinated = client.get("cart").coordinated().await.unwrap();
-        for _ in 0..100 {
-            let reading = client.get("cart").await.unwrap();
+        read_until_direct(&client, |reading| {
             assert_eq!(
                 (reading.siblings(), reading.context()),
                 (coordinated.siblings(), coordinated.context())
             );
-        }
-        let before = total(&client, "direct_reads").await;
-        assert!(before > 0);
+        })
+        .await;
 
         cut(&client, ("n3", n3.address), &[("n1", n1.address), ("n2", n2.address)], true).await;
         let writer = Client::connect(options.via(name("n1"))).await.unwrap();
         writer.put_with(&written.context, "new").await.unwrap();
-        for _ in 0..100 {
-            assert_eq!(client.get("cart").await.unwrap().values(), ["new"]);
-        }
-        assert!(total(&client, "direct_reads").await > before);
+        read_until_direct(&client, |reading| assert_eq!(reading.values(), ["new"])).await;
         for node in [n1, n2, n3] {
             node.stop.send(()).await.unwrap();
             node.ended.await.unwrap();
