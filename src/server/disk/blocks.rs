@@ -1,4 +1,4 @@
-//! Packs neighbouring entries of an ordered map into *blocks*, since sled takes about as long for a KiB as for a few bytes.
+//! Packs neighbouring entries of an ordered map into *blocks*, since sled takes about as long for 4 KiB as for a few bytes.
 //!
 //! A block is stored under its last key. So a key belongs to the first block at or behind it, and a map without blocks is one
 //! whose blocks all have a single entry: it needs no migration.
@@ -20,13 +20,10 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 pub(super) use self::encoding::{DamagedBlock, decode};
-use self::encoding::{Entry, encode, encoded_len, partition};
+use self::encoding::{Entry, encode, partition};
 
 /// The format of a data directory with blocks of several entries.
 pub(super) const FORMAT: u32 = 7;
-
-/// Blocks of larger entries are larger, so that they have about this many; but at most this many times the usual size.
-const ENTRIES_WANTED: u16 = 4;
 
 /// A key, and its new value unless it is removed.
 pub(super) type Change<'a> = (&'a [u8], Option<&'a [u8]>);
@@ -73,7 +70,7 @@ pub(super) fn scan<M: BlockMap>(
 }
 
 /// Makes changes of distinct keys, which come in order. Calls `report` for each one with the former value. With a
-/// [`block_bytes`](split) of zero, every entry is written on its own.
+/// `block_bytes` of zero, every entry is written on its own.
 pub(super) fn apply<M: BlockMap>(
     map: &M,
     mut changes: &[Change<'_>],
@@ -83,16 +80,16 @@ pub(super) fn apply<M: BlockMap>(
     while let Some(&(first_key, _)) = changes.first() {
         let Some((last_key, block)) = map.blocks(Bound::Included(first_key)).next().transpose()? else {
             let entries = merge(&[], changes, &mut report);
-            return split(&entries, block_bytes).into_iter().try_for_each(|new| write(map, new));
+            return partition(&entries, block_bytes).into_iter().try_for_each(|new| write(map, new));
         };
         let (of_block, rest) = changes.split_at(changes.partition_point(|(key, _)| *key <= &last_key[..]));
         changes = rest;
         let old = decode(&last_key, &block)?;
         let entries = merge(&old, of_block, &mut report);
         let keeps_last_key = entries.last().is_some_and(|(key, _)| *key == last_key);
-        let mut blocks = split(&entries, block_bytes);
+        let mut blocks = partition(&entries, block_bytes);
         if blocks.len() > 1 || !keeps_last_key {
-            blocks = split(unshadowed(map, &entries, first_key)?, block_bytes);
+            blocks = partition(unshadowed(map, &entries, first_key)?, block_bytes);
         }
         blocks.into_iter().filter(|new| *new != old).try_for_each(|new| write(map, new))?;
         if !keeps_last_key {
@@ -100,13 +97,6 @@ pub(super) fn apply<M: BlockMap>(
         }
     }
     Ok(())
-}
-
-/// Divides entries into blocks of `block_bytes`, or into [larger ones](ENTRIES_WANTED).
-fn split<'a, 'b>(entries: &'b [Entry<'a>], block_bytes: u16) -> Vec<&'b [Entry<'a>]> {
-    let mean = entries.iter().map(encoded_len).sum::<usize>() / entries.len().max(1);
-    let mean = u16::try_from(mean).unwrap_or(u16::MAX).min(block_bytes);
-    partition(entries, block_bytes.max(mean.saturating_mul(ENTRIES_WANTED)))
 }
 
 fn merge<'a>(

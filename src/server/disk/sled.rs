@@ -68,9 +68,11 @@ const INDEX_PREFIX: [u8; 2] = [0xff, 0xfe];
 /// Starling lack it. If one of those writes a store with an index, the position stays behind the applied one.
 const INDEXED_LSN_KEY: &[u8] = b"\xff\xffindexed";
 
-/// The size from which on a block of small entries is split. Smaller blocks cost imports more writes. Larger ones cost reads
-/// more, since sled reads up to 16 of them to find one.
-const BLOCK_BYTES: u16 = 1 << 10;
+/// The size from which on a block of records is split. sled reads up to 16 of them to find one.
+const RECORD_BLOCK_BYTES: u16 = 4 << 10;
+
+/// The same for the key index. Its entries are tiny, and a new key in a large index rewrites a block on its own.
+const INDEX_BLOCK_BYTES: u16 = 1 << 10;
 
 /// Entries that are removed together when the key index is built anew.
 const INDEX_REMOVALS_MAX: usize = 1 << 14;
@@ -222,7 +224,7 @@ impl SledStore {
             .iter()
             .map(|(key, new)| (&key[..], new.value.as_ref().map(|value| &value.as_bytes()[..])));
         let mut unreported = records.iter();
-        self.apply(changes, |old| {
+        self.apply(RECORD_BLOCK_BYTES, changes, |old| {
             if let Some((_, new)) = unreported.next() {
                 report(new, old);
             }
@@ -243,6 +245,7 @@ impl SledStore {
     ) -> Result<(), StoreError> {
         let entries = BTreeMap::from_iter(states.map(|(key, state)| (index_key(key), state.map(u8::from))));
         self.apply(
+            INDEX_BLOCK_BYTES,
             entries.iter().map(|(key, state)| (&key[..], state.as_ref().map(std::slice::from_ref))),
             |_| {},
         )
@@ -306,10 +309,11 @@ impl SledStore {
     /// See [`blocks::apply`].
     fn apply<'a>(
         &self,
+        block_bytes: u16,
         changes: impl Iterator<Item = Change<'a>>,
         report: impl FnMut(Option<&[u8]>),
     ) -> Result<(), StoreError> {
-        let block_bytes = if self.packs_blocks.load(Ordering::Relaxed) { BLOCK_BYTES } else { 0 };
+        let block_bytes = if self.packs_blocks.load(Ordering::Relaxed) { block_bytes } else { 0 };
         self.call(|db| {
             blocks::apply(
                 &BlockTree { is_writing: true, ..self.tree(db) },
@@ -378,7 +382,11 @@ impl SledStore {
             entries.push((store_key.to_vec(), value));
             Ok(bytes < bytes_max)
         })?;
-        copy.apply(entries.iter().map(|(key, value)| (&key[..], Some(&value[..]))), |_| {})?;
+        copy.apply(
+            RECORD_BLOCK_BYTES,
+            entries.iter().map(|(key, value)| (&key[..], Some(&value[..]))),
+            |_| {},
+        )?;
         Ok((bytes, entries.pop().filter(|_| bytes >= bytes_max).map(|(key, _)| key)))
     }
 

@@ -76,6 +76,6 @@ pub(super) fn partition<'a, 'b>(mut rest: &'b [Entry<'a>], block_bytes: u16) -> 
     blocks
 }
 
-pub(super) fn encoded_len((key, value): &Entry<'_>) -> usize {
+fn encoded_len((key, value): &Entry<'_>) -> usize {
     LENGTHS_BYTES + key.len() + value.len()
 }

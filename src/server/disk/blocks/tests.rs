@@ -73,7 +73,7 @@ fn every_key_has_its_old_or_new_value_wherever_a_crash_comes() {
             let (before, mut reported) = (contents(&map), changes.iter());
             map.writes_left.set(rng.below(12));
             // It begins as a store of an earlier version.
-            let block_bytes = if step < 5 { 0 } else { 30 };
+            let block_bytes = if step < 5 { 0 } else { 80 };
             let outcome = apply(&map, &changes, block_bytes, |old| {
                 assert_eq!(old, before.get(reported.next().unwrap().0).map(Vec::as_slice));
             });
@@ -104,15 +104,6 @@ fn block_is_split_in_the_middle_and_a_large_entry_stays_alone() {
     assert_eq!(sizes(&[small; 10]), [10]);
     assert_eq!(sizes(&[small; 11]), [6, 5]);
     assert_eq!(sizes(&[small, small, large, small]), [2, 1, 1]);
-}
-
-#[test]
-fn blocks_grow_with_their_entries_up_to_a_limit() {
-    let longest_block = |entry_bytes: usize| {
-        let value = vec![0; entry_bytes - encoded_len(&(b"k", b""))];
-        split(&[(&b"k"[..], &value[..]); 120], 100).iter().map(|block| block.len()).max().unwrap()
-    };
-    assert_eq!([10, 50, 100, 200, 400].map(longest_block), [10, 4, 4, 2, 1]);
 }
 
 #[test]

@@ -60,13 +60,3 @@ fn sample_of_format_7_opens() {
     assert!(packed_blocks(folder.path()) > 0);
     check_keys(folder.path(), 500);
 }
-
-/// Its blocks have up to 4 KiB of small records.
-#[test]
-fn long_blocks_of_the_sample_are_split_when_they_are_written() {
-    let folder = sample(7);
-    let before = packed_blocks(folder.path());
-    write_keys(folder.path(), 500..600, 1);
-    assert!(packed_blocks(folder.path()) > 2 * before);
-    check_keys(folder.path(), 600);
-}
