@@ -12,7 +12,7 @@
 //! neither the first write nor a new segment waits for a whole segment of zeros. A recycled file needs none.
 //!
 //! Each step in the current segment costs such a commit, too, and holds up the groups behind it. So a log without a spare
-//! prepares one between its groups, and keeps it as long as the used part of the current segment. That file needs no sync
+//! prepares one between its groups, with as many zeros as the current segment has bytes of log. That file needs no sync
 //! until it becomes a segment.
 
 use std::fs::{self, File, OpenOptions};
