@@ -120,7 +120,7 @@ impl Connection {
             routes::respond(&self.gateway, peer, &mut request).await
         };
         if has_body && !response.status().is_success() {
-            async_std::task::spawn(request.skip_body());
+            async_std::task::spawn(request.skip_body(BODY_TIMEOUT));
         }
         Ok(response.map(|body| match body {
             Body::Whole(content) => Full::new(content).boxed_unsync(),

@@ -1,8 +1,10 @@
 //! HTTP/3 on the node's own port.
 
-mod bounded;
+mod connection;
+mod streams;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_std::channel::Receiver;
 use async_std::future::timeout;
@@ -13,7 +15,8 @@ use h3::error::Code;
 use h3::quic::{RecvStream, SendStream};
 use h3::server::{RequestResolver, RequestStream};
 
-use self::bounded::{BoundedConnection, ReadBudget};
+use self::connection::Connection;
+use self::streams::ReadBudget;
 use super::access::{Carrier, Peer};
 use super::limits::{
     ANONYMOUS_MAX, BODY_TIMEOUT, HEAD_BYTES_MAX, IDLE_TIMEOUT, Limiter, Permit, READ_TIMEOUT, STREAMS_MAX,
@@ -24,6 +27,10 @@ use crate::transport::http3::Http3Connection;
 
 /// Empty DATA frames in a row that a body may have.
 const EMPTY_FRAMES_MAX: usize = 8;
+
+/// The unread body of a request that pauses for this long is stopped. When a refusal overtakes its upload, curl may neither
+/// send the rest nor end the stream, and hands over the response only once the stream is closed.
+const SKIP_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Serves the connections that the node's endpoint passes on.
 pub(super) async fn accept(gateway: Arc<Gateway>, connections: Receiver<Http3Connection>) {
@@ -48,7 +55,7 @@ pub(super) async fn accept(gateway: Arc<Gateway>, connections: Receiver<Http3Con
 
 /// Serves a connection to its end. `None` after an error, which concerns this client only.
 async fn serve(gateway: Arc<Gateway>, connection: Http3Connection, anonymous: Option<Permit>) -> Option<()> {
-    let (quic, budgets) = BoundedConnection::new(h3_quinn::Connection::new(connection.quic()));
+    let (quic, budgets) = Connection::new(connection.quic());
     let certificate = connection.certificate();
     connection.allow_requests(ANONYMOUS_MAX.1);
     let lift_limits = move || {
@@ -82,7 +89,7 @@ async fn serve(gateway: Arc<Gateway>, connection: Http3Connection, anonymous: Op
 async fn answer(
     gateway: Arc<Gateway>,
     peer: Arc<Peer>,
-    resolver: RequestResolver<BoundedConnection, Bytes>,
+    resolver: RequestResolver<Connection, Bytes>,
     budget: ReadBudget,
 ) -> Option<()> {
     let (head, stream) = timeout(READ_TIMEOUT, resolver.resolve_request()).await.ok()?.ok()?;
@@ -90,7 +97,7 @@ async fn answer(
     let body = stream::try_unfold((receiving, budget), next_chunk).fuse().boxed();
     let mut request = Request { head: head.into_parts().0, body };
     let response = routes::respond(&gateway, &peer, &mut request).await;
-    let (sent, ()) = future::zip(send(&mut sending, response), request.skip_body()).await;
+    let (sent, ()) = future::zip(send(&mut sending, response), request.skip_body(SKIP_PAUSE_MAX)).await;
     if sent.is_none() {
         // A stream that is only dropped would end like a complete response.
         sending.stop_stream(Code::H3_REQUEST_CANCELLED);

@@ -1,5 +1,8 @@
 //! Requests and responses, whatever version of HTTP carries them.
 
+use std::time::Duration;
+
+use async_std::future::timeout;
 use bytes::Bytes;
 use futures_lite::stream::{Boxed, StreamExt};
 use hyper::StatusCode;
@@ -77,23 +80,24 @@ impl Request {
                 None => Ok(body.into()),
             }
         };
-        async_std::future::timeout(BODY_TIMEOUT, read).await.unwrap_or_else(|_| {
+        timeout(BODY_TIMEOUT, read).await.unwrap_or_else(|_| {
             let message = format!("the body did not arrive within {} s", BODY_TIMEOUT.as_secs());
             Err(HttpError::new(StatusCode::REQUEST_TIMEOUT, "request_timeout", message))
         })
     }
 
-    /// Reads what is left of the body. A client that is cut off while it sends reports a reset, and not the response.
-    pub(super) async fn skip_body(mut self) {
+    /// Reads what is left of the body, until it ends or pauses. A client that is cut off while it sends may report a reset, and not
+    /// the response.
+    pub(super) async fn skip_body(mut self, pause_max: Duration) {
         let skip = async {
             let mut skipped = 0;
             while skipped < SKIPPED_BYTES_MAX
-                && let Some(Ok(chunk)) = self.body.next().await
+                && let Ok(Some(Ok(chunk))) = timeout(pause_max, self.body.next()).await
             {
                 skipped += chunk.len();
             }
         };
-        let _ = async_std::future::timeout(BODY_TIMEOUT, skip).await;
+        let _ = timeout(BODY_TIMEOUT, skip).await;
     }
 }
 

@@ -2,18 +2,21 @@
 
 import asyncio
 import sys
+from collections import defaultdict
 from contextlib import AsyncExitStack
 
 from aioquic.asyncio import QuicConnectionProtocol, connect
 from aioquic.h3.connection import H3Connection
 from aioquic.h3.events import DataReceived, HeadersReceived
 from aioquic.quic.configuration import QuicConfiguration
+from aioquic.quic.events import StopSendingReceived
 from curl_cffi import CurlHttpVersion, requests
 from jsonschema import validate
 from openapi_spec_validator import validate as validate_document
 
 PORT, TOKEN, CA, CERTIFICATE, KEY = sys.argv[1:]
 LARGEST = bytes(range(256)) * 4096
+H3_NO_ERROR = 0x100
 
 
 def with_curl():
@@ -40,6 +43,8 @@ def with_curl():
     for client in [session(headers={"Authorization": f"Bearer {TOKEN}"}), session(cert=(CERTIFICATE, KEY))]:
         conforms(client.put("/v1/keys/large", data=LARGEST), 200, "Written")
         conforms(client.put("/v1/keys/large", data=LARGEST * 3), 413, "Error")
+        # More than the node skips.
+        conforms(client.put("/v1/keys/large", data=LARGEST * 20), 413, "Error")
         read = client.get("/v1/keys/large")
         assert (read.content, read.http_version) == (LARGEST, CurlHttpVersion.V3)
         assert client.head("/v1/keys/large").headers["content-length"] == str(len(LARGEST))
@@ -54,13 +59,16 @@ class Client(QuicConnectionProtocol):
         super().__init__(*arguments, **options)
         self.http = H3Connection(self._quic)
         self.events = {}
+        self.stops = defaultdict(asyncio.Queue)
 
     def quic_event_received(self, event):
+        if isinstance(event, StopSendingReceived):
+            self.stops[event.stream_id].put_nowait(event.error_code)
         for received in self.http.handle_event(event):
             assert isinstance(received, HeadersReceived | DataReceived)
             self.events[received.stream_id].put_nowait(received)
 
-    def send(self, method, path, chunks=(), headers=()):
+    def send(self, method, path, chunks=(), headers=(), ends=True):
         stream = self._quic.get_next_available_stream_id()
         self.events[stream] = asyncio.Queue()
         fields = [
@@ -73,7 +81,7 @@ class Client(QuicConnectionProtocol):
         self.http.send_headers(stream, [(name.encode(), value.encode()) for name, value in fields])
         for chunk in chunks:
             self.http.send_data(stream, chunk, end_stream=False)
-        self.http.send_data(stream, b"", end_stream=True)
+        self.http.send_data(stream, b"", end_stream=ends)
         self.transmit()
         return self.events[stream]
 
@@ -110,6 +118,12 @@ async def with_aioquic():
             seen += (await watch.get()).data
         await asyncio.gather(*(client.request("POST", "/v1/counters/n") for _ in range(250)))
         assert await client.request("GET", "/v1/keys/n") == (200, b"250")
+
+        # An upload that is refused and then neither goes on nor ends, as curl's may.
+        stream = client._quic.get_next_available_stream_id()
+        length = [("content-length", str(3 * len(LARGEST)))]
+        assert (await client.request("PUT", "/v1/keys/fruit", [b"begun"], length, False))[0] == 413
+        assert await asyncio.wait_for(client.stops[stream].get(), 25) == H3_NO_ERROR
 
         # A head that claims a gigabyte: the node stops reading, so flow control stops the sender.
         quic = client._quic

@@ -1,0 +1,99 @@
+//! Quinn's connection as h3's server uses it.
+
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures_lite::future::{Boxed, FutureExt};
+use h3::error::Code;
+use h3::quic::{self, ConnectionErrorIncoming, StreamErrorIncoming};
+use quinn::ConnectionError;
+
+use super::streams::{
+    Bidirectional, ReadBudget, RecvHalf, SendHalf, connection_error, connection_lost, error_code,
+};
+
+/// A wait for a stream that h3 has begun. It is kept between polls, because its waker would be dropped with it.
+type Waiting<S> = Option<Boxed<Result<S, ConnectionError>>>;
+
+/// A connection whose streams have budgets.
+pub(super) struct Connection {
+    quic: quinn::Connection,
+    budgets: Sender<ReadBudget>,
+    request: Waiting<(quinn::SendStream, quinn::RecvStream)>,
+    incoming: Waiting<quinn::RecvStream>,
+    outgoing: Waiting<quinn::SendStream>,
+}
+
+impl Connection {
+    /// The receiver gets the budget of each request when it is accepted.
+    pub(super) fn new(quic: quinn::Connection) -> (Connection, Receiver<ReadBudget>) {
+        let (budgets, accepted) = channel();
+        (Connection::with(quic, budgets), accepted)
+    }
+
+    fn with(quic: quinn::Connection, budgets: Sender<ReadBudget>) -> Connection {
+        Connection { quic, budgets, request: None, incoming: None, outgoing: None }
+    }
+}
+
+/// Goes on waiting for a stream, or begins to.
+fn poll_stream<S, F: Future<Output = Result<S, ConnectionError>> + Send + 'static>(
+    waiting: &mut Waiting<S>,
+    quic: &quinn::Connection,
+    context: &mut Context<'_>,
+    begin: impl FnOnce(quinn::Connection) -> F,
+) -> Poll<F::Output> {
+    let stream = ready!(waiting.get_or_insert_with(|| begin(quic.clone()).boxed()).poll(context));
+    *waiting = None;
+    Poll::Ready(stream)
+}
+
+impl quic::OpenStreams<Bytes> for Connection {
+    type BidiStream = Bidirectional;
+    type SendStream = SendHalf;
+
+    fn poll_open_bidi(&mut self, _: &mut Context<'_>) -> Poll<Result<Bidirectional, StreamErrorIncoming>> {
+        Poll::Ready(Err(StreamErrorIncoming::Unknown("only clients open bidirectional streams".into())))
+    }
+
+    fn poll_open_send(&mut self, context: &mut Context<'_>) -> Poll<Result<SendHalf, StreamErrorIncoming>> {
+        poll_stream(&mut self.outgoing, &self.quic, context, async |quic| quic.open_uni().await)
+            .map_ok(SendHalf::from)
+            .map_err(connection_lost)
+    }
+
+    fn close(&mut self, code: Code, reason: &[u8]) {
+        self.quic.close(error_code(code.value()), reason);
+    }
+}
+
+impl quic::Connection<Bytes> for Connection {
+    type RecvStream = RecvHalf;
+    type OpenStreams = Connection;
+
+    fn poll_accept_recv(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<RecvHalf, ConnectionErrorIncoming>> {
+        poll_stream(&mut self.incoming, &self.quic, context, async |quic| quic.accept_uni().await)
+            .map_ok(RecvHalf::from)
+            .map_err(connection_error)
+    }
+
+    fn poll_accept_bidi(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<Bidirectional, ConnectionErrorIncoming>> {
+        let accepted =
+            poll_stream(&mut self.request, &self.quic, context, async |quic| quic.accept_bi().await);
+        let (sending, receiving) = ready!(accepted).map_err(connection_error)?;
+        let receiving = RecvHalf::from(receiving);
+        let _ = self.budgets.send(receiving.budget.clone());
+        Poll::Ready(Ok(Bidirectional(sending.into(), receiving)))
+    }
+
+    fn opener(&self) -> Connection {
+        Connection::with(self.quic.clone(), self.budgets.clone())
+    }
+}

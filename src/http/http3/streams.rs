@@ -1,0 +1,208 @@
+//! Quinn's streams as h3 uses them.
+//!
+//! The usual adapter, h3-quinn 0.0.10, cannot stop a stream once a read has been pending, and has no bound on reading ahead.
+//! h3 0.0.8 needs one: it collects every frame but DATA in memory, however long it claims to be, before it checks any limit.
+//! So a client without credentials could fill the node's memory with one endless head.
+
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicIsize, Ordering};
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, Bytes};
+use h3::error::Code;
+use h3::quic::{self, ConnectionErrorIncoming, StreamErrorIncoming, StreamId, WriteBuf};
+use quinn::{ConnectionError, ReadError, VarInt, WriteError};
+
+use crate::http::limits::HEAD_BYTES_MAX;
+
+/// The budget of a stream. Above the limit of a head, so that one which is somewhat too long gets its status.
+const BUDGET_BYTES: usize = 2 * HEAD_BYTES_MAX;
+
+/// The bytes that may still be read from a stream.
+#[derive(Clone)]
+pub(super) struct ReadBudget(Arc<AtomicIsize>);
+
+impl ReadBudget {
+    /// So many bytes of the body have left h3.
+    pub(super) fn refund(&self, bytes: usize) {
+        self.0.fetch_add(bytes as isize, Ordering::Relaxed);
+    }
+}
+
+/// The receiving half of a stream. When its budget is used up, reads do not complete, until a refund or the caller's timeout.
+pub(super) struct RecvHalf {
+    stream: quinn::RecvStream,
+    pub(super) budget: ReadBudget,
+}
+
+impl From<quinn::RecvStream> for RecvHalf {
+    fn from(stream: quinn::RecvStream) -> RecvHalf {
+        RecvHalf { stream, budget: ReadBudget(Arc::new(AtomicIsize::new(BUDGET_BYTES as isize))) }
+    }
+}
+
+impl quic::RecvStream for RecvHalf {
+    type Buf = Bytes;
+
+    fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, StreamErrorIncoming>> {
+        if self.budget.0.load(Ordering::Relaxed) < 0 {
+            // Needs no waker: the task that reads is the one that refunds.
+            return Poll::Pending;
+        }
+        // The waker stays with the stream when this future is dropped.
+        let read = ready!(pin!(self.stream.read_chunk(usize::MAX, true)).poll(context));
+        let chunk = read.map_err(read_error)?.map(|chunk| chunk.bytes);
+        self.budget.0.fetch_sub(chunk.as_ref().map_or(0, Bytes::len) as isize, Ordering::Relaxed);
+        Poll::Ready(Ok(chunk))
+    }
+
+    fn stop_sending(&mut self, code: u64) {
+        // Fails only if the stream has ended or is stopped already.
+        let _ = self.stream.stop(error_code(code));
+    }
+
+    fn recv_id(&self) -> StreamId {
+        stream_id(self.stream.id())
+    }
+}
+
+impl Drop for RecvHalf {
+    /// This code tells the client that the response counts (RFC 9114, 4.1). After quinn's own, 0, curl discards it.
+    fn drop(&mut self) {
+        quic::RecvStream::stop_sending(self, Code::H3_NO_ERROR.value());
+    }
+}
+
+/// The sending half of a stream.
+pub(super) struct SendHalf {
+    stream: quinn::SendStream,
+    /// The rest of the frame that is being written.
+    frame: Option<WriteBuf<Bytes>>,
+}
+
+impl From<quinn::SendStream> for SendHalf {
+    fn from(stream: quinn::SendStream) -> SendHalf {
+        SendHalf { stream, frame: None }
+    }
+}
+
+impl quic::SendStream<Bytes> for SendHalf {
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StreamErrorIncoming>> {
+        while let Some(frame) = self.frame.as_mut().filter(|frame| frame.has_remaining()) {
+            let written = ready!(Pin::new(&mut self.stream).poll_write(context, frame.chunk()));
+            frame.advance(written.map_err(write_error)?);
+        }
+        self.frame = None;
+        Poll::Ready(Ok(()))
+    }
+
+    fn send_data<T: Into<WriteBuf<Bytes>>>(&mut self, frame: T) -> Result<(), StreamErrorIncoming> {
+        if self.frame.is_some() {
+            return Err(StreamErrorIncoming::Unknown("the frame before is not written yet".into()));
+        }
+        self.frame = Some(frame.into());
+        Ok(())
+    }
+
+    fn poll_finish(&mut self, _: &mut Context<'_>) -> Poll<Result<(), StreamErrorIncoming>> {
+        Poll::Ready(self.stream.finish().map_err(|closed| write_error(closed.into())))
+    }
+
+    fn reset(&mut self, code: u64) {
+        // Fails only if the stream is closed already.
+        let _ = self.stream.reset(error_code(code));
+    }
+
+    fn send_id(&self) -> StreamId {
+        stream_id(self.stream.id())
+    }
+}
+
+/// The stream of a request.
+pub(super) struct Bidirectional(pub(super) SendHalf, pub(super) RecvHalf);
+
+impl quic::RecvStream for Bidirectional {
+    type Buf = Bytes;
+
+    fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, StreamErrorIncoming>> {
+        self.1.poll_data(context)
+    }
+
+    fn stop_sending(&mut self, code: u64) {
+        self.1.stop_sending(code);
+    }
+
+    fn recv_id(&self) -> StreamId {
+        self.1.recv_id()
+    }
+}
+
+impl quic::SendStream<Bytes> for Bidirectional {
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StreamErrorIncoming>> {
+        self.0.poll_ready(context)
+    }
+
+    fn send_data<T: Into<WriteBuf<Bytes>>>(&mut self, frame: T) -> Result<(), StreamErrorIncoming> {
+        self.0.send_data(frame)
+    }
+
+    fn poll_finish(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StreamErrorIncoming>> {
+        self.0.poll_finish(context)
+    }
+
+    fn reset(&mut self, code: u64) {
+        self.0.reset(code);
+    }
+
+    fn send_id(&self) -> StreamId {
+        self.0.send_id()
+    }
+}
+
+impl quic::BidiStream<Bytes> for Bidirectional {
+    type SendStream = SendHalf;
+    type RecvStream = RecvHalf;
+
+    fn split(self) -> (SendHalf, RecvHalf) {
+        (self.0, self.1)
+    }
+}
+
+pub(super) fn error_code(code: u64) -> VarInt {
+    VarInt::from_u64(code).expect("the codes of HTTP/3 have 62 bits")
+}
+
+fn stream_id(id: quinn::StreamId) -> StreamId {
+    u64::from(id).try_into().expect("the numbers of streams have 62 bits")
+}
+
+pub(super) fn connection_error(error: ConnectionError) -> ConnectionErrorIncoming {
+    match error {
+        ConnectionError::ApplicationClosed(close) => {
+            ConnectionErrorIncoming::ApplicationClose { error_code: close.error_code.into() }
+        }
+        ConnectionError::TimedOut => ConnectionErrorIncoming::Timeout,
+        other => ConnectionErrorIncoming::Undefined(Arc::new(other)),
+    }
+}
+
+pub(super) fn connection_lost(error: ConnectionError) -> StreamErrorIncoming {
+    StreamErrorIncoming::ConnectionErrorIncoming { connection_error: connection_error(error) }
+}
+
+fn read_error(error: ReadError) -> StreamErrorIncoming {
+    match error {
+        ReadError::Reset(code) => StreamErrorIncoming::StreamTerminated { error_code: code.into() },
+        ReadError::ConnectionLost(error) => connection_lost(error),
+        other => StreamErrorIncoming::Unknown(other.into()),
+    }
+}
+
+fn write_error(error: WriteError) -> StreamErrorIncoming {
+    match error {
+        WriteError::Stopped(code) => StreamErrorIncoming::StreamTerminated { error_code: code.into() },
+        WriteError::ConnectionLost(error) => connection_lost(error),
+        other => StreamErrorIncoming::Unknown(other.into()),
+    }
+}
