@@ -101,7 +101,8 @@ impl SlotSet {
     }
 
     /// The ranges that the set consists of.
-    fn ranges(&self) -> Vec<(Slot, Slot)> {
+    #[must_use]
+    pub fn ranges(&self) -> Vec<(Slot, Slot)> {
         let mut ranges = Vec::new();
         let mut begun = None;
         for (at, word) in self.words.iter().enumerate() {

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
+pub use self::comparison::Verification;
 use self::lookup::{Current, Expectation};
 use super::cache::RecordCache;
 pub use super::feed::Feed;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::engine::Engine;
+use super::engine::{Engine, Verification};
 use super::op::{DamageKind, DiskReply, DiskRequest, Lsn, Stored, Ticket};
 use super::store::{Store, StoreError};
 use crate::protocol::causality::{Applied, Refusal};
@@ -39,7 +39,7 @@ impl SuspectSlots {
     ) -> Result<usize, StoreError> {
         let mut found = 0;
         for slot in request.slots() {
-            found += usize::from(self.verify_slot(slot, engine)?);
+            found += usize::from(self.verify_slot(slot, engine)?.damage.is_some());
         }
         Ok(found)
     }
@@ -53,11 +53,16 @@ impl SuspectSlots {
         Ok(())
     }
 
-    /// Compares a slot with its sum, once per start. Returns whether that has made it suspect.
-    pub fn verify_slot<S: Store>(&mut self, slot: Slot, engine: &mut Engine<S>) -> Result<bool, StoreError> {
-        let found = engine.verify(slot)?.filter(|why| self.mark(slot, *why));
-        self.damaged += u64::from(found == Some(DamageKind::Damaged));
-        Ok(found.is_some())
+    /// Compares a slot with its sum, once per start. The result has damage only if that has made the slot suspect.
+    pub fn verify_slot<S: Store>(
+        &mut self,
+        slot: Slot,
+        engine: &mut Engine<S>,
+    ) -> Result<Verification, StoreError> {
+        let mut found = engine.verify(slot)?;
+        found.damage = found.damage.filter(|why| self.mark(slot, *why));
+        self.damaged += u64::from(found.damage == Some(DamageKind::Damaged));
+        Ok(found)
     }
 
     /// Counts records that could not be read.

@@ -17,6 +17,7 @@ use super::stores::{StoreNumber, Stores};
 use super::worker::{Event, Reporter, Worker};
 use crate::protocol::causality::RecordHash;
 use crate::protocol::ring::slot::{SLOTS, Slot};
+use crate::protocol::ring::slot_set::SlotSet;
 use crate::protocol::storage::engine::Feed;
 use crate::protocol::storage::op::Lsn;
 use crate::protocol::storage::store::{Replacement, Store, StoreError};
@@ -33,6 +34,9 @@ pub(super) enum FeederJob {
     Checkpoint(Lsn),
     /// Compare the contents of these slots with the sums of the log.
     Verify { which: WhichStore, first: Slot, last: Slot, expected: Sums },
+    /// The start has found these slots whole, with so many bytes each: leave them out once. Comes before the first feed, and
+    /// is not answered.
+    SkipInVerification(Vec<(Slot, u64)>),
     /// Do a step of a compaction.
     Compact(CompactionTask),
     /// Report [`Event::Idle`] after this time, if no other job comes before.
@@ -103,6 +107,8 @@ struct Feeder {
     retired: Option<(StoreNumber, SledStore)>,
     large_records: LargeRecords,
     slot_sizes: SlotSizes,
+    /// Slots that the start has found whole, and that the verification has not reached yet.
+    whole_at_start: SlotSet,
     store_size: Arc<StoreSize>,
     page_cache_bytes: u64,
 }
@@ -138,6 +144,7 @@ pub(super) fn start(
             retired: None,
             large_records,
             slot_sizes,
+            whole_at_start: SlotSet::new(),
             store_size,
             page_cache_bytes,
         };
@@ -184,6 +191,10 @@ impl Feeder {
                 FeederJob::Verify { which, first, last, expected } => {
                     Event::Verified(self.verify(which, first, last, &expected)?)
                 }
+                FeederJob::SkipInVerification(sizes) => {
+                    self.skip_in_verification(&sizes);
+                    continue;
+                }
                 FeederJob::Compact(task) => Event::Compacted(self.compact(task)?),
                 FeederJob::Sleep(duration) => {
                     timeout = duration;
@@ -221,6 +232,18 @@ impl Feeder {
         Ok(())
     }
 
+    fn skip_in_verification(&mut self, sizes: &[(Slot, u64)]) {
+        // Only a comparison finds the files that a crash has left without a record.
+        if self.large_records.disk_bytes() > 0 {
+            return;
+        }
+        for &(slot, bytes) in sizes {
+            self.slot_sizes.set(slot, bytes);
+            self.whole_at_start.insert(slot);
+        }
+        self.publish_live_size();
+    }
+
     fn verify(
         &mut self,
         which: WhichStore,
@@ -228,43 +251,45 @@ impl Feeder {
         last: Slot,
         expected: &Sums,
     ) -> Result<Comparison, StoreError> {
+        let slots = Slot::all().take(last.index() + 1).skip(first.index());
+        let compared: SlotSet = slots.filter(|slot| !self.whole_at_start.remove(*slot)).collect();
         let store = match (which, &self.copy) {
             (WhichStore::Copy, Some(copy)) => &copy.store,
             _ => &self.store,
         };
-        let slot_count = usize::from(last.get() - first.get()) + 1;
+        let place = |slot: Slot| slot.index() - first.index();
         let (mut found, mut damaged, mut slot_sizes) =
-            (Sums::default(), vec![0; slot_count], vec![0; slot_count]);
+            (Sums::default(), vec![0; place(last) + 1], vec![0; place(last) + 1]);
         let (mut records, has_files) = (Vec::new(), self.large_records.disk_bytes() > 0);
-        store.scan(first, last, &mut |slot, key, value| {
-            if has_files {
-                records.push((slot, value.hash()));
-            }
-            let index = slot.index() - first.index();
-            slot_sizes[index] += (key.len() + value.as_bytes().len()) as u64;
-            match value.check(key) {
-                Ok(hash) => found.change(slot, RecordHash(0), hash),
-                Err(_) => damaged[index] += 1,
-            }
-        })?;
-        let differing = expected.differing(&found);
+        for (begin, end) in compared.ranges() {
+            store.scan(begin, end, &mut |slot, key, value| {
+                if has_files {
+                    records.push((slot, value.hash()));
+                }
+                slot_sizes[place(slot)] += (key.len() + value.as_bytes().len()) as u64;
+                match value.check(key) {
+                    Ok(hash) => found.change(slot, RecordHash(0), hash),
+                    Err(_) => damaged[place(slot)] += 1,
+                }
+            })?;
+        }
+        let mut differing = expected.differing(&found);
+        differing.retain(|slot| compared.contains(*slot));
         if which == WhichStore::Current && has_files {
             records.sort_unstable();
-            let is_needed =
-                |slot, hash| differing.contains(&slot) || records.binary_search(&(slot, hash)).is_ok();
+            let is_needed = |slot, hash| {
+                !compared.contains(slot)
+                    || differing.contains(&slot)
+                    || records.binary_search(&(slot, hash)).is_ok()
+            };
             self.large_records.retain(first, last, is_needed).map_err(large_record_failed)?;
         }
         if which == WhichStore::Current {
             self.store.index_slots(first, last)?;
-            for (number, bytes) in (first.get()..).zip(&slot_sizes) {
-                if let Ok(slot) = Slot::new(number) {
-                    self.slot_sizes.set(slot, *bytes);
-                }
-            }
+            compared.iter().for_each(|slot| self.slot_sizes.set(slot, slot_sizes[place(slot)]));
             self.publish_live_size();
         }
-        let differing =
-            differing.into_iter().map(|slot| (slot, damaged[slot.index() - first.index()])).collect();
+        let differing = differing.into_iter().map(|slot| (slot, damaged[place(slot)])).collect();
         Ok(Comparison { which, last, bytes: slot_sizes.iter().sum(), differing })
     }
 

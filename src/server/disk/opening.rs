@@ -158,7 +158,7 @@ pub(super) fn replace_damaged(
 ) -> Result<Vec<(Slot, DamageKind)>, OpenError> {
     let mut emptied = Vec::new();
     for slot in Slot::all() {
-        let Some(why) = engine.verify(slot)? else { continue };
+        let Some(why) = engine.verify(slot)?.damage else { continue };
         let mut removals = Vec::new();
         engine.store().scan(slot, slot, &mut |slot, key, _| {
             removals.push(Replacement::new(slot, Bytes::copy_from_slice(key), None));

@@ -2,10 +2,13 @@
 //!
 //! Otherwise the first request for each slot waits for that, and so do all requests behind it. A node that is slow holds up
 //! its clients and their quorums; one that is not there yet does not.
+//!
+//! The feeder's verification leaves these slots out, so that a start reads the store once, and before requests come.
 
 use std::time::Instant;
 
 use super::Disk;
+use super::feeder::FeederJob;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::storage::store::StoreError;
 
@@ -20,14 +23,18 @@ impl Disk {
                 "reading the store, for {limit:?} at most"
             );
         }
+        let mut sizes = Vec::new();
         for slot in slots.into_iter().take_while(|_| begun.elapsed() < limit) {
-            match self.suspect_slots.verify_slot(slot, &mut self.engine) {
-                Ok(false) => {}
-                Ok(true) => {
-                    tracing::error!(%slot, "the store does not hold what the log says it should hold")
-                }
+            let found = match self.suspect_slots.verify_slot(slot, &mut self.engine) {
+                Ok(found) => found,
                 Err(StoreError(reason)) => return drop(self.poison(reason)),
+            };
+            if found.damage.is_some() {
+                tracing::error!(%slot, "the store does not hold what the log says it should hold");
+            } else if let Some(bytes) = found.stored_bytes {
+                sizes.push((slot, bytes));
             }
         }
+        self.feeder.send(FeederJob::SkipInVerification(sizes));
     }
 }

@@ -16,6 +16,15 @@ use crate::protocol::causality::RecordHash;
 use crate::protocol::planted::{self, Planted};
 use crate::protocol::ring::slot::Slot;
 
+/// The result of [`Engine::verify`]. It is empty for a slot that was compared before.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Verification {
+    /// What is wrong with the slot.
+    pub damage: Option<DamageKind>,
+    /// Bytes of the keys and values that the store has in it.
+    pub stored_bytes: Option<u64>,
+}
+
 /// What a slot really holds.
 #[derive(Default)]
 struct Contents {
@@ -25,6 +34,8 @@ struct Contents {
     fingerprints: Vec<u16>,
     /// The keys of the other records.
     damaged: Vec<Bytes>,
+    /// Of all keys and values in the store, also those that the memtable replaces.
+    stored_bytes: u64,
 }
 
 impl Contents {
@@ -35,27 +46,29 @@ impl Contents {
 }
 
 impl<S: Store> Engine<S> {
-    /// Compares the records of a slot with its sum, once per start and slot, and returns what is wrong. To be called
+    /// Compares the records of a slot with its sum, once per start and slot. To be called
     /// before the first reply about the slot: the store may have been opened without some of its keys, which would
     /// pass for *absent*. A slot that is whole gets its key filter.
     ///
     /// It can be called at any time, also during a feed or while recovered entries are not all in the store yet: what the
     /// store may lack is in the memtable, and that counts instead of what the store holds.
-    pub fn verify(&mut self, slot: Slot) -> Result<Option<DamageKind>, StoreError> {
+    pub fn verify(&mut self, slot: Slot) -> Result<Verification, StoreError> {
         if !self.verified.insert(slot) {
-            return Ok(None);
+            return Ok(Verification::default());
         }
         #[cfg(test)]
         if planted::is(Planted::LostAsAbsent) {
-            return Ok(None);
+            return Ok(Verification::default());
         }
-        let Contents { sum, fingerprints, damaged } = self.contents(slot)?;
-        if damaged.is_empty() && sum == self.sums.get(slot) {
+        let Contents { sum, fingerprints, damaged, stored_bytes } = self.contents(slot)?;
+        let damage = if damaged.is_empty() && sum == self.sums.get(slot) {
             self.key_filter.set_slot(slot, fingerprints);
-            return Ok(None);
-        }
-        self.cache.remove_slot(slot);
-        Ok(Some(if damaged.is_empty() { DamageKind::Mismatch } else { DamageKind::Damaged }))
+            None
+        } else {
+            self.cache.remove_slot(slot);
+            Some(if damaged.is_empty() { DamageKind::Mismatch } else { DamageKind::Damaged })
+        };
+        Ok(Verification { damage, stored_bytes: Some(stored_bytes) })
     }
 
     /// The records of a slot, from the memtable, else from the store. Fills free room in the cache with what it reads, so that
@@ -63,6 +76,7 @@ impl<S: Store> Engine<S> {
     fn contents(&mut self, slot: Slot) -> Result<Contents, StoreError> {
         let (mut contents, cache_bytes_max) = (Contents::default(), self.cache_bytes_max());
         self.store.scan(slot, slot, &mut |_, key, value| {
+            contents.stored_bytes += (key.len() + value.as_bytes().len()) as u64;
             if self.memtable.get(slot, key).is_some() {
                 return;
             }

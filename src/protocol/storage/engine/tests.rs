@@ -379,7 +379,7 @@ fn cache_answers_for_the_store_until_the_slot_is_mended() {
 #[test]
 fn absent_key_of_a_verified_slot_is_not_looked_for_in_the_store() {
     let mut engine = fresh();
-    assert_eq!(engine.verify(slot(1)), Ok(None));
+    assert_eq!(engine.verify(slot(1)).unwrap().damage, None);
     let value = StoredValue::seal(b"k", &record(1, b"v"));
     let unlogged = Replacement::new(slot(1), Bytes::from_static(b"k"), Some(value));
     engine.store_mut().replace(&[unlogged], Lsn(0)).unwrap();

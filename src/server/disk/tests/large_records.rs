@@ -93,7 +93,9 @@ fn file_without_a_stub_is_removed_after_a_start() {
     let needed = files(folder.path());
     fs::write(needed[0].with_file_name(format!("{:04x}-1", Slot::of_key(&key(1)).get())), "left over")
         .unwrap();
-    let _disk = open_verified(folder.path());
+    let mut disk =
+        Disk::open(folder.path(), DiskOptions { warm_up_max: TIMEOUT, ..small_options() }, || {}).unwrap();
+    wait_until(&mut disk, Disk::is_verified);
     assert_eq!(files(folder.path()), needed);
 }
 

@@ -200,6 +200,61 @@ fn warm_up_fills_the_cache_and_reports_damage() {
     );
 }
 
+#[test]
+fn verification_reads_only_the_slots_that_the_start_has_not_found_whole() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = disk_with_200_keys(folder.path(), 0);
+    // A record that the log knows nothing of, in a slot that should be empty.
+    let is_free = |key: &Bytes| disk.sums().get(Slot::of_key(key)).count == 0;
+    let stray = (200..).map(key).find(is_free).unwrap();
+    let (slot, sealed) = (Slot::of_key(&stray), StoredValue::seal(&stray, &record(1, b"v")));
+    let stray_bytes = (stray.len() + sealed.as_bytes().len()) as u64;
+    let last = disk.engine.last();
+    wait_until(&mut disk, |disk| disk.fed_through() == last && disk.feeder_busy_since.is_none());
+    disk.engine.store_mut().replace(&[Replacement::new(slot, stray, Some(sealed))], last).unwrap();
+    disk.close().unwrap();
+
+    let options = DiskOptions { warm_up_max: TIMEOUT, scrub_bytes_per_second: 0, ..small_options() };
+    let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
+    wait_until(&mut disk, Disk::is_verified);
+    assert_eq!(disk.scrub.bytes, stray_bytes);
+    assert!(disk.untrusted_slots().iter().eq([&slot]));
+}
+
+#[test]
+fn size_of_the_store_is_right_after_a_warm_up_and_a_replay() {
+    let folder = tempfile::tempdir().unwrap();
+    disk_with_200_keys(folder.path(), 0).close().unwrap();
+    let lazy = DiskOptions { memtable_bytes: 1 << 20, warm_up_max: TIMEOUT, ..small_options() };
+    let mut disk = Disk::open(folder.path(), lazy.clone(), || {}).unwrap();
+    wait_until(&mut disk, |disk| disk.is_verified() && !disk.is_dirty());
+    let last = (150..250).map(|number| overwrite(&mut disk, key(number), 1_000, b"short")).last().unwrap();
+    wait_until(&mut disk, |disk| disk.durable() >= last);
+    drop(disk);
+
+    let live_bytes = |options| {
+        let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
+        wait_until(&mut disk, Disk::is_verified);
+        assert!(disk.untrusted_slots().is_empty());
+        let bytes = disk.store_size.live_bytes.load(Ordering::Relaxed);
+        disk.close().unwrap();
+        bytes
+    };
+    let (warmed_up, counted_anew) = (live_bytes(lazy), live_bytes(small_options()));
+    assert!(warmed_up == counted_anew && counted_anew > 150_000, "{warmed_up}, {counted_anew}");
+}
+
+#[test]
+fn scrub_reads_the_slots_that_the_verification_has_left_out() {
+    let folder = tempfile::tempdir().unwrap();
+    disk_with_200_keys(folder.path(), 0).close().unwrap();
+    let mut disk =
+        Disk::open(folder.path(), DiskOptions { warm_up_max: TIMEOUT, ..small_options() }, || {}).unwrap();
+    wait_until(&mut disk, Disk::is_verified);
+    let slot = corrupt(&mut disk, 8, true);
+    wait_until(&mut disk, |disk| disk.untrusted_slots().contains(&slot));
+}
+
 /// Compaction copies damaged records unchanged, so that the damage is still detected and mended.
 #[test]
 fn damaged_store_can_be_compacted_and_then_mended() {
