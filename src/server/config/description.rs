@@ -36,6 +36,7 @@ impl ServerConfig {
             ("disk.memtable_bytes", &disk.memtable_bytes),
             ("disk.backlog_bytes_max", &disk.backlog_bytes_max),
             ("disk.free_space_floor_bytes", &disk.free_space_floor),
+            ("disk.warm_up_max_ms", &disk.warm_up_max.as_millis()),
             ("disk.history_bytes", &disk.history_bytes),
             ("disk.blocks_from_records", &disk.blocks_from_records),
             ("disk.compact_percent", &disk.compact_percent),

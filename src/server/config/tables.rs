@@ -50,6 +50,8 @@ settings_table! {
         backlog_bytes_max: u64,
         /// Free bytes on the file system below which writes are refused.
         free_space_floor_bytes: u64,
+        /// For how long a start reads the store before the node serves, at most.
+        warm_up_max_ms: u64,
         /// Memory for memtable, record cache and sled's pages, in bytes.
         cache_bytes: u64,
         /// Memory for the latest changes, from which watches resume.
@@ -307,6 +309,7 @@ impl DiskSettings {
             memtable_bytes: self.memtable_bytes.unwrap_or(default.memtable_bytes),
             backlog_bytes_max: self.backlog_bytes_max.unwrap_or(default.backlog_bytes_max),
             free_space_floor: self.free_space_floor_bytes.unwrap_or(default.free_space_floor),
+            warm_up_max: self.warm_up_max_ms.map_or(default.warm_up_max, Duration::from_millis),
             cache_bytes: self.cache_bytes.unwrap_or(default.cache_bytes),
             history_bytes: self.history_bytes.unwrap_or(default.history_bytes),
             large_record_bytes: self.large_record_bytes.unwrap_or(default.large_record_bytes),

@@ -48,6 +48,7 @@ fn every_setting_of_a_file_is_applied() {
         memtable_bytes = 11
         backlog_bytes_max = 4
         free_space_floor_bytes = 5
+        warm_up_max_ms = 14
         cache_bytes = 6
         large_record_bytes = 12
         blocks_from_records = 13
@@ -98,6 +99,7 @@ fn every_setting_of_a_file_is_applied() {
     assert_eq!((config.disk.memtable_bytes, config.disk.checkpoint_interval), (11, Duration::from_millis(3)));
     assert_eq!(config.disk.free_space_floor, 5);
     assert_eq!((config.disk.compact_percent, config.disk.compact_floor_bytes), (7, 8));
+    assert_eq!(config.disk.warm_up_max, Duration::from_millis(14));
     assert_eq!((config.disk.compact_bytes_per_second, config.disk.scrub_bytes_per_second), (9, 10));
     let limits = config.node.limits;
     assert_eq!((limits.key_bytes_max, limits.value_bytes_max, limits.record_bytes_max), (1, 2, 3_000));

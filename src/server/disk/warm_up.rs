@@ -5,12 +5,15 @@
 //!
 //! The feeder's verification leaves these slots out, so that a start reads the store once, and before requests come.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::Disk;
 use super::feeder::FeederJob;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::storage::store::StoreError;
+
+/// The time between two lines about progress in the log.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Disk {
     /// Goes on for [`warm_up_max`](super::DiskOptions::warm_up_max) at most. A failure is returned by the next call of the disk.
@@ -24,7 +27,11 @@ impl Disk {
             );
         }
         let mut sizes = Vec::new();
-        for slot in slots.into_iter().take_while(|_| begun.elapsed() < limit) {
+        for (done, &slot) in slots.iter().enumerate().take_while(|_| begun.elapsed() < limit) {
+            if self.progress_logged_at.elapsed() >= PROGRESS_INTERVAL {
+                self.progress_logged_at = Instant::now();
+                tracing::info!(percent = 100 * done / slots.len(), "reading the store");
+            }
             let found = match self.suspect_slots.verify_slot(slot, &mut self.engine) {
                 Ok(found) => found,
                 Err(StoreError(reason)) => return drop(self.poison(reason)),
