@@ -233,8 +233,9 @@ impl Feeder {
     }
 
     fn skip_in_verification(&mut self, sizes: &[(Slot, u64)]) {
-        // Only a comparison finds the files that a crash has left without a record.
-        if self.large_records.disk_bytes() > 0 {
+        // A crash may leave files without a stub, which only a comparison removes, and stubs without a file, whose size the start
+        // does not know.
+        if self.large_records.has_had_files() {
             return;
         }
         for &(slot, bytes) in sizes {

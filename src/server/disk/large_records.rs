@@ -107,6 +107,11 @@ impl LargeRecords {
         self.disk_bytes
     }
 
+    /// Whether a file was ever written in this data directory.
+    pub(super) fn has_had_files(&self) -> bool {
+        self.folder.exists()
+    }
+
     /// Writes the large records of a batch to files, durably, and puts stubs in their place.
     pub(super) fn write(&mut self, batch: &mut [Replacement]) -> io::Result<()> {
         let (mut unsynced, mut folders, large_record_bytes) =

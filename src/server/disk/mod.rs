@@ -13,7 +13,7 @@
 //! that contains it (*durable*), while new entries form the next group. New records stay in memory, in the
 //! memtable, until they are many or a checkpoint is due. Then the store thread, called the *feeder*, writes one
 //! record of each key to the store, in batches called *feeds*. It also compares the store with the sums that the
-//! log has for each slot: completely after a start (*verification*), then repeatedly and slowly (*scrub*).
+//! log has for each slot: what the start has not compared (*verification*), then all, repeatedly and slowly (*scrub*).
 
 mod blocks;
 mod checkpoint_schedule;

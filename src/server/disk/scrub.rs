@@ -18,8 +18,8 @@ const PIECE_INTERVAL_MIN: Duration = Duration::from_millis(if cfg!(test) { 1 } e
 /// The position of the scrub, and when it continues.
 ///
 /// sled opens a damaged file without an error, but without some of its keys, and unread data may decay on the disk. So
-/// all slots are read again and again: after a start as fast as feeding allows, because until then a slot with missing
-/// records cannot be recognised, and afterwards slowly.
+/// all slots are read again and again. The first pass after a start goes as fast as feeding allows, because until then a slot
+/// with missing records cannot be recognised; the feeder leaves out those that the start has read. Later passes are slow.
 #[derive(Debug)]
 pub(super) struct Scrub {
     next: u16,

@@ -3,7 +3,8 @@
 //! Otherwise the first request for each slot waits for that, and so do all requests behind it. A node that is slow holds up
 //! its clients and their quorums; one that is not there yet does not.
 //!
-//! The feeder's verification leaves these slots out, so that a start reads the store once, and before requests come.
+//! The feeder's verification leaves these slots out, unless the node has had large records: reading them again would slow the
+//! first requests.
 
 use std::time::{Duration, Instant};
 
