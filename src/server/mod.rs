@@ -266,9 +266,10 @@ pub async fn run(
     let mut rng = Rng::from_seed(seed);
 
     let (wake, disk_wakeups) = bounded(1);
-    let disk = Disk::open(&data, disk_options, move || {
+    let wake = move || {
         let _ = wake.try_send(());
-    })?;
+    };
+    let disk = Disk::open_with_interrupt(&data, disk_options, wake, || signals.has_received_any())?;
     let has_data = disk.meta().contains_key(&MetaKey::Identity);
     if !has_data && matches!(recovery, Recovery::Wanted) {
         disk.close()?;

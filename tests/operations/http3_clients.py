@@ -43,7 +43,7 @@ def with_curl():
     for client in [session(headers={"Authorization": f"Bearer {TOKEN}"}), session(cert=(CERTIFICATE, KEY))]:
         conforms(client.put("/v1/keys/large", data=LARGEST), 200, "Written")
         conforms(client.put("/v1/keys/large", data=LARGEST * 3), 413, "Error")
-        # More than the node skips.
+        # More than the node skips, should curl go on sending.
         conforms(client.put("/v1/keys/large", data=LARGEST * 20), 413, "Error")
         read = client.get("/v1/keys/large")
         assert (read.content, read.http_version) == (LARGEST, CurlHttpVersion.V3)

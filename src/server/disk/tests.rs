@@ -1,6 +1,8 @@
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::mpsc::channel;
 
 use super::*;
 use crate::protocol::causality::{Applied, Change, Record, RecordAge};

@@ -18,7 +18,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Disk {
     /// Goes on for [`warm_up_max`](super::DiskOptions::warm_up_max) at most. A failure is returned by the next call of the disk.
-    pub(super) fn warm_up(&mut self) {
+    pub(super) fn warm_up(&mut self, is_interrupted: impl Fn() -> bool) {
         let (begun, limit) = (Instant::now(), self.options.warm_up_max);
         let slots: Vec<Slot> = self.engine.sums().iter().map(|(slot, _)| slot).collect();
         if !slots.is_empty() {
@@ -28,7 +28,9 @@ impl Disk {
             );
         }
         let mut sizes = Vec::new();
-        for (done, &slot) in slots.iter().enumerate().take_while(|_| begun.elapsed() < limit) {
+        for (done, &slot) in
+            slots.iter().enumerate().take_while(|_| begun.elapsed() < limit && !is_interrupted())
+        {
             if self.progress_logged_at.elapsed() >= PROGRESS_INTERVAL {
                 self.progress_logged_at = Instant::now();
                 tracing::info!(percent = 100 * done / slots.len(), "reading the store");

@@ -1,5 +1,6 @@
 //! Flipped bits and lost records: detected by reads and by the scrub, never served, reported once, and mended.
 
+use super::super::log::FoundLog;
 use super::*;
 use crate::protocol::storage::log::{Entry, LogId};
 use crate::protocol::storage::store::StoredValue;
@@ -198,6 +199,21 @@ fn warm_up_fills_the_cache_and_reports_damage() {
         reported_doubts(&mut disk),
         [DiskReply::DamageFound { slots: vec![slot], why: DamageKind::Mismatch }]
     );
+}
+
+#[test]
+fn verification_reads_what_an_interrupted_warm_up_has_left() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = disk_with_200_keys(folder.path(), 0);
+    let last_key = (0..200).max_by_key(|number| Slot::of_key(&key(*number))).unwrap();
+    let slot = corrupt(&mut disk, last_key, true);
+    disk.close().unwrap();
+    let (options, slots) = (DiskOptions { warm_up_max: TIMEOUT, ..small_options() }, std::cell::Cell::new(0));
+    let is_interrupted = || slots.replace(slots.get() + 1) >= 50;
+    let mut disk = Disk::open_with_interrupt(folder.path(), options, || {}, is_interrupted).unwrap();
+    assert!((50_000..100_000).contains(&disk.engine.cached_bytes()) && disk.untrusted_slots().is_empty());
+    wait_until(&mut disk, Disk::is_verified);
+    assert!(disk.untrusted_slots().iter().eq([&slot]));
 }
 
 #[test]
