@@ -235,7 +235,9 @@ fn taken_port_is_replaced() {
 fn lab_restarts_nodes_after_its_program_was_replaced() {
     let place = Place::new();
     let (program, dir) = (place.path("starling"), place.text("lab"));
-    std::fs::copy(env!("CARGO_BIN_EXE_starling"), &program).unwrap();
+    // A file that this process has open for writing is inherited by the children of other tests, and cannot be run meanwhile.
+    let copied = std::process::Command::new("cp").arg(env!("CARGO_BIN_EXE_starling")).arg(&program).status();
+    assert!(copied.unwrap().success());
     let started = std::process::Command::new(&program)
         .args(["lab", "--dir", &dir, "--nodes", "2", "--replicas", "2", "--detach"])
         .env("STARLING_CONFIG_DIR", place.path("config"))

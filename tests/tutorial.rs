@@ -283,6 +283,8 @@ fn an_import_survives_a_kill_and_each_key_is_served_on_the_side_of_its_majority(
     assert_eq!((&summary["written"], &summary["failed"]), (&json!(PACKAGES), &json!(0)), "{summary}");
     lab.command("restart n2").ok();
     lab.command("wait").ok();
+    // A read of one owner may ask n2.
+    eventually("n2 has caught up", || lab.copies() == 3 * PACKAGES as u64);
 
     // By the number of owners among n1 and n2. All three cases occur among few keys.
     let mut cases: BTreeMap<usize, &String> = BTreeMap::new();
@@ -303,11 +305,16 @@ fn an_import_survives_a_kill_and_each_key_is_served_on_the_side_of_its_majority(
             assert_eq!(answer["outcome"], "unavailable", "{answer}");
             answer["error"]["message"].as_str().unwrap().contains("of the key's 3 owners are needed")
         });
-        assert_eq!(lab.get(key, served, "majority")["values"], value);
-        let one = lab.get(key, refused, "one");
+        // A busy machine may miss the short deadline, but no answer may be wrong.
+        let is_served = |via, r| {
+            let answer = lab.get(key, via, r);
+            assert!(answer["outcome"] == "unavailable" || answer["values"] == value, "{answer}");
+            answer["values"] == value
+        };
+        eventually("the majority serves", || is_served(served, "majority"));
         match on_small_side {
-            0 => assert_eq!(one["outcome"], "unavailable", "no owner is there: {one}"),
-            _ => assert_eq!(one["values"], value, "{one}"),
+            0 => assert!(!is_served(refused, "one"), "no owner is there"),
+            _ => eventually("one owner serves", || is_served(refused, "one")),
         }
     }
 }

@@ -209,33 +209,36 @@ fn silent_node_is_awaited_briefly_if_owners_are_missing() {
     let mut options = cluster.options();
     options.deadlines.patience = Duration::from_millis(50);
     options.deadlines.request = Duration::from_secs(600);
-    let client = block_on(Client::connect(options)).unwrap();
+    let client = cluster.dialled_client(options);
     let written = block_on(client.put_blind("k", "v").wait_for_owners(Duration::ZERO).answer());
     assert_eq!(written.outcome, Outcome::Unknown);
-    let silent = name(&format!("n{}", cluster.writes()[0].0 + 1));
+    let first =
+        poll("the first attempt", || cluster.writes().into_iter().find(|(_, write)| write.attempt == 1));
+    let silent = name(&format!("n{}", first.0 + 1));
     assert_eq!(written.problem.unwrap().message, format!("{silent} did not answer"));
 }
 
 #[test]
 fn late_answer_of_a_silent_coordinator_counts() {
     let cluster = Cluster::start(3, |_, frame| match write_of(frame).attempt {
-        1 => Reaction::Later(Duration::from_millis(200), committed(1)),
+        1 => Reaction::Later(Duration::from_secs(2), committed(1)),
         _ => Reaction::Silence,
     });
     let mut options = cluster.options();
     options.deadlines.patience = Duration::from_millis(50);
-    let client = block_on(Client::connect(options)).unwrap();
-    let receipt = block_on(client.put_blind("k", "v").into_future()).unwrap();
+    let client = cluster.dialled_client(options);
+    let receipt = block_on(client.put_blind("k", "v").attempts(3).into_future()).unwrap();
     assert_eq!(receipt.attempt, 1);
-    assert!(cluster.writes().len() > 1);
-    let deadlines: Vec<u32> = cluster.seen().iter().map(|(_, frame)| frame.deadline_ms).collect();
+    let mut seen = poll("a second attempt", || Some(cluster.seen()).filter(|seen| seen.len() > 1));
+    seen.sort_by_key(|(_, frame)| write_of(frame).attempt);
+    let deadlines: Vec<u32> = seen.iter().map(|(_, frame)| frame.deadline_ms).collect();
     assert!(deadlines[0] <= 5_000 && deadlines.is_sorted_by(|a, b| a > b), "{deadlines:?}");
 }
 
 #[test]
 fn request_ends_at_its_deadline() {
     let cluster = Cluster::start(3, |_, _| Reaction::Silence);
-    let client = cluster.client();
+    let client = cluster.dialled_client(cluster.options());
     let Err(ReadError::Unavailable(problem)) = block_on(client.get("k").deadline(SHORT).into_future()) else {
         panic!("nobody answered")
     };

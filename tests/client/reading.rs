@@ -115,6 +115,7 @@ fn listing_without_a_key_so_far_returns_the_place_that_it_has_reached() {
         }
         _ => Reaction::Silence,
     });
-    let page = block_on(cluster.client().list("").deadline(SHORT).into_future()).unwrap();
+    let client = cluster.dialled_client(cluster.options());
+    let page = block_on(client.list("").deadline(SHORT).into_future()).unwrap();
     assert_eq!((page.keys.len(), page.next.as_deref()), (0, Some(&b"m"[..])));
 }

@@ -125,6 +125,15 @@ impl Cluster {
         task::block_on(Client::connect(self.options())).unwrap()
     }
 
+    /// A client that is connected to every node already, so that no handshake counts against a short time limit.
+    pub(crate) fn dialled_client(&self, options: ConnectOptions) -> Client {
+        let client = task::block_on(Client::connect(options)).unwrap();
+        for number in 1..=self.nodes.len() {
+            task::block_on(client.topology_of(&Name::new(format!("n{number}")).unwrap())).unwrap();
+        }
+        client
+    }
+
     /// The indices of the owners of a key.
     pub(crate) fn owners(&self, key: &str) -> Vec<usize> {
         let members = self.shared.members.lock().unwrap();

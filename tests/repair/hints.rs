@@ -65,6 +65,11 @@ fn hints_survive_a_kill_and_are_delivered() {
     let holder = *there.iter().max_by_key(|node| kept(node)).unwrap();
     let before = kept(&holder);
     assert!(before > 0);
+    // A hint counts before it is synced. Some of these writes need the holder, whose log has the hints before them.
+    for number in KEYS..KEYS + 30 {
+        let write = client.put_blind(key(number), "later").w(Level::All).sloppy();
+        block_on(write.deadline(Duration::from_secs(20)).into_future()).unwrap();
+    }
     let pid = lab.pid_of(holder).expect("it runs");
     signal(pid, "-KILL");
     poll("its end", || (!runs(pid)).then_some(()));

@@ -310,7 +310,9 @@ fn garbage_datagrams_do_not_affect_links() {
 #[test]
 fn links_without_a_greeting_are_closed_with_a_reason() {
     run(async {
-        let server = node_with("n1", short_handshake_timeout());
+        // Long enough for the handshakes that have to succeed.
+        let handshake_timeout = Duration::from_secs(2);
+        let server = node_with("n1", EndpointOptions { handshake_timeout, ..EndpointOptions::default() });
         let raw = raw::RawEndpoint::client(b"starling-client/1");
         // One connection without a stream, and one whose stream begins with something else than a greeting.
         let idle = raw.connection(server.local_address()).await.unwrap();
@@ -510,7 +512,7 @@ fn close_notifies_all_links_and_frees_the_port() {
 #[test]
 fn idle_link_stays_open_only_with_keep_alive() {
     run(async {
-        let short = Duration::from_millis(400);
+        let short = Duration::from_millis(1_500);
         let with = |keep_alive_interval| EndpointOptions {
             idle_timeout: short,
             keep_alive_interval,
