@@ -3,8 +3,10 @@
 
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use bytes::Bytes;
+use redis::AsyncConnectionConfig;
 use redis::aio::MultiplexedConnection;
 use starling::client::{Authority, Client, ConnectOptions, Context, Role};
 use tonic::client::Grpc;
@@ -14,6 +16,9 @@ use tonic_prost::ProstCodec;
 
 use crate::Error;
 use crate::servers::Program;
+
+/// The client's own limit, half a second, would end the whole run at one slow sync.
+const REDIS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The connection of one worker. Each worker has keys of its own.
 pub(crate) enum Connection {
@@ -68,7 +73,10 @@ impl Connection {
             }
             Program::Redis => {
                 let primary = redis::Client::open(format!("redis://127.0.0.1:{}", ports[0]))?;
-                Connection::Redis(primary.get_multiplexed_async_connection().await?)
+                let config = AsyncConnectionConfig::new()
+                    .set_connection_timeout(Some(REDIS_TIMEOUT))
+                    .set_response_timeout(Some(REDIS_TIMEOUT));
+                Connection::Redis(primary.get_multiplexed_async_connection_with_config(&config).await?)
             }
         })
     }
