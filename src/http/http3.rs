@@ -1,8 +1,5 @@
 //! HTTP/3 on the node's own port.
 
-mod connection;
-mod streams;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,8 +12,6 @@ use h3::error::Code;
 use h3::quic::{RecvStream, SendStream};
 use h3::server::{RequestResolver, RequestStream};
 
-use self::connection::Connection;
-use self::streams::ReadBudget;
 use super::access::{Carrier, Peer};
 use super::limits::{
     ANONYMOUS_MAX, BODY_TIMEOUT, HEAD_BYTES_MAX, IDLE_TIMEOUT, Limiter, Permit, READ_TIMEOUT, STREAMS_MAX,
@@ -24,6 +19,11 @@ use super::limits::{
 use super::message::{Body, Request, Response};
 use super::{Gateway, routes};
 use crate::transport::http3::Http3Connection;
+use crate::transport::http3::connection::Connection;
+use crate::transport::http3::streams::ReadBudget;
+
+/// The budget of a stream. Above the limit of a head, so that one which is somewhat too long gets its status.
+const BUDGET_BYTES: usize = 2 * HEAD_BYTES_MAX;
 
 /// Empty DATA frames in a row that a body may have.
 const EMPTY_FRAMES_MAX: usize = 8;
@@ -55,7 +55,7 @@ pub(super) async fn accept(gateway: Arc<Gateway>, connections: Receiver<Http3Con
 
 /// Serves a connection to its end. `None` after an error, which concerns this client only.
 async fn serve(gateway: Arc<Gateway>, connection: Http3Connection, anonymous: Option<Permit>) -> Option<()> {
-    let (quic, budgets) = Connection::new(connection.quic());
+    let (quic, budgets) = Connection::new(&connection, BUDGET_BYTES);
     let certificate = connection.certificate();
     connection.allow_requests(ANONYMOUS_MAX.1);
     let lift_limits = move || {

@@ -1,5 +1,10 @@
 //! Connections of HTTP/3 clients, which share a node's port with its links.
 
+#[cfg(feature = "cli")]
+pub(crate) mod connection;
+#[cfg(feature = "cli")]
+pub(crate) mod streams;
+
 use quinn::{Connection, VarInt};
 
 use super::certificate::PeerCertificate;
@@ -33,11 +38,5 @@ impl Http3Connection {
     /// Lets the client have so many requests under way.
     pub fn allow_requests(&self, count: u32) {
         self.0.set_max_concurrent_bi_streams(count.into());
-    }
-
-    /// The QUIC connection.
-    #[must_use]
-    pub fn quic(&self) -> Connection {
-        self.0.clone()
     }
 }

@@ -9,6 +9,7 @@ use h3::error::Code;
 use h3::quic::{self, ConnectionErrorIncoming, StreamErrorIncoming};
 use quinn::ConnectionError;
 
+use super::Http3Connection;
 use super::streams::{
     Bidirectional, ReadBudget, RecvHalf, SendHalf, connection_error, connection_lost, error_code,
 };
@@ -17,8 +18,9 @@ use super::streams::{
 type Waiting<S> = Option<Boxed<Result<S, ConnectionError>>>;
 
 /// A connection whose streams have budgets.
-pub(super) struct Connection {
+pub(crate) struct Connection {
     quic: quinn::Connection,
+    budget_bytes: usize,
     budgets: Sender<ReadBudget>,
     request: Waiting<(quinn::SendStream, quinn::RecvStream)>,
     incoming: Waiting<quinn::RecvStream>,
@@ -26,14 +28,17 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// The receiver gets the budget of each request when it is accepted.
-    pub(super) fn new(quic: quinn::Connection) -> (Connection, Receiver<ReadBudget>) {
+    /// h3 may read `budget_bytes` ahead on each stream. The receiver gets the budget of each request when it is accepted.
+    pub(crate) fn new(
+        connection: &Http3Connection,
+        budget_bytes: usize,
+    ) -> (Connection, Receiver<ReadBudget>) {
         let (budgets, accepted) = channel();
-        (Connection::with(quic, budgets), accepted)
+        (Connection::with(connection.0.clone(), budget_bytes, budgets), accepted)
     }
 
-    fn with(quic: quinn::Connection, budgets: Sender<ReadBudget>) -> Connection {
-        Connection { quic, budgets, request: None, incoming: None, outgoing: None }
+    fn with(quic: quinn::Connection, budget_bytes: usize, budgets: Sender<ReadBudget>) -> Connection {
+        Connection { quic, budget_bytes, budgets, request: None, incoming: None, outgoing: None }
     }
 }
 
@@ -77,7 +82,7 @@ impl quic::Connection<Bytes> for Connection {
         context: &mut Context<'_>,
     ) -> Poll<Result<RecvHalf, ConnectionErrorIncoming>> {
         poll_stream(&mut self.incoming, &self.quic, context, async |quic| quic.accept_uni().await)
-            .map_ok(RecvHalf::from)
+            .map_ok(|stream| RecvHalf::new(stream, self.budget_bytes))
             .map_err(connection_error)
     }
 
@@ -88,12 +93,12 @@ impl quic::Connection<Bytes> for Connection {
         let accepted =
             poll_stream(&mut self.request, &self.quic, context, async |quic| quic.accept_bi().await);
         let (sending, receiving) = ready!(accepted).map_err(connection_error)?;
-        let receiving = RecvHalf::from(receiving);
+        let receiving = RecvHalf::new(receiving, self.budget_bytes);
         let _ = self.budgets.send(receiving.budget.clone());
         Poll::Ready(Ok(Bidirectional(sending.into(), receiving)))
     }
 
     fn opener(&self) -> Connection {
-        Connection::with(self.quic.clone(), self.budgets.clone())
+        Connection::with(self.quic.clone(), self.budget_bytes, self.budgets.clone())
     }
 }

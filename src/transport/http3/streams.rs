@@ -14,31 +14,26 @@ use h3::error::Code;
 use h3::quic::{self, ConnectionErrorIncoming, StreamErrorIncoming, StreamId, WriteBuf};
 use quinn::{ConnectionError, ReadError, VarInt, WriteError};
 
-use crate::http::limits::HEAD_BYTES_MAX;
-
-/// The budget of a stream. Above the limit of a head, so that one which is somewhat too long gets its status.
-const BUDGET_BYTES: usize = 2 * HEAD_BYTES_MAX;
-
 /// The bytes that may still be read from a stream.
 #[derive(Clone)]
-pub(super) struct ReadBudget(Arc<AtomicIsize>);
+pub(crate) struct ReadBudget(Arc<AtomicIsize>);
 
 impl ReadBudget {
     /// So many bytes of the body have left h3.
-    pub(super) fn refund(&self, bytes: usize) {
+    pub(crate) fn refund(&self, bytes: usize) {
         self.0.fetch_add(bytes as isize, Ordering::Relaxed);
     }
 }
 
 /// The receiving half of a stream. When its budget is used up, reads do not complete, until a refund or the caller's timeout.
-pub(super) struct RecvHalf {
+pub(crate) struct RecvHalf {
     stream: quinn::RecvStream,
     pub(super) budget: ReadBudget,
 }
 
-impl From<quinn::RecvStream> for RecvHalf {
-    fn from(stream: quinn::RecvStream) -> RecvHalf {
-        RecvHalf { stream, budget: ReadBudget(Arc::new(AtomicIsize::new(BUDGET_BYTES as isize))) }
+impl RecvHalf {
+    pub(super) fn new(stream: quinn::RecvStream, budget_bytes: usize) -> RecvHalf {
+        RecvHalf { stream, budget: ReadBudget(Arc::new(AtomicIsize::new(budget_bytes as isize))) }
     }
 }
 
@@ -75,7 +70,7 @@ impl Drop for RecvHalf {
 }
 
 /// The sending half of a stream.
-pub(super) struct SendHalf {
+pub(crate) struct SendHalf {
     stream: quinn::SendStream,
     /// The rest of the frame that is being written.
     frame: Option<WriteBuf<Bytes>>,
@@ -120,7 +115,7 @@ impl quic::SendStream<Bytes> for SendHalf {
 }
 
 /// The stream of a request.
-pub(super) struct Bidirectional(pub(super) SendHalf, pub(super) RecvHalf);
+pub(crate) struct Bidirectional(pub(super) SendHalf, pub(super) RecvHalf);
 
 impl quic::RecvStream for Bidirectional {
     type Buf = Bytes;
