@@ -278,6 +278,7 @@ impl Feeder {
         differing.retain(|slot| compared.contains(*slot));
         if which == WhichStore::Current && has_files {
             records.sort_unstable();
+            // A slot that was left out may have got the node's first file since the start.
             let is_needed = |slot, hash| {
                 !compared.contains(slot)
                     || differing.contains(&slot)

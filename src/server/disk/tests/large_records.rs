@@ -99,6 +99,22 @@ fn file_without_a_stub_is_removed_after_a_start() {
     assert_eq!(files(folder.path()), needed);
 }
 
+/// The start finds the slot whole and no file yet, so the verification does not read the slot and sees no stub.
+#[test]
+fn first_file_stays_when_a_replay_writes_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = DiskOptions { memtable_bytes: 1 << 20, warm_up_max: TIMEOUT, ..small_options() };
+    let mut disk = Disk::open(folder.path(), options.clone(), || {}).unwrap();
+    let lsn = overwrite(&mut disk, key(1), 1, &large(1));
+    wait_until(&mut disk, |disk| disk.durable() >= lsn);
+    drop(disk);
+    assert!(!folder.path().join("large").exists());
+    let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
+    wait_until(&mut disk, Disk::is_verified);
+    flush(&mut disk);
+    assert!(has(&mut disk, 1, &large(1)));
+}
+
 #[test]
 fn missing_or_damaged_file_is_a_lost_record() {
     for damage in [|path: &Path| fs::remove_file(path), |path: &Path| fs::write(path, large(1))] {
