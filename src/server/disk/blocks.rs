@@ -14,19 +14,24 @@
 //! They are never read, and are dropped before their block is split or the one before it is removed.
 
 mod encoding;
+mod staged;
 
 use std::ops::Bound;
 
 use bytes::Bytes;
 
-pub(super) use self::encoding::{DamagedBlock, decode};
+pub(super) use self::encoding::{ADDRESS_TAG, DamagedBlock, decode};
 use self::encoding::{Entry, encode, partition};
+use self::staged::Staged;
 
 /// The format of a data directory with blocks of several entries.
 pub(super) const FORMAT: u32 = 7;
 
 /// A key, and its new value unless it is removed.
 pub(super) type Change<'a> = (&'a [u8], Option<&'a [u8]>);
+
+/// The last key of a block, and its new bytes unless it is removed.
+pub(super) type Write = (Bytes, Option<Bytes>);
 
 /// An ordered map of blocks with one writer. A crash undoes its last writes only.
 pub(super) trait BlockMap {
@@ -35,8 +40,8 @@ pub(super) trait BlockMap {
     /// The blocks from a key on, with their keys. Each was, at some moment, the first one behind its predecessor.
     fn blocks(&self, from: Bound<&[u8]>) -> impl Iterator<Item = Result<(Bytes, Bytes), Self::Error>>;
 
-    /// Writes a block, or removes it.
-    fn write(&self, last_key: &[u8], block: Option<&[u8]>) -> Result<(), Self::Error>;
+    /// Makes the writes in their order.
+    fn write(&self, writes: &[Write]) -> Result<(), Self::Error>;
 }
 
 /// The value of a key.
@@ -77,10 +82,12 @@ pub(super) fn apply<M: BlockMap>(
     block_bytes: u16,
     mut report: impl FnMut(Option<&[u8]>),
 ) -> Result<(), M::Error> {
+    let mut map = Staged::new(map);
     while let Some(&(first_key, _)) = changes.first() {
-        let Some((last_key, block)) = map.blocks(Bound::Included(first_key)).next().transpose()? else {
+        let Some((last_key, block)) = map.first(Bound::Included(first_key))? else {
             let entries = merge(&[], changes, &mut report);
-            return partition(&entries, block_bytes).into_iter().try_for_each(|new| write(map, new));
+            partition(&entries, block_bytes).into_iter().for_each(|new| write(&mut map, new));
+            break;
         };
         let (of_block, rest) = changes.split_at(changes.partition_point(|(key, _)| *key <= &last_key[..]));
         changes = rest;
@@ -89,14 +96,14 @@ pub(super) fn apply<M: BlockMap>(
         let keeps_last_key = entries.last().is_some_and(|(key, _)| *key == last_key);
         let mut blocks = partition(&entries, block_bytes);
         if blocks.len() > 1 || !keeps_last_key {
-            blocks = partition(unshadowed(map, &entries, first_key)?, block_bytes);
+            blocks = partition(unshadowed(&map, &entries, first_key)?, block_bytes);
         }
-        blocks.into_iter().filter(|new| *new != old).try_for_each(|new| write(map, new))?;
+        blocks.into_iter().filter(|new| *new != old).for_each(|new| write(&mut map, new));
         if !keeps_last_key {
-            remove(map, &last_key)?;
+            remove(&mut map, &last_key)?;
         }
     }
-    Ok(())
+    map.commit()
 }
 
 fn merge<'a>(
@@ -117,12 +124,12 @@ fn merge<'a>(
 
 /// The entries of a block that no earlier block shadows. `own_key` is known to belong to the block.
 fn unshadowed<'a, 'b, M: BlockMap>(
-    map: &M,
+    map: &Staged<'_, M>,
     mut entries: &'b [Entry<'a>],
     own_key: &[u8],
 ) -> Result<&'b [Entry<'a>], M::Error> {
     while let Some((key, _)) = entries.first().filter(|(key, _)| *key < own_key)
-        && let Some((last_key, _)) = map.blocks(Bound::Included(key)).next().transpose()?
+        && let Some((last_key, _)) = map.first(Bound::Included(key))?
         && last_key < own_key
     {
         entries = entries_from(entries, Bound::Excluded(&last_key));
@@ -131,19 +138,22 @@ fn unshadowed<'a, 'b, M: BlockMap>(
 }
 
 /// Removes a block. Its keys then belong to the next one, which must not bring old values of them back.
-fn remove<M: BlockMap>(map: &M, last_key: &[u8]) -> Result<(), M::Error> {
-    if let Some((next_key, next)) = map.blocks(Bound::Excluded(last_key)).next().transpose()? {
+fn remove<M: BlockMap>(map: &mut Staged<'_, M>, last_key: &[u8]) -> Result<(), M::Error> {
+    if let Some((next_key, next)) = map.first(Bound::Excluded(last_key))? {
         let entries = decode(&next_key, &next)?;
         let own = entries_from(&entries, Bound::Excluded(last_key));
         if own.len() < entries.len() {
-            write(map, own)?;
+            write(map, own);
         }
     }
-    map.write(last_key, None)
+    map.write(last_key, None);
+    Ok(())
 }
 
-fn write<M: BlockMap>(map: &M, entries: &[Entry<'_>]) -> Result<(), M::Error> {
-    entries.last().map_or(Ok(()), |(last_key, _)| map.write(last_key, Some(&encode(entries))))
+fn write<M: BlockMap>(map: &mut Staged<'_, M>, entries: &[Entry<'_>]) {
+    if let Some((last_key, _)) = entries.last() {
+        map.write(last_key, Some(encode(entries).into()));
+    }
 }
 
 fn entries_from<'a, 'b>(entries: &'b [Entry<'a>], from: Bound<&[u8]>) -> &'b [Entry<'a>] {

@@ -8,11 +8,11 @@ use super::checkpoint_schedule::QUIET_SPAN;
 use super::compaction::NextStep;
 use super::feeder::{FeederJob, StoreSize, WhichStore};
 use super::large_records::{self, is_large};
-use super::{Disk, blocks};
+use super::{Disk, block_file};
 
-/// Records per feed, at most. Small enough that a checkpoint or a comparison does not wait long.
-/// Tests use fewer, so that a flush takes several feeds.
-const FEED_RECORDS: usize = if cfg!(test) { 100 } else { 512 };
+/// Records per feed, at most. Small enough that a checkpoint or a comparison does not wait long, and large enough for a
+/// sync of the block file. Tests use fewer, so that a flush takes several feeds.
+const FEED_RECORDS: usize = if cfg!(test) { 100 } else { 2_048 };
 
 /// The flush of a full memtable ends with a checkpoint if this many bytes were logged since the last one. So the records
 /// that a start has to replay fit into memory.
@@ -124,13 +124,23 @@ impl Disk {
         if feed.batch.iter().any(|new| is_large(new, self.options.large_record_bytes)) {
             self.directory.raise_format(large_records::FORMAT)?;
         }
-        let (threshold, sums) = (self.options.blocks_from_records, self.engine.sums());
-        if self.directory.format < blocks::FORMAT && threshold > 0 && sums.records() >= threshold {
-            self.directory.raise_format(blocks::FORMAT)?;
-            self.engine.store().pack_blocks();
-            tracing::info!(format = blocks::FORMAT, "the store packs its records into blocks from now on");
+        if self.directory.format < block_file::FORMAT && self.needs_blocks() {
+            self.directory.raise_format(block_file::FORMAT)?;
+            self.engine.store().set_format(block_file::FORMAT);
+            tracing::info!(
+                format = block_file::FORMAT,
+                "the store packs its records into blocks from now on"
+            );
         }
         Ok(())
+    }
+
+    /// Whether the node has many records, or more than fit into its memory.
+    fn needs_blocks(&self) -> bool {
+        let threshold = self.options.blocks_from_records;
+        let bytes = self.store_size.live_bytes.load(Ordering::Relaxed) + self.engine.unfed_bytes();
+        threshold > 0
+            && (self.engine.sums().records() >= threshold || bytes >= self.options.record_memory_bytes())
     }
 
     /// Lets the idle feeder sleep until the next maintenance job is due.

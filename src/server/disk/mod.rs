@@ -15,6 +15,7 @@
 //! record of each key to the store, in batches called *feeds*. It also compares the store with the sums that the
 //! log has for each slot: what the start has not compared (*verification*), then all, repeatedly and slowly (*scrub*).
 
+mod block_file;
 mod blocks;
 mod checkpoint_schedule;
 mod compaction;

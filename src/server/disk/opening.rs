@@ -6,6 +6,7 @@ use std::path::Path;
 use bytes::Bytes;
 use nix::sys::statvfs::statvfs;
 
+use super::block_file::{self, Address, BlockFile};
 use super::directory::{Failure, OpenError};
 use super::log::rewrite_file;
 use super::sled::{APPLIED_LSN_KEY, SEGMENT_BYTES, SledStore, disk_usage, files_in};
@@ -17,10 +18,16 @@ use crate::protocol::storage::log::Untrusted;
 use crate::protocol::storage::op::{DamageKind, Lsn};
 use crate::protocol::storage::store::{Replacement, Store, StoreError};
 
-/// Stores up to this size, in bytes, are inspected completely before they are opened. Of a larger one only the part is
-/// inspected that sled reads when it opens, so that the inspection at most doubles the time of a start. Damage in the
-/// rest is found by a read or the scrub; that stops the node, and the next start copies the readable records.
+/// Stores up to this size, in bytes, are inspected completely before they are used. Of a larger one only the part is
+/// inspected that sled reads when it opens, and no block of the block file. Damage in the rest is found by a read or the
+/// scrub; that stops the node, and the next start copies the readable records.
 const FULL_INSPECTION_BYTES_MAX: u64 = 4 << 30;
+
+/// Salvaged blocks are written together, about this many bytes at a time.
+const SALVAGE_BATCH_BYTES: usize = 4 << 20;
+
+/// The records of emptied slots are removed together, about this many at a time.
+const REMOVALS_PER_BATCH: usize = 1 << 14;
 
 /// An open store.
 pub(super) struct OpenedStore {
@@ -31,7 +38,7 @@ pub(super) struct OpenedStore {
     pub(super) is_salvaged: bool,
 }
 
-/// What the log requires of the store.
+/// What the data directory requires of the store.
 pub(super) struct Expected {
     /// The store must contain all entries up to this position; the log may no longer have them.
     pub(super) low_water: Lsn,
@@ -39,6 +46,23 @@ pub(super) struct Expected {
     pub(super) end: Lsn,
     /// The disk failure that ended the last run, if there was one.
     pub(super) last_failure: Option<Failure>,
+    /// The format of the data directory.
+    pub(super) format: u32,
+}
+
+impl Expected {
+    /// Opens a store, which goes on in this format.
+    fn open(
+        &self,
+        folder: &Path,
+        cache_bytes: u64,
+        is_full_inspection: bool,
+    ) -> Result<SledStore, OpenError> {
+        let has_block_file = self.format >= block_file::FORMAT;
+        let store = SledStore::open_checking(folder, cache_bytes, has_block_file && is_full_inspection)?;
+        store.set_format(self.format);
+        Ok(store)
+    }
 }
 
 /// Opens the store in use. If it is damaged, opens a new one with the readable records.
@@ -50,6 +74,7 @@ pub(super) fn open(stores: &Stores, expected: &Expected, cache_bytes: u64) -> Re
     let number = stores.current()?;
     let folder = stores.folder(number);
     let Expected { low_water, last_failure, .. } = expected;
+    let mut is_full_inspection = true;
     // With a low-water mark of zero the log still has all entries, and the store need not contain anything.
     if *low_water > Lsn(0) && folder.exists() {
         if *last_failure == Some(Failure::Store) {
@@ -61,7 +86,7 @@ pub(super) fn open(stores: &Stores, expected: &Expected, cache_bytes: u64) -> Re
         };
         let disk_bytes =
             disk_usage(&folder).map_err(|source| OpenError::io("look at the size of", &folder, source))?;
-        let is_full_inspection = last_failure.is_some() || disk_bytes <= FULL_INSPECTION_BYTES_MAX;
+        is_full_inspection = last_failure.is_some() || disk_bytes <= FULL_INSPECTION_BYTES_MAX;
         let condition =
             sled_files::inspect(&folder, SEGMENT_BYTES as u64, is_full_inspection, &covers_low_water)?;
         if condition == Condition::Damaged {
@@ -77,9 +102,9 @@ pub(super) fn open(stores: &Stores, expected: &Expected, cache_bytes: u64) -> Re
             }
         }
     }
-    match SledStore::open(&folder, cache_bytes) {
+    match expected.open(&folder, cache_bytes, is_full_inspection) {
         Ok(store) => Ok(OpenedStore { number, store, is_salvaged: false }),
-        // Damage that the inspection did not detect.
+        // Damage of the block file, or such as the inspection of sled's files did not detect.
         Err(OpenError::Store(StoreError(reason))) => {
             tracing::error!(reason, "the store does not open");
             salvage(stores, number, expected, cache_bytes)
@@ -101,7 +126,7 @@ fn salvage(
     let no_free_number =
         || StoreError(format!("{} is damaged, and there is no place for a copy", folder.display()));
     let number = stores.next_free(damaged).ok_or_else(no_free_number)?;
-    let mut store = SledStore::open(&stores.folder(number), cache_bytes)?;
+    let mut store = expected.open(&stores.folder(number), cache_bytes, false)?;
     match copy(&folder, &mut store, expected) {
         Ok(records) => tracing::warn!(records, "copied what could be read of the damaged store"),
         Err(error) => {
@@ -116,7 +141,9 @@ fn salvage(
 
 /// Copies all readable records. Returns their number.
 fn copy(damaged: &Path, store: &mut SledStore, expected: &Expected) -> Result<u64, OpenError> {
-    let (mut records, mut applied) = (0, Lsn(0));
+    let unreadable = |source| OpenError::io("read the store in", damaged, source);
+    let block_file = BlockFile::open(damaged).map_err(unreadable)?;
+    let (mut records, mut applied, mut batch, mut batch_bytes) = (0, Lsn(0), Vec::new(), 0);
     sled_files::salvage::<OpenError>(damaged, SEGMENT_BYTES as u64, &mut |store_key, value| {
         if store_key == APPLIED_LSN_KEY {
             applied = value
@@ -125,9 +152,20 @@ fn copy(damaged: &Path, store: &mut SledStore, expected: &Expected) -> Result<u6
                 .map_or(applied, |bytes| applied.max(Lsn(u64::from_be_bytes(bytes))));
             return Ok(());
         }
-        records += store.adopt_block(&store_key, &value)? as u64;
+        let block = match Address::parse(&value) {
+            Ok(Some(address)) => block_file.read(address).map_err(unreadable)?,
+            Ok(None) => Some(value),
+            Err(_) => None,
+        };
+        batch_bytes += block.as_ref().map_or(0, |block| store_key.len() + block.len());
+        batch.extend(block.map(|block| (store_key, block)));
+        if batch_bytes >= SALVAGE_BATCH_BYTES {
+            records += store.adopt_blocks(std::mem::take(&mut batch))? as u64;
+            batch_bytes = 0;
+        }
         Ok(())
     })?;
+    records += store.adopt_blocks(batch)? as u64;
     if applied > expected.end {
         return Err(Untrusted::LogBehindStore { end: expected.end, fed: applied }.into());
     }
@@ -156,16 +194,18 @@ pub(super) fn replace_damaged(
     engine: &mut Engine<SledStore>,
     low_water: Lsn,
 ) -> Result<Vec<(Slot, DamageKind)>, OpenError> {
-    let mut emptied = Vec::new();
+    let (mut emptied, mut removals) = (Vec::new(), Vec::new());
     for slot in Slot::all() {
         let Some(why) = engine.verify(slot)?.damage else { continue };
-        let mut removals = Vec::new();
         engine.store().scan(slot, slot, &mut |slot, key, _| {
             removals.push(Replacement::new(slot, Bytes::copy_from_slice(key), None));
         })?;
-        engine.store_mut().replace(&removals, low_water)?;
+        if removals.len() >= REMOVALS_PER_BATCH {
+            engine.store_mut().replace(&std::mem::take(&mut removals), low_water)?;
+        }
         emptied.push((slot, why));
     }
+    engine.store_mut().replace(&removals, low_water)?;
     engine.store_mut().checkpoint()?;
     stores.set_current(number).map_err(|source| OpenError::io("write to", &stores.folder(number), source))?;
     Ok(emptied)

@@ -29,15 +29,14 @@ pub struct DiskOptions {
     /// For how long a start reads the store before the node serves, at most. Default 10 s.
     pub warm_up_max: Duration,
     /// Memory for records, in bytes: four fifths for memtable and record cache, the rest for sled's pages. Default 200
-    /// MiB. Reading or replacing a record that is not in memory costs several times as much, since its whole page is
-    /// assembled from pieces all over the file.
+    /// MiB. Reading or replacing a record that is not in memory costs a read of its block.
     pub cache_bytes: u64,
     /// Memory for the latest changes, from which watches resume, in bytes. Default 32 MiB.
     pub history_bytes: u64,
     /// Records of this size in bytes, or larger, are stored in files of their own. Default 32 KiB; zero: none are.
     pub large_record_bytes: u64,
-    /// Once the node has had this many records, the store packs them into blocks, which earlier versions cannot read. Default
-    /// 50,000; zero: it does not begin to.
+    /// Once the node has had this many records, or more than fit into its memory, the store packs them into blocks, which earlier
+    /// versions cannot read. Default 50,000; zero: it does not begin to.
     pub blocks_from_records: u64,
     /// The store is compacted when its size on disk exceeds this percentage of the live data. Default 300; zero
     /// disables compaction.

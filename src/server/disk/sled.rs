@@ -13,6 +13,7 @@
 //! * A truncated file opens without an error, but without its keys. Only comparing the contents detects that; see
 //!   [`sums_of`](crate::protocol::storage::store::sums_of).
 
+mod key_index;
 mod tree;
 
 use std::collections::BTreeMap;
@@ -23,7 +24,7 @@ use std::ops::Bound;
 use std::os::unix::fs::MetadataExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -31,13 +32,15 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use sled::{Config, Db};
 
+use self::key_index::{INDEX_PREFIX, INDEXED_LSN_KEY, index_key};
 use self::tree::BlockTree;
 use super::OpenError;
-use super::blocks::{self, BlockMap, Change};
+use super::block_file::{self, BlockFile};
+use super::blocks::{self, BlockMap, Change, DamagedBlock, Write};
 use super::large_records;
 use super::log::sync_folder;
 use crate::protocol::causality::KeyState;
-use crate::protocol::ring::slot::{SLOTS, Slot};
+use crate::protocol::ring::slot::Slot;
 use crate::protocol::storage::op::Lsn;
 use crate::protocol::storage::store::{Replacement, Store, StoreError, StoredValue};
 
@@ -61,24 +64,12 @@ const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// below 0xffff.
 pub(super) const APPLIED_LSN_KEY: &[u8] = b"\xff\xffthrough";
 
-/// Precedes the keys in the key index, which sorts after all records, too.
-const INDEX_PREFIX: [u8; 2] = [0xff, 0xfe];
-
-/// The key under which the log position is stored up to which the key index is complete. Stores of earlier versions of
-/// Starling lack it. If one of those writes a store with an index, the position stays behind the applied one.
-const INDEXED_LSN_KEY: &[u8] = b"\xff\xffindexed";
-
-/// The size from which on a block of records is split. sled reads up to 16 of them to find one.
+/// The size from which on a block of records is split.
 const RECORD_BLOCK_BYTES: u16 = 4 << 10;
 
-/// The same for the key index. Its entries are tiny, and a new key in a large index rewrites a block on its own.
-const INDEX_BLOCK_BYTES: u16 = 1 << 10;
-
-/// Entries that are removed together when the key index is built anew.
-const INDEX_REMOVALS_MAX: usize = 1 << 14;
-
 /// A handle to a sled database: one tree with the keys `slot (big-endian) ++ key`, so that a slot is one range. Behind the
-/// slots it has the key index: `0xfffe ++ key`, with one byte for the [`KeyState`]. Both are packed into [blocks].
+/// slots it has the key index: `0xfffe ++ key`, with one byte for the [`KeyState`]. Both are packed into [blocks],
+/// which lie in the [block file](block_file).
 ///
 /// All handles share the database and its failure. Only one thread may write.
 #[derive(Debug)]
@@ -90,8 +81,9 @@ pub(super) struct SledStore {
     large_folder: PathBuf,
     /// Whether the key index has every key.
     is_indexed: Arc<AtomicBool>,
-    /// Whether the format of the data directory allows blocks of several entries.
-    packs_blocks: Arc<AtomicBool>,
+    /// The format of the data directory, which decides whether blocks have several entries, and where they lie.
+    format: Arc<AtomicU32>,
+    block_file: Arc<BlockFile>,
     /// See [`BlockTree::sequence`].
     sequence: Arc<AtomicU64>,
     /// The first failure, after which sled must not be called, and whether it was caused by damaged data.
@@ -102,8 +94,17 @@ impl SledStore {
     /// Sorts after the store keys of all records and of the key index, and before those of the log positions.
     pub(super) const KEYS_END: &[u8] = b"\xff\xff";
 
-    /// Opens or creates the database in `folder`.
+    /// Opens or creates the database in `folder`. It writes in format 1 until [`set_format`](SledStore::set_format).
     pub(super) fn open(folder: &Path, cache_bytes: u64) -> Result<SledStore, OpenError> {
+        SledStore::open_checking(folder, cache_bytes, false)
+    }
+
+    /// Like [`open`](SledStore::open). With `checks_blocks` it reads the block file, and fails unless all blocks are whole.
+    pub(super) fn open_checking(
+        folder: &Path,
+        cache_bytes: u64,
+        checks_blocks: bool,
+    ) -> Result<SledStore, OpenError> {
         let refused = |source| OpenError::io("open the store in", folder, source);
         fs::create_dir_all(folder).map_err(refused)?;
         for name in files_in(folder).map_err(refused)? {
@@ -111,6 +112,7 @@ impl SledStore {
                 fs::remove_file(name).map_err(refused)?;
             }
         }
+        let block_file = Arc::new(BlockFile::open(folder).map_err(refused)?);
         let config = Config::new()
             .path(folder)
             .cache_capacity(cache_bytes)
@@ -125,12 +127,14 @@ impl SledStore {
                         folder: folder.to_owned(),
                         large_folder: folder.with_file_name(large_records::FOLDER),
                         is_indexed: Arc::default(),
-                        packs_blocks: Arc::default(),
+                        format: Arc::default(),
+                        block_file,
                         sequence: Arc::default(),
                         failure: Arc::default(),
                     };
                     let is_indexed = store.position(INDEXED_LSN_KEY)? >= store.through()?;
                     store.is_indexed.store(is_indexed, Ordering::Relaxed);
+                    store.find_blocks(checks_blocks)?;
                     return Ok(store);
                 }
                 // This process has locked the data directory, so sled's own lock will be released soon: by threads of
@@ -148,6 +152,26 @@ impl SledStore {
         }
     }
 
+    /// Tells the block file which blocks are in use. With `checks_blocks` it reads them, in the order of the file.
+    fn find_blocks(&self, checks_blocks: bool) -> Result<(), OpenError> {
+        if !checks_blocks && !self.block_file.exists() {
+            return Ok(());
+        }
+        tracing::info!(folder = ?self.folder, "looking for the blocks of the store");
+        let unreadable = |source| OpenError::io("read the store in", &self.folder, source);
+        let damaged = |DamagedBlock| StoreError("its block file is damaged".to_owned());
+        // After a kill, sled may have opened a state that a power failure can still take back.
+        let mut used =
+            self.flush().and_then(|()| self.call(|db| self.tree(db).addresses())).map_err(|error| {
+                if self.is_damaged() { error.into() } else { unreadable(io::Error::other(error.0)) }
+            })?;
+        self.block_file.set_used(&mut used).map_err(damaged)?;
+        for address in used.into_iter().filter(|_| checks_blocks) {
+            self.block_file.read(address).map_err(unreadable)?.ok_or(DamagedBlock).map_err(damaged)?;
+        }
+        Ok(())
+    }
+
     /// Opens another database that shares the failure state with this one: after a failure of either, neither is
     /// called again.
     pub(super) fn open_sharing_failure(
@@ -158,7 +182,7 @@ impl SledStore {
         let mut other = SledStore::open(folder, cache_bytes)
             .map_err(|error| self.record_failure(failed(error), false))?;
         other.failure = Arc::clone(&self.failure);
-        other.packs_blocks = Arc::clone(&self.packs_blocks);
+        other.format = Arc::clone(&self.format);
         Ok(other)
     }
 
@@ -169,15 +193,16 @@ impl SledStore {
             folder: self.folder.clone(),
             large_folder: self.large_folder.clone(),
             is_indexed: Arc::clone(&self.is_indexed),
-            packs_blocks: Arc::clone(&self.packs_blocks),
+            format: Arc::clone(&self.format),
+            block_file: Arc::clone(&self.block_file),
             sequence: Arc::clone(&self.sequence),
             failure: Arc::clone(&self.failure),
         }
     }
 
-    /// Packs what is written from now on into blocks, also in copies. The data directory must have [their format](blocks::FORMAT).
-    pub(super) fn pack_blocks(&self) {
-        self.packs_blocks.store(true, Ordering::Relaxed);
+    /// Uses what this format of the data directory allows from now on, also in copies.
+    pub(super) fn set_format(&self, format: u32) {
+        self.format.store(format, Ordering::Relaxed);
     }
 
     /// Prevents all further calls to sled, including the flush on drop. For use when something else has failed and the
@@ -238,72 +263,26 @@ impl SledStore {
         })
     }
 
-    /// Writes entries of the key index, or removes them.
-    fn write_index<'a>(
-        &self,
-        states: impl Iterator<Item = (&'a [u8], Option<KeyState>)>,
-    ) -> Result<(), StoreError> {
-        let entries = BTreeMap::from_iter(states.map(|(key, state)| (index_key(key), state.map(u8::from))));
-        self.apply(
-            INDEX_BLOCK_BYTES,
-            entries.iter().map(|(key, state)| (&key[..], state.as_ref().map(std::slice::from_ref))),
-            |_| {},
-        )
-    }
-
-    /// Takes over a block of a damaged database as it is, unless it is unreadable or has no records. Returns the number of its
-    /// records. The key index is built anew when the slots are compared.
-    pub(super) fn adopt_block(&self, last_key: &[u8], block: &[u8]) -> Result<usize, StoreError> {
+    /// Takes over blocks of a damaged database as they are, except those that are unreadable or have no records. Returns the number
+    /// of their records. The key index is built anew when the slots are compared.
+    pub(super) fn adopt_blocks(&self, found: Vec<(Vec<u8>, Vec<u8>)>) -> Result<usize, StoreError> {
         self.is_indexed.store(false, Ordering::Relaxed);
-        let entries = blocks::decode(last_key, block).unwrap_or_default();
-        let records = entries.iter().filter_map(|(key, _)| slot_and_key(key)).count();
-        if records > 0 {
-            self.call(|db| self.tree(db).write(last_key, Some(block)))?;
+        let (mut writes, mut records) = (Vec::<Write>::new(), 0);
+        for (last_key, block) in found {
+            let entries = blocks::decode(&last_key, &block).unwrap_or_default();
+            let count = entries.iter().filter_map(|(key, _)| slot_and_key(key)).count();
+            if count > 0 {
+                records += count;
+                writes.push((last_key.into(), Some(block.into())));
+            }
         }
+        self.call(|db| self.tree(db).write(&writes))?;
         Ok(records)
     }
 
-    /// Adds the keys of these slots to the key index, if the store was salvaged, or an earlier version of Starling wrote it.
-    /// To be called for all slots in order; the index is complete with the last one.
-    pub(super) fn index_slots(&self, first: Slot, last: Slot) -> Result<(), StoreError> {
-        if self.is_indexed.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-        if first.get() == 0 {
-            // An earlier version may have removed keys since the index was written.
-            self.clear_index()?;
-        }
-        let mut states = Vec::new();
-        self.scan(first, last, &mut |_, key, value| {
-            states.push((Bytes::copy_from_slice(key), value.key_state()))
-        })?;
-        self.write_index(states.iter().map(|(key, state)| (&key[..], Some(*state))))?;
-        if last.get() + 1 == SLOTS {
-            let through = self.through()?;
-            // After a crash, the position must not be there without the entries.
-            self.flush()?;
-            self.call(|db| db.insert(INDEXED_LSN_KEY, &through.0.to_be_bytes()))?;
-            self.is_indexed.store(true, Ordering::Relaxed);
-        }
-        Ok(())
-    }
-
-    fn clear_index(&self) -> Result<(), StoreError> {
-        let mut from = Vec::new();
-        loop {
-            let mut keys = Vec::new();
-            self.keys(&from, &mut |key, _| {
-                keys.push(key.to_vec());
-                keys.len() < INDEX_REMOVALS_MAX
-            })?;
-            self.write_index(keys.iter().map(|key| (&key[..], None)))?;
-            let Some(last) = keys.pop() else { return Ok(()) };
-            from = last;
-        }
-    }
-
     fn tree<'a>(&'a self, db: &'a Db) -> BlockTree<'a> {
-        BlockTree { db, sequence: &self.sequence, is_writing: false }
+        let writes_to_file = self.format.load(Ordering::Relaxed) >= block_file::FORMAT;
+        BlockTree { db, file: &self.block_file, writes_to_file, sequence: &self.sequence, is_writing: false }
     }
 
     /// See [`blocks::apply`].
@@ -313,7 +292,7 @@ impl SledStore {
         changes: impl Iterator<Item = Change<'a>>,
         report: impl FnMut(Option<&[u8]>),
     ) -> Result<(), StoreError> {
-        let block_bytes = if self.packs_blocks.load(Ordering::Relaxed) { block_bytes } else { 0 };
+        let block_bytes = if self.format.load(Ordering::Relaxed) >= blocks::FORMAT { block_bytes } else { 0 };
         self.call(|db| {
             blocks::apply(
                 &BlockTree { is_writing: true, ..self.tree(db) },
@@ -321,7 +300,8 @@ impl SledStore {
                 block_bytes,
                 report,
             )
-        })
+        })?;
+        if self.block_file.is_reclaim_due() { self.flush() } else { Ok(()) }
     }
 
     /// See [`blocks::scan`].
@@ -350,11 +330,13 @@ impl SledStore {
         Ok(large_records::resolve(&self.large_folder, slot, value)?)
     }
 
-    /// Makes all changes so far durable.
+    /// Makes all changes so far durable, which frees the space of replaced blocks.
     fn flush(&self) -> Result<(), StoreError> {
         self.call(|db| {
             db.flush()?;
             self.sync_files()?;
+            self.sequence.fetch_add(1, Ordering::SeqCst);
+            self.block_file.reclaim();
             Ok(())
         })
     }
@@ -509,10 +491,6 @@ fn store_key(slot: Slot, key: &[u8]) -> Vec<u8> {
 fn slot_and_key(store_key: &[u8]) -> Option<(Slot, &[u8])> {
     let (slot, key) = store_key.split_first_chunk()?;
     Some((Slot::new(u16::from_be_bytes(*slot)).ok()?, key))
-}
-
-fn index_key(key: &[u8]) -> Vec<u8> {
-    [&INDEX_PREFIX[..], key].concat()
 }
 
 /// Size on disk of all files in a directory and its subdirectories, in bytes. A subdirectory of large records is left

@@ -17,7 +17,7 @@ use super::scrub::Scrub;
 use super::space::FreeSpace;
 use super::stores::Stores;
 use super::worker::{self, Reporter};
-use super::{Disk, DiskOptions, blocks};
+use super::{Disk, DiskOptions};
 use crate::protocol::storage::engine::Engine;
 use crate::protocol::storage::op::Lsn;
 use crate::protocol::storage::suspect_slots::SuspectSlots;
@@ -48,12 +48,14 @@ impl Disk {
         );
         let stores = Stores::new(path, directory.log);
         let low_water = scan.checkpoint().1.low_water;
-        let expected = Expected { low_water, end: scan.end, last_failure: directory.last_failure() };
+        let expected = Expected {
+            low_water,
+            end: scan.end,
+            last_failure: directory.last_failure(),
+            format: directory.format,
+        };
         let OpenedStore { number, store, is_salvaged } =
             opening::open(&stores, &expected, options.page_cache_bytes())?;
-        if directory.format >= blocks::FORMAT {
-            store.pack_blocks();
-        }
         let must_replay = !scan.entries.is_empty();
         let mut engine = Engine::recover(store.handle(), scan)?;
         let mut suspect_slots = SuspectSlots::default();

@@ -249,6 +249,21 @@ fn a_store_that_lost_records_is_found_out_slot_by_slot() {
 /// sled opens most damaged files without an error but without some or all of their keys, and fails to open the others.
 #[test]
 fn store_damage_affects_only_the_damaged_slots() {
+    check_store_damage(0, "store/db", 30, Some(100));
+}
+
+#[test]
+fn damage_of_blocks_or_their_addresses_affects_only_their_slots() {
+    check_store_damage(1, "store/blocks", 12, Some(13));
+    // A few pages of sled have the addresses of all these records.
+    check_store_damage(1, "store/db", 6, None);
+}
+
+/// Damages a file in many ways. Slots that are trusted must be whole. Unless the file is cut, fewer than `slots_max` are not.
+fn check_store_damage(blocks_from_records: u64, name: &str, rounds: usize, slots_max: Option<usize>) {
+    let open = |path: &Path| {
+        Disk::open(path, DiskOptions { blocks_from_records, ..small_options() }, || {}).unwrap()
+    };
     const KEYS: u64 = 400;
     let folder = tempfile::tempdir().unwrap();
     // Several runs, so that sled's file has several parts to damage, and older versions of its records.
@@ -259,12 +274,12 @@ fn store_damage_affects_only_the_damaged_slots() {
         }
         disk.close().unwrap();
     }
-    let file = folder.path().join("store/db");
+    let file = folder.path().join(name);
     let good = fs::read(&file).unwrap();
     let used = good.iter().rposition(|byte| *byte != 0).unwrap();
     let mut rng = crate::protocol::rng::Rng::from_number(11);
     let mut found = 0;
-    for round in 0..30 {
+    for round in 0..rounds {
         let other = tempfile::tempdir().unwrap();
         let mut bad = good.clone();
         let at = rng.index(used);
@@ -274,12 +289,16 @@ fn store_damage_affects_only_the_damaged_slots() {
             _ => bad.truncate(at),
         }
         copy(folder.path(), other.path());
-        fs::write(other.path().join("store/db"), bad).unwrap();
+        fs::write(other.path().join(name), bad).unwrap();
         let mut disk = open(other.path());
         wait_until(&mut disk, Disk::is_verified);
         let untrusted = disk.untrusted_slots().clone();
         found += usize::from(!untrusted.is_empty());
-        assert!(round % 3 == 2 || untrusted.len() < 100, "round {round}: {} slots", untrusted.len());
+        assert!(
+            round % 3 == 2 || slots_max.is_none_or(|max| untrusted.len() < max),
+            "round {round}: {} slots",
+            untrusted.len()
+        );
         for number in (0..KEYS).filter(|number| !untrusted.contains(&Slot::of_key(&key(*number)))) {
             let Stored::Present(record) = read(&mut disk, key(number)) else {
                 panic!("key {number} is gone")
@@ -287,7 +306,7 @@ fn store_damage_affects_only_the_damaged_slots() {
             assert!(record.values() == [value(number + number % 8)], "round {round}, key {number}");
         }
     }
-    assert!(found >= 6, "the damage was harmless too often for this test to mean anything: {found}");
+    assert!(found >= rounds / 5, "the damage was harmless too often for this test to mean anything: {found}");
 }
 
 fn copy(from: &Path, to: &Path) {

@@ -5,12 +5,14 @@
 //! several     0xfe, then for each in the order of keys: key length (2 bytes) · value length (2), little-endian · key · value
 //! ```
 //!
-//! No value begins with 0xfe: records begin with their version, stubs with 0xff, and key states are small numbers. A block has
-//! no checksum of its own: sled has one for each page, and each record has its hash.
-
-use std::borrow::Cow;
+//! No value begins with 0xfe, or with the 0xfd of a block's address: records begin with their version, stubs with 0xff, and key
+//! states are small numbers. The checksum of a block is in its address, or is that of its page of sled.
 
 const TAG: u8 = 0xfe;
+
+/// The first byte of an [address](super::super::block_file::Address), which sled may have in place of a block.
+pub(in super::super) const ADDRESS_TAG: u8 = 0xfd;
+
 const LENGTHS_BYTES: usize = 4;
 
 /// A key and its value.
@@ -42,10 +44,10 @@ fn take_entry<'a>(rest: &mut &'a [u8]) -> Option<Entry<'a>> {
 }
 
 /// The block of entries that [`partition`] has put together, or of some of them.
-pub(super) fn encode<'a>(entries: &[Entry<'a>]) -> Cow<'a, [u8]> {
+pub(super) fn encode(entries: &[Entry<'_>]) -> Vec<u8> {
     if let [(_, value)] = entries {
-        assert_ne!(value.first(), Some(&TAG), "the value would be taken for a block");
-        return Cow::Borrowed(value);
+        assert!(!matches!(value, [TAG | ADDRESS_TAG, ..]), "the value would be taken for something else");
+        return value.to_vec();
     }
     let mut block = Vec::with_capacity(1 + entries.iter().map(encoded_len).sum::<usize>());
     block.push(TAG);
@@ -56,7 +58,7 @@ pub(super) fn encode<'a>(entries: &[Entry<'a>]) -> Cow<'a, [u8]> {
         block.extend_from_slice(key);
         block.extend_from_slice(value);
     }
-    Cow::Owned(block)
+    block
 }
 
 /// Divides entries into blocks of similar size, each with a single entry or with `block_bytes` at most.

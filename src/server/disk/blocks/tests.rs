@@ -35,12 +35,14 @@ impl BlockMap for CrashingMap {
         })
     }
 
-    fn write(&self, last_key: &[u8], block: Option<&[u8]>) -> Result<(), Crashed> {
-        self.writes_left.set(self.writes_left.get().checked_sub(1).ok_or(Crashed)?);
-        match block {
-            Some(block) => self.blocks.borrow_mut().insert(last_key.to_vec(), block.to_vec()),
-            None => self.blocks.borrow_mut().remove(last_key),
-        };
+    fn write(&self, writes: &[Write]) -> Result<(), Crashed> {
+        for (last_key, block) in writes {
+            self.writes_left.set(self.writes_left.get().checked_sub(1).ok_or(Crashed)?);
+            match block {
+                Some(block) => self.blocks.borrow_mut().insert(last_key.to_vec(), block.to_vec()),
+                None => self.blocks.borrow_mut().remove(&last_key[..]),
+            };
+        }
         Ok(())
     }
 }

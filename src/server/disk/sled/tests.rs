@@ -1,17 +1,18 @@
 use std::io::Write;
 
 use super::*;
+use crate::protocol::ring::slot::SLOTS;
 use crate::protocol::storage::store::contract;
 
 #[test]
 fn sled_store_satisfies_the_store_contract() {
     let folders = tempfile::tempdir().unwrap();
     let count = std::cell::Cell::new(0);
-    for packs_blocks in [false, true] {
+    for format in [1, blocks::FORMAT, block_file::FORMAT] {
         contract::check(|| {
             count.set(count.get() + 1);
             let store = SledStore::open(&folders.path().join(count.get().to_string()), 8 << 20).unwrap();
-            store.packs_blocks.store(packs_blocks, Ordering::Relaxed);
+            store.set_format(format);
             store
         });
     }
@@ -21,7 +22,7 @@ fn sled_store_satisfies_the_store_contract() {
 fn scan_misses_no_record_of_blocks_that_are_split_under_it() {
     let folder = tempfile::tempdir().unwrap();
     let mut writer = SledStore::open(folder.path(), 8 << 20).unwrap();
-    writer.pack_blocks();
+    writer.set_format(block_file::FORMAT);
     let (reader, slot) = (writer.handle(), contract::slot(1));
     let record = |number: u16, bytes| {
         Replacement::new(slot, number.to_be_bytes().to_vec().into(), Some(Bytes::from(vec![1; bytes]).into()))
@@ -37,12 +38,94 @@ fn scan_misses_no_record_of_blocks_that_are_split_under_it() {
     assert_eq!(next, 2_000);
 }
 
+/// Gives these keys a value of 1,000 such bytes.
+fn fill(store: &mut SledStore, keys: impl Iterator<Item = u8>, byte: u8) {
+    let value = Some(StoredValue::from(Bytes::from(vec![byte; 1_000])));
+    let batch = keys.map(|key| Replacement::new(contract::slot(1), vec![key].into(), value.clone()));
+    store.replace(&Vec::from_iter(batch), Lsn(byte.into())).unwrap();
+}
+
+/// The first byte of each value that [`fill`] has written. Calls `meanwhile` after each.
+fn first_bytes(store: &SledStore, mut meanwhile: impl FnMut()) -> Vec<u8> {
+    let (slot, mut found) = (contract::slot(1), Vec::new());
+    let mut visit = |_, _: &[u8], value: &StoredValue| {
+        found.push(value.as_bytes()[0]);
+        meanwhile();
+    };
+    store.scan(slot, slot, &mut visit).unwrap();
+    found
+}
+
+fn open_with_blocks(folder: &Path) -> SledStore {
+    let store = SledStore::open_checking(folder, 8 << 20, true).unwrap();
+    store.set_format(block_file::FORMAT);
+    store
+}
+
+#[test]
+fn scan_goes_on_when_the_space_of_its_blocks_is_reused() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut writer = open_with_blocks(folder.path());
+    fill(&mut writer, 0..200, 1);
+    let mut bytes = 2..5;
+    let found =
+        first_bytes(&writer.handle(), || bytes.by_ref().for_each(|byte| fill(&mut writer, 0..200, byte)));
+    assert_eq!((found.len(), found[0], found[199]), (200, 1, 4));
+}
+
+#[test]
+fn block_file_stays_small_under_updates_and_restarts() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut expected = [0; 200];
+    for run in 0..4 {
+        // A large store is opened without a check of its blocks.
+        let mut store = SledStore::open_checking(folder.path(), 8 << 20, run == 2).unwrap();
+        store.set_format(block_file::FORMAT);
+        // Each run leaves more keys as they are.
+        for step in 0..50 {
+            let (first, byte) = (step % (10 - 2 * run) * 20, run * 50 + step);
+            fill(&mut store, first..first + 20, byte);
+            expected[usize::from(first)..][..20].fill(byte);
+        }
+        assert_eq!(first_bytes(&store, || {}), expected);
+        let length = folder.path().join("blocks").metadata().unwrap().len();
+        assert!((200_000..400_000).contains(&length), "{length} bytes for 200 values of 1,000");
+        store.close().unwrap();
+    }
+}
+
+/// The worst that a power failure can do: the block file has all later writes, and sled has none.
+#[test]
+fn blocks_of_the_last_synced_state_are_not_overwritten() {
+    let [folder, crashed] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let mut store = open_with_blocks(folder.path());
+    fill(&mut store, 0..200, 2);
+    store.checkpoint().unwrap();
+    store.close().unwrap();
+    let copy = |path: &Path| fs::copy(path, crashed.path().join(path.file_name().unwrap())).unwrap();
+    files_in(folder.path()).unwrap().iter().for_each(|path| _ = copy(path));
+    // Too few updates for a sync of sled.
+    let mut store = open_with_blocks(folder.path());
+    (3..8).for_each(|byte| fill(&mut store, (byte * 20..).take(5), byte));
+    copy(&folder.path().join("blocks"));
+    assert_eq!(first_bytes(&open_with_blocks(crashed.path()), || {}), [2; 200]);
+}
+
+#[test]
+fn block_that_is_damaged_while_the_store_is_open_is_not_taken_for_absent() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut store = open_with_blocks(folder.path());
+    fill(&mut store, 0..2, 1);
+    File::options().write(true).open(folder.path().join("blocks")).unwrap().write_all(b"rot").unwrap();
+    assert!(store.get(contract::slot(1), &[0]).is_err() && store.is_damaged());
+}
+
 #[test]
 fn unreadable_block_is_damage_and_is_not_salvaged() {
     let folder = tempfile::tempdir().unwrap();
     let store = SledStore::open(folder.path(), 8 << 20).unwrap();
     let (last_key, block) = (store_key(contract::slot(1), b"z"), b"\xfe\x09");
-    assert_eq!(store.adopt_block(&last_key, block), Ok(0));
+    assert_eq!(store.adopt_blocks(vec![(last_key.clone(), block.to_vec())]), Ok(0));
     assert_eq!(store.get(contract::slot(1), b"k"), Ok(None));
     store.call(|db| db.insert(last_key, block)).unwrap();
     assert!(store.get(contract::slot(1), b"k").is_err() && store.is_damaged());

@@ -1,16 +1,18 @@
-//! sled's tree as the map of [blocks](super::blocks).
+//! sled's tree and the [block file](super::block_file) as the map of [blocks](super::blocks).
 
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use sled::{Db, Iter};
+use sled::{Db, IVec, Iter};
 
 use super::SledStore;
-use super::blocks::{BlockMap, DamagedBlock};
+use super::block_file::{ALIGNMENT, Address, BlockFile};
+use super::blocks::{BlockMap, DamagedBlock, Write};
 
 /// sled evicts pages from one of the 256 shards of its cache only at every 64th access to that shard. So thousands of pages
-/// stay beyond its limit, however large they are. One more access for each so many bytes of a block bounds their memory.
+/// stay beyond its limit, however large they are. One more access for each so many bytes of a value bounds their memory.
+/// An address needs none.
 const BYTES_PER_ACCESS: usize = 192;
 const ACCESSES_MAX: usize = 64;
 
@@ -20,8 +22,12 @@ const BYTES_PER_ACCESS_OF_WRITER: usize = 768;
 /// The part of a database before [`SledStore::KEYS_END`].
 pub(super) struct BlockTree<'a> {
     pub(super) db: &'a Db,
-    /// Rises after a block is added and before one is removed, and readers then look again, as under a sequence lock. sled's
-    /// iterators are no snapshots: one may miss the first half of a split block and find the second.
+    pub(super) file: &'a BlockFile,
+    /// Whether new blocks go into the file.
+    pub(super) writes_to_file: bool,
+    /// Rises after a block is added, before one is removed, and before space in the file is reused. Readers then look again,
+    /// as under a sequence lock. sled's iterators are no snapshots: one may miss the first half of a split block and find the
+    /// second.
     pub(super) sequence: &'a AtomicU64,
     /// Whether blocks are read in order to be replaced.
     pub(super) is_writing: bool,
@@ -34,11 +40,44 @@ impl BlockTree<'_> {
         (sequence, self.db.range::<&[u8], _>((from, Bound::Excluded(SledStore::KEYS_END))))
     }
 
+    /// The addresses of all blocks in the file.
+    pub(super) fn addresses(&self) -> sled::Result<Vec<Address>> {
+        let mut addresses = Vec::new();
+        for found in self.seek(Bound::Unbounded).1 {
+            let (key, value) = found?;
+            self.hasten_eviction(&key, &value)?;
+            addresses.extend(Address::parse(&value)?);
+        }
+        Ok(addresses)
+    }
+
+    /// The block that a value of sled is, or is the address of. `None` if the file does not have it.
+    fn read(&self, key: &[u8], value: IVec) -> sled::Result<Option<Bytes>> {
+        self.hasten_eviction(key, &value)?;
+        Ok(match Address::parse(&value)? {
+            Some(address) => self.file.read(address)?.map(Bytes::from),
+            None => Some(Bytes::from_owner(value)),
+        })
+    }
+
     /// See [`BYTES_PER_ACCESS`].
-    fn hasten_eviction(&self, key: &[u8], block: &[u8]) -> sled::Result<()> {
+    fn hasten_eviction(&self, key: &[u8], value: &[u8]) -> sled::Result<()> {
         let bytes_per_access = if self.is_writing { BYTES_PER_ACCESS_OF_WRITER } else { BYTES_PER_ACCESS };
-        (0..(block.len() / bytes_per_access).min(ACCESSES_MAX))
+        (0..(value.len() / bytes_per_access).min(ACCESSES_MAX))
             .try_for_each(|_| self.db.contains_key(key).map(drop))
+    }
+
+    /// Replaces a value of sled, and returns the former one.
+    fn replace(&self, key: &[u8], value: Option<&[u8]>) -> sled::Result<Option<IVec>> {
+        let Some(value) = value else {
+            self.sequence.fetch_add(1, Ordering::SeqCst);
+            return self.db.remove(key);
+        };
+        let old = self.db.insert(key, value)?;
+        if old.is_none() {
+            self.sequence.fetch_add(1, Ordering::SeqCst);
+        }
+        Ok(old)
     }
 }
 
@@ -46,27 +85,35 @@ impl BlockMap for BlockTree<'_> {
     type Error = sled::Error;
 
     fn blocks(&self, from: Bound<&[u8]>) -> impl Iterator<Item = sled::Result<(Bytes, Bytes)>> {
-        let ((mut sequence, mut blocks), mut previous) = (self.seek(from), None::<Bytes>);
-        std::iter::from_fn(move || {
-            let mut next = blocks.next();
-            while sequence != self.sequence.load(Ordering::SeqCst) {
-                (sequence, blocks) = self.seek(previous.as_deref().map_or(from, Bound::Excluded));
-                next = blocks.next();
+        let ((mut sequence, mut values), mut previous) = (self.seek(from), None::<Bytes>);
+        let mut next = move || loop {
+            let found = values.next().transpose()?;
+            let is_current = || sequence == self.sequence.load(Ordering::SeqCst);
+            if is_current() {
+                let Some((key, value)) = found else { return Ok(None) };
+                match self.read(&key, value)? {
+                    Some(block) => return Ok(Some((previous.insert(Bytes::from_owner(key)).clone(), block))),
+                    None if is_current() => return Err(DamagedBlock.into()),
+                    None => {}
+                }
             }
-            Some(next?.and_then(|(key, block)| {
-                self.hasten_eviction(&key, &block)?;
-                Ok((previous.insert(Bytes::from_owner(key)).clone(), Bytes::from_owner(block)))
-            }))
-        })
+            (sequence, values) = self.seek(previous.as_deref().map_or(from, Bound::Excluded));
+        };
+        std::iter::from_fn(move || next().transpose())
     }
 
-    fn write(&self, last_key: &[u8], block: Option<&[u8]>) -> sled::Result<()> {
-        let Some(block) = block else {
-            self.sequence.fetch_add(1, Ordering::SeqCst);
-            return self.db.remove(last_key).map(drop);
-        };
-        if self.db.insert(last_key, block)?.is_none() {
-            self.sequence.fetch_add(1, Ordering::SeqCst);
+    fn write(&self, writes: &[Write]) -> sled::Result<()> {
+        let is_for_file = |block: &&[u8]| self.writes_to_file && block.len() >= ALIGNMENT;
+        let for_file = writes.iter().filter_map(|(_, block)| block.as_deref().filter(is_for_file));
+        let mut addresses = self.file.write(for_file)?.into_iter().map(Address::encode);
+        for (last_key, block) in writes {
+            let address = block.as_deref().filter(is_for_file).and_then(|_| addresses.next());
+            let value = address.as_ref().map(|address| &address[..]).or(block.as_deref());
+            if let Some(old) = self.replace(last_key, value)?
+                && let Some(address) = Address::parse(&old)?
+            {
+                self.file.retire(address);
+            }
         }
         Ok(())
     }

@@ -30,8 +30,8 @@ fn write_randomly(folder: &Path, seed: u64, runs: u64, changes: u64) -> Contents
                 .map(|_| {
                     let value = match rng.below(1_000) {
                         0..200 => None,
-                        999 => Some(vec![rng.below(0xfe) as u8; 3 << 20]),
-                        _ => Some(vec![rng.below(0xfe) as u8; 1 + rng.below(2_000) as usize]),
+                        999 => Some(vec![rng.below(0xfd) as u8; 3 << 20]),
+                        _ => Some(vec![rng.below(0xfd) as u8; 1 + rng.below(2_000) as usize]),
                     };
                     replacement(rng.below(changes / 2), value)
                 })

@@ -12,7 +12,9 @@ fn write_keys(path: &Path, numbers: std::ops::Range<u64>, blocks_from_records: u
 }
 
 fn check_keys(path: &Path, count: u64) -> Disk {
-    let mut disk = open_verified(path);
+    let mut disk =
+        Disk::open(path, DiskOptions { blocks_from_records: 0, ..small_options() }, || {}).unwrap();
+    wait_until(&mut disk, Disk::is_verified);
     for number in 0..count {
         assert_eq!(read(&mut disk, key(number)), Stored::Present(record(number + 1, b"v")));
     }
@@ -20,8 +22,12 @@ fn check_keys(path: &Path, count: u64) -> Disk {
     disk
 }
 
-/// The number of blocks with several entries in the first store.
-fn packed_blocks(path: &Path) -> usize {
+fn has_block_file(path: &Path) -> bool {
+    path.join("store/blocks").exists()
+}
+
+/// The number of blocks with several entries that sled has itself.
+fn blocks_in_sled(path: &Path) -> usize {
     let (mut count, segment_bytes) = (0, super::super::sled::SEGMENT_BYTES as u64);
     sled_files::salvage::<OpenError>(&path.join("store"), segment_bytes, &mut |key, block| {
         count += usize::from(super::super::blocks::decode(&key, &block).unwrap().len() > 1);
@@ -32,16 +38,48 @@ fn packed_blocks(path: &Path) -> usize {
 }
 
 #[test]
+fn format_7_goes_on_with_blocks_in_sled_while_it_must_not_rise() {
+    let folder = sample(7);
+    let before = blocks_in_sled(folder.path());
+    write_keys(folder.path(), 500..1_000, 0);
+    assert!(blocks_in_sled(folder.path()) > before && !has_block_file(folder.path()));
+    assert_eq!(check_keys(folder.path(), 1_000).directory.format, 7);
+}
+
+#[test]
 fn format_rises_with_the_first_block_only() {
     let folder = tempfile::tempdir().unwrap();
     for (numbers, threshold, format) in
-        [(0..200, 0, 1), (200..299, 300, 1), (299..400, 300, 7), (400..500, 0, 7)]
+        [(0..200, 0, 1), (200..299, 300, 1), (299..400, 300, 8), (400..500, 0, 8)]
     {
         let count = numbers.end;
         write_keys(folder.path(), numbers, threshold);
-        assert_eq!(packed_blocks(folder.path()) > 0, format == 7);
+        assert_eq!(has_block_file(folder.path()), format == 8);
         assert_eq!(check_keys(folder.path(), count).directory.format, format);
     }
+}
+
+#[test]
+fn few_records_get_blocks_when_they_do_not_fit_into_memory() {
+    for (blocks_from_records, count, format) in [(50_000, 10, 1), (50_000, 100, 8), (0, 100, 1)] {
+        let folder = tempfile::tempdir().unwrap();
+        let options = DiskOptions { blocks_from_records, cache_bytes: 1 << 20, ..small_options() };
+        let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
+        for number in 0..count {
+            update(&mut disk, key(number), put(number + 1, Some(&[1; 16_000])));
+        }
+        wait_until(&mut disk, |disk| disk.fed_through() == Lsn(count));
+        assert_eq!((disk.directory.format, has_block_file(folder.path())), (format, format == 8));
+    }
+}
+
+#[test]
+fn missing_block_file_is_found_at_the_start() {
+    let folder = tempfile::tempdir().unwrap();
+    write_keys(folder.path(), 0..500, 1);
+    fs::remove_file(folder.path().join("store/blocks")).unwrap();
+    let slots: BTreeSet<Slot> = (0..500).map(|number| Slot::of_key(&key(number))).collect();
+    assert_eq!(*open(folder.path()).untrusted_slots(), slots);
 }
 
 #[test]
@@ -53,10 +91,15 @@ fn salvaged_and_compacted_stores_keep_records_and_index() {
     check_keys(folder.path(), 500);
 }
 
-/// The sample was written by [`write_keys`], and is never written again.
+/// The samples were written by [`write_keys`], and are never written again. That of format 7 has its blocks in sled.
 #[test]
-fn sample_of_format_7_opens() {
-    let folder = sample(7);
-    assert!(packed_blocks(folder.path()) > 0);
-    check_keys(folder.path(), 500);
+fn samples_of_formats_7_and_8_open_and_take_further_records() {
+    for format in [7, 8] {
+        let folder = sample(format);
+        assert_eq!(has_block_file(folder.path()), format == 8);
+        assert_eq!(check_keys(folder.path(), 500).directory.format, format);
+        write_keys(folder.path(), 500..510, 1);
+        assert_eq!(check_keys(folder.path(), 510).directory.format, 8);
+        assert!(folder.path().join("store").exists(), "it was taken for damaged");
+    }
 }

@@ -80,7 +80,9 @@ fn writes_and_removals_during_compaction_reach_the_new_store() {
 #[test]
 fn oversized_store_is_compacted_automatically() {
     let folder = tempfile::tempdir().unwrap();
-    let mut disk = open(folder.path());
+    // A block file would not grow with overwrites.
+    let without_blocks = DiskOptions { blocks_from_records: 0, ..small_options() };
+    let mut disk = Disk::open(folder.path(), without_blocks, || {}).unwrap();
     for round in 0..12 {
         for number in 0..1_000 {
             overwrite(&mut disk, key(number), 10_000 * (round + 1) + number, &value(number));
@@ -111,8 +113,8 @@ fn oversized_store_is_compacted_automatically() {
 #[test]
 fn emptied_store_is_compacted_again_and_frees_its_space() {
     let folder = tempfile::tempdir().unwrap();
-    let all_in_sled = DiskOptions { large_record_bytes: 0, ..small_options() };
-    let mut disk = Disk::open(folder.path(), all_in_sled, || {}).unwrap();
+    let all_in_store = DiskOptions { large_record_bytes: 0, ..small_options() };
+    let mut disk = Disk::open(folder.path(), all_in_store, || {}).unwrap();
     for number in 0..400 {
         update(&mut disk, key(number), put(number + 1, Some(&vec![number as u8; 100_000])));
         wait_until(&mut disk, |disk| !disk.is_saturated());
