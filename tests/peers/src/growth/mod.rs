@@ -17,6 +17,9 @@ use crate::steal::StealMeter;
 
 const KEYS: u32 = 50_000;
 
+/// One restart says little: two benchmarks in a row differ by a tenth or more on a shared machine.
+const RESTARTS: u32 = 3;
+
 const PUTS_AND_GETS: &[&str] = &["puts", "gets"];
 
 #[derive(Debug, clap::Args)]
@@ -42,7 +45,7 @@ enum Experiment {
     Values,
     /// 3, 5 and 9 nodes
     Nodes,
-    /// More and more imported keys of 100 bytes, and a restart with each number
+    /// More and more imported keys of 100 bytes, and restarts with each number
     Keys,
     /// With a node down, and while one joins
     Faults,
@@ -125,11 +128,18 @@ impl Arguments {
             }
             let bench = |mix| self.bench(&lab, mix, keys, "--value-size 100 --no-preload --warm-up 0");
             let (gets, updates, memory) = (bench("get")?, bench("update")?, memory(&lab)?);
-            let begun = Instant::now();
-            lab.command("restart all")?;
-            lab.command("wait")?;
-            let restart = begun.elapsed().as_secs_f64();
-            let cold = bench("update")?.per_second / updates.per_second;
+            // Each first benchmark after a restart is compared with the mean of the one before and the one after it.
+            let (mut restart, mut cold, mut warm, mut before) = (0.0, 0.0, 0.0, updates.per_second);
+            for _ in 0..RESTARTS {
+                let begun = Instant::now();
+                lab.command("restart all")?;
+                lab.command("wait")?;
+                restart += begun.elapsed().as_secs_f64() / f64::from(RESTARTS);
+                cold += bench("update")?.per_second;
+                let after = bench("update")?.per_second;
+                warm += (std::mem::replace(&mut before, after) + after) / 2.0;
+            }
+            let cold = cold / warm;
             curve.add(
                 keys,
                 vec![updates, gets],
