@@ -38,7 +38,7 @@ use crate::protocol::storage::store::StoreError;
 /// | 5 | commit 7e37c3f | registers |
 /// | 6 | commit e181c8f | large records in files of their own |
 /// | 7 | commit 6a2b3c2 | blocks of several records in the store |
-/// | 8 | commit XXXXXXX | the block file |
+/// | 8 | commit 719872c | the block file |
 ///
 /// [`DiskRequest::format`]: crate::protocol::storage::op::DiskRequest::format
 const FORMAT: u32 = 8;
