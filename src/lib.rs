@@ -99,3 +99,8 @@ pub mod transport;
 #[doc(hidden)]
 #[allow(rustdoc::private_intra_doc_links, reason = "read with --document-private-items")]
 pub mod units;
+
+/// The allocator of the program, which makes the simulator faster in tests.
+#[cfg(all(test, feature = "cli"))]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -211,7 +211,7 @@ fn fields(value: &serde_json::Value, found: &mut BTreeSet<String>) {
 #[test]
 fn the_page_on_metrics_lists_the_fields_of_status() {
     let text = read("docs/metrics.md");
-    // `tests/operations` checks the metrics for Prometheus, which come before.
+    // `tests/system/operations` checks the metrics for Prometheus, which come before.
     let (_, text) = text.split_once("\n## Status\n").unwrap();
     let first_cells = text.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
     let listed: BTreeSet<String> = first_cells.flat_map(quoted).collect();

@@ -220,7 +220,7 @@ fn simulated_histories(worlds: usize) -> Vec<History> {
         if report.swarm.kinds.remove(&FaultKind::Ring) {
             report = run(&Options { faults: Some(report.swarm.kinds), ..options });
         }
-        // Only the history is used here; `tests/sim.rs` checks the rest.
+        // Only the history is used here; `tests/system/campaign.rs` checks the rest.
         found.extend(split_by_key(&report.history));
     }
     found

@@ -1,0 +1,127 @@
+//! Runs many seeds of the simulator. Every change to the protocol has to pass.
+//!
+//! `STARLING_SEEDS=1000..5000 cargo test --test system campaign::` runs other seeds. Failing runs are reduced and printed with
+//! the command that repeats them.
+
+use std::collections::BTreeSet;
+use std::ops::{ControlFlow, Range};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use starling::sim::campaign::Totals;
+use starling::sim::faults::FaultKind;
+use starling::sim::shrink::{RUNS_MAX, shrink};
+use starling::sim::{Options, Report, check_counts, run};
+
+/// The seeds of a plain `cargo test`.
+const SEEDS: Range<u64> = 0..500;
+
+/// How long faults go on in each run: shorter than in a campaign, to limit the time of the test.
+const FAULTS_FOR: Duration = Duration::from_secs(45);
+
+/// How many failing seeds are reduced; of the others only the command is printed.
+const SHRUNK_MAX: usize = 3;
+
+fn seeds() -> Range<u64> {
+    let Ok(wanted) = std::env::var("STARLING_SEEDS") else { return SEEDS };
+    let parsed = wanted.split_once("..").map(|(from, to)| (from.parse(), to.parse()));
+    match parsed {
+        Some((Ok(from), Ok(to))) => from..to,
+        _ => panic!("STARLING_SEEDS={wanted:?} is not a range such as 0..200"),
+    }
+}
+
+/// Runs all seeds on all cores. Returns the totals and the failing runs in order.
+fn run_all(seeds: Range<u64>, options: impl Fn(u64) -> Options + Sync) -> (Totals, Vec<Report>) {
+    let next = AtomicU64::new(seeds.start);
+    let totals = Mutex::new((Totals::default(), Vec::new()));
+    let worker = || {
+        // Tests with real nodes run meanwhile, and go first. On Linux this concerns the thread alone.
+        rustix::process::nice(19).expect("a priority can always be lowered");
+        loop {
+            let seed = next.fetch_add(1, Ordering::Relaxed);
+            if seed >= seeds.end {
+                return;
+            }
+            let report = run(&options(seed));
+            let (totals, failed) = &mut *totals.lock().expect("a worker panicked");
+            totals.add(&report);
+            failed.extend((!report.is_ok()).then_some(report));
+        }
+    };
+    std::thread::scope(|scope| {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        (0..cores).for_each(|_| drop(scope.spawn(worker)));
+    });
+    let (totals, mut failed) = totals.into_inner().expect("a worker panicked");
+    failed.sort_by_key(|report| report.options.seed);
+    (totals, failed)
+}
+
+/// Prints the failing runs, the first ones reduced.
+fn tell(failed: &[Report]) {
+    for (index, report) in failed.iter().enumerate() {
+        println!("seed {}: {}", report.options.seed, report.violations[0]);
+        if index >= SHRUNK_MAX {
+            continue;
+        }
+        match shrink(&report.options, RUNS_MAX, &mut |_| ControlFlow::Continue(())) {
+            Some(shrunk) => println!("shrunk from {} to {}\n{}", shrunk.before, shrunk.after, shrunk.report),
+            None => println!("it does not fail again:\n{report}"),
+        }
+    }
+}
+
+#[test]
+fn no_seed_breaks_an_invariant() {
+    let begun = Instant::now();
+    // Every fortieth seed runs twice, to compare the traces.
+    let (totals, failed) = run_all(seeds(), |seed| Options {
+        twice: seed % 40 == 0,
+        duration: FAULTS_FOR,
+        ..Options::new(seed)
+    });
+    let Totals { seeds, simulated, counts, .. } = &totals;
+    println!("{seeds} seeds, {simulated:.0?} simulated in {:.1?}: {counts:?}", begun.elapsed());
+    tell(&failed);
+    let commands: Vec<String> = failed.iter().map(|report| report.options.command()).collect();
+    assert!(failed.is_empty(), "{} seeds failed:\n{}", failed.len(), commands.join("\n"));
+    // A simulator in which nothing happens finds nothing, and a checker that is given nothing proves nothing.
+    assert!(counts.committed > 10 * seeds, "too few writes were committed: {counts:?}");
+    assert!(counts.unknown > 0 && counts.unavailable > 0 && counts.crashes > 0, "too little went wrong");
+    for (invariant, count) in &totals.checked {
+        assert!(*count > 0, "{} was given no {}", invariant.name(), check_counts::unit(*invariant));
+    }
+}
+
+/// Members join, leave and get other weights while nodes crash, disks are lost and the network is cut.
+#[test]
+fn requests_go_on_through_versions_of_the_ring() {
+    let kinds = [
+        "ring",
+        "crash",
+        "stop",
+        "pause",
+        "partition",
+        "one-way",
+        "delay",
+        "loss",
+        "duplicate",
+        "reorder",
+        "rot",
+        "lost-disk",
+        "rot-log",
+    ];
+    let faults: BTreeSet<FaultKind> = kinds.into_iter().filter_map(FaultKind::of_name).collect();
+    assert_eq!(faults.len(), kinds.len());
+    let (totals, failed) = run_all(0..40, |seed| Options {
+        faults: Some(faults.clone()),
+        duration: FAULTS_FOR,
+        ..Options::new(seed)
+    });
+    tell(&failed);
+    assert!(failed.is_empty(), "{} seeds failed", failed.len());
+    let versions = totals.counts.ring_versions;
+    assert!(versions > 2 * totals.seeds, "only {versions} versions in {} runs", totals.seeds);
+}

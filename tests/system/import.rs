@@ -1,0 +1,293 @@
+//! Tests `starling import` against a real node: file formats, malformed files, and imports that end early.
+
+use std::io::{Read, Write};
+use std::os::unix::process::ExitStatusExt;
+use std::process::Stdio;
+
+use serde_json::{Value, json};
+
+use crate::program::{Node, Place, Ran, eventually, signal};
+
+/// A cluster of one node, and a directory for files.
+struct ImportTest {
+    place: Place,
+    address: String,
+    node: Node,
+}
+
+impl ImportTest {
+    fn new() -> ImportTest {
+        let place = Place::new();
+        let (node, address) = place.lone_node();
+        ImportTest { place, address, node }
+    }
+
+    fn import(&self, name: &str, content: &[u8], more: &[&str]) -> Ran {
+        let file = self.place.write(name, content);
+        self.place.run(&[&["import", &file, "--json", "--connect", &self.address], more].concat())
+    }
+
+    fn get(&self, key: &str) -> Value {
+        self.place.run(&["get", key, "--json", "--connect", &self.address]).ok().json()["values"].clone()
+    }
+}
+
+fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    text.encode_utf16().flat_map(bytes).collect()
+}
+
+fn gzip(text: &[u8]) -> Vec<u8> {
+    let mut packed = Vec::new();
+    flate2::read::GzEncoder::new(text, flate2::Compression::fast()).read_to_end(&mut packed).unwrap();
+    packed
+}
+
+#[test]
+fn common_file_formats_are_detected() {
+    let test = ImportTest::new();
+    // Every file contains the key K with the value 12.50 and the key L with the value XL.
+    let two = "K\t12.50\r\nL\tXL\r\n";
+    let files: Vec<(&str, Vec<u8>, &[&str])> = vec![
+        ("mark.tsv", format!("\u{feff}{two}").into(), &[]),
+        ("joined.tsv", "\u{feff}K\t12.50\n\u{feff}L\tXL\n".into(), &[]),
+        ("unicode-text.txt", utf16(&format!("\u{feff}{two}"), u16::to_le_bytes), &[]),
+        ("big-endian.txt", utf16(&format!("\u{feff}{two}"), u16::to_be_bytes), &[]),
+        ("no-mark.txt", utf16(two, u16::to_le_bytes), &[]),
+        ("old-mac.txt", "K\t12.50\rL\tXL\r".into(), &[]),
+        ("heading.TSV", "Key\tValue\nK\t12.50\nL\tXL\n".into(), &[]),
+        ("title.txt", "Prices of today\n\nKEY\tVALUE\nK\t12.50\nL\tXL\n".into(), &[]),
+        ("order.tsv", "value\tnote\tkey\n12.50\t\tK\nXL\tx\tL\n".into(), &[]),
+        ("packed.tsv.gz", gzip(two.as_bytes()), &[]),
+        ("two-members", [gzip(b"K\t12.50\n"), gzip(b"L\tXL\n")].concat(), &[]),
+        ("zstd.tsv.zst", ruzstd::encoding::compress_to_vec(two.as_bytes(), ruzstd::encoding::CompressionLevel::Fastest), &[]),
+        ("comma.csv", "\u{feff}key,value\r\nK,12.50\r\nL,\"XL\"\r\n".into(), &[]),
+        ("semicolon.csv", "Prices;\r\n;\r\nKey;Value\r\n\"K\";12.50\r\nL;XL\r\n;\r\n".into(), &[]),
+        ("separator.csv", "sep=|\r\nkey|value\r\nK|12.50\r\nL|XL\r\n".into(), &[]),
+        ("comma.txt", "K,12.50\nL,XL\n".into(), &[]),
+        ("columns.csv", "id,size,amount\nK,x,12.50\nL,\"a,b\",XL\n".into(), &["--columns", "ID,amount"]),
+        ("numbers.csv", "x,K,12.50\nx,L,XL\n".into(), &["--columns", "2,3"]),
+        ("equals.env", "K=12.50\nL=XL\n".into(), &["--delimiter", "="]),
+        ("array.json", "[\n  {\n    \"key\": \"K\",\n    \"value\": \"12.50\"\n  },\n  {\"key\":\"L\",\"value\":\"XL\"}\n]".into(), &[]),
+        ("array", r#"[{"key":"K","value":"12.50"},{"key":"L","value":"XL"}]"#.into(), &[]),
+        ("pretty.json", "{\n  \"key\": \"K\",\n  \"value\": 12.50\n}\n{\n  \"key\": \"L\",\n  \"value\": \"XL\"\n}\n".into(), &[]),
+        ("capitals.jsonl", "{\"Key\":\"K\",\"Value\":12.50}\r\n{\"Key\":\"L\",\"Value\":\"XL\"}\r\n".into(), &[]),
+    ];
+    for (name, content, more) in files {
+        for key in ["K", "L"] {
+            test.place.run(&["delete", key, "--connect", &test.address]).ok();
+        }
+        let ran = test.import(name, &content, more).ok();
+        assert_eq!(ran.json()["written"], 2, "{name}: {ran:#?}");
+        assert_eq!((test.get("K"), test.get("L")), (json!(["12.50"]), json!(["XL"])), "{name}: {ran:#?}");
+    }
+    let latin = test.import("latin.csv", b"key;value\nstra\xdfe;M\xfcller\n", &["--encoding", "latin1"]).ok();
+    assert_eq!((latin.json()["written"].clone(), test.get("straße")), (json!(1), json!(["Müller"])));
+    let cells = "key,value\nletter,\"Dear \"\"Sir\"\",\nyours\"\n";
+    assert_eq!(test.import("cells.csv", cells.as_bytes(), &[]).ok().json()["written"], 1);
+    assert_eq!(test.get("letter"), json!(["Dear \"Sir\",\nyours"]));
+    let wrapped = "{\"key\":\"w\",\"value\":{\"base64\":\"SGVs\\nbG8=\\n\"}}\n";
+    test.import("wrapped.jsonl", wrapped.as_bytes(), &[]).ok();
+    assert_eq!(test.get("w"), json!(["Hello"]));
+}
+
+#[test]
+fn text_in_tab_separated_files_is_stored_unchanged() {
+    let test = ImportTest::new();
+    let ran = test.import("quotes.tsv", b"q\t\"a, b\"\nt\tx\ty\nc\t a;b,c \n", &[]).ok();
+    assert!(
+        ran.err.contains("line 1: quotes around keys and values") && ran.err.contains("--format csv"),
+        "{ran:#?}"
+    );
+    assert_eq!(
+        (test.get("q"), test.get("t"), test.get("c")),
+        (json!(["\"a, b\""]), json!(["x\ty"]), json!([" a;b,c "]))
+    );
+    test.import("quotes.tsv", b"q\t\"a, b\"\n", &["--format", "csv"]).ok();
+    assert_eq!(test.get("q"), json!(["a, b"]));
+    test.import("bytes.tsv", b"raw\t\xff\xfe\n", &["--encoding", "binary"]).ok();
+    assert_eq!(test.get("raw"), json!([{"base64": "//4="}]));
+}
+
+#[test]
+fn errors_are_reported_once_with_their_position_and_the_rest_is_loaded() {
+    let test = ImportTest::new();
+    let latin: Vec<u8> = (0..50).flat_map(|n| format!("k{n}\tM%ller\n").into_bytes()).collect();
+    let mut umlauts = [0xfc, 0xf6, 0xe4].into_iter().cycle();
+    let latin: Vec<u8> =
+        latin.into_iter().map(|byte| if byte == b'%' { umlauts.next().unwrap() } else { byte }).collect();
+    let ran = test.import("latin.tsv", &[&latin[..], b"ok\t1\n"].concat(), &[]);
+    let ran = ran.failed(1, "line 1, column 5: ").failed(1, "--encoding windows-1252");
+    assert_eq!((ran.err.lines().count(), &ran.json()["malformed"]), (1, &json!(50)), "{ran:#?}");
+    assert_eq!(test.get("ok"), json!(["1"]));
+
+    for (name, content, why) in [
+        (
+            "comma.jsonl",
+            "{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"ok\",\"value\":\"2\",}\n",
+            "line 2, column 25: trailing comma",
+        ),
+        ("deep.json", "[\n {\"key\":\"a\",\n  \"value\":{}}\n]", "line 3, column 11: the value is an object"),
+        ("cut.json", "[{\"key\":\"a\",\"value\":\"1\"},\n", "the rest of it is missing"),
+        ("map.json", "{\"price\":\"12.50\",\"size\":\"XL\"}", "jq -c 'to_entries[]'"),
+        ("wide.csv", "key,value\na,1\nb,Hello, world\n", "line 3: 3 columns instead of 2"),
+        (
+            "quote.csv",
+            "key,value\na,1\nb,\"x\nc,3\n",
+            "line 3, column 3: the quote that begins this cell has no end",
+        ),
+        ("stray.csv", "key,value\nb,\"x\"y\na,1\n", "line 2, column 6: text behind the quote"),
+        ("long.tsv", &format!("{}\na\t1\n", "x".repeat(17 << 20)), "line 1: longer than 16 MiB"),
+    ] {
+        let ran = test.import(name, content.as_bytes(), &[]).failed(1, why);
+        let summary = ran.json();
+        let loaded = if matches!(name, "deep.json" | "map.json") { 0 } else { 1 };
+        assert_eq!(
+            (&summary["records"], &summary["malformed"]),
+            (&json!(loaded), &json!(1)),
+            "{name}: {ran:#?}"
+        );
+    }
+    assert_eq!(test.import("quote.csv", b"key,value\na,\"1\n", &[]).json()["stopped_at_line"], 2);
+
+    for (name, content, why) in [
+        ("ids.csv", &b"id,name,price\n1,a,2\n"[..], "--columns 1,2"),
+        ("book.xlsx", b"PK\x03\x04xxxx", "save its sheet as CSV"),
+        ("packed.xz", b"\xfd7zXZ\0xx", "xz -dc FILE | starling import -"),
+    ] {
+        let ran = test.import(name, content, &[]).failed(1, why);
+        assert!(ran.out.is_empty() && ran.err.lines().count() == 1, "{ran:#?}");
+    }
+    let packed = gzip(&latin);
+    let cut = test.import("cut.gz", &packed[..packed.len() - 12], &["--encoding", "latin1"]);
+    assert!(!cut.failed(1, "cannot be read further").json()["stopped_at_line"].is_null());
+}
+
+#[test]
+fn resumed_import_skips_only_loaded_records() {
+    let test = ImportTest::new();
+    let progress = test.place.text("progress");
+    let resume = ["--resume", &progress];
+    let records = |ran: &Ran| ran.json()["records"].as_u64().unwrap();
+
+    test.import("r.tsv", b"r1\tone\nr2 two\nr3\tthree\n", &resume).failed(1, "line 2: ");
+    test.import("r.tsv", b"r1\tone\nr2 two\nr3\tthree\n", &resume).failed(1, "line 2: ");
+    let mended = test.import("r.tsv", b"r1\tone\nr2\ttwo\nr3\tthree\n", &resume).ok();
+    assert_eq!((records(&mended), test.get("r2")), (2, json!(["two"])), "{mended:#?}");
+    let longer = test.import("r.tsv", b"r1\tone\nr2\ttwo\nr3\tthree\nr4\tfour\n", &resume).ok();
+    assert_eq!((records(&longer), test.get("r4")), (1, json!(["four"])), "{longer:#?}");
+
+    // A last line without a line feed may become longer when the file grows.
+    std::fs::remove_file(&progress).unwrap();
+    assert_eq!(records(&test.import("g.tsv", b"g1\t1\ng2\t2", &resume).ok()), 2);
+    let grown = test.import("g.tsv", b"g1\t1\ng2\t25 red\tx\n", &resume).ok();
+    assert_eq!((records(&grown), test.get("g2")), (1, json!(["25 red\tx"])), "{grown:#?}");
+
+    let other = test.import("s.tsv", b"s1\tone\ns2\ttwo\ns3\tthree\ns4\tfour\ns5\tfive\n", &resume).ok();
+    assert!(records(&other) == 5 && other.err.contains("another file"), "{other:#?}");
+    let encoded = test.import("s.tsv", b"s1\tone\n", &["--base64", "--resume", &progress]);
+    assert!(encoded.err.contains("read in another way"), "{encoded:#?}");
+
+    // Earlier releases stored only a position.
+    test.place.write("progress", b"7\n");
+    let old = test.import("t.tsv", b"t1\tone\nt2\ttwo\n", &resume).ok();
+    assert!(records(&old) == 2 && old.err.contains("begins at the start"), "{old:#?}");
+    test.place.write("progress", b"my\tdata\n");
+    test.import("t.tsv", b"t1\tone\n", &resume).failed(1, "would be overwritten");
+    assert_eq!(std::fs::read(&progress).unwrap(), b"my\tdata\n");
+
+    let text = "key\tvalue\r\nu1\t1\r\nu2\t2\r\n";
+    let array = r#"[{"key":"u1","value":"1"},{"key":"u2","value":"2"}]"#;
+    for (name, content) in [
+        ("u.txt", utf16(&format!("\u{feff}{text}"), u16::to_le_bytes)),
+        ("u.tsv.gz", gzip(text.as_bytes())),
+        ("u.csv", text.replace('\t', ",").into()),
+        ("u.json", array.into()),
+    ] {
+        std::fs::remove_file(&progress).unwrap();
+        assert_eq!(records(&test.import(name, &content, &resume).ok()), 2, "{name}");
+        let again = test.import(name, &content, &resume).ok();
+        assert_eq!(records(&again), 0, "{name}: {again:#?}");
+    }
+
+    std::fs::remove_file(&progress).unwrap();
+    test.import("v.json", br#"[{"key":"v1"},{"key":"v2","value":"2"}]"#, &resume).failed(1, "missing field");
+    let mended =
+        test.import("v.json", br#"[{"key":"v1","value":"1"},{"key":"v2","value":"2"}]"#, &resume).ok();
+    assert_eq!((records(&mended), test.get("v1")), (2, json!(["1"])), "{mended:#?}");
+
+    // Progress of an import into another cluster is not used.
+    let elsewhere = ImportTest::new();
+    let there = elsewhere.import("u.json", array.as_bytes(), &resume).ok();
+    assert!(records(&there) == 2 && there.err.contains("another cluster"), "{there:#?}");
+}
+
+#[test]
+fn import_ends_when_the_cluster_accepts_nothing() {
+    let test = ImportTest::new();
+    let lines: String = (0..10_000).map(|n| format!("k{n}\tv\n")).collect();
+    let mut child = test
+        .place
+        .command(&["import", "-", "--json", "--patience", "8s", "--connect", &test.address])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut input = child.stdin.take().unwrap();
+    input.write_all(b"first\t1\n").unwrap();
+    eventually("the first record is there", || test.get("first") == json!(["1"]));
+    signal(test.node.child.id().into(), "-STOP");
+    // A write error means that the import ended before it read everything.
+    let _ = input.write_all(lines.as_bytes());
+    drop(input);
+    let ended = child.wait_with_output().unwrap();
+    signal(test.node.child.id().into(), "-CONT");
+    let errors = String::from_utf8(ended.stderr).unwrap();
+    assert_eq!(ended.status.code(), Some(1), "{errors}");
+    assert!(errors.contains("others wait for the cluster: "), "{errors}");
+    assert!(errors.contains("the cluster has taken no record for"), "{errors}");
+    let summary: Value = serde_json::from_slice(&ended.stdout).unwrap();
+    assert_eq!(summary["written"], 1, "{summary}");
+    assert!(summary["failed"].as_u64().unwrap() > 0 && !summary["stopped_at_line"].is_null(), "{summary}");
+}
+
+#[test]
+fn interrupted_import_prints_its_summary() {
+    let test = ImportTest::new();
+    let mut child = test
+        .place
+        .command(&["import", "-", "--json", "--connect", &test.address])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
+    let mut input = child.stdin.take().unwrap();
+    input.write_all(b"first\t1\nhalf\t12").unwrap();
+    eventually("the first record is there", || test.get("first") == json!(["1"]));
+    signal(child.id().into(), "-INT");
+    let ended = child.wait_with_output().unwrap();
+    assert_eq!(ended.status.signal(), Some(2));
+    let summary: Value = serde_json::from_slice(&ended.stdout).unwrap();
+    assert_eq!((&summary["written"], &summary["stopped_at_line"]), (&json!(1), &json!(2)), "{summary}");
+    assert_eq!(test.get("half"), json!([]), "half a line is no record");
+    drop(input);
+}
+
+#[test]
+fn new_keys_go_in_bulk_and_no_key_gets_a_sibling() {
+    let test = ImportTest::new();
+    let run = |arguments: &[&str]| test.place.run(&[arguments, &["--connect", &test.address]].concat()).ok();
+    for (key, value) in [("k1", "old"), ("k2", "v"), ("k3", "deleted")] {
+        run(&["put", key, value]);
+    }
+    run(&["delete", "k3"]);
+    let lines = String::from_iter((0..3_000).map(|number| format!("k{number}\tv\n"))) + "k0\tlast\n";
+    // An idle node admits two batches of 1,024 records at a time.
+    let summary = test.import("many.tsv", lines.as_bytes(), &["--in-flight", "4096"]).ok().json();
+    assert_eq!((&summary["written"], &summary["unchanged"]), (&json!(3_000), &json!(1)), "{summary}");
+    let values = ["k0", "k1", "k2", "k3", "k2999"].map(|key| test.get(key));
+    assert_eq!(values, ["last", "v", "v", "v", "v"].map(|value| json!([value])));
+    let status = run(&["status", "--json"]).json_lines().remove(0);
+    assert!(status["counts"]["reads"].as_u64().unwrap() < 2_000, "not every key was read: {status}");
+}

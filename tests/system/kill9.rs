@@ -1,0 +1,139 @@
+//! Kills real nodes with SIGKILL, one at a time, while clients write. No acknowledged write may be lost, and every
+//! killed node must start and serve again.
+//!
+//! `STARLING_KILLS` is the number of kills (default 5); `STARLING_SEED` determines which nodes are killed, and when. A
+//! long run: `STARLING_KILLS=50 cargo test --release --test system kill9:: -- --nocapture`
+
+use std::time::{Duration, Instant};
+
+use crate::lab::{TestLab, poll};
+use crate::program::{runs, signal};
+use async_std::task::block_on;
+use starling::check::history::{Ending, History, Seen};
+use starling::check::invariants;
+use starling::client::{Client, Level};
+use starling::lab::soak::final_reads;
+use starling::lab::soak::history_recorder::HistoryRecorder;
+use starling::lab::soak::workload::{Connections, RunningWorkload, Workload};
+use starling::protocol::rng::Rng;
+
+fn environment_number(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().unwrap())
+}
+
+/// Finds a key that the node owns.
+fn key_owned_by(client: &Client, node: &str) -> String {
+    let mut keys = (0..).map(|number| format!("owned-{number}"));
+    let owned = |key: &String| {
+        let owners = client.owners(key);
+        owners.iter().any(|id| client.name_of(*id).is_some_and(|name| name.as_str() == node))
+    };
+    keys.find(owned).unwrap()
+}
+
+/// Restarts a node. Returns the times until it serves a majority read itself, and until it takes part in a write to
+/// all owners.
+fn restart(lab: &TestLab, client: &Client, node: &str) -> (Duration, Duration) {
+    let begun = Instant::now();
+    lab.command(&format!("restart {node}")).ok();
+    let own = lab.client_via(node);
+    let key = key_owned_by(client, node);
+    let short = Duration::from_millis(300);
+    poll("the node to serve", || block_on(own.get(&key).deadline(short).into_future()).ok());
+    let serving = begun.elapsed();
+    // Written with the context of a read, so that the values of many restarts do not accumulate as siblings.
+    poll("a write at all owners", || {
+        let seen = block_on(client.get(&key).deadline(short).into_future()).ok()?.into_context();
+        let put = client.put_with(&seen, "probe").w(Level::All).deadline(short);
+        block_on(put.into_future()).ok()
+    });
+    let full = begun.elapsed();
+    block_on(own.close());
+    (serving, full)
+}
+
+#[test]
+fn no_acknowledged_write_is_lost_when_nodes_are_killed() {
+    let (kills, seed) = (environment_number("STARLING_KILLS", 5), environment_number("STARLING_SEED", 1));
+    println!("{kills} kills, seed {seed}");
+    let mut rng = Rng::from_number(seed);
+    let lab = TestLab::start(5);
+    let client = lab.client();
+    let recorder = HistoryRecorder::begin(3);
+    let demand = Workload { think_max: Duration::ZERO, ..Workload::default() };
+    let load = RunningWorkload::start(&Connections::of(&client), &recorder, demand, rng.fork());
+    let acknowledged = || recorder.counts().committed;
+
+    let mut recovery_times = Vec::new();
+    for kill in 0..kills {
+        let node = format!("n{}", rng.between(1, 5));
+        let pid = lab.pid_of(&node).expect("a node that runs");
+        let before = acknowledged();
+        lab.command(&format!("kill {node}")).ok();
+        assert!(!runs(pid));
+        // Waits for writes to the remaining nodes; without them the next kill would test little.
+        let more = rng.between(20, 200);
+        poll("writes without the node", || (acknowledged() >= before + more).then_some(()));
+        if kill % 4 == 3 {
+            kill_during_start(&lab, &node, &mut rng);
+        }
+        recovery_times.push(restart(&lab, &client, &node));
+        let before = acknowledged();
+        let more = rng.between(20, 200);
+        poll("writes with the node", || (acknowledged() >= before + more).then_some(()));
+    }
+    load.stop();
+
+    block_on(final_reads::read_all(&recorder, &client, final_reads::FINAL_READ_DEADLINE));
+    let (history, _) = recorder.close();
+    let ended = |wanted: fn(&Ending) -> bool| history.operations.iter().filter(|o| wanted(&o.ending)).count();
+    println!(
+        "{kills} kills, {} operations: {} writes acknowledged, {} of unknown outcome, {} not applied; {} keys read from \
+         all owners at the end",
+        history.operations.len(),
+        ended(|ending| matches!(ending, Ending::Committed(_))),
+        ended(|ending| *ending == Ending::Unknown),
+        ended(|ending| *ending == Ending::NotApplied),
+        history.final_reads.len(),
+    );
+    let (mut serving, mut full): (Vec<_>, Vec<_>) = recovery_times.into_iter().unzip();
+    for (what, recovery_times) in [("serves", &mut serving), ("is in writes at all owners", &mut full)] {
+        recovery_times.sort();
+        let (median, max) = (recovery_times.get(recovery_times.len() / 2), recovery_times.last());
+        println!("a restarted node {what} again after {median:?} (median), {max:?} (max)");
+    }
+    let violations = invariants::check(&history);
+    let messages: Vec<String> = violations.iter().map(ToString::to_string).collect();
+    assert!(messages.is_empty(), "seed {seed}: {}", messages.join("\n"));
+    assert!(ended(|ending| matches!(ending, Ending::Committed(_))) > 40 * kills as usize);
+    assert_checker_detects_a_lost_value(history);
+}
+
+/// Asserts that the checker would notice a loss: the same history without one of the final values must violate the
+/// invariants. Otherwise an incomplete history would pass unnoticed.
+fn assert_checker_detects_a_lost_value(mut history: History) {
+    let last = history.final_reads.values().map(|remains| remains.read);
+    let answers = |read: &usize| matches!(&history.operations[*read].ending, Ending::Answered(seen) if !seen.values.is_empty());
+    let read = last.clone().find(answers).unwrap();
+    assert!(last.count() > 100, "most keys were read at the end");
+    history.operations[read].ending = Ending::Answered(Seen::default());
+    assert!(!invariants::no_lost_write::check(&history).is_empty());
+    assert!(!invariants::regular_reads::check(&history).is_empty());
+}
+
+/// Kills a node while it recovers after a restart.
+fn kill_during_start(lab: &TestLab, node: &str, rng: &mut Rng) {
+    let delay = Duration::from_millis(rng.between(1, 150));
+    std::thread::scope(|scope| {
+        let restarted = scope.spawn(|| lab.command(&format!("restart {node}")));
+        let pid = poll("the process of the node", || lab.pid_of(node));
+        let begun = Instant::now();
+        poll("the moment to kill", || (begun.elapsed() >= delay).then_some(()));
+        signal(pid, "-KILL");
+        // The restart may have succeeded before the kill.
+        restarted.join().unwrap();
+        poll("the end of the node", || (!runs(pid)).then_some(()));
+    });
+    // Lets the lab notice that the process has ended.
+    lab.command("status").ok();
+}

@@ -1,0 +1,363 @@
+//! Tests of the lab with real processes: its commands, and that no process outlives it.
+
+use std::process::Stdio;
+
+use serde_json::Value;
+
+use crate::program::{Place, Ran, eventually, runs, signal};
+
+/// A detached lab that is stopped when the test ends, even if it fails.
+struct Detached<'a> {
+    place: &'a Place,
+    dir: String,
+}
+
+impl<'a> Detached<'a> {
+    fn start(place: &'a Place, nodes: &str) -> Detached<'a> {
+        let dir = place.text("lab");
+        place.run(&["lab", "--dir", &dir, "--nodes", nodes, "--detach"]).ok();
+        Detached { place, dir }
+    }
+
+    fn command(&self, line: &str) -> Ran {
+        self.place.run(&["lab", "--dir", &self.dir, "--json", line])
+    }
+
+    fn status(&self) -> Vec<Value> {
+        self.command("status").ok().json_lines()
+    }
+
+    fn pids(&self) -> Vec<u64> {
+        self.status().iter().filter_map(|node| node["pid"].as_u64()).collect()
+    }
+
+    fn supervisor(&self) -> u64 {
+        std::fs::read_to_string(self.place.path("lab/lab.lock")).unwrap().trim().parse().unwrap()
+    }
+
+    fn get(&self, key: &str, more: &[&str]) -> Ran {
+        let mut arguments = vec!["get", key, "--json", "--lab", &self.dir];
+        arguments.extend_from_slice(more);
+        self.place.run(&arguments)
+    }
+}
+
+impl Drop for Detached<'_> {
+    fn drop(&mut self) {
+        let _ = self.command("stop");
+    }
+}
+
+#[test]
+fn lab_runs_commands_from_standard_input_and_ends_with_it() {
+    let place = Place::new();
+    let dir = place.text("lab");
+    let script = "# a comment\nput k 'v 1'\nget k\nstatus\nring k\nmembers n2\nhelp\nstop\n";
+    let ran = place.run_with(&["lab", "--dir", &dir, "--nodes", "3"], script).ok();
+    assert!(ran.out.contains("k: committed at ") && ran.out.contains(r#"k: "v 1""#), "{ran:#?}");
+    assert!(ran.out.contains("k: slot ") && ran.err.contains("3 nodes are running"), "{ran:#?}");
+    let failing = "kill n9\nget k\n";
+    let ran = place.run_with(&["lab", "--dir", &dir, "--json"], failing).failed(1, "there is no node \"n9\"");
+    let lines = ran.json_lines();
+    assert_eq!((&lines[0]["command"], &lines[0]["done"]), (&"kill".into(), &false.into()));
+    assert_eq!(lines[1]["values"], serde_json::json!(["v 1"]), "the same cluster came back: {lines:?}");
+    place.run(&["get", "k", "--lab", &dir]).failed(1, "no node could be reached");
+    place.run(&["lab", "--dir", &dir, "status"]).failed(1, "no lab is running in");
+    place.run(&["lab", "--dir", &dir, "--nodes", "4"]).failed(1, "has 3 nodes");
+}
+
+#[test]
+fn partition_serves_keys_with_a_majority_and_heals_to_siblings() {
+    let place = Place::new();
+    let lab = Detached::start(&place, "3");
+    place.run(&["put", "k", "old", "--w", "all", "--lab", &lab.dir]).ok();
+    let context = lab.get("k", &[]).ok().json()["context"].as_str().unwrap().to_owned();
+    lab.command("partition n1 | n2,n3").ok();
+    let refused = lab.get("k", &["--via", "n1", "--deadline", "2s"]);
+    assert_eq!(refused.code, Some(1), "{refused:#?}");
+    assert_eq!(refused.json()["outcome"], "unavailable");
+    let one = lab.get("k", &["--via", "n1", "--r", "one"]).ok().json();
+    assert_eq!((&one["values"], &one["replies"]), (&serde_json::json!(["old"]), &serde_json::json!(["n1"])));
+    let put = |value: &str, via: &str, w: &str| {
+        place
+            .run(&[
+                "put",
+                "k",
+                value,
+                "--context",
+                &context,
+                "--via",
+                via,
+                "--w",
+                w,
+                "--json",
+                "--lab",
+                &lab.dir,
+            ])
+            .ok()
+            .json()
+    };
+    assert_eq!(put("left", "n1", "one")["acks"], serde_json::json!(["n1"]));
+    assert_eq!(put("right", "n2", "majority")["acks"], serde_json::json!(["n2", "n3"]));
+    lab.command("heal").ok();
+    lab.command("wait").ok();
+    let mut both = lab.get("k", &["--r", "all"]).ok().json();
+    let values = both["values"].as_array_mut().unwrap();
+    values.sort_by_key(|value| value.as_str().unwrap().to_owned());
+    assert_eq!(*values, ["left", "right"]);
+    let context = both["context"].as_str().unwrap();
+    place.run(&["put", "k", "merged", "--context", context, "--w", "all", "--lab", &lab.dir]).ok();
+    assert_eq!(lab.get("k", &["--r", "all"]).ok().json()["values"], serde_json::json!(["merged"]));
+}
+
+#[test]
+fn faults_survive_restarts_and_pauses() {
+    let place = Place::new();
+    let lab = Detached::start(&place, "3");
+    place.run(&["put", "k", "v", "--w", "all", "--lab", &lab.dir]).ok();
+    place.run(&["lab", "--dir", &lab.dir, "--nodes", "3", "--detach"]).failed(1, "a lab is running in");
+
+    lab.command("kill n2").ok();
+    let killed = &lab.status()[1];
+    assert_eq!((&killed["process"], &killed["pid"]), (&"down".into(), &Value::Null));
+    assert_eq!(lab.get("k", &[]).ok().json()["values"], serde_json::json!(["v"]));
+
+    lab.command("cut n1 > n2").ok();
+    lab.command("delay 5ms n2 > n3").ok();
+    lab.command("restart n2").ok();
+    let status = lab.status();
+    assert_eq!(status[0]["faults"], serde_json::json!(["cut > n2"]));
+    assert_eq!(status[1]["faults"], serde_json::json!(["delay 5±0 ms > n3"]));
+    assert_eq!(status[1]["process"], "running");
+
+    lab.command("pause n3").ok();
+    assert_eq!(lab.status()[2]["process"], "paused");
+    let healed = lab.command("heal").ok().json();
+    assert!(healed["said"].to_string().contains("n3: paused, will be told when it is resumed"), "{healed}");
+    lab.command("resume n3").ok();
+    lab.command("wait").ok();
+    assert_eq!(lab.get("k", &["--r", "all"]).ok().json()["values"], serde_json::json!(["v"]));
+
+    let pids = lab.pids();
+    let supervisor = lab.supervisor();
+    lab.command("stop").ok();
+    assert!(pids.iter().all(|pid| !runs(*pid)), "stop returns when all is over");
+    eventually("the supervisor ends", || !runs(supervisor));
+    place.run(&["lab", "--dir", &lab.dir, "--detach"]).ok();
+    assert_eq!(lab.get("k", &["--r", "all"]).ok().json()["values"], serde_json::json!(["v"]));
+    assert_eq!(lab.status().len(), 3);
+}
+
+#[test]
+fn file_of_a_put_is_looked_for_where_the_command_runs() {
+    let place = Place::new();
+    let lab = Detached::start(&place, "1");
+    place.write("value", b"from a file");
+    for command in [&["put k --file value"][..], &["put", "k", "--file", "value", "w=one"]] {
+        let mut put = place.command(&[&["lab", "--dir", &lab.dir], command].concat());
+        assert!(put.current_dir(place.path("")).status().unwrap().success(), "{command:?}");
+    }
+    assert_eq!(lab.get("k", &[]).ok().json()["values"], serde_json::json!(["from a file"]));
+}
+
+#[test]
+fn killed_lab_leaves_no_process_not_even_paused_ones() {
+    let place = Place::new();
+    let lab = Detached::start(&place, "3");
+    lab.command("pause n2").ok();
+    let pids = lab.pids();
+    assert_eq!(pids.len(), 3);
+    signal(lab.supervisor(), "-KILL");
+    eventually("all nodes are gone", || pids.iter().all(|pid| !runs(*pid)));
+    // The directory can be used again.
+    eventually("the lab starts again", || place.run(&["lab", "--dir", &lab.dir, "--detach"]).code == Some(0));
+    assert_eq!(lab.pids().len(), 3);
+}
+
+#[test]
+fn command_to_a_suspended_lab_times_out() {
+    let place = Place::new();
+    let lab = Detached::start(&place, "1");
+    let supervisor = lab.supervisor();
+    signal(supervisor, "-STOP");
+    let ran = lab.command("status");
+    signal(supervisor, "-CONT");
+    assert_eq!(ran.code, Some(1), "{}", ran.err);
+    assert!(ran.err.contains(&format!("kill -CONT {supervisor}")), "{}", ran.err);
+    assert_eq!(lab.status().len(), 1);
+}
+
+#[test]
+fn signal_stops_a_lab_in_good_order() {
+    let place = Place::new();
+    let dir = place.text("lab");
+    let mut child = place
+        .command(&["lab", "--dir", &dir, "--nodes", "3"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
+    eventually("the lab runs", || place.run(&["lab", "--dir", &dir, "status"]).code == Some(0));
+    let status = place.run(&["lab", "--dir", &dir, "--json", "status"]).ok().json_lines();
+    let pids: Vec<u64> = status.iter().filter_map(|node| node["pid"].as_u64()).collect();
+    assert_eq!(pids.len(), 3);
+    signal(u64::from(child.id()), "-TERM");
+    assert!(child.wait().unwrap().success());
+    assert!(pids.iter().all(|pid| !runs(*pid)));
+    let log = std::fs::read_to_string(place.path("lab/n1/log")).unwrap();
+    assert!(log.trim_end().ends_with("stopped"), "{log}");
+}
+
+#[test]
+fn taken_port_is_replaced() {
+    let place = Place::new();
+    let dir = place.text("lab");
+    place.run_with(&["lab", "--dir", &dir, "--nodes", "3"], "put k v w=all\n").ok();
+    let record: Value = serde_json::from_slice(&std::fs::read(place.path("lab/lab.json")).unwrap()).unwrap();
+    let address = record["nodes"][1]["address"].as_str().unwrap();
+    let _thief = std::net::UdpSocket::bind(address).unwrap();
+    let ran = place.run_with(&["lab", "--dir", &dir, "--json"], "status\nget k r=all\n").ok();
+    let lines = ran.json_lines();
+    assert_ne!(lines[1]["address"], address);
+    assert_eq!(lines[3]["values"], serde_json::json!(["v"]));
+}
+
+#[test]
+fn lab_restarts_nodes_after_its_program_was_replaced() {
+    let place = Place::new();
+    let (program, dir) = (place.path("starling"), place.text("lab"));
+    // A file that this process has open for writing is inherited by the children of other tests, and cannot be run meanwhile.
+    let copied = std::process::Command::new("cp").arg(env!("CARGO_BIN_EXE_starling")).arg(&program).status();
+    assert!(copied.unwrap().success());
+    let started = std::process::Command::new(&program)
+        .args(["lab", "--dir", &dir, "--nodes", "2", "--replicas", "2", "--detach"])
+        .env("STARLING_CONFIG_DIR", place.path("config"))
+        .output()
+        .unwrap();
+    assert!(started.status.success(), "{started:?}");
+    let lab = Detached { place: &place, dir };
+    lab.command("put k v w=all").ok();
+    let restarted = lab.command("restart n1").ok().json();
+    assert_eq!(restarted["said"].as_array().unwrap().len(), 1, "{restarted}");
+    // Replaces the file of the program, as a build does.
+    let built = place.write("built", b"#!/bin/sh\nexit 1\n");
+    std::fs::rename(built, &program).unwrap();
+    lab.command("kill n2").ok();
+    let restarted = lab.command("restart n1,n2").ok().json();
+    assert!(restarted["said"][2].as_str().unwrap().contains("starling has changed since"), "{restarted}");
+    lab.command("wait").ok();
+    assert_eq!(lab.get("k", &["--r", "all"]).ok().json()["values"], serde_json::json!(["v"]));
+}
+
+#[test]
+fn prompt_accepts_any_case_and_spacing() {
+    let place = Place::new();
+    let dir = place.text("lab");
+    let script = "lab> DELAY 0.5s N1 > n2\nwait 1m\nHeal\nput color #ff0000 via=N1\nget color\nPut color red context=last\n\
+                  get color\nexit\n";
+    let ran = place.run_with(&["lab", "--dir", &dir, "--nodes", "2", "--replicas", "2"], script).ok();
+    assert!(ran.out.contains("color: #ff0000  (") && ran.out.contains("color: red  ("), "{ran:#?}");
+    let ran = place.run_with(&["lab", "--dir", &dir], "stauts\n").failed(1, "did you mean status?");
+    assert!(!ran.err.contains("without a unit"), "{ran:#?}");
+    let script = "#it's a comment\nheal #let's go on\nring #note\nput color #123456 # isn't it\nget color\n";
+    let ran = place.run_with(&["lab", "--dir", &dir], script).ok();
+    assert!(ran.out.contains("all faults are removed") && ran.out.contains("#123456"), "{ran:#?}");
+}
+
+#[test]
+fn fails_if_output_cannot_be_written() {
+    let place = Place::new();
+    let dir = place.text("lab");
+    for (script, arguments) in [("help\nput k v\n", &["--nodes", "1"][..]), ("stop\n", &["--json"])] {
+        let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
+        let script = std::fs::File::open(place.write("script", script.as_bytes())).unwrap();
+        let mut lab = place.command(&[&["lab", "--dir", &dir], arguments].concat());
+        let ran = lab.stdin(script).stdout(full).output().unwrap();
+        assert_eq!(ran.status.code(), Some(1), "{ran:?}");
+        assert!(
+            String::from_utf8_lossy(&ran.stderr).contains("standard output cannot be written"),
+            "{ran:?}"
+        );
+    }
+    let mut unreadable = place.command(&["lab", "--dir", &dir]);
+    let ran = unreadable.stdin(std::fs::File::open(place.path("lab")).unwrap()).output().unwrap();
+    assert_eq!(ran.status.code(), Some(1), "{ran:?}");
+    assert!(String::from_utf8_lossy(&ran.stderr).contains("standard input cannot be read"), "{ran:?}");
+}
+
+#[test]
+fn heal_waits_until_nodes_are_connected() {
+    let place = Place::new();
+    let lab = Detached::start(&place, "3");
+    lab.command("partition n1 | n2 | n3").ok();
+    eventually("the cut is noticed", || {
+        let members = lab.command("members n1").ok().json_lines();
+        members.iter().filter(|member| member["reachable"] == false).count() == 2
+    });
+    eventually("every node notices the cut", || {
+        let beliefs = lab.command("members matrix").ok().json_lines();
+        let sees_nobody = |row: &serde_json::Value| {
+            let members = row["members"].as_object().unwrap().values();
+            members.filter(|member| member["reachable"] == false).count() == 2
+        };
+        beliefs.len() == 3 && beliefs.iter().all(sees_nobody)
+    });
+    lab.command("heal").ok();
+    lab.command("put k v w=all").ok();
+}
+
+#[test]
+fn members_of_a_lab_are_replaced_leave_and_come_back() {
+    let place = Place::new();
+    let lab = Detached::start(&place, "3");
+    place.run(&["put", "k", "v", "--w", "all", "--lab", &lab.dir]).ok();
+    lab.command("leave n4").failed(1, "there is no node");
+    lab.command("remove n2").failed(1, "n2 runs: `leave n2`");
+    lab.command("replace n2").ok();
+    lab.command("wait").ok();
+    let processes = || {
+        let status = lab.status();
+        let process = |node: &Value| format!("{}: {}", node["node"], node["process"]).replace('"', "");
+        status.iter().map(process).collect::<Vec<_>>()
+    };
+    assert_eq!(processes(), ["n1: running", "n2: left", "n3: running", "n4: running"]);
+    lab.command("restart n2").failed(1, "`add n2` starts a new node of this name");
+    assert_eq!(lab.get("k", &["--r", "all", "--via", "n4"]).ok().json()["values"], serde_json::json!(["v"]));
+
+    // The next start of the lab knows who is there.
+    lab.command("stop").ok();
+    place.run(&["lab", "--dir", &lab.dir, "--detach"]).ok();
+    eventually("n2 has ended again", || processes()[1] == "n2: left");
+    lab.command("add n2").ok();
+    lab.command("wait").ok();
+    assert_eq!(processes()[1], "n2: running");
+    let owned = lab.status()[1]["slots_owned"].as_u64().unwrap();
+    assert!(owned > 0, "n2 owns {owned} slots");
+}
+
+#[test]
+fn lab_starts_although_another_process_takes_a_port() {
+    // On a busy machine the node may be faster than the test.
+    assert!((0..5).any(|_| takes_a_port_of_a_starting_lab()));
+}
+
+/// Takes the port of a node between its choice and its start. Returns false if the node has it already.
+fn takes_a_port_of_a_starting_lab() -> bool {
+    let place = Place::new();
+    let dir = place.text("lab");
+    let mut starting = place.command(&["lab", "--dir", &dir, "--nodes", "3", "--detach"]).spawn().unwrap();
+    let lab = Detached { place: &place, dir };
+    let record = place.path("lab/lab.json");
+    eventually("the lab has chosen its ports", || record.exists());
+    let address = || {
+        let record: Value = serde_json::from_slice(&std::fs::read(&record).unwrap()).unwrap();
+        record["nodes"][2]["address"].as_str().unwrap().to_owned()
+    };
+    let taken = address();
+    let socket = std::net::UdpSocket::bind(&taken);
+    assert!(starting.wait().unwrap().success());
+    assert!(lab.status().iter().all(|node| node["serving"] == true));
+    assert_eq!(address() != taken, socket.is_ok());
+    socket.is_ok()
+}

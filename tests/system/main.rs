@@ -1,0 +1,45 @@
+//! Tests of the whole program: real processes, QUIC, sled and browsers, and the simulator's campaign.
+//!
+//! They share one executable, because cargo runs one at a time: tests with real nodes mostly wait, and the campaign uses
+//! the cores meanwhile. `cargo test --test system repair::` runs one module.
+#![cfg(feature = "cli")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::disallowed_methods,
+    reason = "tests may panic, and wait with real deadlines"
+)]
+
+#[path = "../support/browser.rs"]
+mod browser;
+#[path = "../support/cluster.rs"]
+mod cluster;
+#[path = "../support/lab.rs"]
+#[allow(dead_code, reason = "the long tests use the rest")]
+mod lab;
+#[path = "../support/program.rs"]
+mod program;
+#[path = "../support/terminal.rs"]
+mod terminal;
+
+mod addresses;
+mod bad_input;
+mod campaign;
+mod cli;
+mod import;
+mod keys;
+mod kill9;
+mod lab_commands;
+mod operations;
+mod output;
+mod process_life;
+mod prompt;
+mod repair;
+mod ring_changes;
+mod scenarios;
+mod soak;
+mod tutorial;
+mod web;
+
+/// The allocator of the program, which makes the simulator faster.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -1,0 +1,158 @@
+//! Backups and restores, with writes and kills in the middle.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::time::{Duration, SystemTime};
+
+use starling::client::{Bytes, Client, Condition, Reading};
+
+use super::cluster::Cluster;
+use super::{Process, Writer, wait};
+use crate::lab::TestLab;
+use crate::program::{PATIENCE, Place, eventually, signal};
+
+/// Every key with its values and their expiry.
+fn contents(client: &Client) -> BTreeMap<Bytes, (Vec<Bytes>, Option<SystemTime>)> {
+    let keys = wait(client.list("").limit(usize::MAX).deadline(PATIENCE)).unwrap().keys;
+    let entry = |reading: Reading| {
+        let mut values = reading.values().to_vec();
+        values.sort();
+        (reading.key().clone(), (values, reading.expires()))
+    };
+    wait(client.batch(keys.iter().map(|key| client.get(key).deadline(PATIENCE))))
+        .into_iter()
+        .map(Result::unwrap)
+        .map(entry)
+        .collect()
+}
+
+#[test]
+fn every_record_reaches_a_cluster_of_another_size_despite_writes_and_kills() {
+    let (source, target, place) = (TestLab::start(3), TestLab::start(2), Place::new());
+    let (client, dir) = (source.client(), &place.text("backups"));
+    let plain = (0..4_000).map(|number| client.put_blind(format!("k{number}"), format!("v{number}")));
+    let special = [
+        client.put_blind("k1", "concurrent"),
+        client.put_blind([0xff, 0], vec![0xfe; 1 << 20]),
+        client.put_blind("empty", ""),
+        client.put_blind("session", "s").ttl(Duration::from_secs(3_600)),
+        client.increment("visits", 7),
+    ];
+    assert!(
+        wait(client.batch(plain.chain(special).map(|put| put.deadline(PATIENCE)))).iter().all(Result::is_ok)
+    );
+    wait(client.put_if("leader", Condition::Absent, "n1").deadline(PATIENCE)).unwrap();
+    let writing = client.clone();
+    let writer = Writer::start(move |number| {
+        drop(wait(writing.put_blind(format!("w{number}"), "w").deadline(PATIENCE)).unwrap())
+    });
+    let start =
+        |verb, lab: &TestLab| Process(place.command(&[verb, dir, "--lab"]).arg(lab.dir()).spawn().unwrap());
+
+    // Without a majority the first backup waits, and is killed; the second one goes on when two nodes run.
+    let written_before = writer.goes_on();
+    let signal_to = |node, name| signal(source.pid_of(node).unwrap(), name);
+    signal_to("n2", "-STOP");
+    signal_to("n3", "-STOP");
+    let partial = place.path("backups/000001-full.jsonl.gz.partial");
+    let killed = start("backup", &source);
+    eventually("the backup has begun", || partial.exists());
+    drop(killed);
+    target.run(&["restore", dir]).failed(1, "no complete backup");
+    let mut second = start("backup", &source);
+    signal_to("n2", "-CONT");
+    signal_to("n3", "-CONT");
+    eventually("the backup is under way", || !partial.metadata().is_ok_and(|about| about.len() == 0));
+    source.command("kill n1").ok();
+    assert!(second.0.wait().unwrap().success());
+    writer.stop();
+
+    let (restored, killed) = (target.client(), start("restore", &target));
+    eventually("the restore has begun", || {
+        wait(restored.get("k1")).is_ok_and(|reading| !reading.is_absent())
+    });
+    drop(killed);
+    target.run(&["restore", dir, "--prune"]).failed(1, "--other-cluster");
+    target.run(&["restore", dir, "--overwrite"]).ok();
+    let (mut expected, found) = (contents(&client), contents(&restored));
+    let is_later = |key: &[u8]| {
+        key.strip_prefix(b"w")
+            .is_some_and(|number| str::from_utf8(number).unwrap().parse::<u64>().unwrap() > written_before)
+    };
+    expected.retain(|key, _| !is_later(key) || found.contains_key(key));
+    assert!(found == expected && found.len() > 4_010);
+    wait(restored.increment("visits", 1)).unwrap();
+    assert_eq!(wait(restored.get("visits")).unwrap().values(), ["8"]);
+    assert!(wait(restored.put_if("leader", Condition::Value("n1".into()), "n2")).unwrap().is_done());
+    target.run(&["backup", dir]).failed(1, "another cluster");
+    target.run(&["restore", dir, "--overwrite"]).ok();
+    assert!(contents(&restored) == expected);
+}
+
+#[test]
+fn restore_goes_back_to_any_backup_only_as_far_as_told_and_refuses_damage() {
+    let cluster = Cluster::start(1, "");
+    let client = cluster.client();
+    let set = |key, value: Option<&'static str>| drop(wait(client.update(key, |_| value)).unwrap());
+    for key in ["changed", "deleted", "same"] {
+        set(key, Some("1"));
+    }
+    cluster.run("backup @b").ok();
+    let first = contents(&client);
+    for (key, value) in [("changed", Some("2")), ("deleted", None), ("new", Some("2"))] {
+        set(key, value);
+    }
+    assert!(cluster.run("backup @b").ok().out.contains("3 keys; incremental, 3 changed"));
+    assert_eq!(cluster.run("backup @b --json").ok().json()["records"], 0);
+    let third = contents(&client);
+
+    let planned = cluster.run("restore @b --number 1 --overwrite --prune --dry-run").ok().out;
+    assert!(planned.contains("1 equal, 1 added, 1 overwritten, 1 deleted"), "{planned}");
+    cluster.run("backup @part --prefix s").ok();
+    cluster.run("restore @part --prune").ok();
+    assert_eq!(contents(&client), third);
+    cluster.run("restore @b --number 1").failed(1, "changed: has other values");
+    assert_eq!(contents(&client), first.clone().into_iter().chain(third.clone()).collect());
+    for (number, expected) in [(3, &third), (1, &first)] {
+        cluster.run(&format!("restore @b --number {number} --overwrite --prune")).ok();
+        assert_eq!(contents(&client), *expected);
+    }
+
+    assert_eq!(cluster.local("backup @b --check").lines().count(), 3);
+    let second = cluster.place.path("b/000002-incremental.jsonl.gz");
+    fs::write(&second, fs::read(&second).unwrap().split_last().unwrap().1).unwrap();
+    for line in ["restore @b --overwrite", "backup @b --check", "backup @b"] {
+        cluster.run(line).failed(1, "000002-incremental.jsonl.gz is damaged");
+    }
+    fs::remove_file(second).unwrap();
+    cluster.run("restore @b --overwrite").failed(1, "backup 2, which is missing");
+    assert_eq!(contents(&client), first);
+    cluster.run("backup @b --full").ok();
+}
+
+#[test]
+fn concurrent_values_keep_their_expiries_and_do_not_undo_a_merge() {
+    let cluster = Cluster::start(1, "");
+    for line in ["put k brief --ttl 1h", "put k lasting", "put z v", "backup @b", "delete k", "restore @b"] {
+        cluster.run(line).ok();
+    }
+    assert_eq!(cluster.run("backup @b --json").json()["records"], 0);
+    let file = fs::File::open(cluster.place.path("b/000001-full.jsonl.gz")).unwrap();
+    assert!(std::io::read_to_string(flate2::read::GzDecoder::new(file)).unwrap().contains(",null]}"));
+
+    wait(cluster.client().update("k", |_| "brief")).unwrap();
+    cluster.run("restore @b").failed(1, "k: has other values");
+    for line in ["put k x --if-value brief", "delete z"] {
+        cluster.run(line).ok();
+    }
+    assert!(
+        cluster.run("restore @b --overwrite").failed(1, "on conditions").out.contains("1 added, 1 refused")
+    );
+}
+
+#[test]
+fn backup_of_format_1_is_restored() {
+    let cluster = Cluster::start(1, "");
+    cluster.run("restore tests/golden/backup-format-1").ok();
+    assert_eq!(cluster.run("get fruit").ok().out, "apple\npear\n");
+}

@@ -1,0 +1,153 @@
+//! The routes, over HTTP/1.1.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+
+use serde_json::json;
+
+use super::cluster::{Cluster, Http};
+use crate::program::eventually;
+
+#[test]
+fn keys_are_written_read_listed_and_deleted() {
+    let cluster = Cluster::start(1, "");
+    let http = cluster.http(0);
+    let absent = http.get("/v1/keys/a/b").is(404, "not_found");
+    for value in ["old", "apple"] {
+        http.send("PUT /v1/keys/a/b", &[], value).is(200, "committed");
+    }
+    assert_eq!(cluster.run("get a/b").ok().out, "apple\n");
+    http.send("PUT /v1/keys/a%2Fb", &[("Starling-Context", absent.header("starling-context"))], "pear");
+    let both = http.get("/v1/keys/a/b").is(300, r#"["apple","pear"]"#);
+    assert_eq!(http.get("/v1/keys/a/b?latest").body, "pear");
+    let context = [("Starling-Context", both.header("starling-context"))];
+    http.send("PUT /v1/keys/other", &context, "x").is(400, "context_of_another_key");
+    http.send("PUT /v1/keys/a/b?blind", &[], "plum");
+    http.send("PUT /v1/keys/a/b", &context, "both");
+    http.get("/v1/keys/a/b?json").is(200, r#"["plum","both"]"#);
+    http.send("DELETE /v1/keys/a/b", &[], "").is(200, "");
+    http.get("/v1/keys/a/b").is(404, "");
+
+    let largest = vec![0xff; 1 << 20];
+    for (key, value) in [("k%FF", &largest[..]), ("k+%20%26", b""), ("k%C3%BC", b"<script>")] {
+        http.send(&format!("PUT /v1/keys/{key}"), &[], value).is(200, "");
+        let read = http.get(&format!("/v1/keys/{key}")).is(200, "");
+        assert!(read.body == value && read.header("x-content-type-options") == "nosniff");
+    }
+    assert_eq!(http.send("HEAD /v1/keys/k%FF", &[], "").header("content-length"), "1048576");
+    let (mut keys, mut next) = (Vec::new(), json!("/v1/keys?prefix=k&limit=1"));
+    while let Some(page) = next.as_str().map(|next| http.get(next).json()) {
+        keys.extend(page["keys"].as_array().unwrap().clone());
+        next = page["next"].clone();
+    }
+    assert_eq!(json!(keys), json!(["k+ &", "kü", {"base64": "a/8="}]));
+
+    for path in ["n", "n?by=10", "n?by=-3"] {
+        http.send(&format!("POST /v1/counters/{path}"), &[], "").is(200, "");
+    }
+    http.send("POST /v1/counters/n", &[], "5").is(400, "?by=NUMBER");
+    assert_eq!(http.get("/v1/keys/n").body, "8");
+    http.send("PUT /v1/keys/brief?ttl=300ms", &[], "x").is(200, "");
+    eventually("the value expires", || http.get("/v1/keys/brief").status == 404);
+}
+
+#[test]
+fn of_rival_conditional_writes_one_is_done() {
+    let cluster = Cluster::start(3, "");
+    let put = |node, header, value| cluster.http(node).send("PUT /v1/keys/k?deadline=60s", &[header], value);
+    put(0, ("If-Match", "*"), "a").is(412, "condition_failed");
+    let first = put(0, ("If-None-Match", "*"), "a").is(200, "");
+    put(1, ("If-None-Match", "*"), "b").is(412, r#""values":["a"]"#);
+    let tag = ("If-Match", first.header("etag"));
+    let mut statuses = std::thread::scope(|scope| {
+        [0, 1, 2]
+            .map(|node| scope.spawn(move || put(node, tag, "c").status))
+            .map(|rival| rival.join().unwrap())
+    });
+    statuses.sort_unstable();
+    assert_eq!(statuses, [200, 412, 412]);
+    put(0, ("Starling-Context", first.header("starling-context")), "d").is(409, r#"["c"]"#);
+    put(0, ("If-Match", "*"), "e").is(200, "");
+    let http = cluster.http(2);
+    http.send("DELETE /v1/keys/k", &[tag], "").is(412, "");
+    http.send("DELETE /v1/keys/k", &[("If-Match", http.get("/v1/keys/k").header("etag"))], "").is(200, "");
+    http.get("/v1/keys/k").is(404, "");
+}
+
+#[test]
+fn bad_requests_say_why_and_change_nothing() {
+    let cluster = Cluster::start(1, "");
+    let http = cluster.http(0);
+    for (line, headers, status, why) in [
+        ("PUT /v1/keys/k?tll=1s", &[][..], 400, "it takes ttl"),
+        ("PUT /v1/keys/k?ttl=10", &[], 400, "ttl: "),
+        ("PUT /v1/keys/k?w=some", &[], 400, "one, majority, all"),
+        ("PUT /v1/keys/k?deadline=1h", &[], 400, "60s"),
+        ("PUT /v1/keys/k?blind", &[("If-Match", "*")], 400, "only one of"),
+        ("PUT /v1/keys/k", &[("If-Match", "W/\"1\"")], 400, "one ETag"),
+        ("PUT /v1/keys/k", &[("Starling-Context", "AAAA")], 400, "context_damaged"),
+        ("PUT /v1/keys/k", &[("Content-Encoding", "gzip")], 400, "stored as it is"),
+        ("PUT /v1/keys/k", &[("Origin", "https://other.example")], 403, "http.origins"),
+        (&format!("PUT /v1/keys/{}", "k".repeat(4_097)), &[], 400, "bad_key"),
+        ("POST /v1/keys/k", &[], 405, "GET, PUT, DELETE"),
+        ("GET /v1/keys/", &[], 400, "the key is empty"),
+        ("PUT /k", &[], 404, "/v1/keys/KEY"),
+        ("GET /v1/watch?after=x", &[], 400, "cursor is damaged"),
+    ] {
+        http.send(line, headers, "value").is(status, why);
+    }
+    http.send("PUT /v1/keys/k", &[], vec![0; 5 << 20]).is(413, "1048576 bytes");
+    for (rest, status) in [
+        ("Transfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\nbroken\r\n".to_owned(), "400"),
+        (
+            format!("Transfer-Encoding: chunked\r\n\r\n100001\r\n{}\r\n0\r\n\r\n", "x".repeat(0x10_0001)),
+            "413",
+        ),
+        (format!("Long: {}", "x".repeat(50_000)), "431"),
+    ] {
+        let mut stream = TcpStream::connect(cluster.address(0, "http")).unwrap();
+        let request = format!("PUT /v1/keys/k HTTP/1.1\r\nAuthorization: Bearer {}\r\n{rest}", cluster.token);
+        let _ = stream.write_all(request.as_bytes());
+        let line = BufReader::new(stream).lines().next().unwrap().unwrap();
+        assert!(line.contains(status), "{line}");
+    }
+    http.get("/v1/keys").is(200, r#""keys":[]"#);
+
+    cluster.write("n1.toml", "http.connections_max = 1");
+    let _idle = TcpStream::connect(cluster.address(0, "http")).unwrap();
+    eventually("further connections are refused", || http.get("/v1/keys").status == 503);
+    http.get("/health").is(200, "");
+}
+
+#[test]
+fn every_documented_route_checks_its_role_and_a_withdrawn_token_ends_its_watch() {
+    let cluster = Cluster::start(1, "http.public_metrics = false");
+    let with =
+        |token: Option<&str>| Http { token: token.map(|token| token.trim().to_owned()), ..cluster.http(0) };
+    let reader = with(Some(&cluster.local("token add viewer --role Reader --file @tokens")));
+    eventually("the token is known", || reader.get("/v1/status").status == 200);
+    for (path, methods) in with(None).get("/v1/openapi.json").json()["paths"].as_object().unwrap() {
+        for (method, operation) in methods.as_object().unwrap() {
+            let line = format!("{} {}", method.to_uppercase(), path.replace("{key}", "k"));
+            let statuses = [with(None), with(Some("wrong")), reader.clone(), cluster.http(0)].map(|http| {
+                let status = http.open(&line, &[], b"").status();
+                assert!(operation["responses"].get(status.as_str()).is_some(), "{line}: {status}");
+                // The key may be absent.
+                if status == 404 { 200 } else { status.as_u16() }
+            });
+            let expected = match operation["security"][0]["token"][0].as_str() {
+                None => [200; 4],
+                Some("reader") => [401, 401, 200, 200],
+                Some(_) => [401, 401, 403, 200],
+            };
+            assert_eq!(statuses, expected, "{line}");
+        }
+    }
+    let mut events = reader.open("GET /v1/watch", &[], b"").into_body().into_reader();
+    cluster.local("token remove viewer --file @tokens");
+    eventually("the token is withdrawn", || reader.get("/v1/status").status == 401);
+    cluster.run("put secret x").ok();
+    let mut text = String::new();
+    events.read_to_string(&mut text).unwrap();
+    assert!(text.contains("checkpoint") && !text.contains("secret"), "{text}");
+}

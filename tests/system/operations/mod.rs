@@ -1,0 +1,71 @@
+//! What other languages and operators use, with real nodes: HTTP, watches, monitoring, backups, changes without a restart.
+#![allow(clippy::disallowed_types, reason = "these tests do not depend on the order of a map")]
+
+mod backup;
+mod cluster;
+mod foreign_clients;
+mod http;
+mod monitoring;
+mod reload;
+mod watch;
+
+use std::process::Child;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::JoinHandle;
+
+use crate::program::eventually;
+
+/// Waits for a request of the client library.
+fn wait<F: IntoFuture>(request: F) -> F::Output {
+    futures_lite::future::block_on(request.into_future())
+}
+
+/// A process that is killed when dropped.
+struct Process(Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Calls a function with 1, 2, 3 and so on in the background, some 50 times a second.
+struct Writer {
+    done: Arc<AtomicU64>,
+    stops: Arc<AtomicBool>,
+    thread: JoinHandle<()>,
+}
+
+impl Writer {
+    fn start(mut write: impl FnMut(u64) + Send + 'static) -> Writer {
+        let (done, stops) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
+        let shared = (Arc::clone(&done), Arc::clone(&stops));
+        let thread = std::thread::spawn(move || {
+            for number in (1..).take_while(|_| !shared.1.load(Ordering::SeqCst)) {
+                write(number);
+                shared.0.store(number, Ordering::SeqCst);
+                std::thread::park_timeout(std::time::Duration::from_millis(20));
+            }
+        });
+        Writer { done, stops, thread }
+    }
+
+    /// Waits for some more writes, and returns the number of the last.
+    fn goes_on(&self) -> u64 {
+        let wanted = self.done.load(Ordering::SeqCst) + 10;
+        eventually("the writer goes on", || {
+            assert!(!self.thread.is_finished(), "a write has failed");
+            self.done.load(Ordering::SeqCst) >= wanted
+        });
+        wanted
+    }
+
+    /// Returns the number of the last write.
+    fn stop(self) -> u64 {
+        self.stops.store(true, Ordering::SeqCst);
+        self.thread.join().unwrap();
+        self.done.load(Ordering::SeqCst)
+    }
+}

@@ -1,0 +1,93 @@
+//! Settings, certificates and secrets change while the nodes run.
+
+use std::time::Duration;
+
+use super::cluster::Cluster;
+use super::{Writer, wait};
+use crate::program::{PATIENCE, eventually, signal};
+
+/// Waits until the lines of `status` about settings are as many as these parts, and have them.
+#[track_caller]
+fn status_says(cluster: &Cluster, parts: &[&str]) {
+    eventually(&format!("status says {parts:?}"), || {
+        let out = cluster.run("status").out;
+        out.matches("serving").count() == cluster.nodes.len()
+            && out.matches("\nsettings: ").count() == parts.len()
+            && parts.iter().all(|part| out.contains(part))
+    });
+}
+
+#[test]
+fn valid_files_take_effect_and_others_change_nothing() {
+    let cluster = Cluster::start(2, "");
+    let put = || cluster.run("put k 12345 --via n1 --deadline 2s");
+    cluster.write("n1.toml", "limits.value_bytes_max = 4\ndisk.cache_bytes = 99999999");
+    let in_force =
+        ["limits.value_bytes_max is 1048576 on n2; 4 on n1", "n1 needs a restart for disk.cache_bytes"];
+    status_says(&cluster, &in_force);
+    put().failed(1, "5 bytes");
+
+    // A certificate is renewed although the configuration is broken.
+    cluster.write("n1.toml", "limits.value_byts_max = 9");
+    cluster.issue_for(8, "old", "n1");
+    signal(cluster.nodes[0].child.id().into(), "-HUP");
+    status_says(&cluster, &[in_force[0], in_force[1], "value_byts_max"]);
+    eventually("the end is announced", || {
+        cluster.run("status").out.contains("certificates: days left: 7 on n1")
+    });
+    put().failed(1, "5 bytes");
+
+    cluster.write("n1.toml", "disk.free_space_floor_bytes = 999999999999999999\nlog.level = 'error'");
+    eventually("the floor is in force", || cluster.run("status").out.contains("refuses writes"));
+    cluster.write("n1.toml", "");
+    std::fs::copy(cluster.place.path("n2.pem"), cluster.place.path("n1.pem")).unwrap();
+    status_says(&cluster, &["does not belong to the certificate"]);
+    eventually("the node takes writes", || put().code == Some(0));
+    assert!(!cluster.nodes[0].log().contains("999999999999999999\""), "only errors were logged then");
+}
+
+/// The steps of docs/certificates.md.
+#[test]
+fn authority_and_secret_are_replaced_without_a_failed_write() {
+    let cluster = Cluster::start(3, "");
+    let (client, forgotten) = (cluster.client(), cluster.client());
+    let old_context = wait(forgotten.put_blind("old", "v")).unwrap().context;
+    let (nodes, native) = ([0, 1, 2].map(|node| cluster.http(node)), client.clone());
+    let writer = Writer::start(move |number| {
+        // One node seals the context, and another one opens it.
+        let [from, to] = [number, number + 1].map(|node| &nodes[node as usize % 3]);
+        let read = from.get("/v1/keys/k?deadline=60s");
+        let context = [("Starling-Context", read.header("starling-context"))];
+        to.send("PUT /v1/keys/k?deadline=60s", &context, number.to_string()).is(200, "");
+        wait(native.increment("n", 1).deadline(PATIENCE)).unwrap();
+    });
+    cluster.local("cert authority --dir @new");
+    let secret = cluster.local("cert secret");
+    type Change<'a> = &'a dyn Fn(&str);
+    let rounds: [(Change<'_>, &str, String); 3] = [
+        (&|name| cluster.trust(&["old", "new"], name), "ca is", format!("founding\n{secret}")),
+        (&|name| cluster.issue("new", name), "cert.issuer is", format!("{secret}founding")),
+        (&|name| cluster.trust(&["new"], name), "ca is", secret.clone()),
+    ];
+    for (change, differing, secrets) in rounds {
+        for name in ["n1", "n2", "n3", "ops"] {
+            change(name);
+            cluster.write(&format!("{name}.secrets"), &secrets);
+            match name {
+                "n1" | "n2" => status_says(&cluster, &[differing, "secrets is"]),
+                _ => status_says(&cluster, &[]),
+            }
+            client.use_credentials(&cluster.credentials()).unwrap();
+            writer.goes_on();
+        }
+    }
+    let last = writer.stop().to_string();
+    for key in ["k", "n"] {
+        assert_eq!(wait(client.get(key)).unwrap().values(), [last.as_str()]);
+    }
+    assert!(
+        wait(client.put_with(&old_context, "w")).unwrap_err().to_string().contains("secret was replaced")
+    );
+    assert!(wait(forgotten.get("old").deadline(Duration::from_secs(1))).is_err());
+    assert!(cluster.nodes.iter().all(|node| !node.log().contains(secret.trim())));
+}

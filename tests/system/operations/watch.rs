@@ -1,0 +1,145 @@
+//! Watches through failures, restarts and ring changes.
+
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+
+use async_std::future::timeout;
+use serde_json::{Value, json};
+use starling::client::{Changes, Condition, Cursor, WatchEvent};
+
+use super::cluster::Cluster;
+use super::{Process, Writer, wait};
+use crate::lab::{TestLab, poll};
+use crate::program::{PATIENCE, Place, eventually};
+
+/// The changes as `key=value`, and resets, up to the checkpoint behind `last`.
+fn read_until(changes: &mut Changes, last: Option<&str>) -> (Vec<String>, Cursor) {
+    let mut seen = Vec::new();
+    let cursor = wait(timeout(PATIENCE, async {
+        loop {
+            match changes.next_event().await {
+                Ok(WatchEvent::Changed(reading)) => {
+                    seen.push(format!(
+                        "{}={}",
+                        reading.key().escape_ascii(),
+                        reading.values().join(&b'+').escape_ascii()
+                    ));
+                }
+                Ok(WatchEvent::Reset) => seen.push("reset".to_owned()),
+                Ok(WatchEvent::Checkpoint(cursor))
+                    if last.is_none_or(|last| seen.iter().any(|one| one == last)) =>
+                {
+                    return cursor;
+                }
+                Ok(WatchEvent::Checkpoint(_)) | Err(_) => {}
+            }
+        }
+    }));
+    let cursor = cursor.unwrap_or_else(|_| panic!("{last:?} is not among {seen:?}"));
+    (seen, cursor)
+}
+
+#[test]
+fn every_version_is_reported_through_a_kill_a_rolling_restart_and_ring_changes() {
+    let (lab, place) = (TestLab::start(3), Place::new());
+    let client = lab.client();
+    let (_, start) = read_until(&mut poll("a watch", || wait(client.watch("k")).ok()), None);
+    let command = || {
+        let out = File::options().create(true).append(true).open(place.path("out")).unwrap();
+        let words = ["watch", "k", "--cursor-file", &place.text("cursor"), "--deadline", "60s", "--lab"];
+        Process(place.command(&words).arg(lab.dir()).stdout(out).spawn().unwrap())
+    };
+    let mut watching = command();
+    eventually("the command watches", || place.path("cursor").exists());
+    let writing = client.clone();
+    let writer = Writer::start(move |number| {
+        let seen = wait(writing.get(format!("k{}", number % 7)).deadline(PATIENCE)).unwrap();
+        wait(writing.put_with(seen.context(), number.to_string()).deadline(PATIENCE)).unwrap();
+    });
+    for step in [
+        "kill n2",
+        "restart n2",
+        "wait",
+        "rolling-restart",
+        "rolling-restart",
+        "add",
+        "wait 2m",
+        "leave n1",
+        "wait 2m",
+    ] {
+        lab.command(step).ok();
+        writer.goes_on();
+        if step == "kill n2" {
+            lab.command("rolling-restart").failed(1, "n2 does not run");
+        } else if step == "add" {
+            drop(watching);
+            writer.goes_on();
+            watching = command();
+        }
+    }
+    let last = writer.stop();
+    wait(client.put_blind("k-end", "x").deadline(PATIENCE)).unwrap();
+    let printed = poll("the command has all", || {
+        fs::read_to_string(place.path("out")).ok().filter(|out| out.contains("k-end"))
+    });
+    let mut printed: Vec<String> = printed.lines().map(|line| line.replace(": ", "=")).collect();
+    // The command that was killed may have printed more than its cursor says.
+    let mut known = std::collections::BTreeSet::new();
+    printed.retain(|line| known.insert(line.clone()));
+    let (resumed, _) = read_until(
+        &mut poll("a watch", || wait(client.watch("k").after(start.clone())).ok()),
+        Some("k-end=x"),
+    );
+    for (key, seen) in (0..7).flat_map(|key| [(key, &printed), (key, &resumed)]) {
+        let mut seen: Vec<u64> = seen
+            .iter()
+            .filter_map(|line| line.strip_prefix(&format!("k{key}=")))
+            .map(|value| value.parse().unwrap())
+            .collect();
+        // Two attempts of one write are two changes.
+        seen.dedup();
+        assert_eq!(seen, Vec::from_iter((1..=last).filter(|number| number % 7 == key)));
+    }
+}
+
+#[test]
+fn all_kinds_of_writes_are_reported_and_forgotten_ones_cause_a_reset() {
+    let cluster = Cluster::start(1, "disk.history_bytes = 50000");
+    let client = cluster.client();
+    wait(client.put_blind("k1", "a")).unwrap();
+    let mut changes = wait(client.watch("k").with_existing()).unwrap();
+    let (seen, cursor) = read_until(&mut changes, None);
+    assert_eq!(seen, ["reset", "k1=a"]);
+    for write in [
+        client.put_blind("k1", "b"),
+        client.delete("k1"),
+        client.increment("k2", 1),
+        client.increment("k2", 2),
+    ] {
+        wait(write).unwrap();
+    }
+    for (condition, value) in
+        [(Condition::Absent, "x"), (Condition::Absent, "no"), (Condition::Value("x".into()), "y")]
+    {
+        wait(client.put_if("k3", condition, value)).unwrap();
+    }
+    let mut seen = read_until(&mut changes, Some("k3=y")).0;
+    seen.sort_by_key(|change| change[..2].to_owned());
+    assert_eq!(seen, ["k1=a+b", "k1=", "k2=1", "k2=3", "k3=x", "k3=y"]);
+
+    let events =
+        cluster.http(0).open("GET /v1/watch?prefix=k1", &[("Last-Event-ID", &cursor.to_string())], b"");
+    let lines = BufReader::new(events.into_body().into_reader()).lines();
+    let events =
+        lines.filter_map(|line| serde_json::from_str::<Value>(line.unwrap().strip_prefix("data: ")?).ok());
+    assert_eq!(
+        Value::from_iter(events.take(2).map(|event| event["values"].clone())),
+        json!([["a", "b"], []])
+    );
+
+    wait(client.put_blind("other", vec![0; 60_000])).unwrap();
+    assert_eq!(
+        read_until(&mut wait(client.watch("k").after(cursor)).unwrap(), None).0,
+        ["reset", "k2=3", "k3=y"]
+    );
+}

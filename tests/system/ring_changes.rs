@@ -1,0 +1,202 @@
+//! Nodes join, leave, and are removed or replaced, while clients write.
+
+use crate::cluster::{Cluster, Writers, all_are_there, write_keys};
+use crate::program::{eventually, free_address};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use starling::client::Level;
+
+#[test]
+fn newcomers_take_over_their_share_and_no_request_fails_for_it() {
+    let mut cluster = Cluster::found();
+    let client = cluster.client();
+    let writers = Writers::start(&client);
+    cluster.add();
+    cluster.add();
+    cluster.await_owners();
+    let (written, failed) = writers.stop();
+    assert!(failed.is_empty(), "{failed:?}");
+    all_are_there(&client, &written);
+    let members = cluster.place.run(&["members", "--json", "--connect", &cluster.addresses[4]]);
+    assert_eq!(members.out.matches(r#""stage":"active""#).count(), 5, "{}", members.out);
+    eventually("`status` says that nothing changes any more", || {
+        !cluster.place.run(&["status", "--connect", &cluster.addresses[0]]).out.contains("ring:")
+    });
+    let refusal = cluster.refusal_of_an_outdated_node();
+    assert!(refusal.contains("upgrade it"), "{refusal}");
+}
+
+#[test]
+fn join_survives_kill_9_of_the_newcomer_and_of_a_founder() {
+    let mut cluster = Cluster::found();
+    let client = cluster.client();
+    let writers = Writers::start(&client);
+    cluster.add();
+    eventually("the change begins", || cluster.nodes[0].log().contains("the ring is changing"));
+    cluster.restart(3);
+    cluster.restart(1);
+    cluster.await_owners();
+    let (written, _) = writers.stop();
+    all_are_there(&client, &written);
+}
+
+#[test]
+fn member_that_joined_later_recovers_from_a_lost_disk_and_the_ring_goes_on_changing() {
+    let mut cluster = Cluster::found();
+    let client = cluster.client();
+    cluster.add();
+    cluster.await_owners();
+    let keys = write_keys(&client, 500, Level::Majority);
+    cluster.nodes[3].child.kill().unwrap();
+    cluster.nodes[3].child.wait().unwrap();
+    std::fs::remove_dir_all(cluster.place.path("n4")).unwrap();
+
+    let mut unmounted = cluster.start(3, &[]);
+    eventually("the node without its disk ends", || unmounted.child.try_wait().unwrap().is_some());
+    let log = unmounted.log();
+    assert!(log.contains("has a member n4 already") && log.contains("--recover"), "{log}");
+
+    cluster.nodes[3] = cluster.start(3, &["--recover"]);
+    eventually("the node has its slots back", || {
+        let statuses = cluster.statuses();
+        let recovered = statuses.iter().find(|status| status["node"] == "n4");
+        recovered.is_some_and(|status| {
+            status["slots_owned"].as_u64() > Some(0) && status["counts"]["slots_refilling"] == 0
+        })
+    });
+    cluster.add();
+    cluster.await_owners();
+    all_are_there(&client, &keys);
+}
+
+#[test]
+fn member_that_leaves_hands_over_its_data_and_ends() {
+    let mut cluster = Cluster::found();
+    let client = cluster.client();
+    cluster.add();
+    cluster.await_owners();
+    let alone = write_keys(&client, 200, Level::One);
+    let writers = Writers::start(&client);
+    let before = cluster.owners();
+    let shown = cluster.members(&["leave", "n2", "--dry-run"]);
+    assert!(shown.out.contains("records") && shown.out.contains("n2"), "{}", shown.out);
+    assert_eq!(cluster.owners(), before, "nothing has changed");
+    let left = cluster.members(&["leave", "N2"]).ok();
+    assert!(left.out.contains("the ring has 3 members"), "{}", left.out);
+    assert_eq!(cluster.owners(), ["n1", "n3", "n4"]);
+    let log = cluster.await_superseded(1);
+    assert!(log.contains("n2 has left the cluster, and the other members have all that it held"), "{log}");
+    let (written, failed) = writers.stop();
+    assert!(failed.is_empty(), "{failed:?}");
+    all_are_there(&client, &written);
+    all_are_there(&client, &alone);
+    cluster.nodes[1] = cluster.start(1, &[]);
+    cluster.await_superseded(1);
+    std::fs::remove_dir_all(cluster.place.path("n2")).unwrap();
+    cluster.nodes[1] = cluster.start(1, &[]);
+    eventually("a new n2 joins", || cluster.owners() == ["n1", "n2", "n3", "n4"]);
+}
+
+#[test]
+fn lost_member_is_removed_and_another_one_replaced() {
+    let mut cluster = Cluster::found();
+    let client = cluster.client();
+    let keys = write_keys(&client, 500, Level::Majority);
+    cluster.add();
+    cluster.await_owners();
+    cluster.members(&["remove", "n3"]).failed(1, "n3 runs: `starling members leave n3`");
+    cluster.nodes[2].child.kill().unwrap();
+    cluster.nodes[2].child.wait().unwrap();
+    eventually("the others notice", || cluster.members(&["leave", "n3", "--dry-run"]).code == Some(1));
+    cluster.members(&["remove", "n3"]).ok();
+    assert_eq!(cluster.owners(), ["n1", "n2", "n4"]);
+    cluster.nodes[2] = cluster.start(2, &[]);
+    let log = cluster.await_superseded(2);
+    assert!(log.contains("n3 has left the cluster") && log.contains("took it for lost"), "{log}");
+
+    cluster.addresses.push(free_address().to_string());
+    let node = cluster.start(4, &["--join", "manual"]);
+    cluster.nodes.push(node);
+    eventually("n5 is known", || cluster.members(&["replace", "n4=n5", "--dry-run"]).code == Some(0));
+    assert_eq!(cluster.owners(), ["n1", "n2", "n4"], "it waits for a command");
+    eventually("it says so", || cluster.nodes[4].log().contains("`starling members add` admits it"));
+
+    // While the new node is suspended, the change cannot go on.
+    let fifth = Pid::from_raw(cluster.nodes[4].child.id() as i32);
+    kill(fifth, Signal::SIGSTOP).unwrap();
+    let mut replacing = cluster.start_members(&["replace", "n4=n5"]);
+    eventually("the change is cancelled", || cluster.members(&["cancel"]).code == Some(0));
+    eventually("its command ends", || replacing.try_wait().unwrap().is_some());
+    assert_eq!(replacing.wait().unwrap().code(), Some(1));
+    kill(fifth, Signal::SIGCONT).unwrap();
+    assert_eq!(cluster.owners(), ["n1", "n2", "n4"]);
+    eventually("n5 is back", || cluster.members(&["replace", "n4=n5", "--dry-run"]).code == Some(0));
+    cluster.members(&["replace", "n4=n5"]).ok();
+    assert_eq!(cluster.owners(), ["n1", "n2", "n5"]);
+    cluster.await_superseded(3);
+    cluster.members(&["set", "n5", "weight=2", "zone=b"]).ok();
+    let listed = cluster.members(&["--json"]).json_lines();
+    let fifth = listed.iter().find(|member| member["node"] == "n5").unwrap();
+    assert!(fifth["weight"] == 2 && fifth["zone"] == "b", "{fifth}");
+    all_are_there(&client, &keys);
+}
+
+#[test]
+fn cluster_of_one_gets_a_second_member_by_command_and_loses_it_again() {
+    let mut cluster = Cluster::of(1);
+    let client = cluster.client();
+    let keys = write_keys(&client, 100, Level::Majority);
+    cluster.add();
+    eventually("the new node says what it waits for", || {
+        cluster.nodes[1].log().contains("two new nodes have to join together")
+    });
+    let added = cluster.members(&["add", "n2"]).ok();
+    assert!(added.err.contains("with two members both have to be up"), "{}", added.err);
+    assert_eq!(cluster.owners(), ["n1", "n2"]);
+    cluster.members(&["leave", "n1", "n2"]).failed(1, "at least one member");
+    cluster.nodes[1].child.kill().unwrap();
+    eventually("a dead member of two cannot be removed", || {
+        cluster
+            .members(&["remove", "n2"])
+            .err
+            .contains("2 members have to agree to a change, and 1 can be reached")
+    });
+    cluster.restart(1);
+    eventually("n2 is back", || cluster.members(&["leave", "n2", "--dry-run"]).code == Some(0));
+    cluster.members(&["leave", "n2"]).ok();
+    cluster.await_superseded(1);
+    all_are_there(&client, &keys);
+}
+
+#[test]
+fn last_member_goes_on_alone_when_all_others_are_given_up() {
+    let mut cluster = Cluster::found();
+    let keys = write_keys(&cluster.client(), 200, Level::All);
+    for lost in [1, 2] {
+        cluster.nodes[lost].child.kill().unwrap();
+        cluster.nodes[lost].child.wait().unwrap();
+    }
+    // No other member is left to confirm that its directory is not an old copy.
+    cluster.restart(0);
+    eventually("the command says what to do", || {
+        let refused = cluster.members(&["remove", "n2", "n3"]);
+        refused.code == Some(1) && refused.err.contains("`starling members remove n2 n3 --data-lost`")
+    });
+    let give_up = ["remove", "n2", "n3", "--data-lost"];
+    cluster
+        .members(&["remove", "n2", "--data-lost"])
+        .failed(1, "n3 cannot: start them first, or name them as well");
+    cluster.members(&give_up).failed(1, "--data-lost asks first: add --yes");
+    let shown = cluster.members(&[&give_up[..], &["--dry-run"]].concat()).ok();
+    assert!(shown.out.contains("100% of all keys may lose their last writes"), "{}", shown.out);
+    let done = cluster.members(&[&give_up[..], &["--yes"]].concat()).ok();
+    assert!(done.out.contains("the ring has 1 member "), "{}", done.out);
+    let client = cluster.client();
+    all_are_there(&client, &keys);
+    cluster.nodes[1] = cluster.start(1, &[]);
+    cluster.await_superseded(1);
+    cluster.add();
+    cluster.add();
+    eventually("the new nodes join", || cluster.owners() == ["n1", "n4", "n5"]);
+    all_are_there(&client, &keys);
+}

@@ -1,0 +1,174 @@
+//! A short soak: real nodes are killed, stopped, paused and partitioned under load, and the checkers find no
+//! violation.
+//!
+//! `STARLING_SEED` draws other faults. The long run: `cargo run --release -- soak --minutes 60 --dir DIR`
+
+use std::process::Stdio;
+
+use crate::program::{Place, eventually, signal};
+use starling::check::history::{Action, Basis, Ending, History, Seen};
+use starling::check::invariants::{self, Invariant};
+use starling::lab::soak::evidence::Evidence;
+use starling::protocol::wire::client::Level;
+
+fn count(history: &History, wanted: impl Fn(&Action, &Ending) -> bool) -> usize {
+    history.operations.iter().filter(|operation| wanted(&operation.action, &operation.ending)).count()
+}
+
+#[test]
+fn soak_finds_no_violation_and_would_find_a_loss() {
+    let place = Place::new();
+    let dir = place.text("soak");
+    let seed = std::env::var("STARLING_SEED").unwrap_or_else(|_| "3".to_owned());
+    let ran =
+        place.run(&["soak", "--seed", &seed, "--seconds", "20", "--nodes", "4", "--json", "--dir", &dir]);
+    println!("{}{}", ran.out, ran.err);
+    let ran = ran.ok();
+    let [run, result] = ran.json_lines().try_into().unwrap();
+    assert_eq!(run["seed"].to_string(), seed);
+    assert_eq!(result["ok"], true);
+    let faults = result["faults"].as_object().unwrap();
+    assert!(faults.len() >= 3, "a nemesis brings faults of several kinds: {faults:?}");
+    assert_eq!(result["judged"].as_array().unwrap().len(), invariants::CHECKERS.len());
+
+    // The saved history has the same result, for the library and for the program.
+    let history = Evidence::load(dir.as_ref()).unwrap().history;
+    assert_eq!(invariants::check(&history), []);
+    place.run(&["soak", "--judge", &dir]).ok();
+    assert_every_operation_was_tried(&history);
+    assert_checkers_detect_a_loss(&history);
+    assert_program_reports_a_violation(&place, &dir);
+}
+
+/// Checkers only see what clients tried.
+fn assert_every_operation_was_tried(history: &History) {
+    let committed = |ending: &Ending| matches!(ending, Ending::Committed(_));
+    assert!(count(history, |_, ending| committed(ending)) > 200);
+    assert!(count(history, |_, ending| matches!(ending, Ending::Unknown | Ending::Unavailable)) > 0);
+    for (operation_kind, tried) in [
+        (
+            "updates",
+            count(history, |a, e| {
+                committed(e)
+                    && matches!(a, Action::Write { deletes: false, basis: Basis::Shown(s), .. } if !s.is_empty())
+            }),
+        ),
+        (
+            "blind puts",
+            count(history, |a, e| {
+                committed(e)
+                    && matches!(a, Action::Write { deletes: false, basis: Basis::Shown(s), .. } if s.is_empty())
+            }),
+        ),
+        (
+            "deletes of what was seen",
+            count(history, |a, e| {
+                committed(e) && matches!(a, Action::Write { deletes: true, basis: Basis::Shown(_), .. })
+            }),
+        ),
+        (
+            "deletes without a look",
+            count(history, |a, e| {
+                committed(e) && matches!(a, Action::Write { basis: Basis::CurrentValues, .. })
+            }),
+        ),
+        (
+            "writes to one",
+            count(history, |a, e| committed(e) && matches!(a, Action::Write { w: Level::One, .. })),
+        ),
+        (
+            "writes to all",
+            count(history, |a, e| committed(e) && matches!(a, Action::Write { w: Level::All, .. })),
+        ),
+        (
+            "reads of one",
+            count(history, |a, e| {
+                matches!((a, e), (Action::Read { r: Level::One, .. }, Ending::Answered(_)))
+            }),
+        ),
+        (
+            "reads of a majority",
+            count(history, |a, e| {
+                matches!((a, e), (Action::Read { r: Level::Majority, .. }, Ending::Answered(_)))
+            }),
+        ),
+    ] {
+        assert!(tried > 0, "no {operation_kind}");
+    }
+}
+
+/// A value that is missing at the end has to be found, or the checkers were given a wrong history.
+fn assert_checkers_detect_a_loss(history: &History) {
+    let violated_on = |history: &History, key: &[u8]| -> Vec<Invariant> {
+        let violations = invariants::check(history).into_iter();
+        violations.filter(|v| v.key.as_ref().is_some_and(|k| k == key)).map(|v| v.invariant).collect()
+    };
+    let mut planted = 0;
+    for (key, final_reads) in history.final_reads.iter().take(20) {
+        let answered = &history.operations[final_reads.read].ending;
+        let is_committed = |o: &starling::check::history::Operation| {
+            o.key == *key && matches!(o.ending, Ending::Committed(_))
+        };
+        let has_value = matches!(answered, Ending::Answered(seen) if !seen.values.is_empty());
+        if !has_value || !history.operations.iter().any(is_committed) {
+            continue;
+        }
+        let mut lost = history.clone();
+        lost.operations[final_reads.read].ending = Ending::Answered(Seen::default());
+        let found = violated_on(&lost, key);
+        planted += usize::from(found.contains(&Invariant::NoLostWrite));
+    }
+    assert!(planted >= 10, "only {planted} of some 20 planted losses were found");
+}
+
+/// The program reports the violation with its timeline, and its exit code is 1.
+fn assert_program_reports_a_violation(place: &Place, dir: &str) {
+    let mut evidence = Evidence::load(dir.as_ref()).unwrap();
+    let history = &mut evidence.history;
+    // A key that was written once and loses its only value: nothing else explains that. A wiped disk would, if only one owner
+    // had acknowledged the write.
+    let binding = history.after_lost_disks().into_owned();
+    let is_committed = |key: &[u8]| {
+        binding.operations.iter().any(|o| o.key == key && matches!(o.ending, Ending::Committed(_)))
+    };
+    let mut fresh = history.final_reads.iter().filter(|(key, _)| key.starts_with(b"c") && is_committed(key));
+    let (key, read) = fresh.next().map(|(key, final_reads)| (key.clone(), final_reads.read)).unwrap();
+    history.operations[read].ending = Ending::Answered(Seen::default());
+    let lost = place.path("lost");
+    std::fs::create_dir(&lost).unwrap();
+    evidence.save(&lost).unwrap();
+    let ran = place.run(&["soak", "--judge", lost.to_str().unwrap()]);
+    assert_eq!(ran.code, Some(1), "{ran:?}");
+    let key = String::from_utf8(key.to_vec()).unwrap();
+    for told in [
+        format!("no acknowledged write is lost) is broken on key {key}"),
+        "put v".to_owned(),
+        "shown nothing".to_owned(),
+    ] {
+        assert!(ran.out.contains(&told), "{told:?} is not in {}", ran.out);
+    }
+}
+
+#[test]
+fn interrupted_soak_still_checks_and_cleans_up() {
+    let place = Place::new();
+    let said = std::fs::File::create(place.path("said")).unwrap();
+    std::fs::create_dir(place.path("tmp")).unwrap();
+    let mut soak = place
+        .command(&["soak", "--seed", "1", "--minutes", "10", "--nodes", "3", "--faults", "none"])
+        .env("TMPDIR", place.path("tmp"))
+        .stdin(Stdio::null())
+        .stdout(said)
+        .spawn()
+        .unwrap();
+    // Once the nodes write their logs the cluster is being founded; an earlier signal would end the program at
+    // once.
+    let lab = || std::fs::read_dir(place.path("tmp")).unwrap().flatten().next();
+    eventually("the nodes run", || lab().is_some_and(|lab| lab.path().join("n3/log").exists()));
+    signal(u64::from(soak.id()), "-INT");
+    assert!(soak.wait().unwrap().success());
+    let said = std::fs::read_to_string(place.path("said")).unwrap();
+    assert!(said.starts_with("starling soak --seed 1 --seconds 600 --nodes 3"), "{said}");
+    assert!(said.contains("nothing was violated"), "{said}");
+    assert!(lab().is_none(), "the temporary directory is gone");
+}

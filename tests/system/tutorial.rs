@@ -1,0 +1,312 @@
+//! Runs the commands of `docs/tutorial.md` on a real lab, and compares what they print with what the page shows.
+//!
+//! The commands run in one `sh`, as a reader would type them. Only `apt-cache` is replaced: by a script that prints a
+//! smaller package index. [`shape`] says which words may differ from run to run.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::io::{BufRead, BufReader, Write as _};
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::process::{Child, ChildStdin, Stdio};
+use std::sync::mpsc::{Receiver, channel};
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use crate::program::{PATIENCE, Place, Ran, eventually};
+
+/// How many packages the index has.
+const PACKAGES: usize = 1_000;
+
+/// How long a command that only reads is repeated until it prints what the page shows.
+const SETTLING: Duration = Duration::from_secs(60);
+
+/// Omitted lines.
+const OMITTED: &str = "[…]";
+
+/// The last line of what a command prints.
+const END: &str = "=== end of the command ===";
+
+/// A command of the page.
+struct Step {
+    /// Its line in the page.
+    line: usize,
+    command: String,
+    /// The lines that the page shows below it.
+    shown: Vec<String>,
+}
+
+/// The commands of all blocks that are marked `console`.
+fn steps(page: &str) -> Vec<Step> {
+    let mut steps: Vec<Step> = Vec::new();
+    let mut in_console = false;
+    for (line, text) in (1..).zip(page.lines()) {
+        if text.starts_with("```") {
+            in_console = text == "```console";
+        } else if let Some(command) = text.strip_prefix("$ ").filter(|_| in_console) {
+            steps.push(Step { line, command: command.to_owned(), shown: Vec::new() });
+        } else if in_console {
+            let step = steps.last_mut().unwrap_or_else(|| panic!("line {line} belongs to no command"));
+            if is_open(&step.command) {
+                step.command += &format!("\n{text}");
+            } else {
+                step.shown.push(text.to_owned());
+            }
+        }
+    }
+    steps
+}
+
+/// Whether a command goes on in the next line.
+fn is_open(command: &str) -> bool {
+    command.matches('\'').count() % 2 == 1 || command.ends_with('|') || command.ends_with('\\')
+}
+
+/// The words of a line that are the same in every run, sorted: nodes and concurrent values stand in the order of
+/// random ids. A word with two digits or a sign is a count, time, size, address or id, and becomes `#`, as do paths.
+/// Hints are left out: an answer names those that were stored before it was sent.
+fn shape(line: &str) -> Vec<String> {
+    let word = |word: &str| {
+        let word = word.trim_matches([';', ':', '(', ')']);
+        match word.split_once("context=") {
+            Some(("", _)) => "context=".to_owned(),
+            _ if word.starts_with(['+', '-', '/']) && word.len() > 1 => "#".to_owned(),
+            _ if word.matches(|c: char| c.is_ascii_digit()).count() > 1 => "#".to_owned(),
+            _ => word.to_owned(),
+        }
+    };
+    let (before, hinted) = line.split_once(", hinted at ").unwrap_or((line, ""));
+    let behind = hinted.find("  context=").map_or("", |at| &hinted[at..]);
+    let words = [before, behind].into_iter().flat_map(|part| part.split([' ', '\t', ','])).map(word);
+    let mut words: Vec<String> = words.filter(|word| !word.is_empty()).collect();
+    words.sort();
+    words
+}
+
+/// Whether each shown line was printed, and no other unless lines are omitted. Concurrent values stand in any order.
+fn is_as_shown(shown: &[String], printed: &[String]) -> bool {
+    let shapes = |lines: &[String]| -> Vec<Vec<String>> {
+        lines.iter().map(|line| shape(line)).filter(|words| !words.is_empty()).collect()
+    };
+    let mut left = shapes(printed);
+    let found = shapes(shown).iter().filter(|words| **words != [OMITTED]).all(|words| {
+        let at = left.iter().position(|printed| printed == words);
+        at.map(|at| left.remove(at)).is_some()
+    });
+    found && (left.is_empty() || shown.iter().any(|line| line == OMITTED))
+}
+
+/// Whether a command changes nothing, and so may be repeated until the cluster has settled.
+fn only_reads(command: &str) -> bool {
+    let reads = ["get ", "explain ", "members ", "status ", "lab --dir lab status"];
+    let arguments = command.strip_prefix("starling ");
+    arguments.is_some_and(|arguments| reads.iter().any(|verb| arguments.starts_with(verb)))
+}
+
+/// A shell in a directory of its own, with `starling` and a small package index.
+struct Shell {
+    place: Place,
+    child: Child,
+    input: ChildStdin,
+    output: Receiver<String>,
+}
+
+impl Shell {
+    fn new() -> Shell {
+        let place = Place::new();
+        std::fs::create_dir(place.path("bin")).unwrap();
+        symlink(env!("CARGO_BIN_EXE_starling"), place.path("bin/starling")).unwrap();
+        let index = place.write("index", (index().into_values().collect::<Vec<_>>().join("\n")).as_bytes());
+        let script = place.write("bin/apt-cache", format!("#!/bin/sh\ncat '{index}'\n").as_bytes());
+        std::fs::set_permissions(script, PermissionsExt::from_mode(0o755)).unwrap();
+        let path = format!("{}:{}", place.text("bin"), std::env::var("PATH").unwrap());
+        let mut child = std::process::Command::new("sh")
+            .current_dir(place.path(""))
+            .env("PATH", path)
+            .env("STARLING_CONFIG_DIR", place.path("config"))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut input = child.stdin.take().unwrap();
+        writeln!(input, "exec 2>&1").unwrap();
+        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        let (sender, output) = channel();
+        std::thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| sender.send(line)));
+        Shell { place, child, input, output }
+    }
+
+    /// The lines that a command prints on standard output and standard error.
+    fn run(&mut self, command: &str) -> Vec<String> {
+        writeln!(self.input, "{{ {command}\n}} < /dev/null\nprintf '\\n%s\\n' '{END}'").unwrap();
+        let deadline = Instant::now() + PATIENCE;
+        let mut printed = Vec::new();
+        loop {
+            let left = deadline.saturating_duration_since(Instant::now());
+            match self.output.recv_timeout(left) {
+                Ok(line) if line == END => return printed,
+                Ok(line) => printed.push(line),
+                Err(error) => panic!("{error} at `{command}`, which has printed {printed:#?}"),
+            }
+        }
+    }
+}
+
+impl Drop for Shell {
+    fn drop(&mut self) {
+        let _ = self.place.run(&["lab", "--dir", &self.place.text("lab"), "stop"]);
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+#[test]
+fn the_commands_of_the_tutorial_print_what_it_shows() {
+    let steps = steps(include_str!("../../docs/tutorial.md"));
+    assert!(steps.len() > 30, "only {} commands found: the test would prove nothing", steps.len());
+    let mut shell = Shell::new();
+    for Step { line, command, shown } in steps {
+        let deadline = Instant::now() + SETTLING;
+        loop {
+            let printed = shell.run(&command);
+            if is_as_shown(&shown, &printed) {
+                break;
+            }
+            assert!(
+                only_reads(&command) && Instant::now() < deadline,
+                "docs/tutorial.md, line {line}: $ {command}\nshown:\n{}\n\nprinted:\n{}",
+                shown.join("\n"),
+                printed.join("\n")
+            );
+        }
+    }
+}
+
+/// A detached lab of five nodes that is stopped when the test ends, however it ends.
+struct Lab {
+    place: Place,
+    dir: String,
+}
+
+impl Drop for Lab {
+    fn drop(&mut self) {
+        let _ = self.command("stop");
+    }
+}
+
+impl Lab {
+    fn start() -> Lab {
+        let place = Place::new();
+        let dir = place.text("lab");
+        place.run(&["lab", "--dir", &dir, "--detach"]).ok();
+        Lab { place, dir }
+    }
+
+    fn command(&self, line: &str) -> Ran {
+        self.place.run(&["lab", "--dir", &self.dir, "--json", line])
+    }
+
+    fn get(&self, key: &str, via: &str, r: &str) -> Value {
+        let arguments =
+            ["get", key, "--via", via, "--r", r, "--deadline", "1s", "--json", "--lab", &self.dir];
+        self.place.run(&arguments).json()
+    }
+
+    /// Keys at all nodes together: every record counts once for each owner that has it.
+    fn copies(&self) -> u64 {
+        self.command("status").ok().json_lines().iter().filter_map(|node| node["keys"].as_u64()).sum()
+    }
+
+    fn owners(&self, key: &str) -> Vec<String> {
+        let ring = self.command(&format!("ring {key}")).ok().json();
+        ring["owners"].as_array().unwrap().iter().map(|name| name.as_str().unwrap().to_owned()).collect()
+    }
+}
+
+/// Paragraphs like those of a package index by the name of their package: some 800 bytes each, with all characters that
+/// JSON has to escape.
+fn index() -> BTreeMap<String, String> {
+    let paragraph = |number: usize| {
+        let name = if number == 0 { "apt".to_owned() } else { format!("package-{number}") };
+        let mut text = format!(
+            "Package: {name}\nVersion: 1.{number}\nMaintainer: Zoë \"the packager\" <z@example.org>\n"
+        );
+        for part in 0..12 {
+            writeln!(text, "Depends: lib{part}-{number} (>= 0.{part}), \\\tβeta | γamma-{}", number * part)
+                .unwrap();
+        }
+        (name, text)
+    };
+    (0..PACKAGES).map(paragraph).collect()
+}
+
+/// Imports the index and kills n2 when the first half is read. Returns the summary.
+fn import_and_kill(lab: &Lab, index: &BTreeMap<String, String>) -> Value {
+    let lines: Vec<String> =
+        index.iter().map(|(key, value)| format!("{}\n", json!({"key": key, "value": value}))).collect();
+    let arguments = ["import", "-", "--format", "jsonl", "--json", "--lab", &lab.dir];
+    let mut child = lab
+        .place
+        .command(&arguments)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut input = child.stdin.take().unwrap();
+    let (before, after) = lines.split_at(lines.len() / 2);
+    before.iter().for_each(|line| input.write_all(line.as_bytes()).unwrap());
+    eventually("half of the records are written", || lab.copies() > PACKAGES as u64 / 2);
+    lab.command("kill n2").ok();
+    after.iter().for_each(|line| input.write_all(line.as_bytes()).unwrap());
+    drop(input);
+    let ended = child.wait_with_output().unwrap();
+    assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
+    serde_json::from_slice(&ended.stdout).unwrap()
+}
+
+/// What the page cannot show at every run: the kill falls into the import, and keys with none, one and two of their
+/// three owners on the small side of a partition are served where a majority of the owners is, and only there.
+#[test]
+fn an_import_survives_a_kill_and_each_key_is_served_on_the_side_of_its_majority() {
+    let lab = Lab::start();
+    let index = index();
+    let summary = import_and_kill(&lab, &index);
+    assert_eq!((&summary["written"], &summary["failed"]), (&json!(PACKAGES), &json!(0)), "{summary}");
+    lab.command("restart n2").ok();
+    lab.command("wait").ok();
+    // A read of one owner may ask n2.
+    eventually("n2 has caught up", || lab.copies() == 3 * PACKAGES as u64);
+
+    // By the number of owners among n1 and n2. All three cases occur among few keys.
+    let mut cases: BTreeMap<usize, &String> = BTreeMap::new();
+    let mut keys = index.keys();
+    while cases.len() < 3 {
+        let key = keys.next().expect("1,000 keys hold every case");
+        let on_small_side =
+            lab.owners(key).iter().filter(|owner| ["n1", "n2"].contains(&owner.as_str())).count();
+        cases.entry(on_small_side).or_insert(key);
+    }
+    lab.command("partition n1,n2 | n3,n4,n5").ok();
+    for (on_small_side, key) in cases {
+        let value = json!([index[key]]);
+        let (served, refused) = if on_small_side == 2 { ("n1", "n3") } else { ("n3", "n1") };
+        // Until the nodes have noticed the partition, the refusal is a deadline that passed.
+        eventually("the minority says why", || {
+            let answer = lab.get(key, refused, "majority");
+            assert_eq!(answer["outcome"], "unavailable", "{answer}");
+            answer["error"]["message"].as_str().unwrap().contains("of the key's 3 owners are needed")
+        });
+        // A busy machine may miss the short deadline, but no answer may be wrong.
+        let is_served = |via, r| {
+            let answer = lab.get(key, via, r);
+            assert!(answer["outcome"] == "unavailable" || answer["values"] == value, "{answer}");
+            answer["values"] == value
+        };
+        eventually("the majority serves", || is_served(served, "majority"));
+        match on_small_side {
+            0 => assert!(!is_served(refused, "one"), "no owner is there"),
+            _ => eventually("one owner serves", || is_served(refused, "one")),
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! The lab's web page, in a real browser and with real nodes.
+
+mod live;
+mod pictures;
+mod replays;
+mod server;
+
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Stdio};
+
+use crate::browser::Browser;
+use crate::program::{Place, Ran, eventually};
+
+/// A lab that serves its page, and is stopped when dropped.
+struct WebLab {
+    child: Child,
+    /// As its first lines name it.
+    address: String,
+    place: Place,
+}
+
+impl WebLab {
+    fn start(nodes: &str) -> WebLab {
+        let place = Place::new();
+        // The lab outlasts its standard input, and must not outlast a test that is killed.
+        let mut command = place.command_of("timeout".as_ref(), &["15m", env!("CARGO_BIN_EXE_starling")]);
+        command.args(["lab", "--web", "--nodes", nodes, "--dir", &place.text("lab")]);
+        let mut child = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(child.stderr.take().unwrap())
+            .lines()
+            .map_while(Result::ok)
+            .inspect(|line| println!("{line}"));
+        let address =
+            lines.find_map(|line| Some(line.strip_prefix("in a browser:")?.trim().to_owned())).unwrap();
+        std::thread::spawn(move || lines.count());
+        WebLab { child, address, place }
+    }
+
+    /// Starts a lab, and shows its page on a laptop.
+    fn in_browser(nodes: &str) -> Option<(WebLab, Browser)> {
+        let (browser, lab) = (Browser::start()?, WebLab::start(nodes));
+        pictures::use_screen(&browser, pictures::LAPTOP);
+        browser.open(&lab.address);
+        browser.sees("#agreement", "all agree");
+        Some((lab, browser))
+    }
+
+    /// Sends a command from a shell.
+    fn run(&self, line: &str) -> Ran {
+        self.place.run(&["lab", "--dir", &self.place.text("lab"), line])
+    }
+}
+
+impl Drop for WebLab {
+    fn drop(&mut self) {
+        self.run("stop");
+        let _ = self.child.wait();
+    }
+}
+
+/// Clicks these nodes and then the button of a command, and waits until it has succeeded.
+#[track_caller]
+fn click_command(browser: &Browser, nodes: &[&str], command: &str) {
+    nodes.iter().for_each(|node| browser.click(&format!("#nodes [data-id={node}]")));
+    browser.click(&format!("#actions [data-id='{command}']"));
+    sees_success(browser, command);
+}
+
+/// Waits until this is the last command in the log, and has succeeded.
+#[track_caller]
+fn sees_success(browser: &Browser, command: &str) {
+    browser.sees("#log > :last-child code", command);
+    eventually("the command ends", || browser.text("#log > :last-child pre") != "running…");
+    assert_eq!(browser.text("#log > :last-child .bad"), "", "{command}");
+}
