@@ -194,6 +194,14 @@ impl Credentials {
         Identity::of_certificate(leaf).ok()
     }
 
+    /// How long a peer's certificate stays trusted under these credentials' CAs; `None` if it is not trusted now.
+    #[must_use]
+    pub fn lifetime_of(&self, peer: &PeerCertificate) -> Option<Lifetime> {
+        self.identify(peer)?;
+        let (leaf, intermediates) = peer.0.split_first()?;
+        self.authorities.lifetime(leaf, intermediates, UnixTime::now()).ok()
+    }
+
     /// Fingerprints of the trusted authorities.
     #[must_use]
     pub fn authority_fingerprints(&self) -> BTreeSet<String> {

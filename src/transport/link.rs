@@ -26,6 +26,7 @@ use super::certificate::Credentials;
 use super::identity::Identity;
 use super::outbox::{Outbox, WriterStep};
 use super::tls::{Protocol, peer_certificate};
+use super::validity::Lifetime;
 use crate::protocol::wire::envelope::ProtocolVersion;
 use crate::protocol::wire::frame::{
     CLIENT_REQUEST_BYTES_MAX, FrameReader, FrameTooLong, PEER_FRAME_BYTES_MAX, RESPONSE_BYTES_MAX,
@@ -244,6 +245,12 @@ impl LinkSender {
     #[must_use]
     pub fn is_trusted_by(&self, credentials: &Credentials) -> bool {
         peer_certificate(&self.shared.connection).is_some_and(|peer| credentials.identify(&peer).is_some())
+    }
+
+    /// How long the other side's certificate stays trusted under these credentials; `None` if it is not trusted now.
+    #[must_use]
+    pub fn peer_lifetime(&self, credentials: &Credentials) -> Option<Lifetime> {
+        credentials.lifetime_of(&peer_certificate(&self.shared.connection)?)
     }
 
     /// Queues a frame. `encode` appends the payload to the buffer that it gets, and must not change what is already in
