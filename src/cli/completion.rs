@@ -125,7 +125,7 @@ mod tests {
         assert_eq!(complete("get "), (4, words(&[])), "keys are the user's");
         assert_eq!(complete("put n"), (4, words(&[])));
         assert_eq!(complete("put k v c"), (8, words(&["context="])));
-        assert_eq!(complete("put k v s"), (8, words(&["sloppy"])));
+        assert_eq!(complete("put k v s"), (8, words(&["sloppy", "strict"])));
         assert_eq!(complete("put k v context="), (16, words(&["last"])));
         assert_eq!(complete("put k v via="), (12, words(&["n1", "n2"])));
         assert_eq!(complete("get k r=m"), (8, words(&["majority"])));

@@ -4,10 +4,9 @@ use super::condition::ConditionArgs;
 use super::connection::ConnectionArgs;
 use super::failure::CommandResult;
 use super::oneshot;
-use super::operation::{Action, Options, parse_level};
+use super::operation::{Action, Options, QuorumArgs};
 use super::output::OutputOptions;
 use crate::protocol::causality::ContextToken;
-use crate::protocol::wire::client::Level;
 
 /// Delete a key
 #[derive(Debug, clap::Args)]
@@ -31,12 +30,8 @@ pub(crate) struct DeleteArgs {
     /// The context of the get that this answers
     #[arg(long, value_name = "CONTEXT", value_parser = oneshot::parse_context, allow_hyphen_values = true)]
     context: Option<ContextToken>,
-    /// How many owners must have it on disk: one, majority, all or a number
-    #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = parse_level)]
-    w: Level,
-    /// Let hints on other nodes count for owners that cannot be reached
-    #[arg(long)]
-    sloppy: bool,
+    #[command(flatten)]
+    quorum: QuorumArgs,
     #[command(flatten)]
     condition: ConditionArgs,
     #[command(flatten)]
@@ -49,8 +44,7 @@ impl DeleteArgs {
     /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         let condition = self.condition.condition(self.shown.base64)?;
-        let DeleteArgs { w, sloppy, context, .. } = self;
-        let options = Options { w, sloppy, context, condition, ..Options::default() };
+        let options = Options { context: self.context, condition, ..self.quorum.options() };
         oneshot::run(&self.connection, self.shown, &self.name, Action::Delete, options)
     }
 }

@@ -3,15 +3,17 @@
 use super::connection::ConnectionArgs;
 use super::failure::CommandResult;
 use super::oneshot;
-use super::operation::{Action, Options, parse_level, parse_number};
+use super::operation::{Action, QuorumArgs, parse_number};
 use super::output::OutputOptions;
-use crate::protocol::wire::client::Level;
 
 /// Add to a number
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Nothing that is added is lost, however many clients add at the same time, also on both sides of a partition, if an owner of \
 the key is there: once the nodes see each other again, a get shows the whole sum. A key without a value counts from 0.
+
+Increments use a sloppy quorum by default: hints on other nodes count towards --w, so reads and backups can miss a committed \
+increment until its hints are delivered. With --strict or --w all only replicas of the key count.
 
 An addition is never made twice. If the node that took it goes away before it answers, the command ends with `unknown`: the \
 number may have been added or not.
@@ -30,9 +32,8 @@ pub(crate) struct IncrementArgs {
     /// What to add; a negative number subtracts
     #[arg(default_value = "1", value_parser = parse_number, allow_negative_numbers = true)]
     number: i64,
-    /// How many owners must have it on disk, or other nodes for them: one, majority, all or a number
-    #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = parse_level)]
-    w: Level,
+    #[command(flatten)]
+    quorum: QuorumArgs,
     #[command(flatten)]
     shown: OutputOptions,
     #[command(flatten)]
@@ -42,7 +43,7 @@ pub(crate) struct IncrementArgs {
 impl IncrementArgs {
     /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
-        let options = Options { w: self.w, ..Options::default() };
+        let options = self.quorum.options();
         oneshot::run(&self.connection, self.shown, &self.name, Action::Increment(self.number), options)
     }
 }

@@ -1,12 +1,12 @@
 //! One operation on a key, as words or as a JSON object.
 //!
 //! ```text
-//! put KEY VALUE [context=C] [w=LEVEL] [sloppy] [ttl=10m] [via=NAME] [deadline=2s]
+//! put KEY VALUE [context=C] [w=LEVEL] [sloppy|strict] [ttl=10m] [via=NAME] [deadline=2s]
 //! put KEY --file FILE [context=C] ..
 //! put KEY VALUE if-absent|if-value=OLD|if-version=NUMBER ..
 //! get KEY [r=LEVEL] [atomic] [latest] [via=NAME] [deadline=2s]
-//! delete KEY [context=C] [w=LEVEL] [sloppy] [via=NAME] [deadline=2s]
-//! increment KEY [NUMBER] [w=LEVEL] [via=NAME] [deadline=2s]
+//! delete KEY [context=C] [w=LEVEL] [sloppy|strict] [via=NAME] [deadline=2s]
+//! increment KEY [NUMBER] [w=LEVEL] [sloppy|strict] [via=NAME] [deadline=2s]
 //! explain KEY [via=NAME] [deadline=2s]
 //! list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [limit=NUMBER] [values] [count] [via=NAME] [deadline=2s]
 //!
@@ -16,6 +16,8 @@
 //! Words are quoted as in a shell. `--w=one` and `--w one` mean the same as `w=one`. After `--` the next words are
 //! key and value, even if they look like options. `context=last` is the context that was shown last for the key.
 
+mod quorum;
+
 use std::path::Path;
 use std::time::Duration;
 
@@ -23,6 +25,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::Value;
 
+pub(crate) use self::quorum::QuorumArgs;
 use super::put;
 use super::text::{self, Text};
 use super::words::{self, did_you_mean};
@@ -70,8 +73,8 @@ pub(crate) struct Options {
     pub(crate) atomic: bool,
     /// Whether a get shows only the value with the newest timestamp.
     pub(crate) latest: bool,
-    /// Whether hints on other nodes count for owners that cannot be reached.
-    pub(crate) sloppy: bool,
+    /// Whether hints count towards `w`. `None` leaves the choice to the client library.
+    pub(crate) sloppy: Option<bool>,
     /// The context of the values that the write replaces.
     pub(crate) context: Option<ContextToken>,
     /// Whether `context=last` was given. [`ShownContexts`](super::session::ShownContexts) then sets `context`.
@@ -132,8 +135,19 @@ const VERBS: [(&str, usize, &[&str], &str); 6] = [
     (
         "put",
         2,
-        &["context", "w", "sloppy", "ttl", "if-absent", "if-value", "if-version", "via", "deadline"],
-        "put KEY VALUE|--file FILE [context=C] [w=one|majority|all|NUMBER] [sloppy] [ttl=10m] \
+        &[
+            "context",
+            "w",
+            "sloppy",
+            "strict",
+            "ttl",
+            "if-absent",
+            "if-value",
+            "if-version",
+            "via",
+            "deadline",
+        ],
+        "put KEY VALUE|--file FILE [context=C] [w=one|majority|all|NUMBER] [sloppy|strict] [ttl=10m] \
          [if-absent|if-value=OLD|if-version=NUMBER] [via=NAME] [deadline=2s]",
     ),
     (
@@ -145,15 +159,15 @@ const VERBS: [(&str, usize, &[&str], &str); 6] = [
     (
         "delete",
         1,
-        &["context", "w", "sloppy", "if-value", "if-version", "via", "deadline"],
-        "delete KEY [context=C] [w=one|majority|all|NUMBER] [sloppy] [if-value=OLD|if-version=NUMBER] [via=NAME] \
+        &["context", "w", "sloppy", "strict", "if-value", "if-version", "via", "deadline"],
+        "delete KEY [context=C] [w=one|majority|all|NUMBER] [sloppy|strict] [if-value=OLD|if-version=NUMBER] [via=NAME] \
          [deadline=2s]",
     ),
     (
         "increment",
         1,
-        &["w", "via", "deadline"],
-        "increment KEY [NUMBER] [w=one|majority|all|NUMBER] [via=NAME] [deadline=2s]",
+        &["w", "sloppy", "strict", "via", "deadline"],
+        "increment KEY [NUMBER] [w=one|majority|all|NUMBER] [sloppy|strict] [via=NAME] [deadline=2s]",
     ),
     ("explain", 1, &["via", "deadline"], "explain KEY [via=NAME] [deadline=2s]"),
     (
@@ -340,6 +354,7 @@ impl Operation {
                     let bytes: Text = serde_json::from_value(value).map_err(|error| error.to_string())?;
                     options.set_bytes(&name, bytes.into_bytes()?)?;
                 }
+                Value::Bool(false) if name == "sloppy" => options.set_sloppy(false)?,
                 Value::Null | Value::Bool(false) => {}
                 Value::Bool(true) => options.set(&name, None)?,
                 Value::String(text) => options.set(&name, Some(&text))?,
@@ -395,7 +410,7 @@ struct OperationJson {
 
 /// Whether an option needs no value.
 pub(crate) fn is_flag(name: &str) -> bool {
-    matches!(name, "atomic" | "latest" | "sloppy" | "values" | "count" | "if-absent")
+    matches!(name, "atomic" | "latest" | "sloppy" | "strict" | "values" | "count" | "if-absent")
 }
 
 impl Options {
@@ -412,13 +427,22 @@ impl Options {
 
     /// Refuses options that mean nothing beside a condition.
     fn check_condition(&self) -> Result<(), String> {
-        let has_others =
-            self.context.is_some() || self.last_context || self.sloppy || self.w != Level::Majority;
+        let has_others = self.context.is_some()
+            || self.last_context
+            || self.sloppy == Some(true)
+            || self.w != Level::Majority;
         if self.condition.is_some() && has_others {
             return Err(
                 "a write on a condition takes no context, w or sloppy: a majority of the owners decides"
                     .to_owned(),
             );
+        }
+        Ok(())
+    }
+
+    fn set_sloppy(&mut self, sloppy: bool) -> Result<(), String> {
+        if self.sloppy.replace(sloppy) == Some(!sloppy) {
+            return Err("a write is either sloppy or strict, not both".to_owned());
         }
         Ok(())
     }
@@ -443,8 +467,9 @@ impl Options {
                 "values" => self.values = on,
                 "count" => self.count = on,
                 "if-absent" if on => return self.set_condition(Condition::Absent),
-                "if-absent" => {}
-                _ => self.sloppy = on,
+                "sloppy" => return self.set_sloppy(on),
+                "strict" if on => return self.set_sloppy(false),
+                _ => {}
             }
             return Ok(());
         }

@@ -10,12 +10,11 @@ use bytes::Bytes;
 use super::condition::ConditionArgs;
 use super::connection::ConnectionArgs;
 use super::failure::CommandResult;
-use super::operation::{Action, Options, parse_level, parse_ttl};
+use super::operation::{Action, Options, QuorumArgs, parse_ttl};
 use super::output::OutputOptions;
 use super::{oneshot, text};
 use crate::cli::failure::Failure;
 use crate::protocol::causality::{Condition, ContextToken};
-use crate::protocol::wire::client::Level;
 use crate::protocol::wire::frame::CLIENT_REQUEST_BYTES_MAX;
 
 /// Store a value
@@ -60,12 +59,8 @@ pub(crate) struct PutArgs {
     /// The context of the get that this answers: what the get showed is replaced
     #[arg(long, value_name = "CONTEXT", value_parser = oneshot::parse_context, allow_hyphen_values = true)]
     context: Option<ContextToken>,
-    /// How many owners must have it on disk: one, majority, all or a number
-    #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = parse_level)]
-    w: Level,
-    /// Let hints on other nodes count for owners that cannot be reached
-    #[arg(long)]
-    sloppy: bool,
+    #[command(flatten)]
+    quorum: QuorumArgs,
     /// Let the value expire after this time, as in 30s, 10m or 7d
     #[arg(long, value_name = "TIME", value_parser = parse_ttl, allow_hyphen_values = true)]
     ttl: Option<Duration>,
@@ -95,8 +90,7 @@ impl PutArgs {
         };
         let condition = self.condition.condition(self.shown.base64)?;
         let condition = condition.or(self.if_absent.then_some(Condition::Absent));
-        let PutArgs { w, sloppy, context, ttl, .. } = self;
-        let options = Options { w, sloppy, context, ttl, condition, ..Options::default() };
+        let options = Options { context: self.context, ttl: self.ttl, condition, ..self.quorum.options() };
         oneshot::run(&self.connection, self.shown, &self.name, Action::Put(value), options)
     }
 }

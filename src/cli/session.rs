@@ -240,9 +240,11 @@ async fn run(client: &Client, operation: &Operation, wait_for_owners: Duration) 
                 (_, false) => client.delete(&operation.key),
             };
             write = write.w(options.w).wait_for_owners(wait_for_owners);
-            if options.sloppy {
-                write = write.sloppy();
-            }
+            write = match options.sloppy {
+                Some(true) => write.sloppy(),
+                Some(false) => write.strict(),
+                None => write,
+            };
             if let Some(deadline) = options.deadline {
                 write = write.deadline(deadline);
             }

@@ -24,11 +24,11 @@ Every line is answered by one line, in order and at once; only a list has a line
 shell goes on. It ends at the end of input or at `exit`; the exit code is 1 if any line failed.
 
 Lines are words, quoted as in a shell, with options as w=one; or JSON objects:
-  put KEY VALUE|--file FILE [context=C] [w=one|majority|all|N] [sloppy] [ttl=10m] [via=NAME] [deadline=2s]
+  put KEY VALUE|--file FILE [context=C] [w=one|majority|all|N] [sloppy|strict] [ttl=10m] [via=NAME] [deadline=2s]
   put KEY VALUE if-absent|if-value=OLD|if-version=N [ttl=10m] [via=NAME] [deadline=2s]
   get KEY [r=one|majority|all|N] [atomic] [latest] [via=NAME] [deadline=2s]
-  delete KEY [context=C] [w=...] [sloppy] [if-value=OLD|if-version=N] [via=NAME] [deadline=2s]
-  increment KEY [NUMBER] [w=...] [via=NAME] [deadline=2s]
+  delete KEY [context=C] [w=...] [sloppy|strict] [if-value=OLD|if-version=N] [via=NAME] [deadline=2s]
+  increment KEY [NUMBER] [w=...] [sloppy|strict] [via=NAME] [deadline=2s]
   explain KEY [via=NAME]
   list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [limit=N] [values] [count]
   {\"op\":\"put\",\"key\":\"k\",\"value\":\"v\",\"w\":\"all\"}
@@ -54,7 +54,7 @@ const PROMPT: PromptText =
 
 const HELP: &str = "\
 put KEY VALUE, put KEY --file FILE, get KEY, delete KEY, increment KEY NUMBER, explain KEY, list PREFIX; options: w= r= context= via= atomic latest \
-sloppy ttl= deadline= if-absent if-value= if-version=; of list, which shows 1,000 keys at a time: from= to= after= limit= values count; \
+sloppy strict ttl= deadline= if-absent if-value= if-version=; of list, which shows 1,000 keys at a time: from= to= after= limit= values count; \
 context=last is what was shown last for the key; exit";
 
 impl ShellArgs {

@@ -383,8 +383,11 @@ impl Client {
     /// the sum as text.
     ///
     /// All attempts go to the node that took the first one, which recognizes them. If it restarts before it has answered,
-    /// the result is [`Unknown`](WriteError::Unknown): the number may have been added or not. A majority of disks must have
-    /// it, as for other writes; hints on other nodes count.
+    /// the result is [`Unknown`](WriteError::Unknown): the number may have been added or not.
+    ///
+    /// Increments use a [sloppy](Put::sloppy) quorum by default: hints on other nodes count towards the majority, so reads
+    /// and backups can miss a committed increment until its hints are delivered. [`Put::strict`] counts only replicas, and so
+    /// does `w(Level::All)`.
     ///
     /// To set a counter back, subtract what you have read. A delete, or a put with the context of a reading, ends the
     /// counter together with what others add meanwhile. A put without a context is refused.

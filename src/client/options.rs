@@ -90,7 +90,8 @@ pub(super) struct ReadOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct WriteOptions {
     pub(super) w: Level,
-    pub(super) sloppy: bool,
+    /// Whether hints count towards `w`; `None` unless the caller has chosen.
+    pub(super) sloppy: Option<bool>,
     pub(super) common: CommonOptions,
 }
 
@@ -124,6 +125,6 @@ impl ReadOptions {
 
 impl WriteOptions {
     pub(super) fn new(deadlines: &Deadlines) -> WriteOptions {
-        WriteOptions { w: Level::default(), sloppy: false, common: CommonOptions::new(deadlines) }
+        WriteOptions { w: Level::default(), sloppy: None, common: CommonOptions::new(deadlines) }
     }
 }

@@ -98,9 +98,9 @@ impl Put {
         }
     }
 
-    /// Adds a number. Additions do not exclude each other, so hints count from the start.
+    /// An increment.
     pub(super) fn adding(cluster: Arc<Cluster>, key: Bytes, number: i64) -> Put {
-        Put { adds: Some(number), ..Put::new(cluster, key, None, None).sloppy() }
+        Put { adds: Some(number), ..Put::new(cluster, key, None, None) }
     }
 
     /// Makes the write a further attempt of a bulk insert of the same value. If that was applied, the context has no effect.
@@ -114,7 +114,10 @@ impl Put {
         Put { condition: Some(condition), ..self }
     }
 
-    /// How many owners must have it on disk. Default: a majority.
+    /// How many replicas must have the write on disk. Default: a majority.
+    ///
+    /// [`Level::All`], or a count of at least the number of replicas, is a [strict](Put::strict) quorum for every kind of
+    /// write, unless you call [`sloppy`](Put::sloppy).
     pub fn w(mut self, level: Level) -> Put {
         self.options.w = level;
         self
@@ -137,9 +140,17 @@ impl Put {
         self
     }
 
-    /// Lets hints on other nodes count for owners that cannot be reached (sloppy quorum).
+    /// Uses a sloppy quorum: a hint on another node counts towards [`w`](Put::w) in place of an unreachable replica. Reads
+    /// and backups can miss the write until the hint is delivered. This is the default for increments, unless `w` asks for
+    /// all replicas.
     pub fn sloppy(mut self) -> Put {
-        self.options.sloppy = true;
+        self.options.sloppy = Some(true);
+        self
+    }
+
+    /// Uses a strict quorum: only replicas of the key count towards [`w`](Put::w). This is the default for puts and deletes.
+    pub fn strict(mut self) -> Put {
+        self.options.sloppy = Some(false);
         self
     }
 
@@ -262,6 +273,8 @@ impl Put {
         let operation = repeats.unwrap_or(OperationId { started: cluster.view().time_at(started), nonce });
         let ttl = expiry.map(|expiry| expiry.ttl(operation.started));
         let WriteOptions { w, sloppy, .. } = options;
+        // Increments commute, so by default they stay available on both sides of a partition.
+        let sloppy = sloppy.unwrap_or_else(|| adds.is_some() && !asks_for_all_replicas(w, &cluster));
         let write = Write {
             key,
             value,
@@ -297,6 +310,14 @@ impl IntoFuture for Put {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.run())
+    }
+}
+
+fn asks_for_all_replicas(w: Level, cluster: &Cluster) -> bool {
+    match w {
+        Level::All => true,
+        Level::Count(count) => usize::from(count) >= cluster.view().topology().replicas.get(),
+        Level::One | Level::Majority => false,
     }
 }
 

@@ -13,8 +13,8 @@ use super::limits::{DEADLINE_MAX, LISTED_KEYS_MAX, Permit, REQUESTS_MAX};
 use super::message::{Request, Response, TEXT, json, response, set_header};
 use super::query::Query;
 use crate::client::{
-    Client, Code, Condition, Context, ContextToken, Deadlines, Decided, Found, Get, Level, Put, Receipt,
-    WriteError,
+    Client, Code, Condition, Context, ContextToken, Deadlines, Decided, Found, Get, Level, NodeId, Put,
+    Receipt, WriteError,
 };
 use crate::json::{ReadingJson, expires_at_ms};
 use crate::text::{self, Text};
@@ -54,6 +54,10 @@ struct WrittenJson {
     context: String,
     version: Option<String>,
     siblings: u32,
+    /// The replicas that have the write on disk.
+    acks: Vec<String>,
+    /// The nodes that store it as a hint.
+    hinted: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -172,14 +176,18 @@ impl KeyRequest<'_> {
             None if seen.has_seen_nothing() => return Err(not_found()),
             None => self.client.delete_with(&seen),
         };
-        let put = ttl.into_iter().fold(put, Put::ttl);
-        self.commit(if is_sloppy { put.sloppy() } else { put }).await
+        self.commit(ttl.into_iter().fold(put, Put::ttl)).await
     }
 
     async fn commit(&self, put: Put) -> Result<Response, HttpError> {
         let put = put.w(self.level("w")?).deadline(self.time_left()).wait_for_owners(self.wait_for_owners());
+        let put = match self.query.boolean("sloppy")? {
+            Some(true) => put.sloppy(),
+            Some(false) => put.strict(),
+            None => put,
+        };
         Ok(match put.decide().await? {
-            Decided::Done(receipt) => committed(&receipt),
+            Decided::Done(receipt) => committed(&self.client, &receipt),
             Decided::NotDone(found) => {
                 let message =
                     "the key is written on conditions, and has a value that this write has not seen";
@@ -208,7 +216,7 @@ impl KeyRequest<'_> {
             let put = ttl.into_iter().fold(put, |put, ttl| put.ttl(ttl));
             let put = put.deadline(self.time_left()).wait_for_owners(self.wait_for_owners());
             found = match put.await.map_err(conflict_if_bad)? {
-                Decided::Done(receipt) => return Ok(committed(&receipt)),
+                Decided::Done(receipt) => return Ok(committed(&self.client, &receipt)),
                 Decided::NotDone(found) => found,
             };
             next = found.version.map(Condition::Version).filter(|next| condition.is_none() && *next != tried);
@@ -306,10 +314,14 @@ fn entity_tag(version: u64) -> String {
     format!("\"{version}\"")
 }
 
-fn committed(receipt: &Receipt) -> Response {
+fn committed(client: &Client, receipt: &Receipt) -> Response {
     let (context, version) =
         (context_text(&receipt.context), receipt.version().map(|version| version.to_string()));
-    let written = WrittenJson { outcome: "committed", context, version, siblings: receipt.siblings };
+    let name =
+        |node: &NodeId| client.name_of(*node).map_or_else(|| node.to_string(), |name| name.to_string());
+    let [acks, hinted] = [&receipt.acks, &receipt.hinted].map(|nodes| nodes.iter().map(name).collect());
+    let written =
+        WrittenJson { outcome: "committed", context, version, siblings: receipt.siblings, acks, hinted };
     let mut response = json(StatusCode::OK, &written);
     set_header(&mut response, "etag", receipt.version().map(entity_tag));
     set_header(&mut response, CONTEXT_HEADER, Some(written.context));

@@ -43,14 +43,19 @@ impl Query {
         parsed.map_err(|why| HttpError::bad_request(format!("{name}: {why}")))
     }
 
-    /// Whether a switch is on. Its name alone turns it on.
+    /// A boolean parameter that defaults to false.
     pub(super) fn flag(&self, name: &str) -> Result<bool, HttpError> {
+        Ok(self.boolean(name)?.unwrap_or(false))
+    }
+
+    /// A boolean parameter, if it is given. The name alone means true.
+    pub(super) fn boolean(&self, name: &str) -> Result<Option<bool>, HttpError> {
         let parse = |text: &str| match text.to_ascii_lowercase().as_str() {
             "" | "true" | "1" | "yes" => Ok(true),
             "false" | "0" | "no" => Ok(false),
             _ => Err(format!("{text:?} is neither true nor false")),
         };
-        Ok(self.parsed(name, parse)?.unwrap_or(false))
+        self.parsed(name, parse)
     }
 }
 

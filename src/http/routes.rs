@@ -62,7 +62,7 @@ const ROUTES: &[Route] = {
         route(Action::Get, "GET", "/v1/keys/{key}", READER, &["json", "latest", "r", "atomic", "deadline"]),
         route(Action::Put, "PUT", "/v1/keys/{key}", WRITER, &["ttl", "blind", "w", "sloppy", "deadline"]),
         route(Action::Delete, "DELETE", "/v1/keys/{key}", WRITER, &["w", "sloppy", "deadline"]),
-        route(Action::Increment, "POST", "/v1/counters/{key}", WRITER, &["by", "w", "deadline"]),
+        route(Action::Increment, "POST", "/v1/counters/{key}", WRITER, &["by", "w", "sloppy", "deadline"]),
         route(
             Action::List,
             "GET",

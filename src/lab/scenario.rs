@@ -202,7 +202,7 @@ async fn run(client: &Client, target_request: TargetRequest) -> Answer {
                 (None, true) => client.delete_with(&seen),
                 (None, false) => client.delete(&key),
             };
-            let write = if sloppy { write.sloppy() } else { write };
+            let write = if sloppy { write.sloppy() } else { write.strict() };
             let write = ttl.into_iter().fold(write, |write, ttl| write.ttl(ttl));
             match write.w(w).deadline(deadline).await {
                 Ok(receipt) => Answer::Written(Written {

@@ -293,3 +293,25 @@ fn writes_beyond_what_a_slow_cluster_takes_are_never_sent_and_not_applied() {
     });
     assert!(cluster.writes().iter().all(|(_, write)| write.key == "early"));
 }
+
+#[test]
+fn only_increments_below_all_replicas_default_to_a_sloppy_quorum() {
+    let store = ScriptedStore::default();
+    let cluster = Cluster::start(3, move |_, frame| Reaction::Answer(store.answer(frame)));
+    let client = cluster.client();
+    let increment = || client.increment("k", 1);
+    let cases = [
+        (increment(), true),
+        (increment().w(Level::Count(2)), true),
+        (increment().strict(), false),
+        (increment().w(Level::All), false),
+        (increment().w(Level::Count(3)), false),
+        (increment().sloppy().w(Level::All), true),
+        (client.put_blind("k", "v"), false),
+        (client.delete("k").w(Level::All), false),
+    ];
+    for (number, (write, is_sloppy)) in cases.into_iter().enumerate() {
+        block_on(write.into_future()).unwrap();
+        assert_eq!(cluster.writes().last().unwrap().1.sloppy, is_sloppy, "case {number}");
+    }
+}

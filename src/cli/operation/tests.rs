@@ -8,7 +8,7 @@ fn line(line: &str) -> Result<Operation, String> {
 fn words_are_quoted_as_in_a_shell() {
     let put = line(r#"put 'my key' "a \"b\"" w=one sloppy"#).unwrap();
     assert_eq!((put.key.as_ref(), put.action), (&b"my key"[..], Action::Put(Bytes::from(r#"a "b""#))));
-    assert_eq!(put.options, Options { w: Level::One, sloppy: true, ..Options::default() });
+    assert_eq!(put.options, Options { w: Level::One, sloppy: Some(true), ..Options::default() });
     assert_eq!(line("put k ''").unwrap().action, Action::Put(Bytes::new()));
     assert!(line("put k 'open").unwrap_err().contains("quote"));
 }
@@ -90,7 +90,7 @@ fn invalid_operations_are_refused_with_a_reason() {
         ("put k v ttl=0s", "delete the key instead"),
         ("delete k ttl=1s", "does not understand"),
         ("increment k 1.5", "no whole number"),
-        ("increment k 1 sloppy", "does not understand"),
+        ("increment k 1 sloppy strict", "not both"),
         (r#"{"op":"increment","key":"k","value":"many"}"#, "no whole number"),
         ("get k atomic=perhaps", "true or false"),
         ("delete k context=%", "context is damaged"),
@@ -181,4 +181,18 @@ fn context_last_stands_for_the_last_shown_context() {
     let put = line("put k v context=last").unwrap().options;
     assert_eq!((put.last_context, put.context), (true, None));
     assert_eq!(line(r#"{"op":"put","key":"k","value":"v","context":"last"}"#), line("put k v context=last"));
+}
+
+#[test]
+fn strict_quorum_has_the_same_meaning_in_every_spelling() {
+    assert_eq!(line("increment k").unwrap().options.sloppy, None);
+    for strict in [
+        "increment k strict",
+        "increment k 1 --strict",
+        "increment k sloppy=false",
+        r#"{"op":"increment","key":"k","strict":true}"#,
+        r#"{"op":"increment","key":"k","sloppy":false}"#,
+    ] {
+        assert_eq!(line(strict).unwrap().options.sloppy, Some(false), "{strict}");
+    }
 }

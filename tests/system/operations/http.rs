@@ -151,3 +151,26 @@ fn every_documented_route_checks_its_role_and_a_withdrawn_token_ends_its_watch()
     events.read_to_string(&mut text).unwrap();
     assert!(text.contains("checkpoint") && !text.contains("secret"), "{text}");
 }
+
+#[test]
+fn hints_count_for_an_increment_unless_it_is_strict() {
+    let mut cluster = Cluster::start(4, "");
+    let client = cluster.client();
+    let name = |node| client.name_of(node).unwrap().to_string();
+    // A key of which n1, n2 and n3 are the replicas, so that n4 stores the hints.
+    let mut keys = (0..).map(|number| format!("k{number}"));
+    let key = keys.find(|key| client.owners(key).into_iter().all(|node| name(node) != "n4")).unwrap();
+    let http = cluster.http(0);
+    let increment = |query: &str| http.send(&format!("POST /v1/counters/{key}?{query}"), &[], "");
+    let all = increment("w=all&deadline=60s").is(200, r#""hinted":[]"#);
+    assert_eq!(all.json()["acks"].as_array().unwrap().len(), 3);
+
+    cluster.nodes.drain(1..3);
+    increment("deadline=60s").is(200, r#""acks":["n1"],"hinted":["n4"]"#);
+    for query in ["w=all", "sloppy=false"] {
+        assert!(matches!(increment(query).status, 503 | 504), "{query}");
+    }
+    cluster.addresses.truncate(1);
+    cluster.run(&format!("increment {key} --deadline 60s")).ok();
+    assert_eq!(cluster.run(&format!("increment {key} --strict --deadline 1s")).code, Some(1));
+}
