@@ -10,9 +10,14 @@ use crate::protocol::wire::client::{
     AdminAnswer, AdminRequest, Answer, AnswerFrame, ClientFrame, Code, Direction, Problem, Request, Write,
 };
 use crate::protocol::wire::client_frame::{ReceivedRequest, unsupported};
+use crate::transport::endpoint::Endpoint;
 use crate::transport::faults::Faults;
-use crate::transport::identity::Role;
+use crate::transport::identity::{Identity, Role};
 use crate::transport::link::{CloseCode, Link, LinkSender};
+use crate::transport::validity::Lifetime;
+
+const EXPIRED: &str =
+    "the client certificate or its CA has expired: issue a new certificate with `starling cert client`";
 
 /// Handles administrative requests that concern the process and not the protocol.
 #[derive(Clone)]
@@ -23,17 +28,46 @@ pub(super) struct AdminHandler {
     pub(super) stop: Sender<()>,
 }
 
+/// When the certificate of a session expires. TLS checks the dates only during the handshake.
+enum CertificateExpiry {
+    /// The node's own HTTP gateway. Like the links between nodes, it outlives the node's certificate.
+    Never,
+    /// `None` once the certificate is no longer trusted.
+    At(Option<Lifetime>),
+}
+
+impl CertificateExpiry {
+    fn of(link: &LinkSender, identity: &Identity, endpoint: &Endpoint) -> CertificateExpiry {
+        if identity == endpoint.identity() {
+            return CertificateExpiry::Never;
+        }
+        CertificateExpiry::At(link.peer_lifetime(&endpoint.credentials()))
+    }
+
+    fn has_passed(&mut self, link: &LinkSender, endpoint: &Endpoint) -> bool {
+        let CertificateExpiry::At(lifetime) = self else { return false };
+        if lifetime.is_none_or(|lifetime| lifetime.time_left().is_zero()) {
+            // The CA certificate may have been renewed since the session began.
+            *lifetime = link.peer_lifetime(&endpoint.credentials());
+        }
+        lifetime.is_none()
+    }
+}
+
 /// Serves one client until its connection ends.
 pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler) {
-    let role = link.identity().role();
+    let identity = link.identity().clone();
+    let role = identity.role();
     let (sender, mut receiver) = (link.sender, link.receiver);
     let Some(strong) = driver.upgrade() else { return };
     let session = strong.open_session(sender.clone());
+    let mut expiry = CertificateExpiry::of(&sender, &identity, strong.peers().endpoint());
     drop(strong);
     let mut frames = Vec::new();
     let mut inputs = Vec::new();
     while receiver.next_batch(&mut frames).await.is_ok() {
         let Some(driver) = driver.upgrade() else { break };
+        let has_expired = expiry.has_passed(&sender, driver.peers().endpoint());
         for frame in frames.drain(..) {
             let frame = match ClientFrame::decode(sender.version(), &frame) {
                 Ok(ReceivedRequest::Known(frame)) => frame,
@@ -50,6 +84,8 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
             };
             let ClientFrame { id, deadline_ms, request } = frame;
             let reply = match (required_role(&request), request) {
+                // Refused rather than disconnected, so that the client knows why, and that its writes were not applied.
+                _ if has_expired => Answer::Refused(Problem::new(Code::Forbidden, EXPIRED)),
                 (required_role, _) if role < required_role => {
                     let message =
                         format!("the certificate's role is {role}, and this needs the role {required_role}");
