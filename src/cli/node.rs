@@ -8,6 +8,7 @@ mod reload;
 
 use std::io::Read;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use futures_lite::future::block_on;
 
@@ -16,7 +17,7 @@ use self::reload::Reloader;
 use super::failure::{CommandResult, Failure};
 use crate::http::Gateway;
 use crate::server::config::{HttpSettings, JoinMode, LogFormat, LogSettings, Settings};
-use crate::server::{Recovery, ServerOptions};
+use crate::server::{NodeHandle, Observer, Recovery, ServerOptions};
 
 /// Run one node
 #[derive(Debug, clap::Args)]
@@ -144,7 +145,8 @@ impl NodeArgs {
         let gateway = Gateway::start(loaded.config.node.name.clone(), loaded.for_gateway(None))
             .map_err(Failure::Failed)?;
         let launch = launch(loaded.clone(), &gateway);
-        let reloader = Reloader::start(sources, loaded, log_filter, gateway).map_err(Failure::failed)?;
+        let reloader =
+            Reloader::start(sources, loaded, log_filter, Arc::clone(&gateway)).map_err(Failure::failed)?;
         let until = async move {
             if exit_with_stdin {
                 stdin_ended().await;
@@ -152,7 +154,7 @@ impl NodeArgs {
                 std::future::pending().await
             }
         };
-        block_on(recovery::run(launch, reloader, until))
+        block_on(recovery::run(launch, Services { reloader, gateway }, until))
     }
 
     fn sources(self) -> Sources {
@@ -186,6 +188,23 @@ impl NodeArgs {
             ..Settings::default()
         };
         Sources { flags, file: self.config }
+    }
+}
+
+/// The parts of the process that follow the node's life cycle.
+#[derive(Clone)]
+struct Services {
+    reloader: Reloader,
+    gateway: Arc<Gateway>,
+}
+
+impl Observer for Services {
+    fn listening(&mut self, node: NodeHandle) {
+        self.reloader.listening(node);
+    }
+
+    async fn drain(&mut self) {
+        self.gateway.drain().await;
     }
 }
 

@@ -6,10 +6,12 @@ use std::time::Duration;
 use hyper::StatusCode;
 
 use super::error::HttpError;
+use super::latch::Latch;
 use super::message::Request;
 use super::query::Query;
 use super::{Gateway, GatewayConfig, tokens};
 use crate::transport::certificate::PeerCertificate;
+use crate::transport::validity::Lifetime;
 use crate::transport::{Identity, Role};
 
 /// A token that was issued a moment ago may not be loaded yet. So an unknown one is looked up again after this time.
@@ -29,36 +31,63 @@ type Callback = Box<dyn FnOnce() + Send>;
 pub(super) struct Peer {
     pub(super) carrier: Carrier,
     certificate: Option<PeerCertificate>,
-    /// Called when a request has first shown valid credentials.
+    /// Called the first time that the client presents valid credentials.
     on_authenticated: Mutex<Option<Callback>>,
-    /// The role of the certificate, and the configuration under which it was verified.
-    verified: Mutex<(Weak<GatewayConfig>, Option<Role>)>,
+    verified: Mutex<Verified>,
+    /// Set when the connection should close after its requests in flight.
+    pub(super) closing: Latch,
+}
+
+/// The cached result of verifying a client certificate.
+#[derive(Default)]
+struct Verified {
+    /// The configuration whose CAs were used.
+    config: Weak<GatewayConfig>,
+    /// `None` if the certificate was rejected.
+    grant: Option<(Role, Lifetime)>,
 }
 
 impl Peer {
     pub(super) fn new(
         carrier: Carrier,
         certificate: Option<PeerCertificate>,
-        on_authenticated: Option<Callback>,
+        config: &Arc<GatewayConfig>,
+        on_authenticated: impl FnOnce() + Send + 'static,
     ) -> Arc<Peer> {
-        Arc::new(Peer {
+        let peer = Peer {
             carrier,
             certificate,
-            on_authenticated: Mutex::new(on_authenticated),
+            on_authenticated: Mutex::new(Some(Box::new(on_authenticated))),
             verified: Mutex::default(),
-        })
+            closing: Latch::default(),
+        };
+        if peer.role(config).is_some() {
+            peer.set_authenticated();
+        }
+        Arc::new(peer)
     }
 
+    fn set_authenticated(&self) {
+        if let Some(callback) = self.on_authenticated.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            callback();
+        }
+    }
+
+    /// The role of the client certificate. It is verified again after a reload and when it expires.
     fn role(&self, config: &Arc<GatewayConfig>) -> Option<Role> {
         let certificate = self.certificate.as_ref()?;
         let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
-        if verified.0.as_ptr() != Arc::as_ptr(config) {
-            *verified = (
-                Arc::downgrade(config),
-                config.credentials.identify(certificate).as_ref().map(Identity::role),
-            );
+        let has_expired = verified.grant.is_some_and(|(_, lifetime)| lifetime.time_left().is_zero());
+        if has_expired || verified.config.as_ptr() != Arc::as_ptr(config) {
+            let role = config.credentials.identify(certificate).as_ref().map(Identity::role);
+            let grant = role.zip(config.credentials.lifetime_of(certificate));
+            if verified.grant.is_some() && grant.is_none() {
+                // A client can present a renewed certificate only on a new connection.
+                self.closing.set();
+            }
+            *verified = Verified { config: Arc::downgrade(config), grant };
         }
-        verified.1
+        verified.grant.map(|(role, _)| role)
     }
 }
 
@@ -88,11 +117,7 @@ impl Caller {
             role = self.role(&gateway.config());
         }
         let role = role.map_err(unauthorized)?;
-        if let Some(callback) =
-            self.peer.on_authenticated.lock().unwrap_or_else(PoisonError::into_inner).take()
-        {
-            callback();
-        }
+        self.peer.set_authenticated();
         match role {
             role if role >= needed => Ok(()),
             role => Err(forbidden(format!("your role is {role}, and this needs the role {needed}"))),
@@ -108,7 +133,7 @@ impl Caller {
             (None, Some(_)) => self
                 .peer
                 .role(config)
-                .ok_or("the certificate is no longer trusted, or has no role: see `starling cert client`"),
+                .ok_or("the client certificate has expired, is no longer trusted, or has no role: see `starling cert client`"),
             (None, None) => {
                 Err("send `Authorization: Bearer TOKEN` (see `starling token`), or a client certificate")
             }

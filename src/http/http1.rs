@@ -2,13 +2,14 @@
 
 use std::convert::Infallible;
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_io::{Async, Timer};
 use async_std::future::timeout;
 use bytes::Bytes;
-use futures_lite::{AsyncRead, AsyncWrite, StreamExt};
+use futures_lite::{AsyncRead, AsyncWrite, StreamExt, future};
 use futures_rustls::TlsAcceptor;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
@@ -19,14 +20,14 @@ use smol_hyper::rt::{FuturesIo, SmolTimer};
 use socket2::SockRef;
 
 use super::access::{Carrier, Peer};
-use super::error::HttpError;
-use super::limits::{BODY_TIMEOUT, HEAD_BYTES_MAX, IDLE_TIMEOUT, Limiter, READ_TIMEOUT};
-use super::message::{Body, Request};
+use super::admission::{Admission, Slot};
+use super::limits::{BODY_TIMEOUT, CLOSE_GRACE, HEAD_BYTES_MAX, IDLE_TIMEOUT, READ_TIMEOUT};
+use super::message::{Body, Request, set_header};
 use super::{Gateway, routes};
 use crate::transport::certificate::PeerCertificate;
 use crate::transport::tls;
 
-/// Connections beyond the limit that get one response, and how long they may take. Further ones are closed at once.
+/// When authenticated clients hold every slot: how many more connections get one response, and how long each may take.
 const OVERFLOW: (usize, Duration) = (32, Duration::from_secs(2));
 
 /// A TCP address of the node.
@@ -39,6 +40,7 @@ pub(super) struct Listener {
 /// An accepted connection.
 struct Connection {
     gateway: Arc<Gateway>,
+    slot: Arc<Slot>,
     /// Whether it is beyond the limit.
     is_overflow: bool,
 }
@@ -53,55 +55,90 @@ impl Listener {
         Ok(Listener { socket, has_tls, url })
     }
 
+    /// Accepts connections until the node drains, and then closes the socket.
     pub(super) async fn accept(self, gateway: Arc<Gateway>) {
-        let (open, overflow, has_tls) = (Limiter::default(), Limiter::default(), self.has_tls);
+        let (admission, overflow, has_tls) = (Admission::default(), Admission::default(), self.has_tls);
+        let _listening = gateway.sockets.take(usize::MAX);
         loop {
-            let Ok((stream, _)) = self.socket.accept().await else {
+            let draining = async {
+                gateway.draining.wait().await;
+                None
+            };
+            // The backlog comes first: closing the socket would reset the connections in it.
+            let Some(accepted) = future::or(async { Some(self.socket.accept().await) }, draining).await
+            else {
+                return;
+            };
+            let Ok((stream, address)) = accepted else {
                 // The process may be out of file descriptors for a while.
                 Timer::after(Duration::from_millis(100)).await;
                 continue;
             };
-            let permit = open.take(gateway.config().http.connections_max);
-            let is_overflow = permit.is_none();
-            if let Some(permit) = permit.or_else(|| overflow.take(OVERFLOW.0)) {
-                let served = Connection { gateway: Arc::clone(&gateway), is_overflow }.open(stream, has_tls);
+            let slot = admission.admit(address.ip(), gateway.config().http.connections_max, usize::MAX);
+            let is_overflow = slot.is_none();
+            if let Some(slot) = slot.or_else(|| overflow.admit(address.ip(), OVERFLOW.0, usize::MAX)) {
+                let open = gateway.sockets.take(usize::MAX);
+                let connection = Connection { gateway: Arc::clone(&gateway), slot, is_overflow };
                 async_std::task::spawn(async move {
-                    if is_overflow {
-                        timeout(OVERFLOW.1, served).await.ok().flatten()
-                    } else {
-                        served.await
-                    };
-                    drop(permit);
+                    future::or(connection.aborted(), connection.open(stream, has_tls)).await;
+                    drop(open);
                 });
             }
             // The node runs on this thread, too.
-            futures_lite::future::yield_now().await;
+            future::yield_now().await;
         }
     }
 }
 
 impl Connection {
-    /// Serves the connection to its end. `None` after an error, which concerns this client only.
-    async fn open(self, stream: Async<TcpStream>, has_tls: bool) -> Option<()> {
+    /// Completes when the connection must close at once.
+    async fn aborted(&self) -> Option<()> {
+        if self.is_overflow {
+            let _ = timeout(OVERFLOW.1, self.slot.evicted()).await;
+        } else {
+            self.slot.evicted().await;
+        }
+        None
+    }
+
+    /// Serves the connection until it closes. `None` after an error, which concerns this client only.
+    async fn open(&self, stream: Async<TcpStream>, has_tls: bool) -> Option<()> {
         stream.get_ref().set_nodelay(true).ok()?;
         // Also ends a connection whose client stops reading: see tcp(7).
         let _ = SockRef::from(stream.get_ref()).set_tcp_user_timeout(Some(BODY_TIMEOUT));
         if !has_tls {
-            return self.serve(stream, Peer::new(Carrier::Tcp, None, None)).await;
+            return self.serve(stream, Carrier::Tcp, None).await;
         }
         let acceptor = TlsAcceptor::from(tls::https_server(&self.gateway.config().credentials).ok()?);
         let stream = timeout(READ_TIMEOUT, acceptor.accept(stream)).await.ok()?.ok()?;
         let certificate = stream.get_ref().1.peer_certificates().map(|chain| PeerCertificate(chain.to_vec()));
-        self.serve(stream, Peer::new(Carrier::Tls, certificate, None)).await
+        self.serve(stream, Carrier::Tls, certificate).await
     }
 
-    async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Unpin, peer: Arc<Peer>) -> Option<()> {
+    async fn serve(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        carrier: Carrier,
+        certificate: Option<PeerCertificate>,
+    ) -> Option<()> {
+        let slot = Arc::clone(&self.slot);
+        let peer = Peer::new(carrier, certificate, &self.gateway.config(), move || slot.authenticate());
         let mut http = Builder::new();
         http.timer(SmolTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
         http.keep_alive(!self.is_overflow);
-        http.serve_connection(FuturesIo::new(stream), service_fn(|request| self.respond(&peer, request)))
-            .await
-            .ok()
+        let service = service_fn(|request| self.respond(&peer, request));
+        let mut connection = pin!(http.serve_connection(FuturesIo::new(stream), service));
+        // A busy client gets `Connection: close` with its next response, so that none of its requests meets a closed socket.
+        let closing = async {
+            self.gateway.closing(&peer).await;
+            Timer::after(CLOSE_GRACE).await;
+            None
+        };
+        if let Some(ended) = future::or(async { Some(connection.as_mut().await) }, closing).await {
+            return ended.ok();
+        }
+        connection.as_mut().graceful_shutdown();
+        connection.await.ok()
     }
 
     async fn respond(
@@ -113,12 +150,9 @@ impl Connection {
         let has_body = !body.is_end_stream();
         let body = StreamExt::map(body.into_data_stream(), |chunk| chunk.map_err(|error| error.to_string()));
         let mut request = Request { head, body: body.fuse().boxed() };
-        // Probes are answered all the same: a node must not be restarted for having many clients.
-        let response = if self.is_overflow && request.head.uri.path().starts_with("/v1/") {
-            HttpError::too_many("connections", self.gateway.config().http.connections_max).into_response()
-        } else {
-            routes::respond(&self.gateway, peer, &mut request).await
-        };
+        let mut response = routes::respond(&self.gateway, peer, &mut request, self.is_overflow).await;
+        let is_closing = self.gateway.draining.is_set() || peer.closing.is_set();
+        set_header(&mut response, "connection", is_closing.then_some("close"));
         if has_body && !response.status().is_success() {
             async_std::task::spawn(request.skip_body(BODY_TIMEOUT));
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_io::Timer;
 use async_std::channel::Receiver;
 use async_std::future::timeout;
 use bytes::{Buf, Bytes};
@@ -13,8 +14,10 @@ use h3::quic::{RecvStream, SendStream};
 use h3::server::{RequestResolver, RequestStream};
 
 use super::access::{Carrier, Peer};
+use super::admission::Admission;
 use super::limits::{
-    ANONYMOUS_MAX, BODY_TIMEOUT, HEAD_BYTES_MAX, IDLE_TIMEOUT, Limiter, Permit, READ_TIMEOUT, STREAMS_MAX,
+    ANONYMOUS_MAX, BODY_TIMEOUT, CLOSE_GRACE, HEAD_BYTES_MAX, IDLE_TIMEOUT, Limiter, READ_TIMEOUT,
+    STREAMS_MAX,
 };
 use super::message::{Body, Request, Response};
 use super::{Gateway, routes};
@@ -34,42 +37,51 @@ const SKIP_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Serves the connections that the node's endpoint passes on.
 pub(super) async fn accept(gateway: Arc<Gateway>, connections: Receiver<Http3Connection>) {
-    let (open, anonymous) = (Limiter::default(), Limiter::default());
+    let admission = Admission::default();
     while let Ok(connection) = connections.recv().await {
-        let Some(permit) = open.take(gateway.config().http.connections_max) else {
+        let (address, max) = (connection.remote_address().ip(), gateway.config().http.connections_max);
+        let Some(slot) = admission.admit(address, max, ANONYMOUS_MAX.0) else {
             connection.refuse();
             continue;
         };
-        let anonymous = anonymous.take(ANONYMOUS_MAX.0);
-        if anonymous.is_none() && connection.certificate().is_none() {
-            connection.refuse();
-            continue;
-        }
-        let served = serve(Arc::clone(&gateway), connection, anonymous);
+        connection.allow_requests(ANONYMOUS_MAX.1);
+        let lift_limits = {
+            let (connection, slot) = (connection.clone(), Arc::clone(&slot));
+            move || {
+                connection.allow_requests(STREAMS_MAX);
+                slot.authenticate();
+            }
+        };
+        let peer = Peer::new(Carrier::Quic, connection.certificate(), &gateway.config(), lift_limits);
+        let (open, gateway) = (gateway.sockets.take(usize::MAX), Arc::clone(&gateway));
         async_std::task::spawn(async move {
-            served.await;
-            drop(permit);
+            let evicted = async {
+                slot.evicted().await;
+                connection.clone().refuse();
+                None
+            };
+            future::or(evicted, serve(gateway, &connection, peer)).await;
+            drop(open);
         });
     }
 }
 
-/// Serves a connection to its end. `None` after an error, which concerns this client only.
-async fn serve(gateway: Arc<Gateway>, connection: Http3Connection, anonymous: Option<Permit>) -> Option<()> {
-    let (quic, budgets) = Connection::new(&connection, BUDGET_BYTES);
-    let certificate = connection.certificate();
-    connection.allow_requests(ANONYMOUS_MAX.1);
-    let lift_limits = move || {
-        connection.allow_requests(STREAMS_MAX);
-        drop(anonymous);
-    };
-    let peer = Peer::new(Carrier::Quic, certificate, Some(Box::new(lift_limits)));
+/// Serves a connection until it closes. `None` after an error, which concerns this client only.
+async fn serve(gateway: Arc<Gateway>, connection: &Http3Connection, peer: Arc<Peer>) -> Option<()> {
+    let (quic, budgets) = Connection::new(connection, BUDGET_BYTES);
     let mut builder = h3::server::builder();
     builder.max_field_section_size(HEAD_BYTES_MAX as u64).send_grease(false);
     let mut connection = timeout(READ_TIMEOUT, builder.build(quic)).await.ok()?.ok()?;
     let (running, mut was_idle) = (Limiter::default(), false);
     loop {
-        // Idle at two checks in a row, so that the last response has had time to arrive.
-        let Ok(accepted) = timeout(IDLE_TIMEOUT / 2, connection.accept()).await else {
+        let closing = async {
+            gateway.closing(&peer).await;
+            None
+        };
+        let next = async { Some(timeout(IDLE_TIMEOUT / 2, connection.accept()).await) };
+        let Some(next) = future::or(closing, next).await else { break };
+        // Idle at two checks in a row.
+        let Ok(accepted) = next else {
             if std::mem::replace(&mut was_idle, running.is_idle()) {
                 return Some(());
             }
@@ -84,6 +96,12 @@ async fn serve(gateway: Arc<Gateway>, connection: Http3Connection, anonymous: Op
             drop(permit);
         });
     }
+    // GOAWAY carries the first stream that will not be processed (RFC 9114, 5.2), so clients can safely retry from there. With
+    // 0, h3 would name the last stream that it has accepted.
+    timeout(READ_TIMEOUT, connection.shutdown(1)).await.ok()?.ok()?;
+    running.idle().await;
+    Timer::after(CLOSE_GRACE).await;
+    Some(())
 }
 
 async fn answer(
@@ -96,7 +114,7 @@ async fn answer(
     let (mut sending, receiving) = stream.split();
     let body = stream::try_unfold((receiving, budget), next_chunk).fuse().boxed();
     let mut request = Request { head: head.into_parts().0, body };
-    let response = routes::respond(&gateway, &peer, &mut request).await;
+    let response = routes::respond(&gateway, &peer, &mut request, false).await;
     let (sent, ()) = future::zip(send(&mut sending, response), request.skip_body(SKIP_PAUSE_MAX)).await;
     if sent.is_none() {
         // A stream that is only dropped would end like a complete response.
@@ -132,5 +150,5 @@ async fn send(stream: &mut RequestStream<impl SendStream<Bytes>, Bytes>, respons
     while let Some(chunk) = chunks.next().await {
         timeout(BODY_TIMEOUT, stream.send_data(chunk)).await.ok()?.ok()?;
     }
-    stream.finish().await.ok()
+    timeout(BODY_TIMEOUT, stream.finish()).await.ok()?.ok()
 }

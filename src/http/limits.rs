@@ -16,6 +16,12 @@ pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// A connection on which no request has arrived for this long is closed.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long a stopping node waits for HTTP requests in flight. Longer than the default deadline of a request.
+pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// How long a connection stays open after the node has decided to close it, for a request that is already on its way.
+pub(super) const CLOSE_GRACE: Duration = Duration::from_millis(250);
+
 /// The longest deadline that a request may ask for.
 pub(super) const DEADLINE_MAX: Duration = Duration::from_secs(60);
 
@@ -31,7 +37,8 @@ pub(super) const LISTED_KEYS_MAX: usize = 10_000;
 /// Requests under way on one connection of HTTP/3; RFC 9114, 6.1, recommends no fewer.
 pub(super) const STREAMS_MAX: u32 = 100;
 
-/// Connections of HTTP/3 that have not shown credentials yet, and the requests of each. QUIC lets each buffer 4 MiB.
+/// Anonymous HTTP/3 connections, and the requests in flight on each. The limit is low because QUIC buffers up to 4 MiB per
+/// connection.
 pub(super) const ANONYMOUS_MAX: (usize, u32) = (128, 8);
 
 /// Connections of HTTP/3 that wait to be served.
@@ -56,6 +63,13 @@ impl Limiter {
 
     pub(super) fn is_idle(&self) -> bool {
         self.0.load(Ordering::Relaxed) == 0
+    }
+
+    /// Completes when all permits have been dropped.
+    pub(super) async fn idle(&self) {
+        while !self.is_idle() {
+            async_io::Timer::after(Duration::from_millis(10)).await;
+        }
     }
 }
 

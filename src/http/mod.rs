@@ -9,10 +9,12 @@
 //! Requests for keys go through the client library, so they get its retries, operation ids and outcomes.
 
 mod access;
+mod admission;
 mod error;
 mod http1;
 mod http3;
 mod keys;
+mod latch;
 mod limits;
 mod message;
 mod monitoring;
@@ -21,12 +23,15 @@ mod routes;
 pub(crate) mod tokens;
 mod watch;
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_std::channel::Sender;
+use futures_lite::future;
 
+use self::access::Peer;
 use self::error::HttpError;
+use self::latch::Latch;
 use self::limits::Limiter;
 use self::monitoring::ResponseCounts;
 use self::tokens::Tokens;
@@ -37,6 +42,7 @@ use crate::transport::Credentials;
 use crate::transport::http3::Http3Connection;
 
 const OPENING: &str = "the node is opening its data";
+const STOPPING: &str = "the node is stopping";
 
 /// What the interface works with. All of it may change while the node runs.
 pub(crate) struct GatewayConfig {
@@ -56,6 +62,10 @@ pub(crate) struct Gateway {
     client: async_std::sync::Mutex<Option<Client>>,
     requests: Limiter,
     watches: Limiter,
+    /// Open listeners and connections.
+    sockets: Limiter,
+    /// Set when the node begins to stop.
+    draining: Latch,
     responses: ResponseCounts,
     /// The addresses of HTTP/1.1.
     pub(crate) urls: Vec<String>,
@@ -79,6 +89,8 @@ impl Gateway {
             client: async_std::sync::Mutex::default(),
             requests: Limiter::default(),
             watches: Limiter::default(),
+            sockets: Limiter::default(),
+            draining: Latch::default(),
             responses: ResponseCounts::new(),
         });
         for listener in listeners {
@@ -97,6 +109,20 @@ impl Gateway {
             let mut client = gateway.client.lock().await;
             client.take_if(|client| client.use_credentials(&gateway.config().credentials).is_err());
         });
+    }
+
+    /// Stops accepting connections, ends the watches, and waits for the requests in flight. The node must keep serving until
+    /// this returns.
+    pub(crate) async fn drain(&self) {
+        self.draining.set();
+        if async_std::future::timeout(limits::DRAIN_TIMEOUT, self.sockets.idle()).await.is_err() {
+            tracing::warn!(timeout = ?limits::DRAIN_TIMEOUT, "stopping with HTTP requests still in flight");
+        }
+    }
+
+    /// Completes when a connection should finish its requests and close.
+    async fn closing(&self, peer: &Peer) {
+        future::or(self.draining.wait(), peer.closing.wait()).await;
     }
 
     fn config(&self) -> Arc<GatewayConfig> {
@@ -121,12 +147,20 @@ impl Gateway {
         let mut address = self.node()?.address();
         match address.ip() {
             IpAddr::V4(Ipv4Addr::UNSPECIFIED) => address.set_ip(Ipv4Addr::LOCALHOST.into()),
-            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => address.set_ip(Ipv6Addr::LOCALHOST.into()),
+            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => address.set_ip(dual_stack_loopback()),
             _ => {}
         }
         let options =
             ConnectOptions::new([address], self.config().credentials.clone()).via(self.name.clone());
         Ok(client.insert(Client::connect(options).await.map_err(not_ready)?).clone())
+    }
+}
+
+/// The loopback address at which a socket bound to `[::]` is reachable. Containers often support IPv6 sockets but have no `::1`.
+fn dual_stack_loopback() -> IpAddr {
+    match UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)) {
+        Ok(_) => Ipv6Addr::LOCALHOST.into(),
+        Err(_) => Ipv4Addr::LOCALHOST.into(),
     }
 }
 

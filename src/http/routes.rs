@@ -9,9 +9,9 @@ use percent_encoding::percent_decode_str;
 use super::access::{Caller, Carrier, Peer, check_origin};
 use super::error::HttpError;
 use super::keys::KeyRequest;
-use super::message::{Body, JSON, Request, Response, TEXT, response, set_header};
+use super::message::{Body, JSON, Request, Response, TEXT, json, response, set_header};
 use super::query::Query;
-use super::{Gateway, monitoring, watch};
+use super::{Gateway, STOPPING, monitoring, watch};
 use crate::transport::Role;
 
 const OPENAPI: &str = include_str!("openapi.json");
@@ -89,11 +89,16 @@ impl Route {
     }
 }
 
-/// Answers a request.
-pub(super) async fn respond(gateway: &Arc<Gateway>, peer: &Arc<Peer>, request: &mut Request) -> Response {
+/// Answers a request. `is_overflow` says that its connection is beyond `http.connections_max`.
+pub(super) async fn respond(
+    gateway: &Arc<Gateway>,
+    peer: &Arc<Peer>,
+    request: &mut Request,
+    is_overflow: bool,
+) -> Response {
     let config = gateway.config();
     let (origin, result) = match check_origin(request, peer, &config) {
-        Ok(origin) => (origin, dispatch(gateway, peer, request).await),
+        Ok(origin) => (origin, dispatch(gateway, peer, request, is_overflow).await),
         Err(error) => (None, Err(error)),
     };
     let mut response = result.unwrap_or_else(HttpError::into_response);
@@ -117,6 +122,7 @@ async fn dispatch(
     gateway: &Arc<Gateway>,
     peer: &Arc<Peer>,
     request: &mut Request,
+    is_overflow: bool,
 ) -> Result<Response, HttpError> {
     let (method, path) = (&request.head.method, request.head.uri.path());
     let has_method =
@@ -126,6 +132,11 @@ async fn dispatch(
     else {
         return Ok(without_route(method, path));
     };
+    // Probes are still answered: a node must not be restarted for having many clients.
+    if is_overflow && path.starts_with("/v1/") {
+        let error = HttpError::too_many("connections", gateway.config().http.connections_max);
+        return if route.action == Action::Watch { Ok(watch::retry_later(&error, None)) } else { Err(error) };
+    }
     let key: Bytes = percent_decode_str(key).collect();
     let query = &Query::parse(request.head.uri.query().unwrap_or_default(), route.parameters)?;
     let is_public = route.action == Action::Metrics
@@ -148,6 +159,10 @@ async fn dispatch(
         Action::Status => monitoring::status(gateway),
         Action::Metrics => monitoring::metrics(gateway),
         Action::Health => Ok(monitoring::health()),
+        Action::Ready if gateway.draining.is_set() => Ok(json(
+            StatusCode::SERVICE_UNAVAILABLE,
+            &serde_json::json!({"ready": false, "reason": STOPPING}),
+        )),
         Action::Ready => Ok(monitoring::ready(gateway)),
         Action::OpenApi => Ok(response(StatusCode::OK, JSON, OPENAPI)),
     }

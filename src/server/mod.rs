@@ -229,10 +229,15 @@ impl RunError {
     }
 }
 
-/// Called by [`run`] when the node listens.
+/// Called by [`run`] when the node starts listening, and before it stops.
 pub trait Observer: Send {
     /// The node listens and communicates from now on.
     fn listening(&mut self, node: NodeHandle);
+
+    /// The node is about to stop. It keeps serving until this completes.
+    fn drain(&mut self) -> impl Future<Output = ()> + Send {
+        async {}
+    }
 }
 
 impl<F: FnMut(SocketAddr) + Send> Observer for F {
@@ -339,6 +344,9 @@ pub async fn run(
         endpoint.close("the node has failed").await;
         return outcome;
     }
+    if let Err(RunError::Retired { .. }) = outcome {
+        future::or(observer.drain(), signals.next()).await;
+    }
     let superseded = match &outcome {
         Err(RunError::Retired { .. }) => Some("the node has left the cluster"),
         Err(RunError::Fenced { .. } | RunError::StaleDirectory { .. } | RunError::NameTaken { .. }) => {
@@ -357,12 +365,23 @@ pub async fn run(
         return outcome;
     }
     tracing::info!("stopping");
-    endpoint.refuse(STOPPING_REASON);
+    let stop = async {
+        // The HTTP gateway is a client of this node, and may have to open its link first.
+        let keep_accepting = async {
+            if outcome.is_ok() {
+                accepting.await;
+            }
+        };
+        future::or(observer.drain(), keep_accepting).await;
+        endpoint.refuse(STOPPING_REASON);
+        driver.stop(DRAIN_TIMEOUT).await;
+    };
     let second_signal = async {
         signals.next().await;
         tracing::warn!("told to stop again: not waiting for what is under way");
     };
-    future::or(driver.stop(DRAIN_TIMEOUT), second_signal).await;
+    future::or(stop, second_signal).await;
+    endpoint.refuse(STOPPING_REASON);
     driver.peers().close(driver.clients(), STOPPING_REASON).await;
     if let Some(disk) = driver.take_disk() {
         disk.close()?;

@@ -5,6 +5,8 @@ pub(crate) mod connection;
 #[cfg(feature = "cli")]
 pub(crate) mod streams;
 
+use std::net::SocketAddr;
+
 use quinn::{Connection, VarInt};
 
 use super::certificate::PeerCertificate;
@@ -20,7 +22,7 @@ pub(super) const UNIDIRECTIONAL_STREAMS: u32 = 3;
 const EXCESSIVE_LOAD: VarInt = VarInt::from_u32(0x107);
 
 /// A connection whose handshake is complete. The client need not have shown a certificate.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Http3Connection(pub(super) Connection);
 
 impl Http3Connection {
@@ -28,6 +30,12 @@ impl Http3Connection {
     #[must_use]
     pub fn certificate(&self) -> Option<PeerCertificate> {
         tls::peer_certificate(&self.0)
+    }
+
+    /// The client's address.
+    #[must_use]
+    pub fn remote_address(&self) -> SocketAddr {
+        self.0.remote_address()
     }
 
     /// Closes the connection, because there are too many.

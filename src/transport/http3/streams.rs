@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicIsize, Ordering};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
+use futures_lite::future::Boxed;
 use h3::error::Code;
 use h3::quic::{self, ConnectionErrorIncoming, StreamErrorIncoming, StreamId, WriteBuf};
-use quinn::{ConnectionError, ReadError, VarInt, WriteError};
+use quinn::{ConnectionError, ReadError, StoppedError, VarInt, WriteError};
 
 /// The bytes that may still be read from a stream.
 #[derive(Clone)]
@@ -74,11 +75,13 @@ pub(crate) struct SendHalf {
     stream: quinn::SendStream,
     /// The rest of the frame that is being written.
     frame: Option<WriteBuf<Bytes>>,
+    /// Once the stream is finished: completes when the client has acknowledged all of it, or has stopped it.
+    delivered: Option<Boxed<Result<Option<VarInt>, StoppedError>>>,
 }
 
 impl From<quinn::SendStream> for SendHalf {
     fn from(stream: quinn::SendStream) -> SendHalf {
-        SendHalf { stream, frame: None }
+        SendHalf { stream, frame: None, delivered: None }
     }
 }
 
@@ -100,8 +103,13 @@ impl quic::SendStream<Bytes> for SendHalf {
         Ok(())
     }
 
-    fn poll_finish(&mut self, _: &mut Context<'_>) -> Poll<Result<(), StreamErrorIncoming>> {
-        Poll::Ready(self.stream.finish().map_err(|closed| write_error(closed.into())))
+    /// Waits for the acknowledgement, because closing a QUIC connection discards the data that is still in flight.
+    fn poll_finish(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StreamErrorIncoming>> {
+        if self.delivered.is_none() {
+            self.stream.finish().map_err(|closed| write_error(closed.into()))?;
+        }
+        let delivered = self.delivered.get_or_insert_with(|| Box::pin(self.stream.stopped()));
+        delivered.as_mut().poll(context).map_ok(drop).map_err(|error| write_error(error.into()))
     }
 
     fn reset(&mut self, code: u64) {
