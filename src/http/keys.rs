@@ -14,7 +14,7 @@ use super::message::{Request, Response, TEXT, json, response, set_header};
 use super::query::Query;
 use crate::client::{
     Client, Code, Condition, Context, ContextToken, Deadlines, Decided, Found, Get, Level, NodeId, Put,
-    Receipt, WriteError,
+    Reading, Receipt, WriteError,
 };
 use crate::json::{ReadingJson, expires_at_ms};
 use crate::text::{self, Text};
@@ -34,6 +34,31 @@ pub(super) struct KeyRequest<'a> {
     deadline: Option<Duration>,
     started: Instant,
     _permit: Permit,
+}
+
+/// How a read of a single value reports concurrent values.
+#[derive(Clone, Copy)]
+pub(super) enum Siblings {
+    /// Status 300, which many HTTP clients treat as success.
+    MultipleChoices,
+    /// Status 409, an error for every client.
+    Conflict,
+}
+
+impl Siblings {
+    fn response(self, reading: &Reading) -> Response {
+        match self {
+            Siblings::MultipleChoices => json(StatusCode::MULTIPLE_CHOICES, &ReadingJson::of(reading, false)),
+            Siblings::Conflict => {
+                let message = format!(
+                    "the key has {} concurrent values: merge them and write the result with their context, or add `latest`",
+                    reading.values().len()
+                );
+                let found = Found { values: reading.values().to_vec(), version: reading.version() };
+                not_done(HttpError::new(StatusCode::CONFLICT, "concurrent_values", message), &found)
+            }
+        }
+    }
 }
 
 /// What a write replaces.
@@ -117,29 +142,37 @@ impl KeyRequest<'_> {
         self.client.get(&self.key).deadline(self.time_left()).wait_for_owners(self.wait_for_owners())
     }
 
-    pub(super) async fn get(self) -> Result<Response, HttpError> {
+    async fn reading(&self) -> Result<Reading, HttpError> {
+        let get = self.read().r(self.level("r")?);
+        Ok(if self.query.flag("atomic")? { get.atomic() } else { get }.await?)
+    }
+
+    /// Returns the value as the body, unless `json` is set.
+    pub(super) async fn get(self, siblings: Siblings) -> Result<Response, HttpError> {
         let (is_json, takes_latest) = (self.query.flag("json")?, self.query.flag("latest")?);
         if is_json && takes_latest {
             return Err(HttpError::bad_request(
                 "json shows all values, the latest one last: leave out latest",
             ));
         }
-        let get = self.read().r(self.level("r")?);
-        let reading = if self.query.flag("atomic")? { get.atomic() } else { get }.await?;
-        let mut response = match reading.values() {
+        let reading = self.reading().await?;
+        let response = match reading.values() {
             [] => not_found().into_response(),
             _ if is_json => json(StatusCode::OK, &ReadingJson::of(&reading, false)),
-            [_, _, ..] if !takes_latest => {
-                json(StatusCode::MULTIPLE_CHOICES, &ReadingJson::of(&reading, false))
-            }
+            [_, _, ..] if !takes_latest => siblings.response(&reading),
             [.., value] if str::from_utf8(value).is_ok() => response(StatusCode::OK, TEXT, value.clone()),
             [.., value] => response(StatusCode::OK, "application/octet-stream", value.clone()),
         };
-        set_header(&mut response, "etag", reading.version().map(entity_tag));
-        set_header(&mut response, CONTEXT_HEADER, Some(context_text(reading.context())));
-        set_header(&mut response, "starling-siblings", Some(reading.values().len()));
-        set_header(&mut response, "starling-expires-at-ms", expires_at_ms(&reading));
-        Ok(response)
+        Ok(with_metadata(response, &reading))
+    }
+
+    /// Returns JSON of one shape, whether the key has no value, one, or several.
+    pub(super) async fn get_entry(self) -> Result<Response, HttpError> {
+        let reading = self.reading().await?;
+        let mut entry = serde_json::json!(ReadingJson::of(&reading, false));
+        // Never null: a client that passes it on must not end up writing without a context.
+        entry["context"] = context_text(reading.context()).into();
+        Ok(with_metadata(json(StatusCode::OK, &entry), &reading))
     }
 
     pub(super) async fn put(self, request: &mut Request, bytes_max: usize) -> Result<Response, HttpError> {
@@ -241,6 +274,11 @@ impl KeyRequest<'_> {
                 text::parse_context(text).map(|token| Basis::Context(Some(token)))
             }
             ((Some("*"), None, None), false) => Ok(Basis::Present),
+            ((Some(tag), None, None), false) if tag.starts_with("W/") => Err(
+                "If-Match takes one ETag, and it must be strong. A compressing proxy has probably weakened this one: \
+                 turn its compression off, or remove the W/"
+                    .to_owned(),
+            ),
             ((Some(tag), None, None), false) => match tag.trim_matches('"').parse() {
                 Ok(version) => Ok(Basis::Condition(Condition::Version(version))),
                 Err(_) => Err("If-Match takes * or one ETag, as a GET or a PUT returned it".to_owned()),
@@ -293,6 +331,14 @@ const NO_CONTEXT: &str = "none";
 
 fn context_text(context: &Context) -> String {
     context.token().map_or(NO_CONTEXT.to_owned(), text::context_text)
+}
+
+fn with_metadata(mut response: Response, reading: &Reading) -> Response {
+    set_header(&mut response, "etag", reading.version().map(entity_tag));
+    set_header(&mut response, CONTEXT_HEADER, Some(context_text(reading.context())));
+    set_header(&mut response, "starling-siblings", Some(reading.values().len()));
+    set_header(&mut response, "starling-expires-at-ms", expires_at_ms(reading));
+    response
 }
 
 fn not_found() -> HttpError {

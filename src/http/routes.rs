@@ -8,7 +8,7 @@ use percent_encoding::percent_decode_str;
 
 use super::access::{Caller, Carrier, Peer, check_origin};
 use super::error::HttpError;
-use super::keys::KeyRequest;
+use super::keys::{KeyRequest, Siblings};
 use super::message::{Body, JSON, Request, Response, TEXT, json, response, set_header};
 use super::query::Query;
 use super::{Gateway, STOPPING, monitoring, watch};
@@ -24,6 +24,8 @@ const CORS_HEADERS: (&str, &str) = (
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
+    GetValue,
+    GetEntry,
     Get,
     Put,
     Delete,
@@ -40,7 +42,7 @@ enum Action {
 struct Route {
     action: Action,
     method: &'static str,
-    /// `{key}` at the end stands for the whole rest, slashes included.
+    /// A trailing `{key}` matches the rest of the path, slashes included. Other routes take the key as the parameter `key`.
     path: &'static str,
     role: Option<Role>,
     parameters: &'static [&'static str],
@@ -59,6 +61,11 @@ const ROUTES: &[Route] = {
     const READER: Option<Role> = Some(Role::Reader);
     const WRITER: Option<Role> = Some(Role::Writer);
     &[
+        route(Action::GetValue, "GET", "/v1/value", READER, &["key", "latest", "r", "atomic", "deadline"]),
+        route(Action::Put, "PUT", "/v1/value", WRITER, &["key", "ttl", "blind", "w", "sloppy", "deadline"]),
+        route(Action::Delete, "DELETE", "/v1/value", WRITER, &["key", "w", "sloppy", "deadline"]),
+        route(Action::GetEntry, "GET", "/v1/entry", READER, &["key", "r", "atomic", "deadline"]),
+        route(Action::Increment, "POST", "/v1/counter", WRITER, &["key", "by", "w", "sloppy", "deadline"]),
         route(Action::Get, "GET", "/v1/keys/{key}", READER, &["json", "latest", "r", "atomic", "deadline"]),
         route(Action::Put, "PUT", "/v1/keys/{key}", WRITER, &["ttl", "blind", "w", "sloppy", "deadline"]),
         route(Action::Delete, "DELETE", "/v1/keys/{key}", WRITER, &["w", "sloppy", "deadline"]),
@@ -137,7 +144,7 @@ async fn dispatch(
         let error = HttpError::too_many("connections", gateway.config().http.connections_max);
         return if route.action == Action::Watch { Ok(watch::retry_later(&error, None)) } else { Err(error) };
     }
-    let key: Bytes = percent_decode_str(key).collect();
+    let mut key: Bytes = percent_decode_str(key).collect();
     let query = &Query::parse(request.head.uri.query().unwrap_or_default(), route.parameters)?;
     let is_public = route.action == Action::Metrics
         && peer.carrier != Carrier::Quic
@@ -145,9 +152,14 @@ async fn dispatch(
     if let Some(role) = route.role.filter(|_| !is_public) {
         Caller::of(peer, request, query)?.authorize(role, gateway).await?;
     }
+    if route.parameters.contains(&"key") {
+        key = query.bytes("key").ok_or_else(|| HttpError::bad_request("the key is missing: add ?key=KEY"))?;
+    }
     let keys = KeyRequest::admit(gateway, key, query);
     match route.action {
-        Action::Get => keys.await?.get().await,
+        Action::GetValue => keys.await?.get(Siblings::Conflict).await,
+        Action::GetEntry => keys.await?.get_entry().await,
+        Action::Get => keys.await?.get(Siblings::MultipleChoices).await,
         Action::Put => keys.await?.put(request, gateway.config().value_bytes_max).await,
         Action::Delete => keys.await?.write(request, None).await,
         Action::Increment => keys.await?.increment(request).await,
@@ -173,7 +185,7 @@ fn without_route(method: &Method, path: &str) -> Response {
     let methods = ROUTES.iter().filter(|route| route.key_in(path).is_some()).map(|route| route.method);
     let methods = Vec::from_iter(methods).join(", ");
     if methods.is_empty() {
-        let message = "there is no such path; keys are at /v1/keys/KEY, and /v1/openapi.json lists the rest";
+        let message = "no such path; values are at /v1/value?key=KEY or /v1/keys/KEY, and /v1/openapi.json lists all routes";
         return HttpError::new(StatusCode::NOT_FOUND, "no_such_path", message).into_response();
     }
     let mut response = if method == Method::OPTIONS {
@@ -183,7 +195,7 @@ fn without_route(method: &Method, path: &str) -> Response {
         set_header(&mut response, "access-control-max-age", Some(600));
         response
     } else {
-        let hint = if path.starts_with("/v1/counters/") { "; read a counter at /v1/keys/KEY" } else { "" };
+        let hint = if path.starts_with("/v1/counter") { "; read a counter at /v1/value?key=KEY" } else { "" };
         let message = format!("this path takes {methods}{hint}");
         HttpError::new(StatusCode::METHOD_NOT_ALLOWED, "no_such_method", message).into_response()
     };

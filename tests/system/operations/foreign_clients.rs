@@ -1,4 +1,4 @@
-//! Clients that others have written: curl, aioquic, curl_cffi and Chromium.
+//! Clients that others have written: curl, aioquic, curl_cffi, openapi-python-client and Chromium.
 
 use std::process::Command;
 
@@ -30,6 +30,19 @@ fn python_speaks_http3_on_the_port_of_the_node() {
         );
         cluster.with_words(&line, |words| output("python3", words));
         assert_eq!(cluster.run("get fruit").ok().out, "apple\n");
+        let stop = format!("{line} {}", cluster.nodes[0].child.id());
+        cluster.with_words(&stop, |words| output("python3", words));
+    }
+}
+
+#[test]
+fn client_generated_from_the_openapi_document_reads_and_writes() {
+    let import = ["python3", "-c", "import openapi_python_client"];
+    if is_installed(&import, "pip install -r tests/system/operations/requirements.txt") {
+        let cluster = Cluster::start(1, "");
+        let (url, token) = (cluster.http(0).url, &cluster.token);
+        let line = format!("tests/system/operations/http_generated_client.py {url} {token} @");
+        cluster.with_words(&line, |words| output("python3", words));
     }
 }
 

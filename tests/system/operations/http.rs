@@ -20,6 +20,9 @@ fn keys_are_written_read_listed_and_deleted() {
     http.send("PUT /v1/keys/a%2Fb", &[("Starling-Context", absent.header("starling-context"))], "pear");
     let both = http.get("/v1/keys/a/b").is(300, r#"["apple","pear"]"#);
     assert_eq!(http.get("/v1/keys/a/b?latest").body, "pear");
+    http.get("/v1/value?key=a/b").is(409, r#"["apple","pear"]"#);
+    http.get("/v1/entry?key=a/b").is(200, r#"["apple","pear"]"#);
+    assert_eq!(http.get("/v1/value?key=a%2Fb&latest").body, "pear");
     let context = [("Starling-Context", both.header("starling-context"))];
     http.send("PUT /v1/keys/other", &context, "x").is(400, "context_of_another_key");
     http.send("PUT /v1/keys/a/b?blind", &[], "plum");
@@ -90,6 +93,9 @@ fn bad_requests_say_why_and_change_nothing() {
         ("PUT /v1/keys/k", &[("Origin", "https://other.example")], 403, "http.origins"),
         (&format!("PUT /v1/keys/{}", "k".repeat(4_097)), &[], 400, "bad_key"),
         ("POST /v1/keys/k", &[], 405, "GET, PUT, DELETE"),
+        ("PUT /v1/value", &[], 400, "?key=KEY"),
+        ("PUT /v1/value?key=", &[], 400, "the key is empty"),
+        ("PUT /v1/keys/k?key=other", &[], 400, "no parameter"),
         ("GET /v1/keys/", &[], 400, "the key is empty"),
         ("PUT /k", &[], 404, "/v1/keys/KEY"),
         ("GET /v1/watch?after=x", &[], 400, "cursor is damaged"),
@@ -112,11 +118,6 @@ fn bad_requests_say_why_and_change_nothing() {
         assert!(line.contains(status), "{line}");
     }
     http.get("/v1/keys").is(200, r#""keys":[]"#);
-
-    cluster.write("n1.toml", "http.connections_max = 1");
-    let _idle = TcpStream::connect(cluster.address(0, "http")).unwrap();
-    eventually("further connections are refused", || http.get("/v1/keys").status == 503);
-    http.get("/health").is(200, "");
 }
 
 #[test]
@@ -128,7 +129,9 @@ fn every_documented_route_checks_its_role_and_a_withdrawn_token_ends_its_watch()
     eventually("the token is known", || reader.get("/v1/status").status == 200);
     for (path, methods) in with(None).get("/v1/openapi.json").json()["paths"].as_object().unwrap() {
         for (method, operation) in methods.as_object().unwrap() {
-            let line = format!("{} {}", method.to_uppercase(), path.replace("{key}", "k"));
+            let has_key = operation["parameters"].to_string().contains("queryKey");
+            let query = if has_key { "?key=k" } else { "" };
+            let line = format!("{} {}{query}", method.to_uppercase(), path.replace("{key}", "k"));
             let statuses = [with(None), with(Some("wrong")), reader.clone(), cluster.http(0)].map(|http| {
                 let status = http.open(&line, &[], b"").status();
                 assert!(operation["responses"].get(status.as_str()).is_some(), "{line}: {status}");

@@ -1,6 +1,11 @@
-"""HTTP/3 with two independent implementations. Arguments: port, token, and the files of a client certificate."""
+"""HTTP/3 with two independent implementations.
+
+Arguments: port, token, and the files of a client certificate. With the node's pid as well, tests a graceful stop.
+"""
 
 import asyncio
+import os
+import signal
 import sys
 from collections import defaultdict
 from contextlib import AsyncExitStack
@@ -14,7 +19,8 @@ from curl_cffi import CurlHttpVersion, requests
 from jsonschema import validate
 from openapi_spec_validator import validate as validate_document
 
-PORT, TOKEN, CA, CERTIFICATE, KEY = sys.argv[1:]
+PORT, TOKEN, CA, CERTIFICATE, KEY, *PID = sys.argv[1:]
+BEARER = [("authorization", f"Bearer {TOKEN}")]
 LARGEST = bytes(range(256)) * 4096
 H3_NO_ERROR = 0x100
 
@@ -139,15 +145,41 @@ async def with_aioquic():
 
 async def with_too_many_anonymous_clients():
     async with AsyncExitStack() as stack:
-        clients = [await stack.enter_async_context(connection(has_certificate=False)) for _ in range(140)]
-        await clients[-1].wait_closed()
-        assert clients[-1]._quic._close_event.reason_phrase == "too many connections"
-        async with connection(has_certificate=True) as known:
-            assert await known.request("GET", "/v1/keys/fruit") == (200, b"apple")
-        for client in clients:
+
+        async def new_client(has_certificate=False):
+            return await stack.enter_async_context(connection(has_certificate))
+
+        with_token, with_certificate = await new_client(), await new_client(has_certificate=True)
+        assert await with_token.request("GET", "/v1/keys/fruit", [], BEARER) == (200, b"apple")
+        anonymous = [await new_client() for _ in range(140)]
+        for client, headers in [(await new_client(), BEARER), (with_token, BEARER), (with_certificate, [])]:
+            assert await client.request("GET", "/v1/keys/fruit", [], headers) == (200, b"apple")
+        await anonymous[0].wait_closed()
+        assert anonymous[0]._quic._close_event.reason_phrase == "too many connections"
+        for client in anonymous:
             client.close()
 
 
-with_curl()
-asyncio.run(asyncio.wait_for(with_aioquic(), 120))
-asyncio.run(asyncio.wait_for(with_too_many_anonymous_clients(), 120))
+async def while_the_node_stops(pid):
+    async with connection(has_certificate=True) as client:
+        stream = client._quic.get_next_available_stream_id()
+        upload = client.send("PUT", "/v1/keys/late", [b"ap"], ends=False)
+        watch = client.send("GET", "/v1/watch")
+        await watch.get()
+        os.kill(pid, signal.SIGTERM)
+        seen = b""
+        while b"the node is stopping" not in seen:
+            seen += (await watch.get()).data
+        client.http.send_data(stream, b"ple", end_stream=True)
+        client.transmit()
+        assert dict((await upload.get()).headers)[b":status"] == b"200"
+        await client.wait_closed()
+        assert client._quic._close_event.error_code == H3_NO_ERROR
+
+
+if PID:
+    asyncio.run(asyncio.wait_for(while_the_node_stops(int(PID[0])), 120))
+else:
+    with_curl()
+    asyncio.run(asyncio.wait_for(with_aioquic(), 120))
+    asyncio.run(asyncio.wait_for(with_too_many_anonymous_clients(), 120))

@@ -5,6 +5,8 @@ mod backup;
 mod cluster;
 mod foreign_clients;
 mod http;
+mod http_connections;
+mod http_proxy;
 mod monitoring;
 mod reload;
 mod watch;
