@@ -1,5 +1,8 @@
 //! `starling delete`.
 
+mod prefix;
+
+use self::prefix::PrefixArgs;
 use super::condition::ConditionArgs;
 use super::connection::ConnectionArgs;
 use super::failure::CommandResult;
@@ -8,13 +11,16 @@ use super::operation::{Action, Options, QuorumArgs};
 use super::output::OutputOptions;
 use crate::protocol::causality::ContextToken;
 
-/// Delete a key
+/// Delete a key, or every key with a prefix
 #[derive(Debug, clap::Args)]
-#[command(after_help = "\
+#[command(group = clap::ArgGroup::new("target").required(true), after_help = "\
 A delete with the context of a get deletes what the get showed. One without reads first and deletes what it read. A \
 value that is written at the same time stays.
 
 With --if-value or --if-version it deletes only if that holds of the key: see `starling put --help`.
+
+--prefix and --all count the keys and ask for confirmation; scripts must pass --yes. They delete key by key, not atomically, \
+so a key that is written meanwhile may survive. Held leases are kept. After a failure or Ctrl-C, run the command again.
 
 If too few owners of the key can be reached, the command goes on in case they come back, and then says who is missing: for a \
 second if its answer goes to a terminal, and otherwise, or with --deadline, until the deadline.
@@ -22,11 +28,15 @@ second if its answer goes to a terminal, and otherwise, or with --deadline, unti
 Examples:
   starling delete user:1 --lab ./lab
   starling delete user:1 --w all
-  starling delete leader --if-value n1")]
+  starling delete leader --if-value n1
+  starling delete --prefix tenant:7/ --dry-run
+  starling delete --prefix tenant:7/ --yes")]
 pub(crate) struct DeleteArgs {
     /// The key
-    #[arg(value_name = "KEY", allow_hyphen_values = true)]
-    name: String,
+    #[arg(value_name = "KEY", allow_hyphen_values = true, group = "target")]
+    name: Option<String>,
+    #[command(flatten)]
+    many: PrefixArgs,
     /// The context of the get that this answers
     #[arg(long, value_name = "CONTEXT", value_parser = oneshot::parse_context, allow_hyphen_values = true)]
     context: Option<ContextToken>,
@@ -43,8 +53,11 @@ pub(crate) struct DeleteArgs {
 impl DeleteArgs {
     /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
+        let Some(name) = &self.name else {
+            return self.many.run(&self.connection, self.shown, self.quorum.options().w);
+        };
         let condition = self.condition.condition(self.shown.base64)?;
         let options = Options { context: self.context, condition, ..self.quorum.options() };
-        oneshot::run(&self.connection, self.shown, &self.name, Action::Delete, options)
+        oneshot::run(&self.connection, self.shown, name, Action::Delete, options)
     }
 }

@@ -14,6 +14,7 @@
 //! | reading | [`Get`], [`Reading`], [`Level`]; [`List`], [`KeyPage`] |
 //! | watching | [`Watch`], [`Changes`], [`WatchEvent`], [`Cursor`] |
 //! | writing | [`Updated`], [`Edit`], [`Put`], [`Receipt`], [`Context`] |
+//! | deleting a prefix | [`DeletePrefix`], [`PrefixDeletion`], [`DeletePrefixError`] |
 //! | writing on a condition | [`Condition`], [`ConditionalPut`], [`Decided`], [`Found`] |
 //! | leases | [`Acquired`], [`Lease`] |
 //! | errors | [`ConnectError`], [`ReadError`], [`WriteError`], [`UpdateError`], [`Problem`] |
@@ -36,9 +37,11 @@ mod cluster_view;
 mod conditional_put;
 mod connection;
 mod context;
+mod delete_prefix;
 mod direct_read;
 mod error;
 mod get;
+mod held_lease;
 #[cfg(feature = "cli")]
 mod insert;
 mod inspect;
@@ -67,6 +70,7 @@ use crate::protocol::rng::Rng;
 
 pub use conditional_put::{ConditionalPut, Decided, Found};
 pub use context::{BadContext, Context};
+pub use delete_prefix::{DeletePrefix, DeletePrefixError, PrefixDeletion};
 /// The variant of [`UpdateError`] that is no failure: the change **is committed**, and the key has concurrent values
 /// beside it. To repeat the update would apply the change twice. This is another name of [`UpdateError::Unmerged`].
 pub use error::UpdateError::Unmerged as CommittedWithConflict;

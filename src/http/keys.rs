@@ -1,15 +1,16 @@
-//! Reads, writes, counters and listings.
+//! Reads, writes and counters.
+
+mod ranges;
 
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hyper::StatusCode;
-use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde::Serialize;
 
 use super::Gateway;
 use super::error::HttpError;
-use super::limits::{DEADLINE_MAX, LISTED_KEYS_MAX, Permit, REQUESTS_MAX};
+use super::limits::{DEADLINE_MAX, Permit, REQUESTS_MAX};
 use super::message::{Request, Response, TEXT, json, response, set_header};
 use super::query::Query;
 use crate::client::{
@@ -91,13 +92,6 @@ struct NotDoneJson {
     error: HttpError,
     values: Vec<Text>,
     version: Option<String>,
-}
-
-#[derive(Serialize)]
-struct PageJson {
-    keys: Vec<Text>,
-    /// Path and query of the next page.
-    next: Option<String>,
 }
 
 impl KeyRequest<'_> {
@@ -298,31 +292,6 @@ impl KeyRequest<'_> {
         }
         let number = self.query.parsed("by", text::parse_number)?.unwrap_or(1);
         self.commit(self.client.increment(&self.key, number)).await
-    }
-
-    pub(super) async fn list(self) -> Result<Response, HttpError> {
-        let query = self.query;
-        let limit = query.parsed("limit", |text| match text.parse() {
-            Ok(limit @ 1..=LISTED_KEYS_MAX) => Ok(limit),
-            _ => Err(format!("write a number from 1 to {LISTED_KEYS_MAX}")),
-        })?;
-        let key = |name| query.bytes(name).unwrap_or_default();
-        let list = self.client.list(key("prefix")).from(key("from")).after(key("after"));
-        let list = query.bytes("to").into_iter().fold(list, |list, end| list.to(end));
-        let list = limit.into_iter().fold(list, |list, limit| list.limit(limit));
-        let page = list.deadline(self.time_left()).wait_for_owners(self.wait_for_owners()).await?;
-        let next = page.next.map(|after| {
-            let kept = ["prefix", "to", "limit", "deadline"]
-                .into_iter()
-                .filter_map(|name| Some((name, query.bytes(name)?)));
-            let pair =
-                |(name, value): (&str, Bytes)| format!("{name}={}", percent_encode(&value, NON_ALPHANUMERIC));
-            format!("/v1/keys?{}", Vec::from_iter(kept.chain([("after", after)]).map(pair)).join("&"))
-        });
-        Ok(json(
-            StatusCode::OK,
-            &PageJson { keys: page.keys.iter().map(|key| Text::of(key, false)).collect(), next },
-        ))
     }
 }
 

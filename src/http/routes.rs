@@ -31,6 +31,7 @@ enum Action {
     Delete,
     Increment,
     List,
+    DeletePrefix,
     Watch,
     Status,
     Metrics,
@@ -76,6 +77,13 @@ const ROUTES: &[Route] = {
             "/v1/keys",
             READER,
             &["prefix", "from", "to", "after", "limit", "deadline"],
+        ),
+        route(
+            Action::DeletePrefix,
+            "DELETE",
+            "/v1/keys",
+            WRITER,
+            &["prefix", "confirm", "dry_run", "after", "limit", "w", "deadline"],
         ),
         route(Action::Watch, "GET", "/v1/watch", READER, &["prefix", "after", "existing", "access_token"]),
         route(Action::Status, "GET", "/v1/status", READER, &[]),
@@ -164,6 +172,7 @@ async fn dispatch(
         Action::Delete => keys.await?.write(request, None).await,
         Action::Increment => keys.await?.increment(request).await,
         Action::List => keys.await?.list().await,
+        Action::DeletePrefix => keys.await?.delete_prefix(request).await,
         Action::Watch => {
             watch::open(gateway, Caller::of(peer, request, query)?, request.header("last-event-id")?, query)
                 .await

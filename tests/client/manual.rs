@@ -113,6 +113,14 @@ async fn list_orders(client: &Client) -> Result<Vec<Bytes>, Box<dyn Error>> {
     Ok(orders)
 }
 
+async fn delete_orders(client: &Client) -> Done {
+    let deletion = client.delete_prefix("order:");
+    println!("deleting {} orders", deletion.count().await?);
+    let done = deletion.await?;
+    println!("deleted {}", done.deleted);
+    Ok(())
+}
+
 #[test]
 fn the_examples_of_the_manual_work() {
     block_on(async {
@@ -156,6 +164,8 @@ fn the_examples_of_the_manual_work() {
         let orders = (0..250).map(|order| client.put_blind(format!("order:{order}"), "new"));
         assert!(client.batch(orders).await.iter().all(Result::is_ok));
         assert_eq!(list_orders(&client).await.unwrap().len(), 250);
+        delete_orders(&client).await.unwrap();
+        assert!(list_orders(&client).await.unwrap().is_empty());
 
         client.close().await;
         for Running { stop, ended, .. } in nodes {

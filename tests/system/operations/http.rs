@@ -129,8 +129,11 @@ fn every_documented_route_checks_its_role_and_a_withdrawn_token_ends_its_watch()
     eventually("the token is known", || reader.get("/v1/status").status == 200);
     for (path, methods) in with(None).get("/v1/openapi.json").json()["paths"].as_object().unwrap() {
         for (method, operation) in methods.as_object().unwrap() {
-            let has_key = operation["parameters"].to_string().contains("queryKey");
-            let query = if has_key { "?key=k" } else { "" };
+            let query = match operation["parameters"].to_string() {
+                parameters if parameters.contains("queryKey") => "?key=k",
+                parameters if parameters.contains("confirm") => "?prefix=k&confirm",
+                _ => "",
+            };
             let line = format!("{} {}{query}", method.to_uppercase(), path.replace("{key}", "k"));
             let statuses = [with(None), with(Some("wrong")), reader.clone(), cluster.http(0)].map(|http| {
                 let status = http.open(&line, &[], b"").status();

@@ -56,4 +56,6 @@ assert put("cart", b"late", if_match=entry.version).error.code == "condition_fai
 
 call("increment_counter", key="visits", by=5, sloppy=False)
 assert call("get_entry", key="visits").values == ["5"]
+assert call("delete_prefix", prefix="vis", dry_run=True).count == 1
+assert call("delete_prefix", prefix="vis", confirm=True).deleted == 1
 assert call("status").serving and call("ready").ready

@@ -3,6 +3,7 @@
 
 mod backup;
 mod cluster;
+mod delete_prefix;
 mod foreign_clients;
 mod http;
 mod http_connections;

@@ -1,0 +1,14 @@
+//! Recognises leases among other keys, so that bulk operations never release one.
+
+use super::reading::Reading;
+
+impl Reading {
+    /// Whether the key may be a held lease: its only value expires, and ends in a space and a nonce of 16 hex digits.
+    ///
+    /// That is all that marks the leases of 0.2.0 clients. Data of the same shape counts too, because releasing a lease would
+    /// let two holders run.
+    pub(crate) fn may_be_held_lease(&self) -> bool {
+        let ([value], Some(_)) = (self.values(), self.expires()) else { return false };
+        matches!(value.last_chunk::<17>(), Some([b' ', nonce @ ..]) if nonce.iter().all(u8::is_ascii_hexdigit))
+    }
+}
