@@ -10,11 +10,12 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::client::danger::ServerCertVerifier;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
 use thiserror::Error;
 
-use super::identity::{Identity, IdentityError};
+use super::identity::{Identity, IdentityError, NODE_SERVER_NAME};
 use super::pem::{self, Pem};
 use super::trust::{Authorities, Untrusted};
 use super::validity::{self, Lifetime};
@@ -186,12 +187,27 @@ impl Credentials {
         self.lifetime
     }
 
-    /// Who holds a certificate; `None` unless it is trusted now under these credentials' authorities.
+    /// The identity in a peer's certificate. `None` if these credentials' CAs do not trust it now, or if it belongs to
+    /// a node of another cluster.
     #[must_use]
     pub fn identify(&self, peer: &PeerCertificate) -> Option<Identity> {
         let (leaf, intermediates) = peer.0.split_first()?;
         self.authorities.check_dialler(leaf, intermediates, UnixTime::now()).ok()?;
-        Identity::of_certificate(leaf).ok()
+        Identity::of_certificate(leaf).ok().filter(|peer| !peer.is_node_of_other_cluster(&self.identity))
+    }
+
+    /// Verifies the certificate the way a peer or client that dials this node would. Loading only verifies it as a TLS
+    /// client certificate.
+    #[cfg_attr(
+        not(feature = "cli"),
+        expect(dead_code, reason = "only `starling node` loads server certificates")
+    )]
+    pub(crate) fn verify_as_server(&self) -> Result<(), String> {
+        let name = ServerName::try_from(NODE_SERVER_NAME).map_err(|error| error.to_string())?;
+        self.authorities
+            .verify_server_cert(&self.chain[0], &self.chain[1..], &name, &[], UnixTime::now())
+            .map(drop)
+            .map_err(|error| tls::explain_certificate_error(&error, "serverAuth"))
     }
 
     /// How long a peer's certificate stays trusted under these credentials' CAs; `None` if it is not trusted now.
@@ -240,7 +256,7 @@ impl Credentials {
         let now = UnixTime::now();
         authorities.check_dialler(&certificates[0], &certificates[1..], now).map_err(|untrusted| {
             not_trusted(match untrusted {
-                Untrusted::Certificate(error) => tls::explain_certificate_error(&error),
+                Untrusted::Certificate(error) => tls::explain_certificate_error(&error, "clientAuth"),
                 Untrusted::Authority(error) => {
                     validity::explain(FileRole::Authority, &error).unwrap_or_else(|| error.to_string())
                 }

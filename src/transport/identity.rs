@@ -167,7 +167,8 @@ impl Identity {
         }
     }
 
-    /// What the holder may do as a client. A node may do everything, since it can read and change all data as a peer.
+    /// The holder's role as a client. A node is an admin, since it can read and change all data as a peer. That holds
+    /// only in its own cluster: check [`is_node_of_other_cluster`](Identity::is_node_of_other_cluster) first.
     #[must_use]
     pub fn role(&self) -> Role {
         match self {
@@ -180,6 +181,12 @@ impl Identity {
     #[must_use]
     pub fn is_node(&self) -> bool {
         matches!(self, Identity::Node { .. })
+    }
+
+    /// Whether this and `local` are nodes of different clusters. Such a node has no access, even under the same CA.
+    #[must_use]
+    pub fn is_node_of_other_cluster(&self, local: &Identity) -> bool {
+        matches!((self, local), (Identity::Node { cluster, .. }, Identity::Node { cluster: own, .. }) if cluster != own)
     }
 }
 

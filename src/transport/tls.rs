@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::certificate::{Credentials, FileRole, PeerCertificate};
-use super::identity::{Identity, IdentityError};
+use super::identity::{Identity, IdentityError, NODE_SERVER_NAME};
 use super::{http3, validity};
 use crate::protocol::wire::envelope::ProtocolVersion;
 
@@ -168,8 +168,8 @@ pub(super) fn alpn(connection: &quinn::Connection) -> Option<Vec<u8>> {
     connection.handshake_data()?.downcast::<HandshakeData>().ok()?.protocol
 }
 
-/// Explains why a certificate was rejected, and what to do about it.
-pub(super) fn explain_certificate_error(error: &rustls::Error) -> String {
+/// Explains why a certificate was rejected, and what to do about it. `usage` is the extended key usage that was required.
+pub(super) fn explain_certificate_error(error: &rustls::Error, usage: &str) -> String {
     let rustls::Error::InvalidCertificate(problem) = error else { return error.to_string() };
     if let Some(explained) = validity::explain(FileRole::Certificate, problem) {
         return explained;
@@ -177,11 +177,10 @@ pub(super) fn explain_certificate_error(error: &rustls::Error) -> String {
     match problem {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => UNKNOWN_AUTHORITY.to_owned(),
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "the certificate was not issued for this use: a client's certificate cannot serve a node"
-                .to_owned()
+            format!("its extended key usage, or that of an intermediate CA, does not include {usage}")
         }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            "the certificate was not issued to a Starling node".to_owned()
+            format!("its subject alternative names do not include DNS:{NODE_SERVER_NAME}")
         }
         other => format!("the certificate is not acceptable ({other:?})"),
     }

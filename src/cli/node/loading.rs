@@ -77,19 +77,25 @@ fn credentials(config: &ServerConfig) -> Result<Credentials, String> {
     issued.map_err(|error| error.to_string())?.credentials().map_err(|error| error.to_string())
 }
 
-/// Loads credentials, and checks that they are for this node. Otherwise every peer would refuse it, and only the peers'
-/// logs would say why.
+/// Loads credentials, and checks that they belong to this node and that others can connect to it with them. Otherwise
+/// every handshake would fail, and only the other side's log would say why.
 pub(super) fn credentials_in(files: &CredentialFiles, config: &ServerConfig) -> Result<Credentials, String> {
     let credentials =
         Credentials::load(&files.ca, &files.certificate, &files.key).map_err(|error| error.to_string())?;
-    let (cluster, name) = (&config.cluster, config.node.name.as_str());
-    match credentials.identity() {
-        Identity::Node { cluster: c, name: n } if c == cluster && n == name => Ok(credentials),
-        other => Err(format!(
-            "the certificate {} is for {}, but this is node {name} of cluster {cluster}: \
+    let (file, cluster, name) = (files.certificate.display(), &config.cluster, config.node.name.as_str());
+    let identity = credentials.identity();
+    if !matches!(identity, Identity::Node { cluster: c, name: n } if c == cluster && n == name) {
+        return Err(format!(
+            "the certificate {file} is for {}, but this is node {name} of cluster {cluster}: \
              set --name and --cluster to match, or issue another one with `starling cert node`",
-            files.certificate.display(),
-            other.uri(),
-        )),
+            identity.uri(),
+        ));
     }
+    credentials.verify_as_server().map_err(|problem| {
+        format!(
+            "no peer or client could connect to a node with the certificate {file}: {problem}. Issue another one \
+             with `starling cert node`, or follow the certificate profile in docs/certificates.md"
+        )
+    })?;
+    Ok(credentials)
 }

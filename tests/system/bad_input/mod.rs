@@ -4,6 +4,7 @@
 mod authority;
 mod directories;
 mod keys;
+mod profile;
 mod requests;
 mod starting;
 mod strangers;
