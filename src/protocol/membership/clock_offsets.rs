@@ -1,6 +1,7 @@
 //! Measures how far this node's wall clock is from the clocks of the other members.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use crate::protocol::id::NodeId;
@@ -16,11 +17,16 @@ const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 ///
 /// A node whose clock is off the median of all clocks, its own included, by more than the allowed skew coordinates
 /// no puts while another node can. The median is used so that one clock that is wrong by years does not move it.
+///
+/// A peer reads its clock at some point between a ping and its answer, so a sample only bounds that clock to a range
+/// as wide as the round trip. The middle of the range is a poor estimate: a ping that waits for a handshake or a busy
+/// peer is delayed in one direction only. The point of the range closest to the local clock is used instead, so that
+/// delays never look like skew.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClockOffsets {
-    /// Other wall clock minus the own monotonic clock, in milliseconds, and when it was measured. A jump of the own
-    /// wall clock therefore shows at once.
-    samples: BTreeMap<NodeId, (i128, Moment)>,
+    /// The bounds of a peer's wall clock minus the local monotonic clock, in milliseconds, and when they were
+    /// measured. A jump of the local wall clock therefore shows at once.
+    samples: BTreeMap<NodeId, (RangeInclusive<i128>, Moment)>,
     /// Own wall clock minus the own monotonic clock, in milliseconds.
     own: i128,
     /// See [`offset`](ClockOffsets::offset).
@@ -40,14 +46,13 @@ impl ClockOffsets {
         }
     }
 
-    /// Takes the clock that a node sent in answer to a ping that left at `sent`. The clock was read about half a
-    /// round trip ago.
+    /// Records the clock that a node sent in answer to a ping that left at `sent`.
     pub(super) fn sample(&mut self, now: Now, sent: Moment, from: NodeId, wall: WallTime) {
         let round_trip = now.monotonic.since(sent);
         if round_trip <= ROUND_TRIP_MAX {
-            let half = round_trip.as_millis() as i128 / 2;
-            let offset = i128::from(wall.0) + half - millis(now.monotonic);
-            self.samples.insert(from, (offset, now.monotonic));
+            let lowest = i128::from(wall.0) - millis(now.monotonic);
+            let highest = lowest + round_trip.as_millis() as i128;
+            self.samples.insert(from, (lowest..=highest, now.monotonic));
             self.update_offset();
         }
     }
@@ -75,7 +80,8 @@ impl ClockOffsets {
 
     /// Every operation reads the offset, so it is computed here, when a clock changed.
     fn update_offset(&mut self) {
-        let mut all: Vec<i128> = self.samples.values().map(|&(offset, _)| offset).collect();
+        let closest = |bounds: &RangeInclusive<i128>| self.own.clamp(*bounds.start(), *bounds.end());
+        let mut all: Vec<i128> = self.samples.values().map(|(bounds, _)| closest(bounds)).collect();
         all.push(self.own);
         all.sort_unstable();
         let upper = all[all.len() / 2];
@@ -104,10 +110,24 @@ mod tests {
     fn one_wrong_clock_does_not_move_the_median() {
         let mut clocks = ClockOffsets::default();
         clocks.observe(now(100, 10_100));
-        // Half of the round trip of 100 ms is added to the other clock.
-        clocks.sample(now(100, 10_100), Moment(0), NodeId(2), WallTime(10_060));
+        clocks.sample(now(100, 10_100), Moment(0), NodeId(2), WallTime(10_110));
         clocks.sample(now(100, 10_100), Moment(0), NodeId(3), WallTime(1 << 60));
         assert_eq!(clocks.offset(), -10);
+    }
+
+    #[test]
+    fn one_way_delays_are_not_taken_for_skew() {
+        // All peers are `skew` ahead, and read their clocks `read_at` ms into a round trip of 600 ms.
+        let offset = |skew: u64, read_at: u64| {
+            let mut clocks = ClockOffsets::default();
+            clocks.observe(now(600, 10_600));
+            for peer in 2..5 {
+                clocks.sample(now(600, 10_600), Moment(0), NodeId(peer), WallTime(10_000 + read_at + skew));
+            }
+            clocks.offset()
+        };
+        assert_eq!([offset(0, 0), offset(0, 300), offset(0, 600)], [0, 0, 0]);
+        assert_eq!([offset(5, 600), offset(2_000, 600)], [-5, -2_000]);
     }
 
     #[test]
