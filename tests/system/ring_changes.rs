@@ -82,7 +82,12 @@ fn member_that_leaves_hands_over_its_data_and_ends() {
     assert!(shown.out.contains("records") && shown.out.contains("n2"), "{}", shown.out);
     assert_eq!(cluster.owners(), before, "nothing has changed");
     let left = cluster.members(&["leave", "N2"]).ok();
-    assert!(left.out.contains("the ring has 3 members"), "{}", left.out);
+    assert!(
+        left.out.starts_with("done after") && left.out.contains("the ring has 3 members"),
+        "{}",
+        left.out
+    );
+    assert!(left.err.contains("records to copy"), "the plan goes to stderr without a terminal: {}", left.err);
     assert_eq!(cluster.owners(), ["n1", "n3", "n4"]);
     let log = cluster.await_superseded(1);
     assert!(log.contains("n2 has left the cluster, and the other members have all that it held"), "{log}");

@@ -118,10 +118,11 @@ pub(crate) struct Nodes {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ChangeOptions {
-    /// Show what would change, and change nothing
+    /// Print the plan and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask first
+    /// Do not ask for confirmation. If stdin is not a terminal, this is the default, except with --data-lost; the plan
+    /// is then printed to stderr
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
@@ -337,10 +338,14 @@ fn change(
         if !is_confirmed() {
             return Err(Failure::failed("nothing was changed"));
         }
-    } else if gives_up && !options.yes {
-        return Err(Failure::failed("--data-lost asks first: add --yes where nobody can answer"));
     } else {
-        preview.warnings().for_each(|warning| eprintln!("starling: {warning}"));
+        // On stderr with the progress: scripts read only the result from stdout.
+        eprintln!("{}", preview.text());
+        if gives_up && !options.yes {
+            return Err(Failure::failed(
+                "--data-lost asks first: add --yes to confirm it without a terminal",
+            ));
+        }
     }
     follow(client, leader, &topology, RingRequest { edits, since: ring.version(), cancel: None })
 }

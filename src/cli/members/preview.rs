@@ -117,7 +117,7 @@ impl Preview {
     }
 
     /// What an operator should know before the change.
-    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+    fn warnings(&self) -> impl Iterator<Item = String> {
         let (members, wanted) = (self.after.members(), self.after.replicas().get());
         let zones = |ring: &Ring| {
             let mut zones: Vec<String> =
