@@ -11,7 +11,7 @@ use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::config::ConfigError;
 use super::driver::Driver;
@@ -20,8 +20,13 @@ use crate::protocol::input::Input;
 /// Interval between look-ups while a name is unresolved or a node cannot be reached.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// While there is no problem, the interval is longer by this factor.
-const HEALTHY_INTERVAL_FACTOR: u32 = 12;
+/// Interval between look-ups while there is no problem.
+const HEALTHY_LOOKUP_INTERVAL: Duration = Duration::from_secs(60);
+
+/// For this long after the start, names are looked up at the short interval even if nothing fails. A node that has
+/// moved gets its old address from DNS caches at first (for up to 30 s on Kubernetes), and advertises it. It sees no
+/// error from that, because its own outgoing connections work.
+const STALE_CACHE_PERIOD: Duration = Duration::from_secs(120);
 
 type Lookup = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
@@ -236,20 +241,16 @@ pub(super) async fn keep_resolved(driver: Weak<Driver>, mut names: HostNames) {
     if names.all().all(|name| name.text.parse::<SocketAddr>().is_ok()) {
         return;
     }
-    let mut intervals_waited = 0;
+    let (started, mut looked_up) = (Instant::now(), Instant::now());
     loop {
         async_io::Timer::after(LOOKUP_INTERVAL).await;
         let Some(strong) = driver.upgrade() else { return };
-        intervals_waited = if names.has_unresolved_name() || strong.peers().has_recent_dial_failure() {
-            HEALTHY_INTERVAL_FACTOR
-        } else {
-            intervals_waited + 1
-        };
+        let has_problem = names.has_unresolved_name() || strong.peers().has_recent_dial_failure();
         drop(strong);
-        if intervals_waited < HEALTHY_INTERVAL_FACTOR {
+        if !is_lookup_due(started.elapsed(), looked_up.elapsed(), has_problem) {
             continue;
         }
-        intervals_waited = 0;
+        looked_up = Instant::now();
         // A look-up may block for long, so it runs on a thread for blocking work.
         names = async_std::task::spawn_blocking(move || {
             names.refresh();
@@ -259,6 +260,10 @@ pub(super) async fn keep_resolved(driver: Weak<Driver>, mut names: HostNames) {
         let Some(strong) = driver.upgrade() else { return };
         strong.handle([Input::Addresses { own: names.own_addresses(), seeds: names.seed_addresses() }]);
     }
+}
+
+fn is_lookup_due(uptime: Duration, since_lookup: Duration, has_problem: bool) -> bool {
+    has_problem || uptime < STALE_CACHE_PERIOD || since_lookup >= HEALTHY_LOOKUP_INTERVAL
 }
 
 /// Whether a `HOST:PORT` contains a host name, which may resolve later, rather than an address.

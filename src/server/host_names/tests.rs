@@ -100,3 +100,13 @@ fn malformed_addresses_are_errors() {
         }
     }
 }
+
+#[test]
+fn names_are_looked_up_often_while_caches_may_be_stale() {
+    let is_due = |uptime, since_lookup, has_problem| {
+        is_lookup_due(Duration::from_secs(uptime), Duration::from_secs(since_lookup), has_problem)
+    };
+    assert!(is_due(35, 5, false));
+    assert!(!is_due(600, 5, false));
+    assert!(is_due(600, 5, true) && is_due(600, 60, false));
+}
