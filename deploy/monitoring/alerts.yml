@@ -7,6 +7,23 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} does not answer. Read its log."
+      # Service discovery drops a deleted pod's `up` series, so only its peers can report it. The average keeps the
+      # alert firing while a crash-looping node comes back for a few seconds at a time.
+      - alert: StarlingMemberUnreachable
+        expr: avg_over_time((max by (job) (starling_members_unreachable) > bool 0)[5m:15s]) > 0.8
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A member is missing or unreachable. `starling status` shows which."
+      # By node name, because a replaced pod has a new `instance` label.
+      - alert: StarlingNodeRestarting
+        expr: >-
+          resets((min by (job, node) (
+            starling_uptime_seconds * on (job, instance) group_left (node) starling_node_info
+          ))[30m:15s]) >= 3
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.node }} has restarted at least 3 times in 30 minutes. Read its log."
       - alert: StarlingNotScraped
         expr: absent(up{job="starling"})
         for: 5m

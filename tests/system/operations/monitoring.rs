@@ -91,3 +91,12 @@ fn prometheus_fills_the_dashboard_and_notices_a_lost_majority() {
         has_series(&format!(r#"ALERTS{{alertname="Starling{alert}"}}"#));
     }
 }
+
+#[test]
+fn alerts_fire_for_missing_and_crash_looping_pods() {
+    if is_installed(&["promtool", "--version"], "apt install prometheus") {
+        let arguments = ["test", "rules", "deploy/monitoring/alerts.test.yml"];
+        let ran = Command::new("promtool").args(arguments).output().unwrap();
+        assert!(ran.status.success(), "{}", String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()));
+    }
+}

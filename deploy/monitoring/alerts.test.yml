@@ -1,0 +1,51 @@
+# promtool test rules deploy/monitoring/alerts.test.yml
+rule_files: [alerts.yml]
+evaluation_interval: 15s
+
+tests:
+  - name: a pod disappears from service discovery
+    interval: 15s
+    input_series:
+      - { series: 'up{job="starling", instance="a"}', values: 1x80 }
+      - { series: 'up{job="starling", instance="b"}', values: 1x20 stale }
+      - { series: 'starling_members_unreachable{job="starling", instance="a"}', values: 0x20 1x60 }
+    alert_rule_test:
+      - { eval_time: 5m, alertname: StarlingMemberUnreachable }
+      - { eval_time: 11m, alertname: StarlingNodeDown }
+      - eval_time: 11m
+        alertname: StarlingMemberUnreachable
+        exp_alerts: &unreachable
+          - exp_labels: { job: starling, severity: warning }
+            exp_annotations: { summary: "A member is missing or unreachable. `starling status` shows which." }
+
+  - name: a pod in CrashLoopBackOff runs for one scrape every five minutes
+    interval: 15s
+    input_series:
+      - { series: 'starling_members_unreachable{job="starling", instance="a"}', values: 1x19 0 1x19 0 1x19 }
+    alert_rule_test:
+      - { eval_time: 10m30s, alertname: StarlingMemberUnreachable, exp_alerts: *unreachable }
+
+  - name: a node crashes every minute, and gets a new address once
+    interval: 15s
+    input_series:
+      - { series: 'starling_uptime_seconds{job="starling", instance="a"}', values: 5+15x3 5+15x3 stale }
+      - { series: 'starling_node_info{job="starling", instance="a", node="n1"}', values: 1x7 stale }
+      - { series: 'starling_uptime_seconds{job="starling", instance="b"}', values: _x8 5+15x3 5+15x3 }
+      - { series: 'starling_node_info{job="starling", instance="b", node="n1"}', values: _x8 1x7 }
+    alert_rule_test:
+      - { eval_time: 2m30s, alertname: StarlingNodeRestarting }
+      - eval_time: 3m30s
+        alertname: StarlingNodeRestarting
+        exp_alerts:
+          - exp_labels: { job: starling, node: n1, severity: warning }
+            exp_annotations: { summary: "n1 has restarted at least 3 times in 30 minutes. Read its log." }
+
+  - name: a rolling upgrade fires nothing
+    interval: 15s
+    input_series:
+      - { series: 'starling_members_unreachable{job="starling", instance="a"}', values: 0x20 1 1 0 1 1 0 1 1 0x20 }
+      - { series: 'starling_uptime_seconds{job="starling", instance="b"}', values: 900+15x20 stale _ 5+15x25 }
+      - { series: 'starling_node_info{job="starling", instance="b", node="n2", version="1"}', values: 1x20 stale }
+      - { series: 'starling_node_info{job="starling", instance="b", node="n2", version="2"}', values: _x23 1x25 }
+    promql_expr_test:
+      - { eval_time: 12m, expr: 'count_over_time(ALERTS{alertname!="StarlingNotScraped"}[12m])' }
