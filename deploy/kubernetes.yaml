@@ -20,7 +20,7 @@ data:
     [log]
     format = "json"
 ---
-# The names by which nodes, the command line and the client library reach each node.
+# DNS names for the seeds of nodes, the command line and the client library.
 apiVersion: v1
 kind: Service
 metadata:
@@ -51,7 +51,8 @@ metadata:
 spec:
   serviceName: starling-nodes
   replicas: 3
-  # The founders wait for each other. Updates still replace one pod at a time.
+  # OrderedReady would deadlock: it starts the second pod only when the first is ready, which takes a majority.
+  # Under Parallel, a rollout may ignore minReadySeconds and unhealthy pods, so the preStop hook paces it instead.
   podManagementPolicy: Parallel
   minReadySeconds: 10
   selector:
@@ -63,6 +64,8 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
+      # The preStop hook's --wait, plus time to shut down.
+      terminationGracePeriodSeconds: 3660
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -84,12 +87,14 @@ spec:
             - node
             - --config=/etc/starling/node.toml
             - --name=$(POD)
-            - --advertise=$(POD).starling-nodes:7400
+            # Not the pod's DNS name: after a restart, caches return the previous pod's address for it.
+            - --advertise=$(POD_IP):7400
             - --cert=/etc/starling/$(POD).pem
             - --key=/etc/starling/$(POD).key
           env:
             - { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
-            # For `kubectl exec starling-0 -- starling status`.
+            - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
+            # For the preStop hook and `kubectl exec starling-0 -- starling status`.
             - { name: STARLING_CA, value: /etc/starling/ca.pem }
             - { name: STARLING_CERT, value: /etc/starling/$(POD).pem }
             - { name: STARLING_KEY, value: /etc/starling/$(POD).key }
@@ -106,9 +111,13 @@ spec:
             httpGet: { path: /health, port: monitoring }
             timeoutSeconds: 5
             failureThreshold: 6
-          # Lets the service drop the pod before it stops.
+            # A hung node must not wait for its preStop hook.
+            terminationGracePeriodSeconds: 30
+          # Keeps the node running until the others can spare it. --stable also gives the Service time to drop the pod.
           lifecycle:
-            preStop: { sleep: { seconds: 5 } }
+            preStop:
+              exec:
+                command: [/usr/local/bin/starling, members, ok-to-stop, --wait=1h, --stable=5s]
           resources:
             requests: { cpu: "1", memory: 2Gi }
           securityContext:

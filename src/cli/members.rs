@@ -3,6 +3,7 @@
 mod change;
 mod copying;
 pub(crate) mod matrix;
+mod ok_to_stop;
 mod preview;
 mod progress;
 
@@ -43,7 +44,7 @@ Examples:
 )]
 pub(crate) struct MembersArgs {
     #[command(subcommand)]
-    change: Option<change::Change>,
+    command: Option<MembersCommand>,
     /// Print one JSON object per member
     #[arg(long)]
     json: bool,
@@ -54,11 +55,20 @@ pub(crate) struct MembersArgs {
     connection: ConnectionArgs,
 }
 
+#[derive(Debug, clap::Subcommand)]
+enum MembersCommand {
+    #[command(flatten)]
+    Change(change::Change),
+    OkToStop(ok_to_stop::OkToStopArgs),
+}
+
 impl MembersArgs {
     /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
-        if let Some(change) = self.change {
-            return change.run();
+        match self.command {
+            Some(MembersCommand::Change(change)) => return change.run(),
+            Some(MembersCommand::OkToStop(check)) => return check.run(),
+            None => {}
         }
         if self.matrix {
             let mut options = self.connection.clone().or_defaults()?.options()?;

@@ -1,7 +1,9 @@
 //! `starling status`: the status of every node and the health of the cluster.
 
 mod health;
+mod owners;
 mod settings;
+mod verdict;
 mod wait;
 
 use std::io::IsTerminal;
@@ -11,8 +13,10 @@ use futures_lite::future::block_on;
 use serde::Serialize;
 
 use self::health::ClusterHealth;
+pub(crate) use self::owners::Owners;
 use self::settings::SettingsReport;
-pub(crate) use self::wait::wait_until_caught_up;
+use self::verdict::Verdict;
+pub(crate) use self::wait::{wait_for, wait_until_caught_up};
 use super::answer::to_line;
 use super::connection::ConnectionArgs;
 use super::failure::{CommandResult, Failure};
@@ -20,7 +24,7 @@ use super::members::{CopyProgress, change_text, natural_order};
 use super::operation::parse_wait;
 use super::output::{self, Columns, coloured};
 use super::session::{Session, ask_problem};
-use crate::client::Client;
+use crate::client::{Client, ConnectOptions};
 use crate::json::StatusJson;
 use crate::protocol::ring::entry::Name;
 use crate::protocol::wire::client::{Problem, Status};
@@ -28,17 +32,17 @@ use crate::protocol::wire::client::{Problem, Status};
 /// Show how every node is, and the cluster as a whole
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Asks every member itself. One that does not answer gets a line that says so; that is a report, not a failure. Below the \
-nodes stands how the cluster is: for how many of the 16384 slots a majority of the owners can be reached, how many have \
-all of their copies, how many are known to differ somewhere, and what repair has still to move. With --via only that \
-node is asked, and nothing is said of the cluster.
+Asks each member for its status, then summarises the cluster: how many of the 16384 slots have a quorum, how many are \
+fully replicated, and how much repair is left. The last line is a verdict: healthy, degraded or unavailable. The exit \
+code is 0 whatever the verdict; use --wait to fail on a cluster that is not caught up. With --via, only that node is \
+asked and there is no summary.
 
 Examples:
   starling status --lab ./lab
   starling status --watch --lab ./lab          again every second, with the progress of repairs, until Ctrl-C
   starling status --wait 5m --lab ./lab        between two restarts
   starling status --json --lab ./lab | jq 'select(.node) | {node, cpu: .counts.cpu_micros}'
-  starling status --json --lab ./lab | jq 'select(.node == null) | .slots_dirty'")]
+  starling status --json --lab ./lab | jq 'select(.node == null) | .verdict'")]
 pub(crate) struct StatusArgs {
     /// Print one JSON object per node, with all of its counts, and one for the cluster, whose `node` is null
     #[arg(long)]
@@ -57,8 +61,7 @@ pub(crate) struct StatusArgs {
 impl StatusArgs {
     /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
-        let mut options = self.connection.clone().or_defaults()?.options()?;
-        options.deadlines.request = self.connection.deadline.unwrap_or(Duration::from_secs(2));
+        let options = connect_options(&self.connection)?;
         if let Some(span) = self.wait {
             let spinner = output::spinner("");
             wait_until_caught_up(&options, span, |why| {
@@ -89,15 +92,21 @@ impl StatusArgs {
         }
         let names = client.members().iter().map(|member| member.entry.name.clone()).collect();
         let answers = ask_nodes(client, names);
-        let health =
-            block_on(client.topology()).ok().and_then(|topology| ClusterHealth::of(&topology, &answers));
+        let topology = block_on(client.topology()).ok();
+        let health = topology.as_ref().and_then(|topology| ClusterHealth::of(topology, &answers));
         let nodes = render(&answers, self.json);
-        let Some(health) = health else { return nodes };
+        let (Some(topology), Some(health)) = (&topology, health) else {
+            return if self.json { nodes } else { format!("{nodes}\n\n{}", Verdict::without_ring(&answers)) };
+        };
         let copying = CopyProgress::of(&answers);
         let health = ClusterHealth { ring_change: change_text(client, &copying), copying, ..health };
         let settings = SettingsReport::ask(client, &answers);
+        let verdict = Verdict::of(&Owners::of(topology, &answers), health.slots, &settings);
         if self.json {
-            return format!("{nodes}\n{}", to_line(&ClusterJson { health: health.json(), settings }));
+            return format!(
+                "{nodes}\n{}",
+                to_line(&ClusterJson { health: health.json(), settings, verdict })
+            );
         }
         *most = if health.debt_keys() == 0 { 0 } else { health.debt_keys().max(*most) };
         let mut lines =
@@ -105,8 +114,16 @@ impl StatusArgs {
         lines.extend(staleness_line(&answers));
         lines.extend(certificates_line(&answers));
         lines.extend(settings.lines());
+        lines.push(verdict.to_string());
         lines.join("\n")
     }
+}
+
+/// Connection options with a short default deadline, since a node that is down makes every report wait for it.
+pub(crate) fn connect_options(connection: &ConnectionArgs) -> Result<ConnectOptions, Failure> {
+    let mut options = connection.clone().or_defaults()?.options()?;
+    options.deadlines.request = connection.deadline.unwrap_or(Duration::from_secs(2));
+    Ok(options)
 }
 
 /// The status of every node, or why it did not answer.
@@ -176,16 +193,23 @@ struct ClusterJson<H> {
     health: H,
     #[serde(flatten)]
     settings: SettingsReport,
+    #[serde(flatten)]
+    verdict: Verdict,
 }
 
 /// The nodes whose certificates end within 30 days, if there are any.
 fn certificates_line(answers: &Answers) -> Option<String> {
     let ending = answers.iter().filter_map(|(name, answer)| {
-        let days = counter(answer.as_ref().ok()?, "certificate_days_left").filter(|days| *days < 30)?;
+        let days = days_until_expiry(answer.as_ref().ok()?)?;
         Some(format!("{days} on {name}"))
     });
     let ending = Vec::from_iter(ending).join(", ");
     (!ending.is_empty()).then(|| format!("certificates: days left: {ending}"))
+}
+
+/// The days until a node's certificate expires, if they are fewer than 30.
+fn days_until_expiry(status: &Status) -> Option<u64> {
+    counter(status, "certificate_days_left").filter(|days| *days < 30)
 }
 
 /// How often reads of one owner were stale; `None` if none was sampled.

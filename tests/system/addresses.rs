@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 
+use crate::cluster::Cluster;
 use crate::program::{Node, PATIENCE, Place, eventually, free_address, runs, signal};
 use futures_lite::future::block_on;
 use starling::client::{Client, ConnectOptions, Level};
@@ -217,6 +218,47 @@ fn diallers_of_a_stopping_node_get_the_reason() {
     nodes[1..].iter().for_each(|node| signal(pid(node), "-CONT"));
     eventually("it ends", || !runs(pid(&nodes[0])));
     drop(put);
+}
+
+/// Runs the preStop hook of the Kubernetes manifest, with shorter times, while pods come back at new addresses.
+#[test]
+fn pre_stop_hook_holds_a_rollout_while_a_pod_is_down_or_advertises_a_stale_address() {
+    let manifest = include_str!("../../deploy/kubernetes.yaml");
+    assert!(manifest.contains("--advertise=$(POD_IP):7400"));
+    let hook =
+        manifest.split_once("command: [/usr/local/bin/starling, ").unwrap().1.split_once(']').unwrap().0;
+    let mut cluster = Cluster::found();
+    let (authority, out) = (cluster.place.text("config/authority"), cluster.place.text(""));
+    let issued =
+        cluster.place.run(&["cert", "node", "--name", "n2", "--authority", &authority, "--out", &out]);
+    let connection = format!("--connect {} --deadline 1s {}", cluster.addresses[1], issued.ok().out);
+    let on_n2 = |cluster: &Cluster, command: &str| {
+        cluster.place.run(&Vec::from_iter(format!("{command} {connection}").split_whitespace()))
+    };
+    let hook = |wait: &str| hook.replace(',', "").replace("1h", wait).replace("=5s", "=300ms");
+    let verdict_is = |cluster: &Cluster, verdict: &str| {
+        eventually(verdict, || {
+            on_n2(cluster, "status").out.lines().last().is_some_and(|line| line.starts_with(verdict))
+        });
+    };
+    assert_eq!(on_n2(&cluster, &hook("2m")).ok().out, "n2 can be stopped\n");
+    on_n2(&cluster, "members ok-to-stop n9").failed(1, "no node of that name");
+    cluster.members(&["ok-to-stop"]).failed(2, "name the node");
+
+    cluster.nodes.truncate(2);
+    verdict_is(&cluster, "verdict: degraded - 2 of 3 nodes up; n3 does not answer");
+    on_n2(&cluster, &hook("1ms")).failed(1, "n3 does not answer");
+
+    // n3 dials its peers, so it is ready. But a restarted peer could not find it.
+    let stale = std::mem::replace(&mut cluster.addresses[2], free_address_text());
+    let n3 = cluster.start(2, &["--advertise", &stale]);
+    eventually("n2 reaches n3", || reaches_members(&cluster.place, &cluster.addresses[1], 3));
+    on_n2(&cluster, &hook("1ms")).failed(1, "n3 does not answer");
+
+    drop(n3);
+    let _n3 = cluster.start(2, &[]);
+    on_n2(&cluster, &hook("2m")).ok();
+    verdict_is(&cluster, "verdict: healthy - 3 of 3 nodes up");
 }
 
 #[test]

@@ -46,6 +46,11 @@ impl SettingsReport {
         report
     }
 
+    /// The nodes that have rejected a changed file, and so could not restart with it.
+    pub(super) fn nodes_with_reload_errors(&self) -> impl Iterator<Item = &str> {
+        self.reload_errors.keys().map(String::as_str)
+    }
+
     /// For people; none if all is the same.
     pub(super) fn lines(&self) -> Vec<String> {
         let mut lines = Vec::new();

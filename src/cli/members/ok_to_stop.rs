@@ -1,0 +1,78 @@
+//! `starling members ok-to-stop`: checks that the cluster can spare a node.
+
+use std::time::Duration;
+
+use futures_lite::future::block_on;
+
+use crate::cli::connection::{ConnectionArgs, parse_name};
+use crate::cli::failure::{CommandResult, Failure};
+use crate::cli::node_names::find_member;
+use crate::cli::operation::parse_wait;
+use crate::cli::output;
+use crate::cli::status::{Owners, connect_options, wait_for};
+use crate::client::{Client, Name};
+
+/// Check that a node can be stopped without losing a quorum
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Exits with 0 if all other members answer at their advertised addresses, are ready, reach each other and have caught up, \
+and with 1 otherwise. A node that is already down or isolated may always be stopped. Stops nothing itself, and takes no \
+lock: run it for one node at a time.
+
+Examples:
+  starling members ok-to-stop n2 --wait && ssh db2 systemctl restart starling
+  starling members ok-to-stop --wait 1h --stable 5s      in a Kubernetes preStop hook")]
+pub(crate) struct OkToStopArgs {
+    /// The node to stop [default: the node whose certificate is given with --cert]
+    #[arg(value_parser = parse_name)]
+    node: Option<Name>,
+    /// Retry until the check passes, for up to TIME [default: 10m]
+    #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "10m", value_parser = parse_wait)]
+    wait: Option<Duration>,
+    /// Require the check to pass for TIME without interruption
+    #[arg(long, value_name = "TIME", value_parser = parse_wait)]
+    stable: Option<Duration>,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+impl OkToStopArgs {
+    pub(super) fn run(self) -> CommandResult {
+        let options = connect_options(&self.connection)?;
+        let identity = options.credentials.identity();
+        let node = match self.node {
+            Some(node) => node,
+            None if identity.is_node() => Name::new(identity.name()).map_err(Failure::Usage)?,
+            None => {
+                return Err(Failure::Usage(
+                    "name the node, as in `starling members ok-to-stop n2`".to_owned(),
+                ));
+            }
+        };
+        let (progress, mut reported) = (output::spinner(""), String::new());
+        let report = |why: &str| {
+            if progress.is_hidden() && why != reported {
+                eprintln!("waiting: {why}");
+            }
+            why.clone_into(&mut reported);
+            progress.set_message(why.to_owned());
+            true
+        };
+        let (timeout, stable) = (self.wait.unwrap_or_default(), self.stable.unwrap_or_default());
+        let result = wait_for(&options, timeout, stable, report, |client| check(client, &node));
+        progress.finish_and_clear();
+        result.map_err(|why| Failure::Failed(format!("do not stop {node}: {why}")))?;
+        output::line(&format!("{node} can be stopped"));
+        Ok(())
+    }
+}
+
+fn check(client: &Client, node: &Name) -> Result<(), String> {
+    let topology = block_on(client.topology()).map_err(|error| error.to_string())?;
+    // A mistyped name must not pass as a node that owns nothing.
+    let member = find_member(topology.members.iter(), node).ok_or("the cluster has no node of that name")?;
+    if topology.cluster.is_none() && topology.node != member.entry.id {
+        return Err("the node that answered has not joined a cluster".to_owned());
+    }
+    Owners::ask(client, &topology).check_ok_to_stop(&member.entry.name)
+}
