@@ -150,20 +150,17 @@ impl Acceptor {
     /// Checks whether this identity may use this protocol on this endpoint.
     fn authorize(&self, identity: &Identity, protocol: Protocol) -> Result<(), (CloseCode, String)> {
         match (protocol, identity, &self.own) {
-            (Protocol::Client, _, _) => Ok(()),
-            (Protocol::Peer, Identity::Client { .. }, _) => Err((
-                CloseCode::FORBIDDEN,
-                format!("the certificate is that of {identity}: only nodes speak {}", Protocol::Peer.name()),
-            )),
-            (Protocol::Peer, Identity::Node { cluster, .. }, Identity::Node { cluster: own, .. })
-                if cluster != own =>
-            {
+            (_, _, Identity::Node { cluster: own, .. }) if identity.is_node_of_other_cluster(&self.own) => {
                 Err((
                     CloseCode::WRONG_CLUSTER,
                     format!("the certificate is that of {identity}, and this node belongs to cluster {own}"),
                 ))
             }
-            (Protocol::Peer, Identity::Node { .. }, _) => Ok(()),
+            (Protocol::Peer, Identity::Client { .. }, _) => Err((
+                CloseCode::FORBIDDEN,
+                format!("the certificate is that of {identity}: only nodes speak {}", Protocol::Peer.name()),
+            )),
+            _ => Ok(()),
         }
     }
 }

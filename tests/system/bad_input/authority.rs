@@ -77,11 +77,13 @@ fn client_certificate_cannot_use_the_peer_protocol() {
 }
 
 #[test]
-fn node_of_another_cluster_cannot_use_the_peer_protocol() {
+fn node_of_another_cluster_cannot_connect_as_peer_or_client() {
     let mut target = TestNode::start();
     let other = target.authority().issue_node("shop", "n1").unwrap().credentials().unwrap();
-    let refusal = block_on(dial(&other, target.address(), Protocol::Peer));
-    assert!(refusal.contains("this node belongs to cluster starling"), "{refusal}");
+    for protocol in [Protocol::Peer, Protocol::Client] {
+        let refusal = block_on(dial(&other, target.address(), protocol));
+        assert!(refusal.contains("this node belongs to cluster starling"), "{refusal}");
+    }
     target.assert_unharmed();
 }
 
