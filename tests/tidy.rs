@@ -293,6 +293,15 @@ fn libraries_stay_where_they_can_be_replaced() {
 }
 
 #[test]
+fn unsafe_code_is_allowed_in_one_place() {
+    let mut allowed = Vec::new();
+    for (path, text) in sources("src") {
+        allowed.extend(code(&text).filter(|(_, code)| code.contains("unsafe_code")).map(|_| path.clone()));
+    }
+    assert_eq!(allowed, ["src/server/disk/sled/durability.rs"]);
+}
+
+#[test]
 fn the_pure_worlds_use_no_platform_floats() {
     // Their last digits differ from machine to machine, and rings and simulations must not.
     let banned =

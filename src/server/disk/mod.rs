@@ -226,6 +226,7 @@ impl Disk {
             self.on_event(event, replies);
         }
         self.check_poison()?;
+        self.engine.store().check().map_err(|StoreError(reason)| self.poison(reason))?;
         self.check_stall()?;
         if self.space.is_due() {
             // Checked here as well, so that the log reports a full disk even if there are no writes.

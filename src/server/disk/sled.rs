@@ -1,18 +1,17 @@
 //! The store, implemented on sled 0.34. This is the only module that uses sled, and it works around sled's defects.
 //!
 //! These defects were measured, and are handled here:
-//! * `flush` writes, but never syncs on Linux. A checkpoint syncs the files itself.
+//! * Its writes are not durable on Linux, and it ignores some failed syncs. See [`durability`].
 //! * A kill while a snapshot is being written leaves an empty `snap.*.generating`. The next start would take it for
 //!   the newest snapshot, and fail at every attempt. It is removed before opening.
 //! * Damaged files make sled panic, also while opening. Every call runs under `catch_unwind`.
 //! * After an error `flush` may hang for ever, and dropping the database flushes. So sled is not called again, and the
 //!   database is leaked; the process is about to stop.
-//! * Values larger than a quarter of a segment are written to separate files, which sled never syncs. Segments are as
-//!   large as is sensible, and a checkpoint syncs these files too.
 //! * Concurrent `flush_async` deadlocks, and batches cost more than inserts. Neither is used.
 //! * A truncated file opens without an error, but without its keys. Only comparing the contents detects that; see
 //!   [`sums_of`](crate::protocol::storage::store::sums_of).
 
+mod durability;
 mod key_index;
 mod tree;
 
@@ -32,6 +31,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use sled::{Config, Db};
 
+use self::durability::DatabaseSync;
 use self::key_index::{INDEX_PREFIX, INDEXED_LSN_KEY, index_key};
 use self::tree::BlockTree;
 use super::OpenError;
@@ -83,6 +83,7 @@ pub(super) struct SledStore {
     is_indexed: Arc<AtomicBool>,
     /// The format of the data directory, which decides whether blocks have several entries, and where they lie.
     format: Arc<AtomicU32>,
+    database_sync: Arc<DatabaseSync>,
     block_file: Arc<BlockFile>,
     /// See [`BlockTree::sequence`].
     sequence: Arc<AtomicU64>,
@@ -112,6 +113,7 @@ impl SledStore {
                 fs::remove_file(name).map_err(refused)?;
             }
         }
+        let database_sync = DatabaseSync::open(folder).map_err(refused)?;
         let block_file = Arc::new(BlockFile::open(folder).map_err(refused)?);
         let config = Config::new()
             .path(folder)
@@ -128,10 +130,12 @@ impl SledStore {
                         large_folder: folder.with_file_name(large_records::FOLDER),
                         is_indexed: Arc::default(),
                         format: Arc::default(),
+                        database_sync,
                         block_file,
                         sequence: Arc::default(),
                         failure: Arc::default(),
                     };
+                    store.sync_folder().map_err(refused)?;
                     let is_indexed = store.position(INDEXED_LSN_KEY)? >= store.through()?;
                     store.is_indexed.store(is_indexed, Ordering::Relaxed);
                     store.find_blocks(checks_blocks)?;
@@ -160,9 +164,8 @@ impl SledStore {
         tracing::info!(folder = ?self.folder, "looking for the blocks of the store");
         let unreadable = |source| OpenError::io("read the store in", &self.folder, source);
         let damaged = |DamagedBlock| StoreError("its block file is damaged".to_owned());
-        // After a kill, sled may have opened a state that a power failure can still take back.
         let mut used =
-            self.flush().and_then(|()| self.call(|db| self.tree(db).addresses())).map_err(|error| {
+            self.call(|db| self.tree(db).addresses()).map_err(|error| {
                 if self.is_damaged() { error.into() } else { unreadable(io::Error::other(error.0)) }
             })?;
         self.block_file.set_used(&mut used).map_err(damaged)?;
@@ -194,6 +197,7 @@ impl SledStore {
             large_folder: self.large_folder.clone(),
             is_indexed: Arc::clone(&self.is_indexed),
             format: Arc::clone(&self.format),
+            database_sync: Arc::clone(&self.database_sync),
             block_file: Arc::clone(&self.block_file),
             sequence: Arc::clone(&self.sequence),
             failure: Arc::clone(&self.failure),
@@ -334,7 +338,7 @@ impl SledStore {
     fn flush(&self) -> Result<(), StoreError> {
         self.call(|db| {
             db.flush()?;
-            self.sync_files()?;
+            self.database_sync.sync().map_err(io::Error::from)?;
             self.sequence.fetch_add(1, Ordering::SeqCst);
             self.block_file.reclaim();
             Ok(())
@@ -377,11 +381,18 @@ impl SledStore {
         self.failure.get_or_init(|| (error, is_damaged_data)).0.clone()
     }
 
-    /// Calls sled, unless an earlier call has failed.
-    fn call<T>(&self, call: impl FnOnce(&Db) -> sled::Result<T>) -> Result<T, StoreError> {
-        if let Some((error, _)) = self.failure.get() {
-            return Err(error.clone());
+    /// Fails if a call has failed, or a sync on one of sled's own threads.
+    pub(super) fn check(&self) -> Result<(), StoreError> {
+        if let Err(errno) = self.database_sync.check() {
+            let reason = format!("cannot sync {}: {}", self.folder.display(), io::Error::from(errno));
+            self.record_failure(StoreError(reason), false);
         }
+        self.failure.get().map_or(Ok(()), |(error, _)| Err(error.clone()))
+    }
+
+    /// Calls sled, unless the store has failed.
+    fn call<T>(&self, call: impl FnOnce(&Db) -> sled::Result<T>) -> Result<T, StoreError> {
+        self.check()?;
         let Some(db) = self.db.as_ref() else { return Err(failed("it is closed")) };
         match catch_unwind(AssertUnwindSafe(|| call(db))) {
             Ok(Ok(value)) => Ok(value),
@@ -393,25 +404,10 @@ impl SledStore {
         }
     }
 
-    /// Syncs what sled does not sync: its main file, the separate files of large values, the snapshots, and their
-    /// directory entries.
-    fn sync_files(&self) -> io::Result<()> {
-        let blobs = self.folder.join("blobs");
-        for folder in [&blobs, &self.folder] {
-            if !folder.is_dir() {
-                continue;
-            }
-            for path in files_in(folder)? {
-                match File::open(&path) {
-                    Ok(file) => file.sync_all()?,
-                    // sled's threads may remove snapshots and separate files at any time.
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                    Err(error) => return Err(error),
-                }
-            }
-            sync_folder(folder)?;
-        }
-        Ok(())
+    /// Syncs the configuration and the snapshot, which sled writes only while it opens, and the directory entries.
+    fn sync_folder(&self) -> io::Result<()> {
+        files_in(&self.folder)?.iter().try_for_each(|path| File::open(path)?.sync_all())?;
+        sync_folder(&self.folder)
     }
 }
 
@@ -474,7 +470,7 @@ impl Store for SledStore {
 impl Drop for SledStore {
     /// After a failure the database is leaked: dropping its last handle would flush, which may hang.
     fn drop(&mut self) {
-        if self.failure.get().is_some() {
+        if self.check().is_err() {
             mem::forget(self.db.take());
         }
     }

@@ -1,0 +1,126 @@
+//! Makes sled's writes durable.
+//!
+//! On Linux, sled 0.34 calls `sync_file_range` after each write and then treats the data as stable. That call syncs neither
+//! the length of the file nor the cache of the drive. sled goes on to reuse the segments whose pages it has just moved, so a
+//! power cut can keep the overwrite, lose the moved pages, and destroy data that was checkpointed long ago.
+//!
+//! sled has no option for this. So this module defines the symbol `sync_file_range`, which the linker prefers to the C
+//! library's, and does a real sync in it.
+//!
+//! The sync uses a descriptor of its own, opened before sled's. Linux reports a write-back error once to each descriptor that
+//! was open when it happened. On sled's descriptor, sled's flusher thread may get that report, and it only logs it.
+
+use std::collections::BTreeSet;
+use std::ffi::{c_int, c_uint};
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+
+use nix::errno::Errno;
+use nix::libc::{dev_t, ino_t};
+use nix::sys::stat::fstat;
+
+use super::super::log::sync_folder;
+use super::files_in;
+
+/// The databases that this process has open.
+static OPEN_DATABASES: Mutex<Vec<Weak<DatabaseSync>>> = Mutex::new(Vec::new());
+
+/// Syncs the files of one sled database, and remembers the first failure.
+#[derive(Debug)]
+pub(super) struct DatabaseSync {
+    /// sled's main file, `db`.
+    file: File,
+    file_id: (dev_t, ino_t),
+    /// sled writes a page that exceeds a quarter of a segment to a *blob* file in this directory, and never syncs it.
+    blob_folder: PathBuf,
+    /// The path and length of each blob at the last sync. The lock also serialises syncs, so that none succeeds while
+    /// another one is about to record a failure.
+    synced_blobs: Mutex<BTreeSet<(PathBuf, u64)>>,
+    failure: OnceLock<Errno>,
+}
+
+impl DatabaseSync {
+    /// Must be called before sled opens the database in `folder`. Syncs what a killed process may have left in the page
+    /// cache, because sled treats everything that it can read as stable.
+    pub(super) fn open(folder: &Path) -> io::Result<Arc<DatabaseSync>> {
+        let file = File::options().create(true).truncate(false).write(true).open(folder.join("db"))?;
+        let database = Arc::new(DatabaseSync {
+            file_id: file_id(file.as_fd())?,
+            file,
+            blob_folder: folder.join("blobs"),
+            synced_blobs: Mutex::default(),
+            failure: OnceLock::new(),
+        });
+        database.sync()?;
+        let mut open = OPEN_DATABASES.lock().unwrap_or_else(PoisonError::into_inner);
+        open.retain(|database| database.strong_count() > 0);
+        open.push(Arc::downgrade(&database));
+        Ok(database)
+    }
+
+    /// Makes everything durable that sled has written. After one failure it always fails: Linux marks the affected pages as
+    /// clean, so a retry would succeed without writing them.
+    pub(super) fn sync(&self) -> Result<(), Errno> {
+        let mut synced_blobs = self.synced_blobs.lock().unwrap_or_else(PoisonError::into_inner);
+        self.check()?;
+        let synced = self.sync_new_blobs(&mut synced_blobs).and_then(|()| self.file.sync_data());
+        synced.map_err(|error| *self.failure.get_or_init(|| error.try_into().unwrap_or(Errno::EIO)))
+    }
+
+    /// Fails if any sync has failed, on whichever thread.
+    pub(super) fn check(&self) -> Result<(), Errno> {
+        self.failure.get().map_or(Ok(()), |errno| Err(*errno))
+    }
+
+    fn sync_new_blobs(&self, synced: &mut BTreeSet<(PathBuf, u64)>) -> io::Result<()> {
+        let mut blobs = BTreeSet::new();
+        for path in if_exists(files_in(&self.blob_folder))?.unwrap_or_default() {
+            // The length is part of the entry because another thread may still be writing the blob.
+            blobs.extend(if_exists(path.metadata())?.map(|metadata| (path, metadata.len())));
+        }
+        if !blobs.is_subset(synced) {
+            for (path, _) in blobs.difference(synced) {
+                if_exists(File::open(path).and_then(|blob| blob.sync_all()))?;
+            }
+            sync_folder(&self.blob_folder)?;
+        }
+        *synced = blobs;
+        Ok(())
+    }
+}
+
+/// sled creates its blob directory late, and its threads may remove a blob at any time.
+fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn file_id(file: BorrowedFd<'_>) -> Result<(dev_t, ino_t), Errno> {
+    fstat(file).map(|stat| (stat.st_dev, stat.st_ino))
+}
+
+/// Replaces the C library's function in the whole executable. For a file that is not one of our databases it calls
+/// `fdatasync`, which guarantees everything that the original does.
+// SAFETY: the signature is that of the C function (`BorrowedFd` has the layout of an `int`), and no memory is passed.
+#[allow(unsafe_code, reason = "exports a symbol; there is no unsafe block")]
+#[unsafe(no_mangle)]
+extern "C" fn sync_file_range(file: BorrowedFd<'_>, _offset: i64, _length: i64, _flags: c_uint) -> c_int {
+    let synced = file_id(file).and_then(|id| {
+        let open = OPEN_DATABASES.lock().unwrap_or_else(PoisonError::into_inner);
+        let database = open.iter().rev().filter_map(Weak::upgrade).find(|database| database.file_id == id);
+        drop(open);
+        database.map_or_else(|| nix::unistd::fdatasync(file), |database| database.sync())
+    });
+    synced.map_or_else(
+        |errno| {
+            errno.set();
+            -1
+        },
+        |()| 0,
+    )
+}
