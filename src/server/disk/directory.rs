@@ -22,6 +22,7 @@ use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::log::sync_folder;
+use super::stores::CORRUPT_PREFIX;
 use crate::protocol::storage::engine::RecoverError;
 use crate::protocol::storage::log::{LogId, Untrusted};
 use crate::protocol::storage::store::StoreError;
@@ -310,7 +311,9 @@ pub const LOST_FOLDER_PREFIX: &str = "lost-";
 #[must_use]
 pub fn is_node_file(name: &str) -> bool {
     let ours = ["lock", "format", "log", "large", "store", "current", "cluster", "reset", "failed"];
-    ours.contains(&name.trim_end_matches(".new")) || name.starts_with("store-")
+    ours.contains(&name.trim_end_matches(".new"))
+        || name.starts_with("store-")
+        || name.starts_with(CORRUPT_PREFIX)
 }
 
 /// Whether a file may exist in the directory of a new node: files of an interrupted first start, lost data, and files

@@ -22,6 +22,7 @@ use super::log::sync_folder;
 use super::sled::files_in;
 use crate::protocol::causality::RecordHash;
 use crate::protocol::ring::slot::{SLOTS, Slot};
+use crate::protocol::ring::slot_set::SlotSet;
 use crate::protocol::storage::store::{Replacement, StoredValue};
 
 /// The format of a data directory with such files.
@@ -172,6 +173,22 @@ impl LargeRecords {
         }
         fs::remove_file(path)
     }
+}
+
+/// Moves the files of these slots into the folder of a corrupt store, where they are kept with it.
+pub(super) fn move_into(store: &Path, slots: &SlotSet) -> io::Result<()> {
+    let (from, to) = (store.with_file_name(FOLDER), store.join(FOLDER));
+    for number in 0..SLOTS / SLOTS_PER_FOLDER {
+        for path in files_of(&from, number)? {
+            if let Some(name) = path.file_name()
+                && name_of(&path).is_some_and(|(slot, _)| slots.contains(slot))
+            {
+                fs::create_dir_all(&to)?;
+                fs::rename(&path, to.join(name))?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The files in the subfolder with this number.

@@ -8,11 +8,13 @@ use nix::sys::statvfs::statvfs;
 
 use super::block_file::{self, Address, BlockFile};
 use super::directory::{Failure, OpenError};
+use super::large_records;
 use super::log::rewrite_file;
 use super::sled::{APPLIED_LSN_KEY, SEGMENT_BYTES, SledStore, disk_usage, files_in};
-use super::sled_files::{self, Condition, Unreadable};
+use super::sled_files::{self, Inspection, Unreadable};
 use super::stores::{StoreNumber, Stores};
 use crate::protocol::ring::slot::Slot;
+use crate::protocol::ring::slot_set::SlotSet;
 use crate::protocol::storage::engine::Engine;
 use crate::protocol::storage::log::Untrusted;
 use crate::protocol::storage::op::{DamageKind, Lsn};
@@ -63,6 +65,16 @@ impl Expected {
         store.set_format(self.format);
         Ok(store)
     }
+
+    fn inspect(&self, folder: &Path, is_full_inspection: bool) -> Result<Inspection, Unreadable> {
+        let covers_low_water = |key: &[u8], value: &[u8]| {
+            key == APPLIED_LSN_KEY
+                && value.try_into().is_ok_and(|bytes| u64::from_be_bytes(bytes) >= self.low_water.0)
+        };
+        // With a low-water mark of zero the log still has all entries, and the store need not contain anything.
+        let covers = (self.low_water > Lsn(0)).then_some(&covers_low_water as _);
+        sled_files::inspect(folder, SEGMENT_BYTES as u64, is_full_inspection, covers)
+    }
 }
 
 /// Opens the store in use. If it is damaged, opens a new one with the readable records.
@@ -75,21 +87,20 @@ pub(super) fn open(stores: &Stores, expected: &Expected, cache_bytes: u64) -> Re
     let folder = stores.folder(number);
     let Expected { low_water, last_failure, .. } = expected;
     let mut is_full_inspection = true;
-    // With a low-water mark of zero the log still has all entries, and the store need not contain anything.
-    if *low_water > Lsn(0) && folder.exists() {
+    let db = folder.join("db");
+    let exists = db.try_exists().map_err(|source| OpenError::io("read", &db, source))?;
+    if !exists && *low_water > Lsn(0) {
+        // Opening would create an empty store, which the next start would take for the real one.
+        return Err(Untrusted::StoreBehindCheckpoint { fed: Lsn(0), low_water: *low_water }.into());
+    }
+    if exists {
         if *last_failure == Some(Failure::Store) {
             return salvage(stores, number, expected, cache_bytes);
         }
-        let covers_low_water = |key: &[u8], value: &[u8]| {
-            key == APPLIED_LSN_KEY
-                && value.try_into().is_ok_and(|bytes| u64::from_be_bytes(bytes) >= low_water.0)
-        };
         let disk_bytes =
             disk_usage(&folder).map_err(|source| OpenError::io("look at the size of", &folder, source))?;
         is_full_inspection = last_failure.is_some() || disk_bytes <= FULL_INSPECTION_BYTES_MAX;
-        let condition =
-            sled_files::inspect(&folder, SEGMENT_BYTES as u64, is_full_inspection, &covers_low_water)?;
-        if condition == Condition::Damaged {
+        if expected.inspect(&folder, is_full_inspection)?.is_corrupt {
             return salvage(stores, number, expected, cache_bytes);
         }
         if last_failure.is_some() {
@@ -144,7 +155,8 @@ fn copy(damaged: &Path, store: &mut SledStore, expected: &Expected) -> Result<u6
     let unreadable = |source| OpenError::io("read the store in", damaged, source);
     let block_file = BlockFile::open(damaged).map_err(unreadable)?;
     let (mut records, mut applied, mut batch, mut batch_bytes) = (0, Lsn(0), Vec::new(), 0);
-    sled_files::salvage::<OpenError>(damaged, SEGMENT_BYTES as u64, &mut |store_key, value| {
+    let end = expected.inspect(damaged, true)?.end;
+    sled_files::salvage::<OpenError>(damaged, SEGMENT_BYTES as u64, end, &mut |store_key, value| {
         if store_key == APPLIED_LSN_KEY {
             applied = value
                 .as_slice()
@@ -188,6 +200,8 @@ fn check_free_space(folder: &Path) -> Result<(), OpenError> {
 
 /// Makes a salvaged store the store in use. First compares each slot with the log's sums, and empties the slots that
 /// differ: they may contain outdated records, which must not pass for current ones. Returns the emptied slots.
+///
+/// If any slot differs, the corrupt store is kept, because it may hold the only copy of some records.
 pub(super) fn replace_damaged(
     stores: &Stores,
     number: StoreNumber,
@@ -207,6 +221,13 @@ pub(super) fn replace_damaged(
     }
     engine.store_mut().replace(&removals, low_water)?;
     engine.store_mut().checkpoint()?;
+    if !emptied.is_empty() {
+        let corrupt = stores.current()?;
+        let (folder, slots) =
+            (stores.folder(corrupt), SlotSet::from_iter(emptied.iter().map(|(slot, _)| *slot)));
+        let kept = stores.mark_corrupt(corrupt).and_then(|()| large_records::move_into(&folder, &slots));
+        kept.map_err(|source| OpenError::io("write to", &folder, source))?;
+    }
     stores.set_current(number).map_err(|source| OpenError::io("write to", &stores.folder(number), source))?;
     Ok(emptied)
 }

@@ -164,10 +164,9 @@ impl SledStore {
         tracing::info!(folder = ?self.folder, "looking for the blocks of the store");
         let unreadable = |source| OpenError::io("read the store in", &self.folder, source);
         let damaged = |DamagedBlock| StoreError("its block file is damaged".to_owned());
-        let mut used =
-            self.call(|db| self.tree(db).addresses()).map_err(|error| {
-                if self.is_damaged() { error.into() } else { unreadable(io::Error::other(error.0)) }
-            })?;
+        let mut used = self.call(|db| self.tree(db).addresses()).map_err(|error| {
+            if self.is_damaged() { error.into() } else { unreadable(io::Error::other(error.0)) }
+        })?;
         self.block_file.set_used(&mut used).map_err(damaged)?;
         for address in used.into_iter().filter(|_| checks_blocks) {
             self.block_file.read(address).map_err(unreadable)?.ok_or(DamagedBlock).map_err(damaged)?;

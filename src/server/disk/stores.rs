@@ -1,13 +1,14 @@
 //! The stores in a data directory, and which of them is in use. Each compaction creates a store in a new folder.
 //!
 //! ```text
-//! DIR/store     the first one
-//! DIR/store-2   its replacement after a compaction, and so on
-//! DIR/current   the name of the store in use; without this file it is the first one
+//! DIR/store           the first one
+//! DIR/store-2         its replacement after a compaction, and so on
+//! DIR/current         the name of the store in use; without this file it is the first one
+//! DIR/corrupt-store   a corrupt store from which not all records could be copied; only the operator deletes it
 //! ```
 //!
 //! The file `current` is replaced atomically, by a rename. Other stores are either incomplete copies or replaced ones.
-//! The next successful start removes them.
+//! The next successful start removes them, or renames them if they are marked as corrupt.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -21,6 +22,12 @@ use crate::protocol::storage::log::LogId;
 
 /// Number of folder names that are tried for a new store, if existing folders cannot be removed.
 const NUMBERS_TRIED_MAX: usize = 8;
+
+/// The prefix of the folder name of a corrupt store that is kept.
+pub(super) const CORRUPT_PREFIX: &str = "corrupt-";
+
+/// An empty file that protects its store from removal. The store keeps its name while it is the current one.
+const CORRUPT_MARKER: &str = "corrupt";
 
 /// The stores of one data directory.
 #[derive(Clone, Debug)]
@@ -90,12 +97,22 @@ impl Stores {
         sync_folder(&self.path)
     }
 
-    /// Removes a store that is not in use, if it exists. Returns whether its folder name is free. A store that cannot
-    /// be removed only takes space.
+    /// Durably marks a store as corrupt, so that it is kept after it has been replaced.
+    pub(super) fn mark_corrupt(&self, number: StoreNumber) -> io::Result<()> {
+        File::create(self.folder(number).join(CORRUPT_MARKER))?;
+        sync_folder(&self.folder(number))
+    }
+
+    /// Removes a store that is not in use, or renames it if it is marked as corrupt. Returns whether its folder name is
+    /// free. A store that cannot be removed only takes space.
     pub(super) fn remove(&self, number: StoreNumber) -> bool {
-        match fs::remove_dir_all(self.folder(number)) {
+        let folder = self.folder(number);
+        let removed = folder.join(CORRUPT_MARKER).try_exists().and_then(|is_corrupt| match is_corrupt {
+            true => fs::rename(&folder, self.path.join(format!("{CORRUPT_PREFIX}{}", number.folder_name()))),
+            false => fs::remove_dir_all(&folder),
+        });
+        match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                let folder = self.folder(number);
                 tracing::warn!(%error, ?folder, "what is left of a rewritten store cannot be removed; remove it by hand");
                 false
             }
@@ -110,23 +127,27 @@ impl Stores {
             .find(|number| self.remove(*number))
     }
 
-    /// Removes all stores except `current`, as far as possible.
+    /// Removes all stores except `current`, as far as possible, and reminds the operator of corrupt ones.
     pub(super) fn remove_others(&self, current: StoreNumber) {
-        let names = match fs::read_dir(&self.path) {
-            Ok(entries) => entries.filter_map(|entry| Some(entry.ok()?.file_name())),
-            Err(error) => {
-                tracing::warn!(%error, path = ?self.path, "cannot look for what is left of rewritten stores");
-                return;
-            }
-        };
-        for folder_name in names {
-            if let Some(number) = folder_name.to_str().and_then(StoreNumber::from_folder_name)
-                && number != current
-            {
-                tracing::info!(folder = ?folder_name, "removing what is left of a rewritten store");
-                self.remove(number);
-            }
+        let numbers = self.names().into_iter().filter_map(|name| StoreNumber::from_folder_name(&name));
+        for number in numbers.filter(|number| *number != current) {
+            tracing::info!(folder = number.folder_name(), "cleaning up a store that is no longer in use");
+            self.remove(number);
         }
+        for name in self.names().iter().filter(|name| name.starts_with(CORRUPT_PREFIX)) {
+            tracing::warn!(
+                folder = %self.path.join(name).display(),
+                "keeping a corrupt store that may hold the only copy of some records; delete it once the node has \
+                 rebuilt its slots from other replicas, or you no longer need it"
+            );
+        }
+    }
+
+    /// The names in the data directory.
+    fn names(&self) -> Vec<String> {
+        let entries = fs::read_dir(&self.path)
+            .inspect_err(|error| tracing::warn!(%error, path = ?self.path, "cannot look for unused stores"));
+        entries.into_iter().flatten().filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect()
     }
 
     fn current_file(&self) -> PathBuf {

@@ -331,9 +331,11 @@ fn open_fails_when_store_is_missing_or_log_is_damaged() {
     disk.close().unwrap();
     let (store, aside) = (folder.path().join("store"), folder.path().join("aside"));
     fs::rename(&store, &aside).unwrap();
-    let error = Disk::open(folder.path(), small_options(), || {}).unwrap_err();
-    assert!(matches!(error, OpenError::Untrusted(Untrusted::StoreBehindCheckpoint { .. })), "{error}");
-    fs::remove_dir_all(&store).unwrap();
+    for _ in 0..2 {
+        let error = Disk::open(folder.path(), small_options(), || {}).unwrap_err();
+        assert!(matches!(error, OpenError::Untrusted(Untrusted::StoreBehindCheckpoint { .. })), "{error}");
+        assert!(!store.exists());
+    }
     fs::rename(&aside, &store).unwrap();
     let log = folder.path().join("log");
     let mut segments: Vec<PathBuf> = fs::read_dir(&log).unwrap().map(|file| file.unwrap().path()).collect();
@@ -577,6 +579,35 @@ fn store_that_failed_on_its_contents_is_salvaged_at_the_next_start() {
     wait_until(&mut disk, Disk::is_verified);
     assert_eq!(disk.untrusted_slots().len(), 0);
     assert_eq!(read(&mut disk, key(7)), Stored::Present(record(8, &value(7))));
+}
+
+#[test]
+fn corrupt_store_is_kept_unless_the_copy_is_complete() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name);
+    let mut disk = open(folder.path());
+    for number in 0..50 {
+        let value = if number == 0 { vec![1; 40_000] } else { value(number) };
+        update(&mut disk, key(number), put(number + 1, Some(&value)));
+    }
+    disk.close().unwrap();
+    let mut bytes = fs::read(path("store/db")).unwrap();
+    bytes[5] ^= 1;
+    fs::write(path("store/db"), bytes).unwrap();
+    let mut disk = open_verified(folder.path());
+    assert!(disk.untrusted_slots().is_empty() && !path("store").exists() && !path("corrupt-store").exists());
+    assert_eq!(read(&mut disk, key(7)), Stored::Present(record(8, &value(7))));
+    disk.close().unwrap();
+
+    let truncated = fs::read(path("store-2/db")).unwrap()[..200].to_vec();
+    fs::write(path("store-2/db"), &truncated).unwrap();
+    for _ in 0..2 {
+        let disk = open_verified(folder.path());
+        assert!(!disk.untrusted_slots().is_empty());
+        assert!(fs::read(path("corrupt-store-2/db")).unwrap() == truncated);
+        assert_eq!(fs::read_dir(path("corrupt-store-2/large")).unwrap().count(), 1);
+        disk.close().unwrap();
+    }
 }
 
 #[test]

@@ -12,6 +12,9 @@ pub(super) const SEGMENT_HEADER: usize = 20;
 /// might not fit.
 const MESSAGE_HEADER_MAX: usize = 32;
 
+/// The search for a message of unknown segment number skips longer messages than this.
+const PROBED_MESSAGE_BYTES_MAX: usize = 64 << 10;
+
 /// sled stores positions in segment headers XORed with this mask.
 const POSITION_MASK: u64 = 0x7FFF_FFFF_FFFF_FFFF;
 
@@ -72,6 +75,8 @@ pub(super) struct Message {
     pub(super) kind: MessageKind,
     /// Whether the contents are in a file in the folder `blobs`, whose name is in the body.
     pub(super) has_blob: bool,
+    /// The position of its segment in the log, divided by the segment size.
+    segment_number: u64,
     pub(super) page: u64,
     /// The range of the body in the segment.
     pub(super) body: Range<usize>,
@@ -80,11 +85,13 @@ pub(super) struct Message {
 impl Message {
     /// The message at this offset of a segment, if it is complete and has the right checksum.
     fn read(segment: &[u8], at: usize, number: u64) -> Option<Message> {
-        Message::read_header(segment, at, number).filter(|message| message.is_whole(segment, at))
+        // Messages from an earlier use of the segment have another number, and are ignored.
+        Message::read_header(segment, at)
+            .filter(|message| message.segment_number == number && message.is_whole(segment, at))
     }
 
-    /// Parses a message header of this segment. Does not verify the checksum.
-    fn read_header(segment: &[u8], at: usize, number: u64) -> Option<Message> {
+    /// Parses a message header. Does not verify the checksum.
+    fn read_header(segment: &[u8], at: usize) -> Option<Message> {
         let mut header = Reader(segment.get(at + 4..)?);
         let (kind, has_blob) = match header.byte()? {
             1 | 3 | 5 | 6 => (MessageKind::NoPage, false),
@@ -98,14 +105,10 @@ impl Message {
             _ => return None,
         };
         let length = usize::try_from(header.number()?).ok()?;
-        // Messages from an earlier use of the segment have another number, and are ignored.
-        if header.number()? != number {
-            return None;
-        }
-        let page = header.number()?;
+        let (segment_number, page) = (header.number()?, header.number()?);
         let begin = segment.len() - header.0.len();
         let end = begin.checked_add(length).filter(|end| *end <= segment.len())?;
-        Some(Message { kind, has_blob, page, body: begin..end })
+        Some(Message { kind, has_blob, segment_number, page, body: begin..end })
     }
 
     /// Whether the checksum is right.
@@ -145,8 +148,8 @@ pub(super) fn scan_segment(
                 visit(SegmentItem::Message(at, message));
                 at = end;
             }
-            None => match next_message(segment, at + 1, number) {
-                Some(next) => {
+            None => match next_message(segment, at + 1, |message| message.segment_number == number) {
+                Some((next, _)) => {
                     visit(SegmentItem::Damage(at));
                     at = next;
                 }
@@ -159,11 +162,26 @@ pub(super) fn scan_segment(
     }
 }
 
-/// The offset of the next complete message, if there is one.
+/// The number of a segment according to its first intact message, for when the header is unreadable.
+pub(super) fn segment_number(segment: &[u8]) -> Option<u64> {
+    // Arbitrary bytes often look like a header with a long body, and checksumming those would use up the search's budget.
+    let is_short = |message: &Message| message.body.len() <= PROBED_MESSAGE_BYTES_MAX;
+    let first =
+        Message::read_header(segment, SEGMENT_HEADER).filter(|first| first.is_whole(segment, SEGMENT_HEADER));
+    first
+        .or_else(|| Some(next_message(segment, SEGMENT_HEADER, is_short)?.1))
+        .map(|message| message.segment_number)
+}
+
+/// The next complete message for which `is_wanted` is true, and its offset.
 ///
 /// Values may contain many byte sequences that look like headers. So the search gives up after checksumming sixteen
 /// times the size of the segment.
-fn next_message(segment: &[u8], from: usize, number: u64) -> Option<usize> {
+fn next_message(
+    segment: &[u8],
+    from: usize,
+    is_wanted: impl Fn(&Message) -> bool,
+) -> Option<(usize, Message)> {
     static ZEROS: [u8; 4096] = [0; 4096];
     let mut budget = 16 * segment.len();
     let mut at = from;
@@ -175,10 +193,10 @@ fn next_message(segment: &[u8], from: usize, number: u64) -> Option<usize> {
             continue;
         }
         for at in at..at + rest.len() {
-            let Some(message) = Message::read_header(segment, at, number) else { continue };
+            let Some(message) = Message::read_header(segment, at).filter(&is_wanted) else { continue };
             budget = budget.checked_sub(message.body.len())?;
             if message.is_whole(segment, at) {
-                return Some(at);
+                return Some((at, message));
             }
         }
         at += rest.len();

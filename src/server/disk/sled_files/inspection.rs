@@ -1,5 +1,7 @@
-//! Inspects sled's files before they are opened: sled would mistake damage for the end of its log.
+//! Inspects sled's files before they are opened. sled would mistake a corrupt or missing segment for the end of its log, and
+//! overwrite everything after it.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -7,81 +9,116 @@ use std::path::Path;
 use super::format::{Change, Leaf, MessageKind, SegmentItem, scan_segment};
 use super::{Body, LogFile, Unreadable};
 
+/// Pages 0 and 1 hold sled's list of trees and its counter. The pages of the trees are numbered from here, without gaps.
+const FIRST_TREE_PAGE: u64 = 2;
+
 /// The result of an inspection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super) enum Condition {
-    /// No damage, except what a crash normally leaves.
-    Whole,
-    /// Data that was written completely cannot be read.
-    Damaged,
+pub(in super::super) struct Inspection {
+    /// Whether durable data is unreadable or missing. A torn write at the end of the log is not corruption.
+    pub(in super::super) is_corrupt: bool,
+    /// The position of the first torn write. Later messages must be ignored, because they may depend on the lost ones.
+    pub(in super::super) end: u64,
+}
+
+/// Decides whether a key and its value prove that the database contains the last checkpoint.
+pub(in super::super) type Covers<'a> = &'a dyn Fn(&[u8], &[u8]) -> bool;
+
+/// What a scan of the log has found.
+#[derive(Default)]
+struct Findings {
+    /// The positions of unreadable bytes that are followed by readable ones.
+    holes: Vec<u64>,
+    /// The position at which the readable part of the last segment ends.
+    tail: Option<u64>,
+    /// The position of the first message that proves the checkpoint.
+    checkpoint: Option<u64>,
+    /// For each page, the position of the first message that defines it.
+    pages: BTreeMap<u64, u64>,
 }
 
 /// Inspects the files of a database without changing them. An error means that the disk failed to read them. Unless
 /// `is_full_inspection`, only the part is read that sled reads when it opens the database.
 ///
-/// `covers` decides whether a key with its value proves that the database has all data that it must have. Everything
-/// that was written before this key must be readable; after it the log may end anywhere.
+/// Everything that was written before the key that `covers` accepts must be readable; after it the log may end anywhere.
+/// `covers` is `None` before the first checkpoint.
 pub(in super::super) fn inspect(
     folder: &Path,
     segment_bytes: u64,
     is_full_inspection: bool,
-    covers: &dyn Fn(&[u8], &[u8]) -> bool,
-) -> Result<Condition, Unreadable> {
-    let Some(log) = LogFile::open(folder, segment_bytes)? else { return Ok(Condition::Whole) };
-    let Some(snapshot) = newest_snapshot(folder)? else { return Ok(Condition::Damaged) };
-    if log.lost_segments > 0 {
-        return Ok(Condition::Damaged);
-    }
-    let from = if is_full_inspection { 0 } else { snapshot / segment_bytes * segment_bytes };
-    let mut damaged = Vec::new();
-    let mut covered_at = None;
-    let mut segment = Vec::new();
-    let last = log.segments.last().map(|(position, _)| *position);
-    for (position, offset) in log.segments.iter().filter(|(position, _)| *position >= from) {
-        log.read_segment(*offset, &mut segment)?;
-        let mut outcome = Ok(());
-        scan_segment(&segment, segment_bytes as usize, position / segment_bytes, &mut |item| match item {
-            SegmentItem::Damage(at) => damaged.push(position + at as u64),
-            SegmentItem::Tail(at) if Some(*position) != last => damaged.push(position + at as u64),
-            SegmentItem::Tail(_) => {}
-            SegmentItem::Message(at, message) => {
-                let at = position + at as u64;
-                let inline = &segment[message.body.clone()];
-                let blob = if message.has_blob && outcome.is_ok() {
-                    match log.body(inline, true) {
-                        Ok(Body::Whole(body)) => Some(body),
-                        Ok(Body::Missing) => None,
-                        Ok(Body::Damaged) => {
-                            damaged.push(at);
-                            None
-                        }
-                        Err(error) => {
-                            outcome = Err(error);
-                            None
-                        }
-                    }
-                } else {
-                    None
-                };
-                if covered_at.is_none()
-                    && sets_covering_key(message.kind, blob.as_deref().unwrap_or(inline), covers)
-                {
-                    covered_at = Some(at);
-                }
+    covers: Option<Covers<'_>>,
+) -> Result<Inspection, Unreadable> {
+    let Some(log) = LogFile::open(folder, segment_bytes)? else {
+        return Ok(Inspection { is_corrupt: covers.is_some(), end: u64::MAX });
+    };
+    let snapshot = newest_snapshot(folder)?;
+    let from = if is_full_inspection { 0 } else { snapshot.unwrap_or(0) / segment_bytes * segment_bytes };
+    let found = scan(&log, from, covers)?;
+
+    // sled requires consecutive segments from the last stable position on. Earlier ones may have been reused.
+    let stable = log.stable.max(snapshot.unwrap_or(0));
+    let mut expected = (stable / segment_bytes..).map(|number| number.saturating_mul(segment_bytes));
+    let first_missing = expected.find(|position| !log.has_segment(*position));
+    let breaks =
+        || found.holes.iter().chain(&log.headerless).chain(&found.tail).chain(&first_missing).copied();
+
+    let durable = stable.max(found.checkpoint.unwrap_or(0));
+    // A partial inspection may not have read the part with the checkpoint.
+    let is_checkpoint_lost = covers.is_some()
+        && found.checkpoint.is_none()
+        && (is_full_inspection || !found.holes.is_empty() || !log.headerless.is_empty());
+    let end = breaks().filter(|at| *at >= durable && !is_checkpoint_lost).min().unwrap_or(u64::MAX);
+    let pages = found.pages.iter().filter(|(_, defined_at)| **defined_at < end).map(|(page, _)| *page);
+    let is_page_missing = is_full_inspection && pages.zip(FIRST_TREE_PAGE..).any(|(page, next)| page != next);
+    let is_corrupt = snapshot.is_none()
+        || log.has_corrupt_header
+        || is_checkpoint_lost
+        || is_page_missing
+        || breaks().any(|at| at < durable);
+    Ok(Inspection { is_corrupt, end })
+}
+
+/// Reads the segments from the position `from` on.
+fn scan(log: &LogFile, from: u64, covers: Option<Covers<'_>>) -> Result<Findings, Unreadable> {
+    let (mut found, mut segment) = (Findings::default(), Vec::new());
+    for &(position, offset) in log.segments.iter().filter(|(position, _)| *position >= from) {
+        found.holes.extend(found.tail.take());
+        log.read_segment(offset, &mut segment)?;
+        let mut messages = Vec::new();
+        scan_segment(&segment, log.segment_bytes as usize, position / log.segment_bytes, &mut |item| {
+            match item {
+                SegmentItem::Damage(at) => found.holes.push(position + at as u64),
+                SegmentItem::Tail(at) => found.tail = Some(position + at as u64),
+                SegmentItem::Message(at, message) => messages.push((position + at as u64, message)),
             }
         });
-        outcome?;
+        for (at, message) in messages {
+            if matches!(message.kind, MessageKind::Page | MessageKind::Free) {
+                found.pages.entry(message.page).or_insert(at);
+            }
+            let inline = &segment[message.body];
+            let blob = message.has_blob.then(|| log.body(inline, true)).transpose()?;
+            let body = match &blob {
+                None => inline,
+                Some(Body::Whole(body)) => body,
+                Some(Body::Missing) => continue,
+                Some(Body::Damaged) => {
+                    found.holes.push(at);
+                    continue;
+                }
+            };
+            if found.checkpoint.is_none()
+                && covers.is_some_and(|covers| sets_covering_key(message.kind, body, covers))
+            {
+                found.checkpoint = Some(at);
+            }
+        }
     }
-    let is_lost = match covered_at {
-        Some(covered_at) => damaged.iter().any(|at| *at < covered_at.max(log.stable)),
-        // In a partial inspection the key may be in the part that was not read.
-        None => is_full_inspection || !damaged.is_empty(),
-    };
-    Ok(if is_lost { Condition::Damaged } else { Condition::Whole })
+    Ok(found)
 }
 
 /// Whether a message sets a key for which `covers` is true.
-fn sets_covering_key(kind: MessageKind, body: &[u8], covers: &dyn Fn(&[u8], &[u8]) -> bool) -> bool {
+fn sets_covering_key(kind: MessageKind, body: &[u8], covers: Covers<'_>) -> bool {
     match kind {
         MessageKind::Change => {
             matches!(Change::read(body), Some(Change::Set(key, value)) if covers(key, value))

@@ -25,7 +25,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use self::format::{SEGMENT_HEADER, SegmentHeader};
-pub(super) use self::inspection::{Condition, inspect};
+pub(super) use self::inspection::{Inspection, inspect};
 pub(super) use self::salvage::salvage;
 
 /// A file that cannot be read. Nothing was changed.
@@ -45,8 +45,10 @@ struct LogFile {
     segments: Vec<(u64, u64)>,
     /// All data before this position was completely written.
     stable: u64,
-    /// Number of segments whose position is unknown, since their headers are damaged.
-    lost_segments: usize,
+    /// The positions of the segments whose header is corrupt or zeroed. sled would treat them as free and overwrite them.
+    headerless: Vec<u64>,
+    /// Whether any header is corrupt. A power cut cannot cause that, because a header lies within one sector.
+    has_corrupt_header: bool,
 }
 
 impl LogFile {
@@ -60,7 +62,8 @@ impl LogFile {
             Err(error) => return Err(unreadable(error)),
         };
         let length = file.metadata().map_err(unreadable)?.len();
-        let (mut segments, mut stable, mut lost_segments) = (Vec::new(), 0, 0);
+        let (mut segments, mut others, mut stable, mut has_corrupt_header) =
+            (Vec::new(), Vec::new(), 0, false);
         for offset in (0..length).step_by(segment_bytes as usize) {
             let mut header = [0; SEGMENT_HEADER];
             let read = read_at(&file, &mut header, offset).map_err(unreadable)?;
@@ -69,13 +72,37 @@ impl LogFile {
                     segments.push((position, offset));
                     stable = then.max(stable);
                 }
-                SegmentHeader::Unused => {}
-                SegmentHeader::Damaged => lost_segments += 1,
+                header => {
+                    others.push(offset);
+                    has_corrupt_header |= header == SegmentHeader::Damaged;
+                }
             }
         }
-        segments.sort_unstable();
-        let folder = folder.to_owned();
-        Ok(Some(LogFile { folder, path, file, segment_bytes, segments, stable, lost_segments }))
+        let (folder, headerless) = (folder.to_owned(), Vec::new());
+        let mut log =
+            LogFile { folder, path, file, segment_bytes, segments, stable, headerless, has_corrupt_header };
+        log.add_headerless(&others)?;
+        log.segments.sort_unstable();
+        Ok(Some(log))
+    }
+
+    /// Adds those of the segments at these offsets that still contain messages. Each message has its segment's number.
+    fn add_headerless(&mut self, offsets: &[u64]) -> Result<(), Unreadable> {
+        let mut segment = Vec::new();
+        for &offset in offsets {
+            self.read_segment(offset, &mut segment)?;
+            let position =
+                format::segment_number(&segment).and_then(|number| number.checked_mul(self.segment_bytes));
+            if let Some(position) = position.filter(|position| !self.has_segment(*position)) {
+                self.segments.push((position, offset));
+                self.headerless.push(position);
+            }
+        }
+        Ok(())
+    }
+
+    fn has_segment(&self, position: u64) -> bool {
+        self.segments.iter().any(|(found, _)| *found == position)
     }
 
     /// Reads a segment into `buffer`, as far as the file goes.

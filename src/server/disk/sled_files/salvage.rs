@@ -17,17 +17,18 @@ struct Page {
     changes: Vec<MessageLocation>,
 }
 
-/// Calls `visit` for every record that is found in the files of a database. Does not change the files.
+/// Calls `visit` for every record that is found in the log of a database before the position `end`. Does not change the files.
 ///
 /// If the newest state of a page is damaged, an older one is used, which may include removed keys. So the caller must
 /// verify the records by other means. If a key is found twice, the later record is newer.
 pub(in super::super) fn salvage<E: From<Unreadable>>(
     folder: &Path,
     segment_bytes: u64,
+    end: u64,
     visit: &mut dyn FnMut(Vec<u8>, Vec<u8>) -> Result<(), E>,
 ) -> Result<(), E> {
     let Some(log) = LogFile::open(folder, segment_bytes)? else { return Ok(()) };
-    let mut newest_pages: Vec<Page> = pages(&log)?.into_values().collect();
+    let mut newest_pages: Vec<Page> = pages(&log, end)?.into_values().collect();
     newest_pages.sort_unstable_by_key(|page| page.position);
     for page in newest_pages {
         for (key, value) in records(&log, &page)? {
@@ -38,7 +39,7 @@ pub(in super::super) fn salvage<E: From<Unreadable>>(
 }
 
 /// Finds the newest state of each page.
-fn pages(log: &LogFile) -> Result<BTreeMap<u64, Page>, Unreadable> {
+fn pages(log: &LogFile, end: u64) -> Result<BTreeMap<u64, Page>, Unreadable> {
     let mut pages: BTreeMap<u64, Page> = BTreeMap::new();
     let mut segment = Vec::new();
     for (position, offset) in &log.segments {
@@ -47,6 +48,7 @@ fn pages(log: &LogFile) -> Result<BTreeMap<u64, Page>, Unreadable> {
             let SegmentItem::Message(at, message) = item else { return };
             let (number, position) = (message.page, position + at as u64);
             match message.kind {
+                _ if position >= end => {}
                 MessageKind::Page => {
                     pages.insert(number, Page { position, whole: (*offset, message), changes: Vec::new() });
                 }

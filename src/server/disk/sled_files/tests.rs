@@ -54,7 +54,7 @@ fn write_randomly(folder: &Path, seed: u64, runs: u64, changes: u64) -> Contents
 
 fn salvaged(folder: &Path) -> Contents {
     let mut found = Contents::new();
-    salvage::<Unreadable>(folder, SEGMENT_BYTES as u64, &mut |key, value| {
+    salvage::<Unreadable>(folder, SEGMENT_BYTES as u64, u64::MAX, &mut |key, value| {
         found.insert(key, value);
         Ok(())
     })
@@ -64,9 +64,9 @@ fn salvaged(folder: &Path) -> Contents {
     found
 }
 
-fn condition(folder: &Path, runs: u64) -> Condition {
+fn is_corrupt(folder: &Path, runs: u64) -> bool {
     let covers = |key: &[u8], value: &[u8]| key == APPLIED_LSN_KEY && *value == runs.to_be_bytes();
-    inspect(folder, SEGMENT_BYTES as u64, true, &covers).unwrap()
+    inspect(folder, SEGMENT_BYTES as u64, true, Some(&covers)).unwrap().is_corrupt
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn salvage_finds_all_records_of_an_intact_database() {
     for (seed, runs, changes) in [(1, 1, 50), (2, 1, 4_000), (3, 4, 10_000)] {
         let folder = tempfile::tempdir().unwrap();
         let contents = write_randomly(folder.path(), seed, runs, changes);
-        assert_eq!(condition(folder.path(), runs), Condition::Whole, "seed {seed}");
+        assert!(!is_corrupt(folder.path(), runs), "seed {seed}");
         assert!(salvaged(folder.path()) == contents, "seed {seed}");
     }
 }
@@ -94,12 +94,74 @@ fn flipped_bit_is_detected_and_affects_one_page() {
         fs::write(&db, &bad).unwrap();
         let found = salvaged(folder.path());
         let wrong = contents.iter().filter(|(key, value)| found.get(*key) != Some(value)).count();
-        let is_noticed = condition(folder.path(), 2) == Condition::Damaged;
+        let is_noticed = is_corrupt(folder.path(), 2);
         assert!(is_noticed || wrong == 0, "byte {at}: {wrong} records are wrong");
         assert!(wrong < contents.len() / 4, "byte {at}: {wrong} of {} records are wrong", contents.len());
         noticed += u32::from(is_noticed);
     }
     assert!(noticed > 20, "only {noticed}");
+}
+
+/// Writes a database of several segments. Returns its records, its file, and the offset of each segment in use.
+fn several_segments(folder: &Path, runs: u64) -> (Contents, File, Vec<u64>) {
+    let mut contents = Contents::new();
+    for run in 1..=runs {
+        let mut store = SledStore::open(folder, 1 << 20).unwrap();
+        let keys = (0..600).filter(|number| number % runs == run - 1);
+        let batch =
+            Vec::from_iter(keys.map(|number| replacement(number, Some(vec![number as u8 / 2; 16_000]))));
+        store.replace(&batch, Lsn(run)).unwrap();
+        store.checkpoint().unwrap();
+        store.close().unwrap();
+        for Replacement { slot, key, value } in batch {
+            contents.insert(SledStore::store_key(slot, &key), value.unwrap().as_bytes().to_vec());
+        }
+    }
+    let log = LogFile::open(folder, SEGMENT_BYTES as u64).unwrap().unwrap();
+    assert!(log.segments.len() >= 3 && !is_corrupt(folder, runs));
+    let file = File::options().read(true).write(true).open(&log.path).unwrap();
+    (contents, file, log.segments.iter().map(|(_, offset)| *offset).collect())
+}
+
+#[test]
+fn corrupt_or_zeroed_segment_header_loses_no_record() {
+    let folder = tempfile::tempdir().unwrap();
+    let (contents, file, offsets) = several_segments(folder.path(), 1);
+    for offset in offsets {
+        let mut good = [0; 512];
+        file.read_exact_at(&mut good, offset).unwrap();
+        for bad in [&[good[0] ^ 1][..], &[0; SEGMENT_HEADER], &[0; 512]] {
+            file.write_all_at(bad, offset).unwrap();
+            assert!(is_corrupt(folder.path(), 1), "segment at {offset}, {} bytes", bad.len());
+            let found = salvaged(folder.path());
+            let wrong = contents.iter().filter(|(key, value)| found.get(*key) != Some(value)).count();
+            // A zeroed sector also takes the first message with it, which holds at most one page.
+            assert!(
+                wrong <= if bad.len() > SEGMENT_HEADER { 16 } else { 0 },
+                "segment at {offset}: {wrong} records"
+            );
+        }
+        file.write_all_at(&good, offset).unwrap();
+    }
+}
+
+/// sled may open a database without a segment only if it loses no record. With two runs there is a snapshot.
+#[test]
+fn missing_segment_is_detected() {
+    for runs in [1, 2] {
+        let folder = tempfile::tempdir().unwrap();
+        let (contents, file, offsets) = several_segments(folder.path(), runs);
+        let (mut good, mut detected) = (vec![0; SEGMENT_BYTES], 0);
+        for &offset in &offsets {
+            let length = read_at(&file, &mut good, offset).unwrap();
+            file.write_all_at(&vec![0; length], offset).unwrap();
+            let is_detected = is_corrupt(folder.path(), runs);
+            assert!(is_detected || salvaged(folder.path()) == contents, "{runs} runs, segment at {offset}");
+            detected += usize::from(is_detected);
+            file.write_all_at(&good[..length], offset).unwrap();
+        }
+        assert!(detected >= 2, "{detected} of {}", offsets.len());
+    }
 }
 
 #[test]
@@ -117,6 +179,7 @@ fn parser_accepts_arbitrary_bytes_without_panic() {
         format::Leaf::is_last(&some);
         format::Change::read(&some);
         format::scan_segment(&some, some.len(), round % 12, &mut |_| ());
+        format::segment_number(&some);
         SegmentHeader::read(&some, 64);
     }
 }
@@ -142,6 +205,6 @@ fn large_values_on_the_last_page_are_not_reported_as_damage() {
         store.replace(&[], Lsn(run)).unwrap();
         store.checkpoint().unwrap();
         store.close().unwrap();
-        assert_eq!(condition(folder.path(), run), Condition::Whole, "run {run}");
+        assert!(!is_corrupt(folder.path(), run), "run {run}");
     }
 }

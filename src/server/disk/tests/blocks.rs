@@ -29,7 +29,7 @@ fn has_block_file(path: &Path) -> bool {
 /// The number of blocks with several entries that sled has itself.
 fn blocks_in_sled(path: &Path) -> usize {
     let (mut count, segment_bytes) = (0, super::super::sled::SEGMENT_BYTES as u64);
-    sled_files::salvage::<OpenError>(&path.join("store"), segment_bytes, &mut |key, block| {
+    sled_files::salvage::<OpenError>(&path.join("store"), segment_bytes, u64::MAX, &mut |key, block| {
         count += usize::from(super::super::blocks::decode(&key, &block).unwrap().len() > 1);
         Ok(())
     })
