@@ -125,6 +125,12 @@ impl BlockFile {
         Ok(())
     }
 
+    /// Whether the file reaches to the end of the last block in use.
+    pub(super) fn is_long_enough(&self) -> io::Result<bool> {
+        let length = self.file.get().map(File::metadata).transpose()?.map_or(0, |metadata| metadata.len());
+        Ok(length >= self.space().free.end())
+    }
+
     /// `None` if the file does not have that block: it is damaged, or the address is so old that its space was reused.
     pub(super) fn read(&self, address: Address) -> io::Result<Option<Vec<u8>>> {
         let Some(file) = self.file.get() else { return Ok(None) };

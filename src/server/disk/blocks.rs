@@ -20,7 +20,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-pub(super) use self::encoding::{ADDRESS_TAG, DamagedBlock, decode};
+pub(super) use self::encoding::{ADDRESS_TAG, DamagedBlock, LOST, decode};
 use self::encoding::{Entry, encode, partition};
 use self::staged::Staged;
 

@@ -19,6 +19,7 @@ mod block_file;
 mod blocks;
 mod checkpoint_schedule;
 mod compaction;
+mod corrupt_blocks;
 mod directory;
 mod feeder;
 mod feeder_jobs;
@@ -131,6 +132,7 @@ impl Disk {
             () if self.backlog_bytes() > self.options.backlog_bytes_max => Some(Refusal::Overloaded),
             () => None,
         });
+        self.handle_corrupt_blocks()?;
         let found = self.suspect_slots.verify(&request, &mut self.engine);
         if found.map_err(|StoreError(reason)| self.poison(reason))? > 0 {
             tracing::error!("the store does not hold what the log says it should hold of what is asked for");
@@ -140,7 +142,7 @@ impl Disk {
             self.suspect_slots.report_new(replies);
             return Ok(());
         }
-        if matches!(request, DiskRequest::ListKeys { .. }) && !self.scrub.is_verified() {
+        if matches!(request, DiskRequest::ListKeys { .. }) && !self.is_index_complete() {
             replies.push(DiskReply::KeysListed { ticket, lsn: Lsn(0), page: None });
             return Ok(());
         }
@@ -149,10 +151,12 @@ impl Disk {
             return self.run_pending_mends(replies);
         }
         self.directory.raise_format(request.format()).map_err(|error| self.poison(error.to_string()))?;
+        let listed = if let DiskRequest::List { slot, .. } = request { Some(slot) } else { None };
         let slot_of_key = request.slot_and_key().map(|(slot, _)| slot);
         self.checkpoints.is_used |= slot_of_key.is_some() || matches!(request, DiskRequest::Compare { .. });
         self.engine.submit(ticket, request, replies).map_err(|StoreError(reason)| self.poison(reason))?;
         if let Some(reply) = replies.last_mut() {
+            self.check_for_corrupt_blocks(listed, reply)?;
             self.suspect_slots.check_reply(slot_of_key, reply);
         }
         self.suspect_slots.report_new(replies);
@@ -232,6 +236,7 @@ impl Disk {
             // Checked here as well, so that the log reports a full disk even if there are no writes.
             self.check_space();
         }
+        self.handle_corrupt_blocks()?;
         self.run_pending_mends(replies)?;
         self.suspect_slots.report_new(replies);
         self.dispatch_jobs();

@@ -6,7 +6,7 @@ use std::path::Path;
 use bytes::Bytes;
 use nix::sys::statvfs::statvfs;
 
-use super::block_file::{self, Address, BlockFile};
+use super::block_file::{Address, BlockFile};
 use super::directory::{Failure, OpenError};
 use super::large_records;
 use super::log::rewrite_file;
@@ -20,9 +20,9 @@ use crate::protocol::storage::log::Untrusted;
 use crate::protocol::storage::op::{DamageKind, Lsn};
 use crate::protocol::storage::store::{Replacement, Store, StoreError};
 
-/// Stores up to this size, in bytes, are inspected completely before they are used. Of a larger one only the part is
-/// inspected that sled reads when it opens, and no block of the block file. Damage in the rest is found by a read or the
-/// scrub; that stops the node, and the next start copies the readable records.
+/// sled's files are inspected completely before they are used if the store has at most this many bytes. Otherwise only the part
+/// is inspected that sled reads when it opens. Corruption in the rest is found by a read or the scrub; that stops the node, and
+/// the next start copies the readable records.
 const FULL_INSPECTION_BYTES_MAX: u64 = 4 << 30;
 
 /// Salvaged blocks are written together, about this many bytes at a time.
@@ -53,19 +53,6 @@ pub(super) struct Expected {
 }
 
 impl Expected {
-    /// Opens a store, which goes on in this format.
-    fn open(
-        &self,
-        folder: &Path,
-        cache_bytes: u64,
-        is_full_inspection: bool,
-    ) -> Result<SledStore, OpenError> {
-        let has_block_file = self.format >= block_file::FORMAT;
-        let store = SledStore::open_checking(folder, cache_bytes, has_block_file && is_full_inspection)?;
-        store.set_format(self.format);
-        Ok(store)
-    }
-
     fn inspect(&self, folder: &Path, is_full_inspection: bool) -> Result<Inspection, Unreadable> {
         let covers_low_water = |key: &[u8], value: &[u8]| {
             key == APPLIED_LSN_KEY
@@ -86,7 +73,6 @@ pub(super) fn open(stores: &Stores, expected: &Expected, cache_bytes: u64) -> Re
     let number = stores.current()?;
     let folder = stores.folder(number);
     let Expected { low_water, last_failure, .. } = expected;
-    let mut is_full_inspection = true;
     let db = folder.join("db");
     let exists = db.try_exists().map_err(|source| OpenError::io("read", &db, source))?;
     if !exists && *low_water > Lsn(0) {
@@ -99,7 +85,7 @@ pub(super) fn open(stores: &Stores, expected: &Expected, cache_bytes: u64) -> Re
         }
         let disk_bytes =
             disk_usage(&folder).map_err(|source| OpenError::io("look at the size of", &folder, source))?;
-        is_full_inspection = last_failure.is_some() || disk_bytes <= FULL_INSPECTION_BYTES_MAX;
+        let is_full_inspection = last_failure.is_some() || disk_bytes <= FULL_INSPECTION_BYTES_MAX;
         if expected.inspect(&folder, is_full_inspection)?.is_corrupt {
             return salvage(stores, number, expected, cache_bytes);
         }
@@ -113,9 +99,9 @@ pub(super) fn open(stores: &Stores, expected: &Expected, cache_bytes: u64) -> Re
             }
         }
     }
-    match expected.open(&folder, cache_bytes, is_full_inspection) {
+    match SledStore::open(&folder, cache_bytes, expected.format) {
         Ok(store) => Ok(OpenedStore { number, store, is_salvaged: false }),
-        // Damage of the block file, or such as the inspection of sled's files did not detect.
+        // The block file is truncated, or the inspection has missed something.
         Err(OpenError::Store(StoreError(reason))) => {
             tracing::error!(reason, "the store does not open");
             salvage(stores, number, expected, cache_bytes)
@@ -137,7 +123,7 @@ fn salvage(
     let no_free_number =
         || StoreError(format!("{} is damaged, and there is no place for a copy", folder.display()));
     let number = stores.next_free(damaged).ok_or_else(no_free_number)?;
-    let mut store = expected.open(&stores.folder(number), cache_bytes, false)?;
+    let mut store = SledStore::open(&stores.folder(number), cache_bytes, expected.format)?;
     match copy(&folder, &mut store, expected) {
         Ok(records) => tracing::warn!(records, "copied what could be read of the damaged store"),
         Err(error) => {

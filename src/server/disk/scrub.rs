@@ -105,6 +105,11 @@ impl Scrub {
         }
     }
 
+    /// Starts over with a first pass.
+    pub(super) fn restart_verification(&mut self) {
+        (self.next, self.is_first_pass) = (0, true);
+    }
+
     /// Stops the scrub, before the disk is closed.
     pub(super) fn stop(&mut self) {
         self.is_first_pass = false;

@@ -13,6 +13,7 @@
 
 mod durability;
 mod key_index;
+mod lost_blocks;
 mod tree;
 
 use std::collections::BTreeMap;
@@ -33,6 +34,7 @@ use sled::{Config, Db};
 
 use self::durability::DatabaseSync;
 use self::key_index::{INDEX_PREFIX, INDEXED_LSN_KEY, index_key};
+use self::lost_blocks::LostBlocks;
 use self::tree::BlockTree;
 use super::OpenError;
 use super::block_file::{self, BlockFile};
@@ -85,6 +87,7 @@ pub(super) struct SledStore {
     format: Arc<AtomicU32>,
     database_sync: Arc<DatabaseSync>,
     block_file: Arc<BlockFile>,
+    lost_blocks: Arc<LostBlocks>,
     /// See [`BlockTree::sequence`].
     sequence: Arc<AtomicU64>,
     /// The first failure, after which sled must not be called, and whether it was caused by damaged data.
@@ -95,17 +98,8 @@ impl SledStore {
     /// Sorts after the store keys of all records and of the key index, and before those of the log positions.
     pub(super) const KEYS_END: &[u8] = b"\xff\xff";
 
-    /// Opens or creates the database in `folder`. It writes in format 1 until [`set_format`](SledStore::set_format).
-    pub(super) fn open(folder: &Path, cache_bytes: u64) -> Result<SledStore, OpenError> {
-        SledStore::open_checking(folder, cache_bytes, false)
-    }
-
-    /// Like [`open`](SledStore::open). With `checks_blocks` it reads the block file, and fails unless all blocks are whole.
-    pub(super) fn open_checking(
-        folder: &Path,
-        cache_bytes: u64,
-        checks_blocks: bool,
-    ) -> Result<SledStore, OpenError> {
+    /// Opens or creates the database in `folder`. `format` is that of the data directory.
+    pub(super) fn open(folder: &Path, cache_bytes: u64, format: u32) -> Result<SledStore, OpenError> {
         let refused = |source| OpenError::io("open the store in", folder, source);
         fs::create_dir_all(folder).map_err(refused)?;
         for name in files_in(folder).map_err(refused)? {
@@ -129,16 +123,17 @@ impl SledStore {
                         folder: folder.to_owned(),
                         large_folder: folder.with_file_name(large_records::FOLDER),
                         is_indexed: Arc::default(),
-                        format: Arc::default(),
+                        format: Arc::new(format.into()),
                         database_sync,
                         block_file,
+                        lost_blocks: Arc::default(),
                         sequence: Arc::default(),
                         failure: Arc::default(),
                     };
                     store.sync_folder().map_err(refused)?;
                     let is_indexed = store.position(INDEXED_LSN_KEY)? >= store.through()?;
                     store.is_indexed.store(is_indexed, Ordering::Relaxed);
-                    store.find_blocks(checks_blocks)?;
+                    store.find_blocks()?;
                     return Ok(store);
                 }
                 // This process has locked the data directory, so sled's own lock will be released soon: by threads of
@@ -156,9 +151,9 @@ impl SledStore {
         }
     }
 
-    /// Tells the block file which blocks are in use. With `checks_blocks` it reads them, in the order of the file.
-    fn find_blocks(&self, checks_blocks: bool) -> Result<(), OpenError> {
-        if !checks_blocks && !self.block_file.exists() {
+    /// Tells the block file which blocks are in use. Fails if the file is missing or truncated.
+    fn find_blocks(&self) -> Result<(), OpenError> {
+        if self.format.load(Ordering::Relaxed) < block_file::FORMAT && !self.block_file.exists() {
             return Ok(());
         }
         tracing::info!(folder = ?self.folder, "looking for the blocks of the store");
@@ -168,8 +163,8 @@ impl SledStore {
             if self.is_damaged() { error.into() } else { unreadable(io::Error::other(error.0)) }
         })?;
         self.block_file.set_used(&mut used).map_err(damaged)?;
-        for address in used.into_iter().filter(|_| checks_blocks) {
-            self.block_file.read(address).map_err(unreadable)?.ok_or(DamagedBlock).map_err(damaged)?;
+        if !self.block_file.is_long_enough().map_err(unreadable)? {
+            return Err(StoreError("its block file is missing or truncated".to_owned()).into());
         }
         Ok(())
     }
@@ -181,7 +176,7 @@ impl SledStore {
         folder: &Path,
         cache_bytes: u64,
     ) -> Result<SledStore, StoreError> {
-        let mut other = SledStore::open(folder, cache_bytes)
+        let mut other = SledStore::open(folder, cache_bytes, self.format.load(Ordering::Relaxed))
             .map_err(|error| self.record_failure(failed(error), false))?;
         other.failure = Arc::clone(&self.failure);
         other.format = Arc::clone(&self.format);
@@ -198,6 +193,7 @@ impl SledStore {
             format: Arc::clone(&self.format),
             database_sync: Arc::clone(&self.database_sync),
             block_file: Arc::clone(&self.block_file),
+            lost_blocks: Arc::clone(&self.lost_blocks),
             sequence: Arc::clone(&self.sequence),
             failure: Arc::clone(&self.failure),
         }
@@ -245,7 +241,6 @@ impl SledStore {
         through: Lsn,
         mut report: impl FnMut(&Replacement, Option<&[u8]>),
     ) -> Result<(), StoreError> {
-        let is_indexed = self.is_indexed.load(Ordering::Relaxed);
         self.write_index(batch.iter().filter(|new| new.value.is_none()).map(|new| (&new.key[..], None)))?;
         let records = BTreeMap::from_iter(batch.iter().map(|new| (store_key(new.slot, &new.key), new)));
         let changes = records
@@ -258,7 +253,7 @@ impl SledStore {
             }
         })?;
         self.call(|db| {
-            if is_indexed {
+            if self.is_indexed.load(Ordering::Relaxed) && !self.has_lost_blocks() {
                 db.insert(INDEXED_LSN_KEY, &through.0.to_be_bytes())?;
             }
             db.insert(APPLIED_LSN_KEY, &through.0.to_be_bytes())?;
@@ -285,7 +280,14 @@ impl SledStore {
 
     fn tree<'a>(&'a self, db: &'a Db) -> BlockTree<'a> {
         let writes_to_file = self.format.load(Ordering::Relaxed) >= block_file::FORMAT;
-        BlockTree { db, file: &self.block_file, writes_to_file, sequence: &self.sequence, is_writing: false }
+        BlockTree {
+            db,
+            file: &self.block_file,
+            lost: &self.lost_blocks,
+            writes_to_file,
+            sequence: &self.sequence,
+            is_writing: false,
+        }
     }
 
     /// See [`blocks::apply`].
@@ -412,10 +414,11 @@ impl SledStore {
 
 impl Store for SledStore {
     fn get(&self, slot: Slot, key: &[u8]) -> Result<Option<StoredValue>, StoreError> {
-        self.call(|db| {
-            blocks::get(&self.tree(db), &store_key(slot, key))?
-                .map(|value| self.resolve(slot, value))
-                .transpose()
+        let store_key = store_key(slot, key);
+        self.call(|db| match blocks::get(&self.tree(db), &store_key)? {
+            Some(value) => self.resolve(slot, value).map(Some),
+            // An empty value fails its check, like any corrupt one.
+            None => Ok(self.lost_blocks.covers(&store_key).then(|| Bytes::new().into())),
         })
     }
 

@@ -225,7 +225,7 @@ fn a_store_that_lost_records_is_found_out_slot_by_slot() {
     }
     disk.close().unwrap();
     // Removes a record from the store without a log entry, as a truncated or damaged file would.
-    let mut store = SledStore::open(&folder.path().join("store"), 8 << 20).unwrap();
+    let mut store = SledStore::open(&folder.path().join("store"), 8 << 20, 1).unwrap();
     let lost = key(7);
     let slot = Slot::of_key(&lost);
     let through = store.through().unwrap();

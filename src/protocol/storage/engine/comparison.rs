@@ -71,6 +71,11 @@ impl<S: Store> Engine<S> {
         Ok(Verification { damage, stored_bytes: Some(stored_bytes) })
     }
 
+    /// Makes the next [`verify`](Engine::verify) compare the slot again.
+    pub fn forget_verification(&mut self, slot: Slot) {
+        self.verified.remove(slot);
+    }
+
     /// The records of a slot, from the memtable, else from the store. Fills free room in the cache with what it reads, so that
     /// a node is warm soon after a start.
     fn contents(&mut self, slot: Slot) -> Result<Contents, StoreError> {

@@ -13,6 +13,9 @@ const TAG: u8 = 0xfe;
 /// The first byte of an [address](super::super::block_file::Address), which sled may have in place of a block.
 pub(in super::super) const ADDRESS_TAG: u8 = 0xfd;
 
+/// What a map returns in place of a block whose checksum is wrong. It has no entries, and is never stored.
+pub(in super::super) const LOST: &[u8] = &[ADDRESS_TAG];
+
 const LENGTHS_BYTES: usize = 4;
 
 /// A key and its value.
@@ -22,11 +25,14 @@ pub(in super::super) type Entry<'a> = (&'a [u8], &'a [u8]);
 #[derive(Debug, PartialEq, Eq)]
 pub(in super::super) struct DamagedBlock;
 
-/// The entries of the block that is stored under `last_key`; at least one.
+/// The entries of the block that is stored under `last_key`; at least one, unless it is [`LOST`].
 pub(in super::super) fn decode<'a>(
     last_key: &'a [u8],
     block: &'a [u8],
 ) -> Result<Vec<Entry<'a>>, DamagedBlock> {
+    if block == LOST {
+        return Ok(Vec::new());
+    }
     let Some(mut rest) = block.strip_prefix(&[TAG]) else { return Ok(vec![(last_key, block)]) };
     let mut entries: Vec<Entry<'a>> = Vec::with_capacity(32);
     while !rest.is_empty() {

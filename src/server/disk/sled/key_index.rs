@@ -37,7 +37,7 @@ impl SledStore {
         )
     }
 
-    /// Adds the keys of these slots to the key index, if the store was salvaged, or an earlier version of Starling wrote it.
+    /// Adds the keys of these slots to the key index, if the store has lost records, or an earlier version of Starling wrote it.
     /// To be called for all slots in order; the index is complete with the last one.
     pub(in super::super) fn index_slots(&self, first: Slot, last: Slot) -> Result<(), StoreError> {
         if self.is_indexed.load(Ordering::Relaxed) {
@@ -52,7 +52,7 @@ impl SledStore {
             states.push((Bytes::copy_from_slice(key), value.key_state()))
         })?;
         self.write_index(states.iter().map(|(key, state)| (&key[..], Some(*state))))?;
-        if last.get() + 1 == SLOTS {
+        if last.get() + 1 == SLOTS && !self.has_lost_blocks() {
             let through = self.through()?;
             // After a crash, the position must not be there without the entries.
             self.flush()?;

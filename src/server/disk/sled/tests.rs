@@ -11,9 +11,7 @@ fn sled_store_satisfies_the_store_contract() {
     for format in [1, blocks::FORMAT, block_file::FORMAT] {
         contract::check(|| {
             count.set(count.get() + 1);
-            let store = SledStore::open(&folders.path().join(count.get().to_string()), 8 << 20).unwrap();
-            store.set_format(format);
-            store
+            SledStore::open(&folders.path().join(count.get().to_string()), 8 << 20, format).unwrap()
         });
     }
 }
@@ -21,7 +19,7 @@ fn sled_store_satisfies_the_store_contract() {
 #[test]
 fn scan_misses_no_record_of_blocks_that_are_split_under_it() {
     let folder = tempfile::tempdir().unwrap();
-    let mut writer = SledStore::open(folder.path(), 8 << 20).unwrap();
+    let mut writer = SledStore::open(folder.path(), 8 << 20, 1).unwrap();
     writer.set_format(block_file::FORMAT);
     let (reader, slot) = (writer.handle(), contract::slot(1));
     let record = |number: u16, bytes| {
@@ -57,9 +55,7 @@ fn first_bytes(store: &SledStore, mut meanwhile: impl FnMut()) -> Vec<u8> {
 }
 
 fn open_with_blocks(folder: &Path) -> SledStore {
-    let store = SledStore::open_checking(folder, 8 << 20, true).unwrap();
-    store.set_format(block_file::FORMAT);
-    store
+    SledStore::open(folder, 8 << 20, block_file::FORMAT).unwrap()
 }
 
 #[test]
@@ -78,9 +74,7 @@ fn block_file_stays_small_under_updates_and_restarts() {
     let folder = tempfile::tempdir().unwrap();
     let mut expected = [0; 200];
     for run in 0..4 {
-        // A large store is opened without a check of its blocks.
-        let mut store = SledStore::open_checking(folder.path(), 8 << 20, run == 2).unwrap();
-        store.set_format(block_file::FORMAT);
+        let mut store = open_with_blocks(folder.path());
         // Each run leaves more keys as they are.
         for step in 0..50 {
             let (first, byte) = (step % (10 - 2 * run) * 20, run * 50 + step);
@@ -117,13 +111,25 @@ fn block_that_is_damaged_while_the_store_is_open_is_not_taken_for_absent() {
     let mut store = open_with_blocks(folder.path());
     fill(&mut store, 0..2, 1);
     File::options().write(true).open(folder.path().join("blocks")).unwrap().write_all(b"rot").unwrap();
-    assert!(store.get(contract::slot(1), &[0]).is_err() && store.is_damaged());
+    let is_corrupt = |store: &SledStore, key| {
+        store.get(contract::slot(1), &[key]).unwrap().unwrap().check(&[key]).is_err()
+    };
+    assert!(is_corrupt(&store, 0));
+    // A write replaces the corrupt block. Its other key must still not pass for absent.
+    fill(&mut store, 1..2, 2);
+    assert!(is_corrupt(&store, 0));
+    assert_eq!(store.get(contract::slot(1), &[2]), Ok(None));
+    assert_eq!(store.report_lost_blocks(), [Some(contract::slot(0)..=contract::slot(1))]);
+    store.remove_lost_blocks().unwrap();
+    assert_eq!((store.get(contract::slot(1), &[0]), first_bytes(&store, || {})), (Ok(None), vec![2]));
+    store.close().unwrap();
+    assert!(!open_with_blocks(folder.path()).is_indexed.load(Ordering::Relaxed));
 }
 
 #[test]
 fn unreadable_block_is_damage_and_is_not_salvaged() {
     let folder = tempfile::tempdir().unwrap();
-    let store = SledStore::open(folder.path(), 8 << 20).unwrap();
+    let store = SledStore::open(folder.path(), 8 << 20, 1).unwrap();
     let (last_key, block) = (store_key(contract::slot(1), b"z"), b"\xfe\x09");
     assert_eq!(store.adopt_blocks(vec![(last_key.clone(), block.to_vec())]), Ok(0));
     assert_eq!(store.get(contract::slot(1), b"k"), Ok(None));
@@ -137,13 +143,13 @@ fn contents_and_position_survive_reopening_with_an_unfinished_snapshot() {
     let slot = contract::slot(5);
     let value = StoredValue::seal(b"k", &contract::record(1, b"v"));
     let key = Bytes::from_static(b"k");
-    let mut store = SledStore::open(folder.path(), 8 << 20).unwrap();
+    let mut store = SledStore::open(folder.path(), 8 << 20, 1).unwrap();
     store.replace(&[Replacement::new(slot, key, Some(value.clone()))], Lsn(3)).unwrap();
     store.checkpoint().unwrap();
     drop(store);
     let leftover = folder.path().join("snap.0000000000000ABC.generating");
     File::create(&leftover).unwrap().flush().unwrap();
-    let store = SledStore::open(folder.path(), 8 << 20).unwrap();
+    let store = SledStore::open(folder.path(), 8 << 20, 1).unwrap();
     assert!(!leftover.exists());
     assert_eq!(store.get(slot, b"k").unwrap(), Some(value));
     assert_eq!(store.through().unwrap(), Lsn(3));
@@ -166,7 +172,7 @@ fn store_of_an_earlier_version_gets_a_key_index() {
         let value = StoredValue::seal(key, &contract::record(1, b"v"));
         Replacement::new(Slot::of_key(key), Bytes::from_static(key), Some(value))
     };
-    let store = SledStore::open(folder.path(), 8 << 20).unwrap();
+    let store = SledStore::open(folder.path(), 8 << 20, 1).unwrap();
     // An earlier version writes no index, whether the store has one or not.
     let write_as_before = |store: &SledStore, keys: [&'static [u8]; 2], through: u64| {
         store.call(|db| {
@@ -179,7 +185,7 @@ fn store_of_an_earlier_version_gets_a_key_index() {
     write_as_before(&store, [b"b", b"a"], 4).unwrap();
     store.close().unwrap();
     for (expected, behind) in [(vec![b"a", b"b"], 9), (vec![b"b", b"c", b"d"], 20)] {
-        let mut store = SledStore::open(folder.path(), 8 << 20).unwrap();
+        let mut store = SledStore::open(folder.path(), 8 << 20, 1).unwrap();
         let middle = Slot::new(SLOTS / 2).unwrap();
         store.index_slots(Slot::new(0).unwrap(), middle).unwrap();
         assert!(!store.is_indexed.load(Ordering::Relaxed));
@@ -187,7 +193,7 @@ fn store_of_an_earlier_version_gets_a_key_index() {
         assert_eq!(listed(&store), expected);
         store.replace(&[], Lsn(behind)).unwrap();
         store.close().unwrap();
-        let store = SledStore::open(folder.path(), 8 << 20).unwrap();
+        let store = SledStore::open(folder.path(), 8 << 20, 1).unwrap();
         assert!(store.is_indexed.load(Ordering::Relaxed));
         write_as_before(&store, [b"d", b"c"], behind + 1).unwrap();
         store.call(|db| db.remove(store_key(Slot::of_key(b"a"), b"a"))).unwrap();
@@ -198,7 +204,7 @@ fn store_of_an_earlier_version_gets_a_key_index() {
 #[test]
 fn no_handle_calls_sled_after_a_failure() {
     let folder = tempfile::tempdir().unwrap();
-    let mut store = SledStore::open(folder.path(), 8 << 20).unwrap();
+    let mut store = SledStore::open(folder.path(), 8 << 20, 1).unwrap();
     let handle = store.handle();
     let error = store.call::<()>(|_| panic!("a planted panic")).unwrap_err();
     assert_eq!(error, StoreError("a planted panic".to_owned()));

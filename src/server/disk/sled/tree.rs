@@ -8,7 +8,9 @@ use sled::{Db, IVec, Iter};
 
 use super::SledStore;
 use super::block_file::{ALIGNMENT, Address, BlockFile};
-use super::blocks::{BlockMap, DamagedBlock, Write};
+use super::blocks::{BlockMap, DamagedBlock, LOST, Write};
+use super::key_index::INDEXED_LSN_KEY;
+use super::lost_blocks::LostBlocks;
 
 /// sled evicts pages from one of the 256 shards of its cache only at every 64th access to that shard. So thousands of pages
 /// stay beyond its limit, however large they are. One more access for each so many bytes of a value bounds their memory.
@@ -23,6 +25,7 @@ const BYTES_PER_ACCESS_OF_WRITER: usize = 768;
 pub(super) struct BlockTree<'a> {
     pub(super) db: &'a Db,
     pub(super) file: &'a BlockFile,
+    pub(super) lost: &'a LostBlocks,
     /// Whether new blocks go into the file.
     pub(super) writes_to_file: bool,
     /// Rises after a block is added, before one is removed, and before space in the file is reused. Readers then look again,
@@ -60,6 +63,13 @@ impl BlockTree<'_> {
         })
     }
 
+    /// Records that the block under this key is corrupt, and returns its placeholder.
+    fn record_lost(&self, last_key: &[u8]) -> sled::Result<Bytes> {
+        let after = self.db.get_lt(last_key)?.map(|(key, _)| key).unwrap_or_default();
+        self.lost.insert(&after, last_key);
+        Ok(Bytes::from_static(LOST))
+    }
+
     /// See [`BYTES_PER_ACCESS`].
     fn hasten_eviction(&self, key: &[u8], value: &[u8]) -> sled::Result<()> {
         let bytes_per_access = if self.is_writing { BYTES_PER_ACCESS_OF_WRITER } else { BYTES_PER_ACCESS };
@@ -91,10 +101,12 @@ impl BlockMap for BlockTree<'_> {
             let is_current = || sequence == self.sequence.load(Ordering::SeqCst);
             if is_current() {
                 let Some((key, value)) = found else { return Ok(None) };
-                match self.read(&key, value)? {
-                    Some(block) => return Ok(Some((previous.insert(Bytes::from_owner(key)).clone(), block))),
-                    None if is_current() => return Err(DamagedBlock.into()),
-                    None => {}
+                let block = match self.read(&key, value)? {
+                    None if is_current() => Some(self.record_lost(&key)?),
+                    block => block,
+                };
+                if let Some(block) = block {
+                    return Ok(Some((previous.insert(Bytes::from_owner(key)).clone(), block)));
                 }
             }
             (sequence, values) = self.seek(previous.as_deref().map_or(from, Bound::Excluded));
@@ -103,6 +115,10 @@ impl BlockMap for BlockTree<'_> {
     }
 
     fn write(&self, writes: &[Write]) -> sled::Result<()> {
+        if self.lost.any() {
+            // These writes may replace a corrupt block, after which nothing else would show that the index is wrong.
+            self.db.remove(INDEXED_LSN_KEY)?;
+        }
         let is_for_file = |block: &&[u8]| self.writes_to_file && block.len() >= ALIGNMENT;
         let for_file = writes.iter().filter_map(|(_, block)| block.as_deref().filter(is_for_file));
         let mut addresses = self.file.write(for_file)?.into_iter().map(Address::encode);

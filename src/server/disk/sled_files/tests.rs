@@ -24,7 +24,7 @@ fn write_randomly(folder: &Path, seed: u64, runs: u64, changes: u64) -> Contents
     let mut rng = Rng::from_seed([seed as u8; 32]);
     let mut contents = Contents::new();
     for run in 1..=runs {
-        let mut store = SledStore::open(folder, 1 << 20).unwrap();
+        let mut store = SledStore::open(folder, 1 << 20, 1).unwrap();
         for _ in 0..changes / 50 {
             let batch: Vec<_> = (0..50)
                 .map(|_| {
@@ -106,7 +106,7 @@ fn flipped_bit_is_detected_and_affects_one_page() {
 fn several_segments(folder: &Path, runs: u64) -> (Contents, File, Vec<u64>) {
     let mut contents = Contents::new();
     for run in 1..=runs {
-        let mut store = SledStore::open(folder, 1 << 20).unwrap();
+        let mut store = SledStore::open(folder, 1 << 20, 1).unwrap();
         let keys = (0..600).filter(|number| number % runs == run - 1);
         let batch =
             Vec::from_iter(keys.map(|number| replacement(number, Some(vec![number as u8 / 2; 16_000]))));
@@ -198,7 +198,7 @@ fn large_values_on_the_last_page_are_not_reported_as_damage() {
     let folder = tempfile::tempdir().unwrap();
     let last = Slot::all().next_back().unwrap();
     for run in 1..=25 {
-        let mut store = SledStore::open(folder.path(), 1 << 20).unwrap();
+        let mut store = SledStore::open(folder.path(), 1 << 20, 1).unwrap();
         let value = Some(StoredValue::from(Bytes::from(vec![run as u8; 300 << 10])));
         let key = Bytes::from(format!("{}", run % 12));
         store.replace(&[Replacement::new(last, key, value)], Lsn(run - 1)).unwrap();

@@ -1,8 +1,10 @@
 //! Flipped bits and lost records: detected by reads and by the scrub, never served, reported once, and mended.
 
 use super::super::log::FoundLog;
+use super::compaction::{compact, listed};
 use super::*;
 use crate::protocol::storage::log::{Entry, LogId};
+use crate::protocol::storage::op::KeyRange;
 use crate::protocol::storage::store::StoredValue;
 
 /// Flips a bit in a stored record, or removes the record, without a log entry.
@@ -290,6 +292,70 @@ fn damaged_store_can_be_compacted_and_then_mended() {
     wait_until(&mut disk, Disk::is_verified);
     assert_eq!(disk.untrusted_slots().len(), 0);
     assert_eq!(read(&mut disk, key(7)), Stored::Absent);
+}
+
+/// Whoever meets a corrupt block first, the disk keeps running and distrusts only slots that had records in it.
+#[test]
+fn corrupt_block_affects_only_its_slots() {
+    let finders: [fn(&mut Disk); 4] = [
+        |disk| (0..200).for_each(|number| assert_ne!(read_lost(disk, number), Stored::Absent)),
+        |disk| disk.scrub.restart_verification(),
+        |disk| disk.compaction.request(),
+        |disk| (200..600).for_each(|number| try_put(disk, number)),
+    ];
+    for (round, find) in finders.into_iter().enumerate() {
+        let (folder, mut disk) = disk_with_a_corrupt_block(&value(7)[..100]);
+        find(&mut disk);
+        wait_until(&mut disk, |disk| {
+            !disk.untrusted_slots().is_empty() && disk.is_index_complete() && !disk.compaction.is_running()
+        });
+        let suspects = disk.untrusted_slots().clone();
+        assert!(
+            suspects.contains(&Slot::of_key(&key(7))) && suspects.len() < 20,
+            "round {round}: {suspects:?}"
+        );
+        suspects.iter().for_each(|slot| _ = mend(&mut disk, *slot));
+        let is_lost = |number: &u64| read(&mut disk, key(*number)) == Stored::Absent;
+        let lost: Vec<u64> = (0..200).filter(is_lost).collect();
+        assert!(lost.contains(&7) && lost.len() <= 4, "round {round}: {lost:?}");
+        assert!(lost.iter().all(|number| suspects.contains(&Slot::of_key(&key(*number)))));
+        assert_eq!(listed(&mut disk), disk.sums().records(), "round {round}");
+        disk.close().unwrap();
+        assert!(open_verified(folder.path()).untrusted_slots().is_empty(), "round {round}");
+    }
+}
+
+#[test]
+fn corrupt_block_of_the_key_index_is_rebuilt() {
+    let (_folder, mut disk) = disk_with_a_corrupt_block(b"\xff\xfekey 77");
+    let range = KeyRange { from: Bytes::new(), to: None };
+    let mut replies = Vec::new();
+    disk.submit(Ticket(1), DiskRequest::ListKeys { range, keys_max: 1_000 }, &mut replies).unwrap();
+    assert!(matches!(replies[..], [DiskReply::KeysListed { page: None, .. }]), "{replies:?}");
+    wait_until(&mut disk, Disk::is_index_complete);
+    assert_eq!((listed(&mut disk), disk.untrusted_slots().len()), (200, 0));
+}
+
+/// A running disk with 200 keys, whose block file has a flipped bit wherever it contains these bytes.
+fn disk_with_a_corrupt_block(bytes: &[u8]) -> (tempfile::TempDir, Disk) {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = disk_with_200_keys(folder.path(), 0);
+    // The copy has all records in blocks.
+    wait_until(&mut disk, |disk| disk.fed_through() >= Lsn(200));
+    compact(&mut disk, |_| {});
+    disk.engine.clear_cache();
+    let file = fs::File::options().write(true).open(folder.path().join("store-2/blocks")).unwrap();
+    let contents = fs::read(folder.path().join("store-2/blocks")).unwrap();
+    for (at, _) in contents.windows(bytes.len()).enumerate().filter(|(_, window)| *window == bytes) {
+        file.write_all_at(&[bytes[0] ^ 1], at as u64).unwrap();
+    }
+    (folder, disk)
+}
+
+/// Writes a key, which is refused if its slot is suspect.
+fn try_put(disk: &mut Disk, number: u64) {
+    let (slot, change) = (Slot::of_key(&key(number)), put(number + 1, Some(b"v")));
+    disk.submit(Ticket(1), DiskRequest::Update { slot, key: key(number), change }, &mut Vec::new()).unwrap();
 }
 
 fn read_lost(disk: &mut Disk, number: u64) -> Stored {
