@@ -417,7 +417,8 @@ impl Driver {
                 tracing::error!(
                     slots,
                     ?why,
-                    "the disk cannot stand for some slots: they are refilled from the other owners"
+                    "corrupt or missing records in some slots; rebuilding them from other replicas. If there are none \
+                     (replicas = 1), restart the node with --accept-loss to serve the remaining records"
                 );
             }
             Notice::Refilling { slots_left, records, per_second, left_for } => {

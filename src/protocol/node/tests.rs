@@ -464,6 +464,26 @@ fn damaged_slot_without_other_owner_votes_only_if_loss_is_accepted() {
 }
 
 #[test]
+fn loss_can_be_accepted_at_a_later_start() {
+    let mut harness = Harness::serving();
+    let slot = Slot::of_key(b"k");
+    find_damage(&mut harness, slot);
+    harness.run_disk();
+    for (accepts, status) in [(false, SlotStatus::Refilling), (true, SlotStatus::Votes)] {
+        let (mut restarted, out) = Harness::start(harness.meta.clone(), 7);
+        restarted.node.config.accept_loss = accepts;
+        restarted.collect(out);
+        for _ in 0..10 {
+            restarted.run_disk();
+            restarted.now.monotonic = restarted.node.next_deadline().max(restarted.now.monotonic);
+            restarted.handle(Input::Deadline);
+        }
+        harness = restarted;
+        assert_eq!(harness.node.slots().status(slot), status);
+    }
+}
+
+#[test]
 fn process_stops_when_its_identity_was_recovered_elsewhere() {
     let mut harness = Harness::serving();
     let mut later = harness.node.membership().own().clone();

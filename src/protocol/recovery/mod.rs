@@ -226,7 +226,6 @@ impl Recovery {
                 self.slots.apply(slot, SlotEvent::MendDurable);
                 // A lost record may have been a hint: in a slot of others there is nothing to refill.
                 self.release_unowned(env);
-                self.accept_loss(env);
                 #[cfg(test)]
                 if planted::is(Planted::VoteBeforeTheRefill) {
                     self.slots.apply(slot, SlotEvent::Refilled);
@@ -299,7 +298,6 @@ impl Recovery {
             // than what follows it in the log.
             out.push(Effect::SuspectHintHolders(self.slots.unfenced().clone()));
         }
-        self.accept_loss(env);
         let durable = env.membership.durable_amnesia();
         let is_durable =
             |raise: &mut GenerationRaise| raise.generation.is_some_and(|raised| raised <= durable);
@@ -321,7 +319,8 @@ impl Recovery {
         }
     }
 
-    /// A slot with a single owner can be refilled from nowhere. If the operator says so, it votes with what is left.
+    /// A slot with a single replica cannot be rebuilt. If the operator accepts the loss, it serves the remaining records as
+    /// soon as nothing else keeps it closed.
     fn accept_loss(&mut self, env: &RecoveryEnv<'_>) {
         let Some(view) = env.view.filter(|_| env.config.accept_loss) else { return };
         let incomplete = self.slots.incomplete();
@@ -332,6 +331,7 @@ impl Recovery {
 
     /// Continues the recovery after a change of slots: saves the table, has records fetched, raises the generation.
     fn act_on_slots(&mut self, now: Moment, env: &RecoveryEnv<'_>, out: &mut Vec<Effect>) {
+        self.accept_loss(env);
         if !self.is_saving
             && let Some(bytes) = self.slots.save()
         {
