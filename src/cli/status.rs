@@ -239,6 +239,9 @@ fn state(status: &Status) -> String {
 /// A note that the node refuses writes because its disk is nearly full; `None` if it accepts writes.
 pub(crate) fn disk_full_note(status: &Status) -> Option<String> {
     counter(status, "disk_refuses_writes").filter(|refuses| *refuses > 0)?;
+    if counter(status, "disk_free_bytes") > counter(status, "disk_free_floor_bytes") {
+        return Some("refuses writes: its file system has almost no free inodes".to_owned());
+    }
     let mebibytes = |name| counter(status, name).unwrap_or(0) >> 20;
     Some(format!(
         "refuses writes: {} MiB of disk free, the floor is {} MiB",

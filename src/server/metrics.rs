@@ -21,7 +21,7 @@ const COUNTS: &[(&str, &str, &str)] = &[
     ("disk_damaged_records", "disk_damaged_records_total", "Records that could not be read."),
     ("disk_free_bytes", "disk_free_bytes", "Free space of the file system."),
     ("disk_free_floor_bytes", "disk_free_floor_bytes", "Free space below which writes are refused."),
-    ("disk_refuses_writes", "disk_refuses_writes", "1 if the free space is below the floor."),
+    ("disk_refuses_writes", "disk_refuses_writes", "1 if free space or inodes are below their floor."),
     ("disk_scrub_passes", "disk_scrub_passes_total", "Passes of the scrub through the store."),
     ("disk_scrubbed_bytes", "disk_scrubbed_bytes_total", "Bytes that the scrub has read."),
     ("exchange_bytes_received", "exchange_received_bytes_total", "Bytes received in exchanges."),

@@ -206,7 +206,9 @@ impl Disk {
     pub(super) fn execute(&mut self) -> Result<Vec<DiskReply>, String> {
         let Content::Open(engine) = &mut self.content else { return Ok(Vec::new()) };
         let mut replies = Vec::with_capacity(self.queue.len());
-        engine.refuse(self.is_full.then_some(Refusal::DiskFull { free_bytes: 0, floor_bytes: 1 }));
+        engine.refuse_except_deletes(
+            self.is_full.then_some(Refusal::DiskFull { free_bytes: 0, floor_bytes: 1 }),
+        );
         for (ticket, request) in self.queue.drain(..) {
             self.suspect_slots.verify(&request, engine).map_err(|error| error.to_string())?;
             if matches!(request, DiskRequest::ListKeys { .. }) {

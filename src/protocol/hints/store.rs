@@ -390,7 +390,7 @@ pub fn on_stored(purpose: DiskPurpose, lsn: Lsn, applied: Applied, env: &mut Hin
         }
         Applied::Refused(refusal) => {
             let reason = match refusal {
-                Refusal::DiskFull { .. } => PeerRefusal::DiskFull,
+                Refusal::DiskFull { .. } | Refusal::OutOfInodes(_) => PeerRefusal::DiskFull,
                 Refusal::Overloaded => PeerRefusal::Overloaded,
                 _ => PeerRefusal::Lost,
             };

@@ -69,7 +69,7 @@ pub fn on_replicated(
         }
         Applied::Refused(refusal) => {
             let reason = match refusal {
-                Refusal::DiskFull { .. } => PeerRefusal::DiskFull,
+                Refusal::DiskFull { .. } | Refusal::OutOfInodes(_) => PeerRefusal::DiskFull,
                 Refusal::Overloaded => PeerRefusal::Overloaded,
                 Refusal::Reaped => PeerRefusal::Reaped,
                 _ => PeerRefusal::Lost,

@@ -84,6 +84,8 @@ pub struct Engine<S> {
     /// Slots that were compared with their sums since the start.
     verified: SlotSet,
     refusing: Option<Refusal>,
+    /// Whether deletes are exempt from `refusing`.
+    accepts_deletes: bool,
 }
 
 impl<S: Store> Engine<S> {
@@ -114,6 +116,7 @@ impl<S: Store> Engine<S> {
             recovered: scan.end,
             verified: SlotSet::new(),
             refusing: None,
+            accepts_deletes: false,
         };
         let (checkpointed_at, checkpoint) = scan.checkpoint();
         let (low_water, end) = (checkpoint.low_water, scan.end);
@@ -236,7 +239,12 @@ impl<S: Store> Engine<S> {
     /// Refuses, with this reason, every further update that would have to be logged; `None` ends that. Requests for
     /// state that does not belong to records are never refused, and neither are updates that change nothing.
     pub fn refuse(&mut self, reason: Option<Refusal>) {
-        self.refusing = reason;
+        (self.refusing, self.accepts_deletes) = (reason, false);
+    }
+
+    /// Like [`refuse`](Engine::refuse), but accepts deletes, so that a full disk can be emptied.
+    pub fn refuse_except_deletes(&mut self, reason: Option<Refusal>) {
+        (self.refusing, self.accepts_deletes) = (reason, true);
     }
 
     fn update(&mut self, slot: Slot, key: Bytes, change: &Change) -> Result<(Lsn, Applied), StoreError> {
@@ -254,10 +262,13 @@ impl<S: Store> Engine<S> {
             return Ok((current.lsn, Applied::Unchanged { record: record.clone() }));
         }
         let applied = Record::apply(change, stored);
-        // What shortens a record frees space.
-        let refusing = self.refusing.filter(|_| !matches!(change, Change::Compact(_)));
-        let record = match (&applied, refusing) {
-            (Applied::Changed { .. }, Some(reason)) => return Ok((current.lsn, Applied::Refused(reason))),
+        let frees_space = |record: &Record| {
+            matches!(change, Change::Compact(_)) || self.accepts_deletes && record.may_be_deletion_of(stored)
+        };
+        let record = match (&applied, self.refusing) {
+            (Applied::Changed { record, .. }, Some(reason)) if !frees_space(record) => {
+                return Ok((current.lsn, Applied::Refused(reason)));
+            }
             (Applied::Changed { record, .. } | Applied::Adopted { record, changed: true, .. }, _) => record,
             _ => return Ok((current.lsn, applied)),
         };

@@ -19,10 +19,11 @@ mod free_list;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
+use nix::fcntl::{FallocateFlags, fallocate};
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::free_list::FreeList;
@@ -187,6 +188,24 @@ impl BlockFile {
             space.free.free(extent);
         }
         space.retired_bytes = 0;
+    }
+
+    /// Returns the free space to the file system by punching holes. Reusing a hole is slower than overwriting, so this is for
+    /// full disks only.
+    pub(super) fn release_free_space(&self) -> io::Result<()> {
+        let (Some(file), space) = (self.file.get(), self.space()) else { return Ok(()) };
+        let metadata = file.metadata()?;
+        let (unit, mode) = (
+            metadata.blksize().max(1),
+            FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE,
+        );
+        for gap in space.free.gaps().chain(std::iter::once(space.free.end()..metadata.len())) {
+            let (start, end) = (gap.start.next_multiple_of(unit), gap.end / unit * unit);
+            if start < end {
+                fallocate(file, mode, start.cast_signed(), (end - start).cast_signed())?;
+            }
+        }
+        Ok(())
     }
 
     fn create(&self) -> io::Result<&File> {

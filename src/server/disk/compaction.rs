@@ -93,6 +93,8 @@ pub(super) struct Compaction {
     /// The live bytes for which `tolerated_bytes` was set. With less live data less is tolerated; otherwise an emptied
     /// store would never release its space.
     tolerated_for_live: u64,
+    /// Whether the node refused writes when the compaction began.
+    began_on_full_disk: bool,
     /// Number of completed compactions.
     pub(super) count: u64,
 }
@@ -106,7 +108,14 @@ pub(super) enum NextStep {
 
 impl Compaction {
     pub(super) fn new(now: Instant) -> Compaction {
-        Compaction { phase: Phase::Idle, due: now, tolerated_bytes: 0, tolerated_for_live: 0, count: 0 }
+        Compaction {
+            phase: Phase::Idle,
+            due: now,
+            tolerated_bytes: 0,
+            tolerated_for_live: 0,
+            began_on_full_disk: false,
+            count: 0,
+        }
     }
 
     /// The size on disk up to which a store with `live` bytes is not compacted again, according to the last compaction.
@@ -125,9 +134,10 @@ impl Compaction {
         if self.phase != Phase::Idle || !is_too_large {
             return;
         }
+        self.began_on_full_disk = free < options.free_space_floor;
         // The copy is not larger than the original, and hardly larger than the limit. If it is after all, the
         // compaction is aborted when the space runs out.
-        if free < options.free_space_floor.saturating_add(disk_bytes.min(limit)) {
+        if free < self.free_bytes_min(options).saturating_add(disk_bytes.min(limit)) {
             tracing::warn!(
                 taken = disk_bytes,
                 live,
@@ -258,6 +268,19 @@ impl Compaction {
         }
     }
 
+    /// The free space that a compaction must leave. It must not make the node refuse writes; but if the node does so anyway, a
+    /// compaction may be the only way out.
+    fn free_bytes_min(&self, options: &DiskOptions) -> u64 {
+        if self.began_on_full_disk { options.free_space_reserve() } else { options.free_space_floor }
+    }
+
+    /// Aborts the compaction if it has used up the space that it was given.
+    pub(super) fn abort_if_out_of_space(&mut self, free: u64, now: Instant, options: &DiskOptions) {
+        if free < self.free_bytes_min(options) {
+            self.abort(now);
+        }
+    }
+
     /// Aborts the compaction unless the copy is already the current store. Called when free space runs out, and when
     /// the disk is closed. The remaining cleanup is due immediately, whatever the configured rate is.
     pub(super) fn abort(&mut self, now: Instant) {
@@ -305,6 +328,8 @@ mod tests {
         assert!(!starts(64, 0, 1_000), "not worth it");
         assert!(!starts(301, 100, 399), "it would eat up the free space");
         assert!(starts(1_000, 0, 164), "a full disk is when the space of what was removed is needed");
+        assert!(starts(1_000, 0, 99), "below the floor it may use all but the reserve");
+        assert!(!starts(1_000, 0, 88));
         let mut off = Compaction::new(now);
         off.start_if_needed(900 * MIB, 1, u64::MAX, &DiskOptions { compact_percent: 0, ..options() });
         assert!(!off.is_running());

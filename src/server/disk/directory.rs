@@ -125,7 +125,11 @@ pub enum OpenError {
         free: u64,
     },
     /// There is no free space left.
-    #[error("there is no space left on the disk of {}", .0.display())]
+    #[error(
+        "there is no space left on the disk of {}, or no free inode (see `df` and `df -i`). The data is intact; make room and \
+         start the node again",
+        .0.display()
+    )]
     NoSpace(PathBuf),
     /// Another error of the operating system.
     #[error("cannot {doing} {}: {source}", path.display())]

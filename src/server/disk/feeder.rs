@@ -30,8 +30,9 @@ const COPY_SYNC_BYTES: u64 = 32 << 20;
 pub(super) enum FeederJob {
     /// Write synced log entries to the store.
     Feed(Feed),
-    /// Make the store durable. It contains all entries up to this position.
-    Checkpoint(Lsn),
+    /// Make the store durable. It contains all entries up to `through`. On a full disk, also return its free space to the
+    /// file system.
+    Checkpoint { through: Lsn, is_disk_full: bool },
     /// Compare the contents of these slots with the sums of the log.
     Verify { which: WhichStore, first: Slot, last: Slot, expected: Sums },
     /// The start has found these slots whole, with so many bytes each: leave them out once. Comes before the first feed, and
@@ -182,9 +183,12 @@ impl Feeder {
                     self.feed(&feed)?;
                     Event::Fed(feed)
                 }
-                FeederJob::Checkpoint(through) => {
+                FeederJob::Checkpoint { through, is_disk_full } => {
                     self.store.replace(&[], through)?;
                     self.store.checkpoint()?;
+                    if is_disk_full {
+                        self.store.release_free_space();
+                    }
                     self.publish_size();
                     Event::Checkpointed(through)
                 }

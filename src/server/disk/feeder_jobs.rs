@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::checkpoint_schedule::QUIET_SPAN;
 use super::compaction::NextStep;
@@ -17,6 +17,9 @@ const FEED_RECORDS: usize = if cfg!(test) { 100 } else { 2_048 };
 /// The flush of a full memtable ends with a checkpoint if this many bytes were logged since the last one. So the records
 /// that a start has to replay fit into memory.
 const FLUSH_CHECKPOINT_BYTES: u64 = 16 << 20;
+
+/// The time between checkpoints on a full disk, where deletes must free their space soon.
+const FULL_DISK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 2 });
 
 impl Disk {
     /// The next job of the idle feeder: feeding and maintenance in turn, and a checkpoint when the store has all that it
@@ -66,6 +69,7 @@ impl Disk {
                 || checkpoints.logged_bytes >= FLUSH_CHECKPOINT_BYTES && self.is_memtable_full()
                 || checkpoints.last.elapsed() >= self.options.checkpoint_interval
                 || checkpoints.used_at.max(checkpoints.last).elapsed() >= QUIET_SPAN
+                || self.space.is_below_floor() && checkpoints.last.elapsed() >= FULL_DISK_INTERVAL
                 || checkpoints.after_replay && self.engine.is_replayed())
     }
 
@@ -166,6 +170,9 @@ impl Disk {
         self.checkpoints.last = Instant::now();
         self.checkpoints.after_replay &= !self.engine.is_replayed();
         (self.checkpoints.wanted, self.checkpoints.is_fed_since) = (None, false);
-        FeederJob::Checkpoint(self.engine.fed_through())
+        FeederJob::Checkpoint {
+            through: self.engine.fed_through(),
+            is_disk_full: self.space.is_below_floor(),
+        }
     }
 }

@@ -20,6 +20,7 @@ use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
 use super::log::sync_folder;
 use super::sled::files_in;
+use super::space::free_inodes;
 use crate::protocol::causality::RecordHash;
 use crate::protocol::ring::slot::{SLOTS, Slot};
 use crate::protocol::ring::slot_set::SlotSet;
@@ -38,6 +39,9 @@ const SLOTS_PER_FOLDER: u16 = 64;
 
 /// Files that are written and then synced together, and are open meanwhile.
 const OPEN_FILES_MAX: usize = 64;
+
+/// No file is created for a record below this many free inodes: the folders need up to 257, and the log and sled need some.
+const INODES_RESERVED: u64 = 1_024;
 
 /// What sled has of a large record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,11 +117,14 @@ impl LargeRecords {
         self.folder.exists()
     }
 
-    /// Writes the large records of a batch to files, durably, and puts stubs in their place.
+    /// Writes the large records of a batch to files, durably, and puts stubs in their place. When inodes are short, the
+    /// records stay in the batch, and go into the store like small ones.
     pub(super) fn write(&mut self, batch: &mut [Replacement]) -> io::Result<()> {
         let (mut unsynced, mut folders, large_record_bytes) =
             (Vec::new(), BTreeSet::new(), self.large_record_bytes);
-        for new in batch.iter_mut().filter(|new| is_large(new, large_record_bytes)) {
+        let files_max = self.folder.parent().map_or(0, free_inodes).saturating_sub(INODES_RESERVED);
+        let large = batch.iter_mut().filter(|new| is_large(new, large_record_bytes));
+        for new in large.take(files_max.try_into().unwrap_or(usize::MAX)) {
             let Some(value) = &mut new.value else { continue };
             let stub = Stub { hash: value.hash(), length: value.as_bytes().len() as u64 };
             let path = path_of(&self.folder, new.slot, stub.hash);

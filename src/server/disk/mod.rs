@@ -125,13 +125,7 @@ impl Disk {
             self.check_space();
             self.check_stall()?;
         }
-        let is_new_write = matches!(request, DiskRequest::Update { change: Change::Put(_), .. });
-        self.engine.refuse(match () {
-            () if self.space.is_below_floor() => Some(self.space.refusal(&self.options)),
-            () if is_new_write && self.is_saturated() => Some(Refusal::Overloaded),
-            () if self.backlog_bytes() > self.options.backlog_bytes_max => Some(Refusal::Overloaded),
-            () => None,
-        });
+        self.set_refusal(&request);
         self.handle_corrupt_blocks()?;
         let found = self.suspect_slots.verify(&request, &mut self.engine);
         if found.map_err(|StoreError(reason)| self.poison(reason))? > 0 {
@@ -161,6 +155,19 @@ impl Disk {
         }
         self.suspect_slots.report_new(replies);
         Ok(())
+    }
+
+    /// Tells the engine whether to refuse this request for lack of space, or because the disk cannot keep up.
+    fn set_refusal(&mut self, request: &DiskRequest) {
+        let is_new_write = matches!(request, DiskRequest::Update { change: Change::Put(_), .. });
+        let is_overloaded =
+            is_new_write && self.is_saturated() || self.backlog_bytes() > self.options.backlog_bytes_max;
+        let full = self.space.refusal();
+        if is_overloaded || self.space.free_bytes() < self.options.free_space_reserve() {
+            self.engine.refuse(full.or(is_overloaded.then_some(Refusal::Overloaded)));
+        } else {
+            self.engine.refuse_except_deletes(full);
+        }
     }
 
     /// Prepares for requests that are about to be submitted; see [`Engine::prefetch`].
@@ -466,15 +473,22 @@ impl Disk {
             let (disk_bytes, live) = (load(&self.store_size.disk_bytes), load(&self.store_size.live_bytes));
             // Large records are not in sled, and are not copied.
             let live = live.saturating_sub(load(&self.store_size.large_bytes));
-            self.compaction.start_if_needed(disk_bytes, live, self.space.free_bytes(), &self.options);
+            self.compaction.start_if_needed(
+                disk_bytes,
+                live,
+                self.space.bytes_for_compaction(),
+                &self.options,
+            );
         }
     }
 
     fn check_space(&mut self) {
         self.space.check(&self.directory.path, &self.options);
-        if self.space.is_below_floor() {
-            self.compaction.abort(Instant::now());
-        }
+        self.compaction.abort_if_out_of_space(
+            self.space.bytes_for_compaction(),
+            Instant::now(),
+            &self.options,
+        );
     }
 
     fn check_stall(&mut self) -> Result<(), Poisoned> {

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use crate::protocol::storage::history::HISTORY_BYTES;
 
+/// Enough for the flush of the memtable that a nearly full disk allows, in bytes.
+const FREE_SPACE_RESERVE_MAX: u64 = 128 << 20;
+
 /// Options of a node's disk. Operators set them in the table `[disk]` of the configuration.
 #[derive(Clone, Debug)]
 pub struct DiskOptions {
@@ -21,7 +24,7 @@ pub struct DiskOptions {
     /// Memory of new records and log entries, in bytes, above which updates are refused as overloaded, since log or store
     /// cannot keep up; new writes from three quarters of it on. Default 320 MiB.
     pub backlog_bytes_max: u64,
-    /// Free bytes on the file system below which updates are refused. Default 512 MiB.
+    /// Free bytes on the file system below which updates other than deletes are refused. Default 512 MiB.
     pub free_space_floor: u64,
     /// When a disk thread works on one job for longer than this, it counts as hung, and the disk as failed. Default 60
     /// s. sled is known to hang when another program uses up the disk's space.
@@ -58,6 +61,11 @@ impl DiskOptions {
     /// The size of sled's cache. A quarter of its part, since sled takes more than it counts; and sled refuses a tiny one.
     pub(super) fn page_cache_bytes(&self) -> u64 {
         (self.cache_bytes / 20).max(1 << 20)
+    }
+
+    /// Free bytes below which even deletes are refused. Deletes and compaction may use the rest of the floor.
+    pub(super) fn free_space_reserve(&self) -> u64 {
+        (self.free_space_floor / 4).min(FREE_SPACE_RESERVE_MAX)
     }
 
     /// The size of the memtable, in bytes, from which on it is flushed.

@@ -229,6 +229,13 @@ impl SledStore {
         disk_usage(&self.folder)
     }
 
+    /// See [`BlockFile::release_free_space`]. A failure costs only space.
+    pub(super) fn release_free_space(&self) {
+        if let Err(error) = self.block_file.release_free_space() {
+            tracing::warn!(%error, "cannot return the space of deleted records to the file system until the next compaction");
+        }
+    }
+
     /// The key of a record in the database.
     pub(super) fn store_key(slot: Slot, key: &[u8]) -> Vec<u8> {
         store_key(slot, key)

@@ -1,9 +1,9 @@
-//! Monitors the free space of the file system with the data directory. Below a limit, writes are refused.
+//! Monitors the free space and the free inodes of the data directory's file system, and decides when writes are refused.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use nix::sys::statvfs::statvfs;
+use nix::sys::statvfs::{Statvfs, statvfs};
 
 use super::DiskOptions;
 use crate::protocol::causality::Refusal;
@@ -17,18 +17,33 @@ const FLUSH_SPACE_FACTOR: u64 = 8;
 /// This many bytes may always wait for the store: the space below the limit has room for them.
 const DEFERRED_BYTES_MIN: u64 = 16 << 20;
 
+/// Writes are refused below this many free inodes. The rest is for log segments, sled's snapshots and the next start.
+const INODE_FLOOR: u64 = 32;
+
 /// The result of the last query.
 pub(super) struct FreeSpace {
     /// `u64::MAX` before the first successful query.
     free_bytes: u64,
-    is_below_floor: bool,
+    free_inodes: u64,
+    /// Why writes are refused, if they are.
+    refusal: Option<Refusal>,
     checked_at: Instant,
+}
+
+/// The number of files that can still be created next to `path`; `u64::MAX` if the file system has no limit.
+pub(super) fn free_inodes(path: &Path) -> u64 {
+    statvfs(path).map_or(u64::MAX, |space| inodes_of(&space))
+}
+
+fn inodes_of(space: &Statvfs) -> u64 {
+    // Btrfs and others allocate inodes on demand, and report a total of zero.
+    if space.files() == 0 { u64::MAX } else { space.files_available() }
 }
 
 impl FreeSpace {
     /// Starts without a result.
     pub(super) fn new(now: Instant) -> FreeSpace {
-        FreeSpace { free_bytes: u64::MAX, is_below_floor: false, checked_at: now }
+        FreeSpace { free_bytes: u64::MAX, free_inodes: u64::MAX, refusal: None, checked_at: now }
     }
 
     /// Whether it is time to [`check`](FreeSpace::check) again.
@@ -45,24 +60,35 @@ impl FreeSpace {
             Err(error) => return tracing::warn!(%error, "cannot ask for the free space"),
         };
         self.free_bytes = space.blocks_available() * space.fragment_size();
-        let was_below_floor =
-            std::mem::replace(&mut self.is_below_floor, self.free_bytes < options.free_space_floor);
-        let (free_mib, floor_mib) = (self.free_bytes >> 20, options.free_space_floor >> 20);
-        match (was_below_floor, self.is_below_floor) {
-            (false, true) => tracing::warn!(
-                free_mib, floor_mib, data = %data.display(),
-                "the disk has less free space than free_space_floor_bytes: writes are refused until there is more"
-            ),
-            (true, false) => {
-                tracing::info!(free_mib, floor_mib, "the disk has space again: writes are taken")
+        self.free_inodes = inodes_of(&space);
+        let (free_bytes, floor_bytes) = (self.free_bytes, options.free_space_floor);
+        let refusal = if free_bytes < floor_bytes {
+            Some(Refusal::DiskFull { free_bytes, floor_bytes })
+        } else {
+            (self.free_inodes < INODE_FLOOR).then_some(Refusal::OutOfInodes(self.free_inodes))
+        };
+        match (std::mem::replace(&mut self.refusal, refusal), refusal) {
+            (None, Some(refusal)) => tracing::warn!(data = %data.display(), "the node is full: {refusal}"),
+            (Some(_), None) => {
+                tracing::info!(free_mib = free_bytes >> 20, "the disk has space again; accepting writes")
             }
             _ => {}
         }
     }
 
-    /// Whether the free space is below the limit.
+    /// Whether the node is short of space or inodes, and refuses writes.
     pub(super) fn is_below_floor(&self) -> bool {
-        self.is_below_floor
+        self.refusal.is_some()
+    }
+
+    /// Why writes are refused, if they are.
+    pub(super) fn refusal(&self) -> Option<Refusal> {
+        self.refusal
+    }
+
+    /// The free bytes that a compaction may count on. It creates files, so without inodes there are none.
+    pub(super) fn bytes_for_compaction(&self) -> u64 {
+        if self.free_inodes < INODE_FLOOR { 0 } else { self.free_bytes }
     }
 
     /// Free space in bytes.
@@ -75,10 +101,5 @@ impl FreeSpace {
     pub(super) fn deferred_bytes_max(&self, options: &DiskOptions) -> u64 {
         (self.free_bytes.saturating_sub(options.free_space_floor) / FLUSH_SPACE_FACTOR)
             .max(DEFERRED_BYTES_MIN)
-    }
-
-    /// The refusal of writes while the free space is below the limit.
-    pub(super) fn refusal(&self, options: &DiskOptions) -> Refusal {
-        Refusal::DiskFull { free_bytes: self.free_bytes, floor_bytes: options.free_space_floor }
     }
 }

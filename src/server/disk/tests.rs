@@ -1,6 +1,6 @@
 use std::fs;
 use std::io::Write;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::mpsc::channel;
 
@@ -191,6 +191,34 @@ fn only_updates_are_refused_below_the_free_space_floor() {
     disk.check_space();
     assert!(matches!(update(&mut disk, key(1), put(2, Some(b"v"))).1, Applied::Changed { .. }));
     assert!(!refuses(&disk));
+}
+
+#[test]
+fn full_disk_accepts_deletes_and_returns_their_space() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk =
+        Disk::open(folder.path(), DiskOptions { blocks_from_records: 1, ..small_options() }, || {}).unwrap();
+    for number in 0..100 {
+        update(&mut disk, key(number), put(number + 1, Some(&[1; 20_000])));
+    }
+    wait_until(&mut disk, |disk| disk.fed_through() >= Lsn(100));
+    let allocated = || fs::metadata(folder.path().join("store/blocks")).unwrap().blocks() * 512;
+    assert!(allocated() >= 2_000_000);
+    disk.reconfigure(&DiskOptions { free_space_floor: u64::MAX, ..small_options() });
+    for number in 0..100 {
+        let Stored::Present(stored) = read(&mut disk, key(number)) else { panic!("key {number} is gone") };
+        let mut change = put(1_000 + number, (number % 10 == 0).then_some(b"v"));
+        if let Change::Put(put) = &mut change {
+            put.context = stored.context().clone();
+        }
+        let (_, applied) = update(&mut disk, key(number), change);
+        assert_eq!(matches!(applied, Applied::Refused(Refusal::DiskFull { .. })), number % 10 == 0);
+    }
+    wait_until(&mut disk, |_| allocated() < 500_000);
+    disk.close().unwrap();
+    let mut disk = open_verified(folder.path());
+    assert!(disk.untrusted_slots().is_empty());
+    assert_eq!(read(&mut disk, key(50)), Stored::Present(record(51, &[1; 20_000])));
 }
 
 #[test]

@@ -21,7 +21,7 @@ pub enum Refusal {
     ContextTooLong(u32),
     /// The disk is nearly full.
     #[error(
-        "its disk has {} MiB free, and below {} MiB (free_space_floor_bytes) it refuses writes; free some space",
+        "its disk has {} MiB free, and below {} MiB (free_space_floor_bytes) it refuses writes; delete keys or free some space",
         free_bytes >> 20,
         floor_bytes >> 20
     )]
@@ -31,6 +31,9 @@ pub enum Refusal {
         /// Below this much free space writes are refused.
         floor_bytes: u64,
     },
+    /// The file system has almost no inodes left.
+    #[error("its file system has only {0} free inodes, so it refuses writes; delete some files there")]
+    OutOfInodes(u64),
     /// The log runs too far ahead of the store.
     #[error("the node has too many writes waiting for its disk; try again in a moment")]
     Overloaded,

@@ -1,6 +1,6 @@
 //! Limits on the size of the record that a put leaves.
 
-use super::{Record, Refusal};
+use super::{Record, Refusal, Sibling};
 use crate::protocol::config::Limits;
 #[cfg(test)]
 use crate::protocol::planted::{self, Planted};
@@ -47,6 +47,19 @@ impl Size {
             return Some(Refusal::ContextTooLong(clamped(self.actors)));
         }
         None
+    }
+}
+
+impl Record {
+    /// Whether changing `stored` into this record can be part of a delete: it adds no value, and starts Paxos only for a key
+    /// that has something to delete. A full disk still accepts such changes.
+    #[must_use]
+    pub fn may_be_deletion_of(&self, stored: Option<&Record>) -> bool {
+        let before = stored.map_or(&[][..], Record::siblings);
+        let is_known = |sibling: &Sibling| before.iter().any(|known| known.dot == sibling.dot);
+        let adds_value = self.siblings().iter().any(|sibling| sibling.value.is_some() && !is_known(sibling));
+        let is_bare_promise = self.is_register() && self.siblings().is_empty();
+        !adds_value && !is_bare_promise
     }
 }
 

@@ -38,6 +38,11 @@ impl FreeList {
         self.end
     }
 
+    /// The free ranges before the [end](FreeList::end).
+    pub(super) fn gaps(&self) -> impl Iterator<Item = Range<u64>> {
+        self.by_start.iter().map(|(start, end)| *start..*end)
+    }
+
     /// Takes so many bytes. Returns their offset.
     pub(super) fn allocate(&mut self, length: u64) -> u64 {
         let at_cursor = self.by_start.get(&self.cursor).map(|end| (end - self.cursor, self.cursor));
