@@ -74,25 +74,16 @@ impl Place {
 
     /// The same with another version of the program.
     pub(crate) fn node_of(&self, program: &Path, arguments: &[&str]) -> Node {
-        let mut all = vec!["node"];
-        all.extend_from_slice(arguments);
-        let mut child = self
-            .command_of(program, &all)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let log = child.stderr.take().unwrap();
-        let kept = Arc::new(Mutex::new(String::new()));
-        let log_so_far = Arc::clone(&kept);
-        // Keep reading, so that the pipe never gets full.
-        let reader = std::thread::spawn(move || {
-            for line in BufReader::new(log).lines().map_while(Result::ok) {
-                *kept.lock().unwrap() += &(line + "\n");
-            }
-        });
-        Node { child, log: log_so_far, reader }
+        Node::spawn(self.command_of(program, &[&["node"], arguments].concat()))
+    }
+
+    /// Compiles `tests/support/NAME.c` for `LD_PRELOAD`, and returns the path of the library.
+    pub(crate) fn preload_library(&self, name: &str) -> String {
+        let source = format!("{}/tests/support/{name}.c", env!("CARGO_MANIFEST_DIR"));
+        let library = self.text(&format!("{name}.so"));
+        let arguments = ["-Wall", "-shared", "-fPIC", "-pthread", "-o", &library, &source, "-ldl"];
+        assert!(Command::new("cc").args(arguments).status().unwrap().success());
+        library
     }
 
     /// Starts a cluster of one node, and returns its address when it serves.
@@ -152,6 +143,22 @@ pub(crate) struct Node {
 }
 
 impl Node {
+    /// Runs the command of a node.
+    pub(crate) fn spawn(mut command: Command) -> Node {
+        let mut child =
+            command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+        let log = child.stderr.take().unwrap();
+        let kept = Arc::new(Mutex::new(String::new()));
+        let log_so_far = Arc::clone(&kept);
+        // Keep reading, so that the pipe never gets full.
+        let reader = std::thread::spawn(move || {
+            for line in BufReader::new(log).lines().map_while(Result::ok) {
+                *kept.lock().unwrap() += &(line + "\n");
+            }
+        });
+        Node { child, log: log_so_far, reader }
+    }
+
     /// Its log so far; all of it if the node has ended.
     pub(crate) fn log(&self) -> String {
         if !runs(u64::from(self.child.id())) {
@@ -166,6 +173,10 @@ impl Drop for Node {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+pub(crate) fn environment_number(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().unwrap())
 }
 
 pub(crate) fn free_address() -> SocketAddr {

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use crate::lab::{TestLab, poll};
-use crate::program::{runs, signal};
+use crate::program::{environment_number, runs, signal};
 use async_std::task::block_on;
 use starling::check::history::{Ending, History, Seen};
 use starling::check::invariants;
@@ -16,10 +16,6 @@ use starling::lab::soak::final_reads;
 use starling::lab::soak::history_recorder::HistoryRecorder;
 use starling::lab::soak::workload::{Connections, RunningWorkload, Workload};
 use starling::protocol::rng::Rng;
-
-fn environment_number(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().unwrap())
-}
 
 /// Finds a key that the node owns.
 fn key_owned_by(client: &Client, node: &str) -> String {

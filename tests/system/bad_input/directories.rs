@@ -3,7 +3,6 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -64,16 +63,6 @@ fn start_fails_on_a_damaged_directory_without_changing_it() {
     }
 }
 
-/// Builds a library that simulates a disk with an unreadable sector.
-fn unreadable_sector(place: &Place) -> String {
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/unreadable_sector.c");
-    let library = place.text("unreadable_sector.so");
-    let built =
-        Command::new("cc").args(["-shared", "-fPIC", "-o", &library, source, "-ldl"]).status().unwrap();
-    assert!(built.success());
-    library
-}
-
 #[test]
 fn unreadable_sector_fails_one_start_and_loses_nothing() {
     let mut target = TestNode::start();
@@ -81,7 +70,7 @@ fn unreadable_sector_fails_one_start_and_loses_nothing() {
     target.place.run_with(&["shell", "--connect", &target.address], &keys).ok();
     kill(Pid::from_raw(target.node.child.id() as i32), Signal::SIGTERM).unwrap();
     target.node.child.wait().unwrap();
-    let library = unreadable_sector(&target.place);
+    let library = target.place.preload_library("faulty_disk");
     let (data, address) = (target.place.text("data"), target.address.clone());
     let store = target.place.path("data/store/db");
     let good = fs::read(&store).unwrap();

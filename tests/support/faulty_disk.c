@@ -1,0 +1,77 @@
+/* Preloaded into a program, this library simulates faults of its disk. Environment variables choose them:
+
+   BAD_FILE, BAD_PLACE   reading the byte at this offset of the file whose path ends with BAD_FILE fails with EIO
+   FAILED_SYNC_TRIGGER   once this file exists, writing back BAD_FILE fails once
+   FREE_INODES_FILE      the file system reports the number in this file as its free inodes */
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <errno.h>
+#include <pthread.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/statvfs.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+static int is_bad_file(int file) {
+    const char *name = getenv("BAD_FILE");
+    char link[64], path[4096];
+    if (!name) return 0;
+    snprintf(link, sizeof link, "/proc/self/fd/%d", file);
+    ssize_t size = readlink(link, path, sizeof path - 1);
+    if (size < (ssize_t)strlen(name)) return 0;
+    path[size] = 0;
+    return strcmp(path + size - strlen(name), name) == 0;
+}
+
+static int is_bad(int file, off64_t begin, size_t length) {
+    const char *place = getenv("BAD_PLACE");
+    if (!place || begin < 0) return 0;
+    off64_t bad = atoll(place);
+    return bad >= begin && bad < begin + (off64_t)length && is_bad_file(file);
+}
+
+ssize_t pread64(int file, void *buffer, size_t length, off64_t begin) {
+    if (is_bad(file, begin, length)) return errno = EIO, -1;
+    ssize_t (*next)(int, void *, size_t, off64_t) = dlsym(RTLD_NEXT, "pread64");
+    return next(file, buffer, length, begin);
+}
+
+ssize_t read(int file, void *buffer, size_t length) {
+    if (is_bad(file, lseek64(file, 0, SEEK_CUR), length)) return errno = EIO, -1;
+    ssize_t (*next)(int, void *, size_t) = dlsym(RTLD_NEXT, "read");
+    return next(file, buffer, length);
+}
+
+/* Like Linux, reports a write-back error once to each descriptor that was open when it happened, and to no later one. */
+static int sync_or_fail(int file, long call) {
+    enum { DESCRIPTORS = 1024 };
+    static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
+    static char is_unreported[DESCRIPTORS];
+    const char *trigger = getenv("FAILED_SYNC_TRIGGER");
+    if (!trigger || file >= DESCRIPTORS || !is_bad_file(file)) return syscall(call, file);
+    pthread_mutex_lock(&mutex);
+    if (unlink(trigger) == 0) {
+        for (int other = 0; other < DESCRIPTORS; other++) is_unreported[other] = is_bad_file(other);
+    }
+    int fails = is_unreported[file];
+    is_unreported[file] = 0;
+    pthread_mutex_unlock(&mutex);
+    return fails ? (errno = EIO, -1) : syscall(call, file);
+}
+
+int fsync(int file) { return sync_or_fail(file, SYS_fsync); }
+int fdatasync(int file) { return sync_or_fail(file, SYS_fdatasync); }
+
+int statvfs(const char *path, struct statvfs *space) {
+    int (*next)(const char *, struct statvfs *) = dlsym(RTLD_NEXT, "statvfs");
+    int result = next(path, space);
+    FILE *count = getenv("FREE_INODES_FILE") ? fopen(getenv("FREE_INODES_FILE"), "r") : NULL;
+    if (count) {
+        unsigned long inodes;
+        if (fscanf(count, "%lu", &inodes) == 1) space->f_files = 1 << 20, space->f_favail = inodes;
+        fclose(count);
+    }
+    return result;
+}

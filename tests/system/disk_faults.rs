@@ -1,0 +1,151 @@
+//! A real node on a disk that is full, fails a sync, or corrupts data.
+
+use std::fs;
+
+use crate::program::{Node, Place, Ran, eventually, free_address, signal};
+
+/// A single node under `tests/support/faulty_disk.c`, which writes each record to its store at once.
+struct FaultyNode {
+    place: Place,
+    library: String,
+    address: String,
+    node: Option<Node>,
+}
+
+impl FaultyNode {
+    fn new(settings: &str) -> FaultyNode {
+        let place = Place::new();
+        let library = place.preload_library("faulty_disk");
+        let mut node = FaultyNode { place, library, address: free_address().to_string(), node: None };
+        node.configure(settings);
+        node.start(&[]);
+        node
+    }
+
+    fn configure(&self, settings: &str) {
+        self.place.write("node.toml", format!("[disk]\nmemtable_bytes = 1\n{settings}\n").as_bytes());
+    }
+
+    fn start(&mut self, flags: &[&str]) {
+        let (data, config) = (self.place.text("data"), self.place.text("node.toml"));
+        let mut command = self.place.command(&["node", "--name", "n1", "--data", &data, "--config", &config]);
+        command
+            .args(["--listen", &self.address])
+            .args(flags)
+            .env("LD_PRELOAD", &self.library)
+            .env("BAD_FILE", "/db");
+        command
+            .env("FAILED_SYNC_TRIGGER", self.place.path("fail"))
+            .env("FREE_INODES_FILE", self.place.path("inodes"));
+        self.node = Some(Node::spawn(command));
+        self.await_log("serving");
+    }
+
+    fn stop(&mut self) {
+        let mut node = self.node.take().unwrap();
+        signal(node.child.id().into(), "-TERM");
+        assert!(node.child.wait().unwrap().success(), "{}", node.log());
+    }
+
+    #[track_caller]
+    fn await_log(&self, text: &str) {
+        eventually(text, || self.node.as_ref().unwrap().log().contains(text));
+    }
+
+    fn run(&self, arguments: &[&str]) -> Ran {
+        self.place.run(&[arguments, &["--connect", &self.address]].concat())
+    }
+
+    fn shell(&self, lines: impl Iterator<Item = String>) -> Ran {
+        self.place.run_with(&["shell", "--connect", &self.address], &lines.collect::<String>())
+    }
+}
+
+#[test]
+fn sync_failure_that_sled_only_logs_stops_the_node() {
+    let mut target = FaultyNode::new("");
+    target.run(&["put", "before", "1"]).ok();
+    // The store is idle, so sled's periodic sync is the first to get the error.
+    let trigger = target.place.write("fail", b"");
+    eventually("a sync fails", || !fs::exists(&trigger).unwrap());
+    target.run(&["put", "after", "2", "--deadline", "1s"]);
+    let node = target.node.as_mut().unwrap();
+    eventually("the node exits", || node.child.try_wait().unwrap().is_some());
+    assert!(
+        node.child.wait().unwrap().code() == Some(1) && node.log().contains("Input/output error"),
+        "{}",
+        node.log()
+    );
+    target.start(&[]);
+    target.await_log("the disk has failed in the last run");
+    assert_eq!(target.run(&["get", "before"]).ok().out.trim(), "1");
+}
+
+#[test]
+fn node_leaves_the_last_inodes_alone_and_recovers_when_there_are_more() {
+    let mut target = FaultyNode::new("");
+    let value = target.place.write("value", &[b'v'; 40_000]);
+    target.place.write("inodes", b"500");
+    target.run(&["put", "large", "--file", &value]).ok();
+    target.stop();
+    assert!(!target.place.path("data/large").exists(), "the record got a file although inodes are short");
+    target.place.write("inodes", b"10");
+    target.start(&[]);
+    assert_eq!(target.run(&["get", "large"]).ok().out.trim().len(), 40_000);
+    let refused = target.run(&["put", "small", "v", "--deadline", "1s"]);
+    assert!(refused.err.contains("only 10 free inodes"), "{refused:?}");
+    assert!(target.run(&["status"]).out.contains("no free inodes"));
+    target.place.write("inodes", b"5000");
+    target.await_log("accepting writes");
+    target.run(&["put", "small", "v"]).ok();
+}
+
+#[test]
+fn full_node_accepts_deletes_of_every_kind_of_key() {
+    let target = FaultyNode::new("");
+    let writes =
+        ["put plain v\n", "increment counter\n", "put register v if-absent\n", "put conditional v\n"];
+    target.shell(writes.into_iter().map(str::to_owned)).ok();
+    target.configure("free_space_floor_bytes = 1000000000000000000");
+    target.await_log("the node is full");
+    for write in [&["put", "plain", "w"][..], &["increment", "counter"], &["put", "new", "v", "--if-absent"]]
+    {
+        let refused = target.run(&[write, &["--deadline", "300ms", "--json"]].concat());
+        assert_eq!(refused.json()["outcome"], "not_applied", "{refused:?}");
+    }
+    for key in ["plain", "counter", "register"] {
+        target.run(&["delete", key]).ok();
+    }
+    target.run(&["delete", "conditional", "--if-value", "v"]).ok();
+    assert_eq!(target.run(&["list", "--count"]).ok().out.trim(), "0");
+}
+
+#[test]
+fn corrupt_block_does_not_stop_the_node_and_the_loss_can_be_accepted_later() {
+    let mut target = FaultyNode::new("blocks_from_records = 1\nwarm_up_max_ms = 0");
+    let value = |number: usize| format!("value-{number:03}-").repeat(100);
+    target.shell((0..40).map(|number| format!("put key-{number} {}\n", value(number)))).ok();
+    target.stop();
+    let path = target.place.path("data/store/blocks");
+    let mut blocks = fs::read(&path).unwrap();
+    for at in Vec::from_iter(memchr::memmem::find_iter(&blocks, &value(7))) {
+        blocks[at] ^= 1;
+    }
+    fs::write(&path, blocks).unwrap();
+
+    target.start(&[]);
+    target.await_log("--accept-loss");
+    assert_ne!(target.run(&["get", "key-7", "--deadline", "300ms"]).code, Some(0));
+    target.run(&["put", "another", "v"]).ok();
+    target.stop();
+    target.start(&["--accept-loss"]);
+    let mut keys = Vec::new();
+    eventually("the keys can be listed", || {
+        keys = target.run(&["list", "key-"]).out.lines().map(str::to_owned).collect();
+        !keys.is_empty()
+    });
+    assert!((36..40).contains(&keys.len()) && !keys.contains(&"key-7".to_owned()), "{keys:?}");
+    let values = target.shell(keys.iter().map(|key| format!("get {key}\n"))).ok().out;
+    assert!(keys.iter().all(|key| values.contains(&value(key[4..].parse().unwrap()))));
+    target.run(&["put", "key-7", "again"]).ok();
+}

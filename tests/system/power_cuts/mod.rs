@@ -1,0 +1,174 @@
+//! Simulated power cuts of a real node.
+//!
+//! A node runs under a library that journals its file-system calls while clients write. For each cut, a model replays the
+//! journal up to one call and writes out the data directory without some of the unsynced changes. A node must start on
+//! that directory and return every write that had been acknowledged.
+//!
+//! `STARLING_POWER_CUTS=100` runs that many cuts for each profile, or for `STARLING_PROFILE` alone; `STARLING_SEED` chooses
+//! other workloads and cuts.
+
+mod file_system;
+mod journal;
+mod profiles;
+mod workload;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::process::Command;
+
+use starling::protocol::rng::Rng;
+
+use self::file_system::{FileSystem, Loss};
+use self::journal::Call;
+use self::profiles::Profile;
+use self::workload::History;
+use crate::program::{Place, environment_number};
+
+/// The number of cuts in a plain `cargo test`.
+const SHORT_RUN: usize = 24;
+
+/// A power cut just before a call.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Cut {
+    /// The index of the call.
+    call: usize,
+    loss: Loss,
+    description: String,
+}
+
+/// A workload that has run, and all disk calls of its node.
+struct Recording {
+    place: Place,
+    history: History,
+    calls: Vec<(u64, Call)>,
+    /// For each kind of call, its indices and the unsynced bytes of its file then.
+    by_kind: BTreeMap<String, Vec<(usize, usize)>>,
+}
+
+impl Recording {
+    fn new(profile: &Profile, seed: u64) -> Recording {
+        let place = Place::new();
+        let history = workload::record(&place, profile, seed);
+        let calls = journal::parse(fs::read(place.path("journal")).unwrap().into());
+        let (mut model, mut by_kind) = (FileSystem::default(), BTreeMap::<_, Vec<_>>::new());
+        for (index, (position, call)) in calls.iter().enumerate() {
+            // The first call creates the data directory.
+            if let Some((kind, unsynced)) = model.describe(call).filter(|_| index > 0) {
+                by_kind.entry(kind).or_default().push((index, unsynced));
+            }
+            model.apply(*position, call);
+        }
+        model.write_image(&place.path("image"), Loss::Nothing, &mut Rng::from_number(0));
+        let diff =
+            Command::new("diff").args(["-rq", &place.text("image"), &place.text("live")]).status().unwrap();
+        assert!(diff.success(), "the journal misses a change");
+        Recording { place, history, calls, by_kind }
+    }
+
+    /// Every kind of call gets its turn, so that rare ones are tested too. Calls with much unsynced data are preferred.
+    fn choose_cuts(&self, profile: &Profile, count: usize, rng: &mut Rng) -> BTreeSet<Cut> {
+        let mut kinds = Vec::from_iter(self.by_kind.keys().map(String::as_str));
+        let repeats = kinds.len() / profile.focus.len();
+        kinds.extend(profile.focus.repeat(repeats));
+        rng.shuffle(&mut kinds);
+        let mut cuts = BTreeSet::new();
+        for kind in kinds.iter().cycle() {
+            let calls = self.by_kind.get(*kind).unwrap_or_else(|| panic!("the profile has no call `{kind}`"));
+            let (call, _) =
+                calls[pick_weighted(calls.iter().map(|(_, unsynced)| 4_096 + *unsynced as u64), rng)];
+            let loss = *rng.pick(&[Loss::All, Loss::Torn, Loss::Metadata, Loss::Reordered]).unwrap();
+            cuts.insert(Cut {
+                call,
+                loss,
+                description: format!("before call {call}, `{kind}`, with loss {loss:?}"),
+            });
+            if cuts.len() == count {
+                break;
+            }
+        }
+        cuts
+    }
+
+    /// Checks each cut, and yields the log of its node or what was wrong.
+    fn check(
+        &self,
+        cuts: BTreeSet<Cut>,
+        ignored_syncs: Option<&'static str>,
+    ) -> impl Iterator<Item = Result<String, String>> {
+        let (mut model, mut applied) = (FileSystem::ignoring_syncs_of(ignored_syncs), 0);
+        cuts.into_iter().map(move |Cut { call, loss, description }| {
+            self.calls[applied..call].iter().for_each(|(position, call)| model.apply(*position, call));
+            applied = call;
+            fs::remove_dir_all(self.place.path("image")).unwrap();
+            model.write_image(&self.place.path("image"), loss, &mut Rng::from_number(call as u64));
+            workload::check(&self.place, &self.history, self.calls[call].0)
+                .map_err(|problem| format!("{description}: {problem}"))
+        })
+    }
+
+    /// Returns the cuts that have lost data.
+    fn run(&self, profile: &Profile, count: usize, seed: u64) -> Vec<String> {
+        let cuts = self.choose_cuts(profile, count, &mut Rng::from_number(seed));
+        let (mut failures, mut salvaged) = (Vec::new(), 0);
+        for checked in self.check(cuts, None) {
+            match checked {
+                Ok(log) => salvaged += usize::from(log.contains("copying what can be read")),
+                Err(problem) => failures.push(format!("{}, seed {seed}, {problem}", profile.name)),
+            }
+        }
+        let (name, calls, failed) = (profile.name, self.calls.len(), failures.len());
+        println!(
+            "{name}: {count} cuts among {calls} calls; {failed} lost data, {salvaged} more made the node copy its store"
+        );
+        failures
+    }
+
+    /// The test must notice when the syncs of any kind of file or directory have no effect.
+    fn assert_missing_syncs_are_noticed(&self) {
+        let (call, _) = *self.by_kind["sync /log/*.seg"].last().unwrap();
+        let cut = Cut { call, loss: Loss::All, description: "at the end".to_owned() };
+        let check = |ignored_syncs| self.check([cut.clone()].into(), ignored_syncs).next().unwrap();
+        check(None).unwrap();
+        let files = ["/log/*.seg", "/store/db", "/store/blocks", "/large/*/*"];
+        for kind in files.into_iter().chain(["/", "/log", "/store", "/large/*"]) {
+            assert!(check(Some(kind)).is_err(), "nothing is lost without syncs of {kind}");
+        }
+    }
+}
+
+/// The index of a weight, chosen with a probability proportional to it.
+fn pick_weighted(mut weights: impl Iterator<Item = u64> + Clone, rng: &mut Rng) -> usize {
+    let (drawn, mut sum) = (rng.below(weights.clone().sum()), 0);
+    let is_reached = |weight| {
+        sum += weight;
+        sum > drawn
+    };
+    weights.position(is_reached).unwrap()
+}
+
+#[test]
+fn power_cut_loses_no_acknowledged_write() {
+    let (seed, long_run) =
+        (environment_number("STARLING_SEED", 1), environment_number("STARLING_POWER_CUTS", 0));
+    let mut failures = Vec::new();
+    if long_run == 0 {
+        let recording = Recording::new(&profiles::MIXED, seed);
+        let has_range_sync = recording.calls.iter().any(|(_, call)| matches!(call, Call::RangeSync));
+        assert!(
+            !has_range_sync,
+            "sled has called the C library's sync_file_range, which makes nothing durable"
+        );
+        recording.assert_missing_syncs_are_noticed();
+        failures = recording.run(&profiles::MIXED, SHORT_RUN, seed);
+    } else {
+        let wanted = std::env::var("STARLING_PROFILE").ok();
+        let profiles = Vec::from_iter(
+            profiles::ALL.iter().filter(|profile| wanted.as_ref().is_none_or(|name| name == profile.name)),
+        );
+        assert!(!profiles.is_empty(), "the profiles are {:?}", profiles::ALL.map(|profile| profile.name));
+        for profile in profiles {
+            failures.extend(Recording::new(profile, seed).run(profile, long_run as usize, seed));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
