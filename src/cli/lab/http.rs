@@ -28,7 +28,7 @@ pub(super) fn describe(lab: &mut Lab, token: &str) -> Vec<String> {
             lines.push(format!("{variable}={url} {variable}_H3=https://{address}"));
         }
     }
-    lines.push(r#"# curl --oauth2-bearer "$TOKEN" -X PUT -d apple "$N1/v1/keys/fruit""#.to_owned());
+    lines.push(r#"# curl --oauth2-bearer "$TOKEN" -X PUT -d apple "$N1/v1/value?key=fruit""#.to_owned());
     lines
 }
 
