@@ -151,7 +151,13 @@ async def with_too_many_anonymous_clients():
 
         with_token, with_certificate = await new_client(), await new_client(has_certificate=True)
         assert await with_token.request("GET", "/v1/keys/fruit", [], BEARER) == (200, b"apple")
-        anonymous = [await new_client() for _ in range(140)]
+        anonymous = []
+        for _ in range(4):
+            anonymous += [await new_client() for _ in range(32)]
+            # On a slow machine the first connections would otherwise reach the idle timeout.
+            clients = [with_token, with_certificate, *anonymous]
+            await asyncio.gather(*(client.request("GET", "/health") for client in clients))
+        anonymous += [await new_client() for _ in range(4)]
         for client, headers in [(await new_client(), BEARER), (with_token, BEARER), (with_certificate, [])]:
             assert await client.request("GET", "/v1/keys/fruit", [], headers) == (200, b"apple")
         await anonymous[0].wait_closed()
