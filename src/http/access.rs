@@ -6,11 +6,11 @@ use std::time::Duration;
 use hyper::StatusCode;
 
 use super::error::HttpError;
-use super::latch::Latch;
 use super::message::Request;
 use super::query::Query;
 use super::{Gateway, GatewayConfig, tokens};
 use crate::transport::certificate::PeerCertificate;
+use crate::transport::latch::Latch;
 use crate::transport::validity::Lifetime;
 use crate::transport::{Identity, Role};
 

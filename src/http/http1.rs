@@ -20,10 +20,10 @@ use smol_hyper::rt::{FuturesIo, SmolTimer};
 use socket2::SockRef;
 
 use super::access::{Carrier, Peer};
-use super::admission::{Admission, Slot};
 use super::limits::{BODY_TIMEOUT, CLOSE_GRACE, HEAD_BYTES_MAX, IDLE_TIMEOUT, READ_TIMEOUT};
 use super::message::{Body, Request, set_header};
 use super::{Gateway, routes};
+use crate::transport::admission::{Admission, Slot};
 use crate::transport::certificate::PeerCertificate;
 use crate::transport::tls;
 

@@ -14,13 +14,13 @@ use h3::quic::{RecvStream, SendStream};
 use h3::server::{RequestResolver, RequestStream};
 
 use super::access::{Carrier, Peer};
-use super::admission::Admission;
 use super::limits::{
     ANONYMOUS_MAX, BODY_TIMEOUT, CLOSE_GRACE, HEAD_BYTES_MAX, IDLE_TIMEOUT, Limiter, READ_TIMEOUT,
     STREAMS_MAX,
 };
 use super::message::{Body, Request, Response};
 use super::{Gateway, routes};
+use crate::transport::admission::Admission;
 use crate::transport::http3::Http3Connection;
 use crate::transport::http3::connection::Connection;
 use crate::transport::http3::streams::ReadBudget;

@@ -9,12 +9,10 @@
 //! Requests for keys go through the client library, so they get its retries, operation ids and outcomes.
 
 mod access;
-mod admission;
 mod error;
 mod http1;
 mod http3;
 mod keys;
-mod latch;
 mod limits;
 mod message;
 mod monitoring;
@@ -31,7 +29,6 @@ use futures_lite::future;
 
 use self::access::Peer;
 use self::error::HttpError;
-use self::latch::Latch;
 use self::limits::Limiter;
 use self::monitoring::ResponseCounts;
 use self::tokens::Tokens;
@@ -40,6 +37,7 @@ use crate::server::NodeHandle;
 use crate::server::config::HttpConfig;
 use crate::transport::Credentials;
 use crate::transport::http3::Http3Connection;
+use crate::transport::latch::Latch;
 
 const OPENING: &str = "the node is opening its data";
 const STOPPING: &str = "the node is stopping";

@@ -28,6 +28,7 @@ use quinn::{
 
 use self::acceptor::Acceptor;
 use self::greeting::{GreetingError, close, dialler_greeting};
+use super::admission::Admission;
 use super::certificate::Credentials;
 use super::closed_connections::{RandomConnectionIds, ResetKey, ResetSecret};
 use super::error::{BindError, ConnectError};
@@ -101,7 +102,7 @@ pub struct EndpointOptions {
     pub idle_timeout: Duration,
     /// Accepted links that are open, at most. Further diallers are refused at once.
     pub links_max: usize,
-    /// Handshakes of diallers in progress, at most. Further diallers are refused at once.
+    /// The most incoming handshakes in progress. A further one evicts the oldest of the source address that has the most.
     pub handshakes_max: usize,
     /// While at least this many handshakes are in progress, a new dialler must first prove that it owns its address.
     pub handshakes_unproven_max: usize,
@@ -262,7 +263,7 @@ impl Endpoint {
                 refusal: Arc::clone(&refusal),
                 options: options.clone(),
                 links: Arc::default(),
-                handshakes: Arc::default(),
+                handshakes: Admission::default(),
                 backlog,
             };
             async_std::task::spawn(Arc::new(acceptor).run(quinn.clone()));

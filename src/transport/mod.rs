@@ -14,6 +14,7 @@
 //! length-prefixed frames; links between nodes have a second stream for bulk transfers. This costs a fifth of the CPU
 //! time of one stream per request. The transport works in programs on any async runtime.
 
+pub(crate) mod admission;
 pub mod authority;
 pub mod certificate;
 pub mod closed_connections;
@@ -24,6 +25,7 @@ pub mod faults;
 pub mod http3;
 pub mod identity;
 mod key_file;
+pub(crate) mod latch;
 pub mod link;
 mod outbox;
 pub(crate) mod pem;

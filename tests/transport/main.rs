@@ -355,6 +355,22 @@ fn unfinished_handshakes_are_limited_and_do_not_block_others() {
 }
 
 #[test]
+fn stalled_handshakes_at_the_limit_make_room_for_a_new_dialler() {
+    run(async {
+        let handshake_timeout = Duration::from_secs(3_600);
+        let options = EndpointOptions { handshakes_max: 2, handshake_timeout, ..EndpointOptions::default() };
+        let server = node_with("n1", options);
+        let raw = raw::RawEndpoint::client(b"starling-client/1");
+        // Neither sends a greeting.
+        let oldest = raw.connection(server.local_address()).await.unwrap();
+        let newer = raw.connection(server.local_address()).await.unwrap();
+        assert_serves(&server).await;
+        oldest.closed().await;
+        assert!(newer.close_reason().is_none());
+    });
+}
+
+#[test]
 fn links_above_the_limit_are_refused_until_one_closes() {
     run(async {
         let server = node_with("n1", EndpointOptions { links_max: 1, ..EndpointOptions::default() });

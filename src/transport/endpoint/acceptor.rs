@@ -10,6 +10,7 @@ use quinn::Incoming;
 
 use super::greeting::{GreetingError, acceptor_greeting, close};
 use super::{EndpointOptions, NO_PROTOCOL_REASON, Refusal};
+use crate::transport::admission::Admission;
 use crate::transport::http3::{self, Http3Connection};
 use crate::transport::identity::Identity;
 use crate::transport::link::{CloseCode, Link, LinkParts, LinkSide};
@@ -24,13 +25,13 @@ pub(super) struct Acceptor {
     pub(super) options: EndpointOptions,
     /// Number of open links, plus handshakes that may become links.
     pub(super) links: Arc<AtomicUsize>,
-    /// Number of handshakes in progress.
-    pub(super) handshakes: Arc<AtomicUsize>,
+    /// The handshakes in progress.
+    pub(super) handshakes: Admission,
     /// Established links that [`Endpoint::accept`](super::Endpoint::accept) has not returned yet.
     pub(super) backlog: Sender<Link>,
 }
 
-/// Counts one link or handshake against its limit until it is dropped.
+/// Counts one link against its limit until it is dropped.
 struct Permit(Arc<AtomicUsize>);
 
 impl Permit {
@@ -52,8 +53,7 @@ impl Acceptor {
     pub(super) async fn run(self: Arc<Self>, endpoint: quinn::Endpoint) {
         while let Some(incoming) = endpoint.accept().await {
             let address = incoming.remote_address();
-            let must_validate =
-                self.handshakes.load(Ordering::Relaxed) >= self.options.handshakes_unproven_max;
+            let must_validate = self.handshakes.anonymous_count() >= self.options.handshakes_unproven_max;
             if must_validate && incoming.may_retry() && !incoming.remote_address_validated() {
                 // The source address may be forged. Only the owner of the address receives the retry token and can
                 // return it.
@@ -63,16 +63,15 @@ impl Acceptor {
                 continue;
             }
             let link = Permit::take(&self.links, self.options.links_max);
-            let handshake = Permit::take(&self.handshakes, self.options.handshakes_max);
-            let (Some(link), Some(handshake)) = (link, handshake) else {
+            let admit = || self.handshakes.admit(address.ip(), self.options.handshakes_max, usize::MAX);
+            let Some((link, handshake)) = link.and_then(|link| Some((link, admit()?))) else {
                 tracing::debug!(%address, "refused: too many links or handshakes");
                 incoming.refuse();
                 continue;
             };
             let acceptor = Arc::clone(&self);
             async_std::task::spawn(async move {
-                acceptor.accept_link(incoming, link).await;
-                drop(handshake);
+                futures_lite::future::or(acceptor.accept_link(incoming, link), handshake.evicted()).await;
             });
         }
     }

@@ -1,8 +1,8 @@
 //! Connection limits that anonymous clients cannot use to lock others out.
 //!
-//! A client with a bearer token looks anonymous until its first request arrives, so a full listener cannot simply refuse
-//! newcomers. It evicts an anonymous connection instead: the oldest one of the source address that holds the most. A newcomer
-//! is refused only when every slot belongs to an authenticated client.
+//! Every client is anonymous during its handshake, and one with a bearer token stays so until its first request. A full listener
+//! therefore cannot simply refuse newcomers. It evicts an anonymous connection instead: the oldest one of the source address that
+//! holds the most. A newcomer is refused only when every slot belongs to an authenticated client.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use super::latch::Latch;
 
 /// The open connections of one listener.
 #[derive(Clone, Default)]
-pub(super) struct Admission(Arc<Mutex<State>>);
+pub(crate) struct Admission(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
@@ -24,7 +24,7 @@ struct State {
 }
 
 /// The place of one connection, which is freed on drop.
-pub(super) struct Slot {
+pub(crate) struct Slot {
     admission: Admission,
     source: IpAddr,
     id: u64,
@@ -33,14 +33,13 @@ pub(super) struct Slot {
 
 impl Admission {
     /// Admits a connection as anonymous. Returns `None` if `max` authenticated connections are open.
-    pub(super) fn admit(&self, address: IpAddr, max: usize, anonymous_max: usize) -> Option<Arc<Slot>> {
+    pub(crate) fn admit(&self, address: IpAddr, max: usize, anonymous_max: usize) -> Option<Arc<Slot>> {
         let mut state = self.lock();
         let room = max.saturating_sub(state.authenticated).min(anonymous_max);
         if room == 0 {
             return None;
         }
-        let anonymous: usize = state.anonymous.values().map(BTreeMap::len).sum();
-        for _ in room..=anonymous {
+        for _ in room..=state.anonymous_count() {
             state.evict();
         }
         let (source, id, evicted) = (source_of(address), state.next_id, Latch::default());
@@ -49,12 +48,21 @@ impl Admission {
         Some(Arc::new(Slot { admission: self.clone(), source, id, evicted }))
     }
 
+    /// The number of anonymous connections.
+    pub(crate) fn anonymous_count(&self) -> usize {
+        self.lock().anonymous_count()
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl State {
+    fn anonymous_count(&self) -> usize {
+        self.anonymous.values().map(BTreeMap::len).sum()
+    }
+
     fn evict(&mut self) {
         let candidates = self.anonymous.iter().filter_map(|(source, connections)| {
             Some((connections.len(), Reverse(*connections.keys().next()?), *source))
@@ -78,7 +86,8 @@ impl State {
 
 impl Slot {
     /// Protects the connection from eviction.
-    pub(super) fn authenticate(&self) {
+    #[cfg(any(test, feature = "cli"))]
+    pub(crate) fn authenticate(&self) {
         let mut state = self.admission.lock();
         if state.remove_anonymous(self.source, self.id).is_some() {
             state.authenticated += 1;
@@ -86,7 +95,7 @@ impl Slot {
     }
 
     /// Completes when the connection must close to make room.
-    pub(super) async fn evicted(&self) {
+    pub(crate) async fn evicted(&self) {
         self.evicted.wait().await;
     }
 }
