@@ -205,7 +205,7 @@ impl Clients {
                 value: None,
                 context: None,
                 w: *w,
-                sloppy: true,
+                sloppy: *w != Level::All,
                 ttl: None,
                 adds: Some(*number),
                 condition: None,
