@@ -181,7 +181,7 @@ impl Credentials {
         &self.identity
     }
 
-    /// How long the credentials are valid. After that no new connection succeeds; open connections stay open.
+    /// How long the credentials are valid. After that no new connection succeeds, and nodes refuse a client's requests.
     #[must_use]
     pub fn lifetime(&self) -> Lifetime {
         self.lifetime
