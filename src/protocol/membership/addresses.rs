@@ -26,7 +26,7 @@ impl Membership {
     /// other messages to the member go to the recovered one.
     #[must_use]
     pub fn later_process(&self, member: NodeId, incarnation: Incarnation) -> Option<Gossip> {
-        self.boot_records.get(member).filter(|boot_record| boot_record.directory > incarnation)?;
+        self.boot_records.last_recovery(member).filter(|recovery| *recovery > incarnation)?;
         let update = self.table.get(member)?.clone();
         let cluster = self.cluster.as_ref()?.id;
         Some(Gossip { cluster: Some(cluster), body: Body::Correction { updates: vec![update] } })

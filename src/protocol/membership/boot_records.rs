@@ -74,6 +74,10 @@ pub(super) struct BootRecords {
     /// The start (nonce) of each member whose claim was requested because of an acknowledgement, so that a burst of
     /// them causes one request.
     claims_requested: BTreeMap<NodeId, u64>,
+    /// Members whose last claim was rejected: the process that currently speaks for them runs from an old copy.
+    rejected: BTreeSet<NodeId>,
+    /// The incarnation in which gossip announced each member's recovery. The announcement precedes the boot claim.
+    announced_recoveries: BTreeMap<NodeId, Incarnation>,
 }
 
 impl BootRecords {
@@ -84,6 +88,8 @@ impl BootRecords {
             others,
             unsaved: BTreeSet::new(),
             claims_requested: BTreeMap::new(),
+            rejected: BTreeSet::new(),
+            announced_recoveries: BTreeMap::new(),
         }
     }
 
@@ -118,8 +124,12 @@ impl BootRecords {
     /// The claim is remembered once it has a vote. Until then another member may know that the process runs from a
     /// copy, and the original, which goes on, must not be taken for the older one.
     pub(super) fn on_claim(&mut self, from: NodeId, claim: &BootClaim) -> Option<BootRecord> {
+        self.rejected.remove(&from);
         match self.others.get(&from) {
-            Some(known) if !claim.comes_after(known) => Some(*known),
+            Some(known) if !claim.comes_after(known) => {
+                self.rejected.insert(from);
+                Some(*known)
+            }
             _ if !claim.votes => None,
             known => {
                 let before = known.filter(|known| known.nonce == claim.now.nonce);
@@ -137,10 +147,27 @@ impl BootRecords {
             Some(known) if known.nonce == nonce => {
                 let record = BootRecord { position: known.position.max(position), ..*known };
                 self.insert(from, record);
+                self.rejected.remove(&from);
                 true
             }
             _ => false,
         }
+    }
+
+    /// Whether the process of this member that was heard last is known to run from an old copy.
+    pub(super) fn is_rejected(&self, member: NodeId) -> bool {
+        self.rejected.contains(&member)
+    }
+
+    /// Gossip says that a member has restarted in this incarnation and lost data.
+    pub(super) fn on_recovery_announced(&mut self, member: NodeId, incarnation: Incarnation) {
+        self.announced_recoveries.insert(member, incarnation);
+    }
+
+    /// The latest incarnation in which a member is known to have started without its previous data.
+    pub(super) fn last_recovery(&self, member: NodeId) -> Option<Incarnation> {
+        let directory = self.others.get(&member).map(|record| record.directory);
+        directory.max(self.announced_recoveries.get(&member).copied())
     }
 
     /// Whether to request the claim of an unknown start now. If the request is lost, heartbeats repeat it.
@@ -163,6 +190,8 @@ impl BootRecords {
     pub(super) fn remove(&mut self, member: NodeId) -> Option<(MetaKey, Option<Bytes>)> {
         self.unsaved.remove(&member);
         self.claims_requested.remove(&member);
+        self.rejected.remove(&member);
+        self.announced_recoveries.remove(&member);
         self.others.remove(&member).map(|_| (MetaKey::BootRecord(member), None))
     }
 

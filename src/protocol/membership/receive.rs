@@ -197,6 +197,8 @@ impl Membership {
             Some(remembers) if !claim.comes_after(&remembers) => {
                 out.push(Effect::Denied { by: from, remembers });
             }
+            // An old copy has forgotten what its node knew about this one. The claim is repeated until the original answers.
+            Some(_) | None if self.boot_records.is_rejected(from) => {}
             Some(_) | None => out.push(Effect::ClaimConfirmed(from)),
         }
     }
@@ -223,6 +225,11 @@ impl Membership {
             return self.merge_own_update(update, out);
         }
         let before = self.table.health(id);
+        let Entry { incarnation, amnesia, .. } = update.entry;
+        let is_recovery = |known: &Entry| incarnation > known.incarnation && amnesia > known.amnesia;
+        if self.entry(id).is_some_and(is_recovery) {
+            self.boot_records.on_recovery_announced(id, incarnation);
+        }
         let result = self.table.merge(update);
         if result.changed {
             self.spread(id);

@@ -1,6 +1,7 @@
 //! Tests of one node, message by message.
 
 mod newcomers;
+mod outdated_processes;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
