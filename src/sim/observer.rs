@@ -11,6 +11,7 @@
 //! which may be wrong.
 
 mod acks;
+mod duplicates;
 mod losses;
 mod reads;
 
@@ -47,6 +48,8 @@ pub(super) struct Observer {
     writes: BTreeMap<Dot, usize>,
     key_writes: Vec<KeyWrites>,
     hosts: Vec<ObservedHost>,
+    /// The puts that a second process of some node has sent to its disk, with their keys.
+    duplicate_puts: BTreeMap<Ticket, (usize, ExecutedWrite)>,
     caps: Vec<Caps>,
     /// Removals of hints that were checked.
     hint_removals: u64,
@@ -122,6 +125,7 @@ impl Observer {
             key_writes: Vec::new(),
             caps: hosts.iter().map(|host| Caps::of(&host.config, owners_ever, changes_ring)).collect(),
             hosts: hosts.iter().map(|_| ObservedHost::default()).collect(),
+            duplicate_puts: BTreeMap::new(),
             hint_removals: 0,
             acks_checked: 0,
             violations: Vec::new(),
@@ -198,15 +202,6 @@ impl Observer {
         }
     }
 
-    /// A process that is not observed writes to its disk: its records may appear on other nodes.
-    pub(super) fn unobserved_disk_request(&mut self, request: &DiskRequest) {
-        if let DiskRequest::Update { key, change: Change::Put(put), .. } = request {
-            let number = self.number(key);
-            self.writes.insert(put.dot, number);
-            self.key_writes[number].add_write(ExecutedWrite::from(put));
-        }
-    }
-
     /// A node sends a request to its disk. `owns_slot` tells whether it owns the slot of a removed record.
     pub(super) fn disk_requested(
         &mut self,
@@ -222,7 +217,11 @@ impl Observer {
                 (key, DiskOperation::Read)
             }
             DiskRequest::Update { key, change: Change::Merge { record, .. }, .. } => {
-                (key, DiskOperation::Merge(RecordSummary::of(record)))
+                let (number, merged) = (self.number(key), RecordSummary::of(record));
+                if let Some(evidence) = self.key_writes[number].add_state(&merged) {
+                    self.report(Invariant::HonestContexts, host, key, (now, now), &evidence);
+                }
+                (key, DiskOperation::Merge(merged))
             }
             DiskRequest::Update { key, change: Change::Put(put), .. } => {
                 if let Some(evidence) = self.hosts[host].expected_writes.executed(put.dot, put.operation) {
@@ -509,6 +508,7 @@ impl Observer {
         if Rc::ptr_eq(&before, &after) {
             return;
         }
+        self.key_writes[key].track_register(&before, &after);
         let slot = self.key_names.get(key).map(|name| Slot::of_key(name));
         let is_owner = slot.is_some_and(|slot| self.hosts[host].reaping.contains(&slot));
         let is_back = || self.key_writes[key].check_return(&before, &after).filter(|_| is_owner);

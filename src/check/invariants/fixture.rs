@@ -5,9 +5,12 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::super::history::{Action, Basis, Ending, FinalReads, History, Operation, Seen, WriteId};
-use crate::protocol::causality::{Applied, Change, Dot, OperationId, Put, Record, RecordAge};
+use crate::protocol::causality::{
+    Applied, Change, ConditionalWrite, Dot, Guard, OperationId, Put, Record, RecordAge,
+};
 use crate::protocol::config::Limits;
-use crate::protocol::id::{Actor, NodeId};
+use crate::protocol::consensus::Ballot;
+use crate::protocol::id::{Actor, NodeId, ReapEpoch};
 use crate::protocol::time::{Moment, Timestamp, WallTime};
 use crate::protocol::wire::client::Level;
 
@@ -198,4 +201,25 @@ pub(crate) fn written(record: &Record, put: &Put) -> Record {
         Applied::Changed { record, .. } => record,
         other => panic!("{other:?}"),
     }
+}
+
+fn ballot(number: u64) -> Ballot {
+    Ballot { round: number, actor: dot(number).actor }
+}
+
+/// The record after a promise of the ballot with this number.
+pub(crate) fn promised(record: &Record, number: u64) -> Record {
+    record.merged(&Record::promise(ballot(number), ReapEpoch::default()))
+}
+
+/// The register state that replaces the record with a value, under the ballot with this number.
+pub(crate) fn voted(record: &Record, number: u64, value: u64) -> Record {
+    let write = ConditionalWrite {
+        guard: Guard::Nothing,
+        value: Some(WriteId(value).to_value()),
+        expires: None,
+        operation: OperationId { started: WallTime(1), nonce: value },
+        is_retry: false,
+    };
+    record.next_state(ballot(number), Some(&write), WallTime(1)).0
 }

@@ -14,7 +14,7 @@ use crate::protocol::causality::Dot;
 /// register: what its first state was made of is checked by `registers`.
 #[must_use]
 pub fn has(held: Option<&RecordSummary>, dot: Dot, writes_of_key: &KeyWrites) -> bool {
-    held.is_some_and(|held| held.context.covers(dot) || held.ballots.is_some())
+    held.is_some_and(|held| held.context.covers(dot) || held.accepted.is_some())
         || writes_of_key.forgotten().contains(&dot)
 }
 

@@ -9,6 +9,9 @@
 //!
 //! A certified round of reaping is the only way to forget dots, and it may forget deleted values only.
 //!
+//! The state of a register replaces the plain values and all earlier states, so there the ballots must not fall, and a state
+//! may name only known writes, earlier states and its own ballot. Until its first state a register follows the plain rules.
+//!
 //! Checked on what is *applied* within one start of a node, and across a crash against what was durable before.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +35,10 @@ pub struct KeyWrites {
     forgotten: BTreeSet<Dot>,
     /// Those of `forgotten` that are known to have been in the round.
     certified: BTreeSet<Dot>,
+    /// The dots that register states have introduced. They come from ballots, and clients send them back in contexts.
+    ballot_dots: BTreeSet<Dot>,
+    /// Plain writes that a register state has replaced at some replica. They are forgotten when the register is closed.
+    displaced: BTreeSet<Dot>,
 }
 
 /// A write that was executed.
@@ -75,8 +82,10 @@ pub struct RecordSummary {
     pub context: VersionVector,
     /// The dots of its siblings, in order.
     pub dots: Vec<Dot>,
-    /// Of a register, the highest ballot that was promised, and that of its state. The rest is empty then.
-    pub ballots: Option<(Option<Ballot>, Option<Ballot>)>,
+    /// The highest ballot that was promised, if the key is or was a register.
+    pub promised: Option<Ballot>,
+    /// The ballot of the register state; `None` if the siblings are plain values.
+    pub accepted: Option<Ballot>,
     /// The ballot up to which a round of reaping has forgotten the register.
     pub closed: Option<Ballot>,
 }
@@ -85,29 +94,41 @@ impl RecordSummary {
     /// The summary of a record.
     #[must_use]
     pub fn of(record: &Record) -> RecordSummary {
-        if let Some(ballots) = RecordSummary::ballots_of(record) {
-            let closed = record.closed();
-            return RecordSummary { ballots: Some(ballots), closed, ..RecordSummary::default() };
+        RecordSummary {
+            context: record.context().clone(),
+            dots: record.siblings().iter().map(|sibling| sibling.dot).collect(),
+            promised: record.promised(),
+            accepted: record.accepted(),
+            closed: record.closed(),
         }
-        let dots = record.siblings().iter().map(|sibling| sibling.dot).collect();
-        RecordSummary { context: record.context().clone(), dots, ballots: None, closed: record.closed() }
-    }
-
-    fn ballots_of(record: &Record) -> Option<(Option<Ballot>, Option<Ballot>)> {
-        record.is_register().then(|| (record.promised(), record.accepted()))
     }
 
     /// Whether it is the summary of this record.
     #[must_use]
     pub fn is_of(&self, record: &Record) -> bool {
-        if record.is_register() {
-            return self.ballots == RecordSummary::ballots_of(record);
-        }
-        self.ballots.is_none()
-            && self.closed == record.closed()
+        (self.promised, self.accepted, self.closed) == (record.promised(), record.accepted(), record.closed())
             && self.context == *record.context()
             && self.dots.len() == record.siblings().len()
             && self.dots.iter().zip(record.siblings()).all(|(dot, sibling)| *dot == sibling.dot)
+    }
+
+    /// Whether writes and merges alone can lead from `earlier` to this record, without a removal or a compaction.
+    #[must_use]
+    pub fn extends(&self, earlier: &RecordSummary) -> bool {
+        !self.has_lower_ballots(earlier)
+            && (self.accepted.is_some()
+                || earlier.accepted.is_some()
+                || self.context.dominates(&earlier.context))
+    }
+
+    fn is_register(&self) -> bool {
+        self.promised > self.closed
+    }
+
+    /// Whether this record is missing a promise or a state of `other` that it has not closed.
+    fn has_lower_ballots(&self, other: &RecordSummary) -> bool {
+        other.is_register()
+            && (self.promised < other.promised || self.accepted.max(self.closed) < other.accepted)
     }
 
     /// Whether this dot is among the siblings.
@@ -123,6 +144,30 @@ impl KeyWrites {
         self.order.push(write.dot);
         self.attempts.entry(write.operation).or_default().push(write.dot);
         self.writes.insert(write.dot, write);
+    }
+
+    /// Adds a record that a disk is asked to merge, if it is a register state. Returns what is wrong with it.
+    #[must_use]
+    pub fn add_state(&mut self, state: &RecordSummary) -> Option<String> {
+        let ballot = state.accepted?;
+        self.ballot_dots.extend(state.dots.iter().filter(|dot| dot.at.0 == ballot.round));
+        let unknown =
+            state.dots.iter().copied().chain(state.context.iter()).find(|dot| !self.is_known(*dot))?;
+        Some(format!("the register state of {ballot:?} names {unknown}, which is no write of this key"))
+    }
+
+    fn is_known(&self, dot: Dot) -> bool {
+        self.writes.contains_key(&dot) || self.ballot_dots.contains(&dot)
+    }
+
+    /// Tracks a key that changes between plain values and a register at one replica. Call it before [`check`](Self::check).
+    pub fn track_register(&mut self, before: &RecordSummary, after: &RecordSummary) {
+        if before.accepted.is_none() && after.accepted.is_some() {
+            self.displaced.extend(self.writes.keys().filter(|dot| before.context.covers(**dot)));
+        }
+        if after.closed > before.closed {
+            self.forgotten.extend(&self.displaced);
+        }
     }
 
     /// A round of reaping has certified that every owner held this tombstone, and one of them removes it. `None` if
@@ -144,6 +189,10 @@ impl KeyWrites {
 
     /// The same for a round that shortens a context: it forgets dots of dead values only.
     pub fn compacted(&mut self, summary: &RecordSummary) {
+        if summary.is_register() {
+            self.forgotten.extend(&self.displaced);
+            self.forgotten.extend(self.writes.keys().filter(|dot| summary.context.covers(**dot)));
+        }
         let is_dead = |dot: &&Dot| summary.context.covers(**dot) && !summary.holds(**dot);
         let dead: Vec<Dot> = self.writes.keys().filter(is_dead).copied().collect();
         self.certified.extend(&dead);
@@ -171,13 +220,11 @@ impl KeyWrites {
     /// Whether `held` lacks anything of `wanted` that rounds of reaping have not forgotten.
     #[must_use]
     pub fn lacks(&self, held: Option<&RecordSummary>, wanted: &RecordSummary) -> bool {
-        let ballots = held.and_then(|held| held.ballots);
-        let closed = held.and_then(|held| held.closed);
-        if wanted.ballots.is_some_and(|(promised, _)| promised <= closed) {
-            return false;
+        if wanted.is_register() && held.is_none_or(|held| held.has_lower_ballots(wanted)) {
+            return true;
         }
-        if ballots.is_some() || wanted.ballots.is_some() {
-            return ballots.is_none_or(|held| wanted.ballots.is_some_and(|wanted| falls(wanted, held)));
+        if wanted.accepted.is_some() || held.is_some_and(|held| held.accepted.is_some()) {
+            return false;
         }
         let mut news =
             wanted.context.iter().filter(|newest| held.is_none_or(|held| !held.context.covers(*newest)));
@@ -185,27 +232,36 @@ impl KeyWrites {
             let known = held.map_or(Timestamp::default(), |held| held.context.get(newest.actor));
             let first = Dot { actor: newest.actor, at: Timestamp(known.0 + 1) };
             let mut missing = self.writes.range(first..=newest).map(|(dot, _)| dot).chain([&newest]);
-            missing.any(|dot| !self.forgotten.contains(dot))
+            missing.any(|dot| !self.forgotten.contains(dot) && !self.ballot_dots.contains(dot))
         })
     }
 
     /// Checks a replica that held `before` and now holds `after`. Returns what is wrong.
     #[must_use]
     pub fn check(&self, before: &RecordSummary, after: &RecordSummary) -> Option<String> {
-        match (before.ballots, after.ballots) {
-            (None, None) => {}
-            (Some((promised, _)), None) if promised <= after.closed => return None,
-            // What clients see of registers is checked by `registers`.
-            (Some((promised, state)), Some(now))
-                if falls((promised, state.filter(|_| state > after.closed)), now) =>
-            {
-                return Some(format!(
-                    "it had the ballots {promised:?} and {state:?} of a register, and has {now:?} now"
-                ));
-            }
-            (Some(_), None) => return Some("it has forgotten that the key is a register".to_owned()),
-            (_, Some(_)) => return None,
+        if after.has_lower_ballots(before) {
+            let ballots = |record: &RecordSummary| (record.promised, record.accepted);
+            return Some(format!(
+                "it had the ballots {:?} of a register, and has {:?} now",
+                ballots(before),
+                ballots(after)
+            ));
         }
+        match (before.accepted, after.accepted) {
+            (None, None) => self.check_plain(before, after),
+            // The register was closed.
+            (Some(_), None) => self.check_plain(&RecordSummary::default(), after),
+            (state, _)
+                if state == after.accepted
+                    && (&before.dots, &before.context) != (&after.dots, &after.context) =>
+            {
+                Some(format!("the register state of {state:?} has changed without a new ballot"))
+            }
+            (_, Some(_)) => None,
+        }
+    }
+
+    fn check_plain(&self, before: &RecordSummary, after: &RecordSummary) -> Option<String> {
         // A crash may leave the result of a round of reaping on the disk before the node has told that it is there.
         if !after.context.dominates(&before.context) && self.lacks(Some(after), before) {
             let lost = before.context.iter().find(|dot| !after.context.covers(*dot))?;
@@ -224,7 +280,7 @@ impl KeyWrites {
             if known == newest.at {
                 continue;
             }
-            if !self.writes.contains_key(&newest) {
+            if !self.is_known(newest) {
                 return Some(format!("its context names {newest}, which is no write of this key"));
             }
             let first = Dot { actor: newest.actor, at: Timestamp(known.0 + 1) };
@@ -290,15 +346,10 @@ impl KeyWrites {
     }
 }
 
-/// Whether one of the ballots of a register is lower after than before.
-fn falls(before: (Option<Ballot>, Option<Ballot>), after: (Option<Ballot>, Option<Ballot>)) -> bool {
-    after.0 < before.0 || after.1 < before.1
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::invariants::fixture::{dot, put, record, record_of, written};
+    use crate::check::invariants::fixture::{dot, promised, put, record, record_of, voted, written};
 
     /// Writes whose number, value and operation are equal, with the dots that their contexts covered.
     fn writes_of_key(puts: &[(u64, &[u64])]) -> KeyWrites {
@@ -373,5 +424,37 @@ mod tests {
                 .contains("is no write of this key")
         );
         assert_eq!(writes_of_key.name(dot(9)), dot(9).to_string());
+    }
+
+    #[test]
+    fn plain_write_may_carry_the_context_of_a_register() {
+        let state = voted(&Record::default(), 705, 7);
+        let late = Put { context: state.context().clone(), ..put(1, Some(1), 1, &[]) };
+        let plain = written(&Record::default(), &late);
+        let mut writes_of_key = KeyWrites::default();
+        writes_of_key.add_write(ExecutedWrite::from(&late));
+        assert!(reported(&writes_of_key, &Record::default(), &plain).contains("is no write of this key"));
+        assert_eq!(writes_of_key.add_state(&RecordSummary::of(&state)), None);
+        assert_eq!(reported(&writes_of_key, &Record::default(), &plain), "");
+    }
+
+    #[test]
+    fn checks_dots_while_a_key_becomes_a_register() {
+        let mut writes_of_key = writes_of_key(&[(1, &[])]);
+        let plain = record(&[(1, 1)]);
+        let (promise, state) = (promised(&plain, 705), voted(&plain, 705, 7));
+        assert_eq!(writes_of_key.add_state(&RecordSummary::of(&state)), None);
+        assert_eq!(
+            reported(&writes_of_key, &plain, &promise) + &reported(&writes_of_key, &promise, &state),
+            ""
+        );
+        let without_value = promised(&Record::default(), 705);
+        assert!(reported(&writes_of_key, &plain, &without_value).contains("does not know of it any more"));
+        assert!(reported(&writes_of_key, &state, &promise).contains("it had the ballots"));
+        assert!(reported(&writes_of_key, &promise, &plain).contains("it had the ballots"));
+        let other = voted(&Record::default(), 705, 8);
+        assert!(reported(&writes_of_key, &state, &other).contains("without a new ballot"));
+        let invented = RecordSummary::of(&voted(&record(&[(102, 2)]), 706, 9));
+        assert!(writes_of_key.add_state(&invented).is_some());
     }
 }

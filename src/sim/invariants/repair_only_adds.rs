@@ -2,6 +2,7 @@
 //!
 //! * A changed record contains what its sources held and no more: the previous record, the merged one, and for a
 //!   put its own dot and the context that its client sent.
+//!   Of a register it has the highest ballots of its sources, and the state of the newest one.
 //! * A dot is issued for a requested write: a node executes each attempt once, or forwards it, never both. A write
 //!   that is coordinated twice becomes its own sibling (Riak kv#1046).
 
@@ -9,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::honest_contexts::{ExecutedWrite, RecordSummary};
 use crate::protocol::causality::{Dot, OperationId, VersionVector};
+use crate::protocol::consensus::Ballot;
 use crate::protocol::id::{NodeId, RequestId};
 
 /// Checks a record that a change made of `sources`; a put adds `write`. Returns what is wrong.
@@ -18,10 +20,20 @@ pub fn check(
     write: Option<&ExecutedWrite>,
     after: &RecordSummary,
 ) -> Option<String> {
-    // A state of a register replaces what was there: see `honest_contexts`.
-    if after.ballots.is_some() {
-        return None;
+    let highest = |ballot: fn(&RecordSummary) -> Option<Ballot>| {
+        sources.iter().filter_map(|source| ballot(source)).max()
+    };
+    let closed = highest(|source| source.closed);
+    let accepted = highest(|source| source.accepted).filter(|ballot| Some(*ballot) > closed);
+    let (expected, found) = (
+        (highest(|source| source.promised), accepted, closed),
+        (after.promised, after.accepted, after.closed),
+    );
+    if found != expected {
+        return Some(format!("a change of its record made the ballots {found:?} instead of {expected:?}"));
     }
+    // The newest register state replaces plain values and older states.
+    let sources: Vec<_> = sources.iter().filter(|source| source.accepted == accepted).collect();
     let is_known = |dot: Dot| sources.iter().any(|source| source.holds(dot));
     let made_up = |dot: &&Dot| !is_known(**dot) && write.is_none_or(|write| write.dot != **dot);
     if let Some(dot) = after.dots.iter().find(made_up) {
@@ -117,7 +129,7 @@ impl ExpectedWrites {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::invariants::fixture::{dot, put, record, written};
+    use crate::check::invariants::fixture::{dot, promised, put, record, voted, written};
     use crate::protocol::time::WallTime;
 
     #[test]
@@ -138,6 +150,26 @@ mod tests {
                 .is_some_and(|reported| reported.contains("made the context"))
         );
         assert!(check(&[&one, &other], None, &one).is_some(), "and one that forgets a side");
+    }
+
+    #[test]
+    fn merge_keeps_the_newest_register_state_and_the_plain_values_before_it() {
+        let plain = record(&[(1, 1)]);
+        let (promise, state) = (promised(&Default::default(), 705), voted(&plain, 705, 7));
+        let is_wrong = |sources: [_; 2], after| {
+            let [one, other] = sources.map(RecordSummary::of);
+            check(&[&one, &other], None, &RecordSummary::of(after)).is_some()
+        };
+        let both = plain.merged(&promise);
+        assert_eq!(
+            [&both, &plain, &promise].map(|after| is_wrong([&plain, &promise], after)),
+            [false, true, true]
+        );
+        let other = voted(&record(&[(102, 2)]), 705, 7);
+        assert_eq!(
+            [&state, &both, &other].map(|after| is_wrong([&both, &state], after)),
+            [false, true, true]
+        );
     }
 
     #[test]

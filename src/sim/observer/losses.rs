@@ -56,7 +56,7 @@ impl Observer {
             if lsn <= observed.synced {
                 // It was seen after its entry had been synced, so no further sync reported it.
                 replica.durable = summary;
-            } else if !summary.context.dominates(&replica.durable.context) {
+            } else if !summary.extends(&replica.durable) {
                 replica.may_be_gone = true;
             }
         }

@@ -99,6 +99,24 @@ fn accepts_writes_that_spread_as_whole_records() {
 }
 
 #[test]
+fn put_that_a_zombies_disk_refuses_is_no_write() {
+    let mut scene = Scene::new();
+    let (refused, executed) = (put(1, Some(1), 1, &[]), put(2, Some(2), 2, &[]));
+    let record = written(&Record::default(), &executed);
+    let results =
+        [Applied::Refused(Refusal::Behind), Applied::Changed { record: record.clone(), amnesia: false }];
+    for (put, applied) in [refused, executed].into_iter().zip(results) {
+        assert_eq!(scene.dots.issued(1, put.dot), None);
+        let (ticket, slot) = (Ticket(put.dot.at.0), Slot::of_key(&KEY));
+        let request = DiskRequest::Update { slot, key: KEY, change: Change::Put(put) };
+        scene.observer.duplicate_disk_requested(ticket, &request);
+        scene.observer.duplicate_disk_replied(&DiskReply::Applied { ticket, slot, lsn: Lsn(1), applied });
+    }
+    scene.merges(0, &record, &record);
+    assert_eq!(scene.reported(), []);
+}
+
+#[test]
 fn reports_merge_that_drops_or_invents_siblings() {
     let mut scene = Scene::new();
     let first = scene.writes(0, &Record::default(), &put(1, Some(1), 1, &[]));

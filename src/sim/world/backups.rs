@@ -197,6 +197,16 @@ impl World {
         self.lose_disk(index);
     }
 
+    /// A second process of the node on `original` has confirmed the directory of the node on `index`. If that directory is an old
+    /// copy too, the two look like nodes that restart together, so only the remaining members can still detect it.
+    pub(super) fn confirmed_by_duplicate(&mut self, index: usize, original: usize) {
+        let host = &mut self.hosts[index];
+        host.dependents.retain(|(by, _)| *by != original);
+        if host.copied == CopyState::KnownOutdated {
+            host.copied = CopyState::LacksAcknowledged;
+        }
+    }
+
     /// Checks that a node on an old copy gets no vote.
     pub(super) fn check_old_copy_detected(&mut self, index: usize) {
         let host = &self.hosts[index];

@@ -248,7 +248,7 @@ impl World {
     }
 
     /// A random record that may be damaged on this machine.
-    fn pick_damageable_record(&mut self, index: usize) -> Option<(Slot, Bytes)> {
+    pub(super) fn pick_damageable_record(&mut self, index: usize) -> Option<(Slot, Bytes)> {
         if self.hosts.iter().any(|host| host.disk.is_rotten()) {
             return None;
         }
@@ -259,11 +259,22 @@ impl World {
             let records = self.hosts.iter_mut().map(|host| host.disk.holds_durably(key));
             let records: Vec<Option<Record>> = records.collect();
             let equal = records.iter().filter(|record| **record == records[index]).count() - 1;
-            if others > 0 && records[index].is_some() && equal >= others {
+            if others > 0
+                && records[index].is_some()
+                && equal >= others
+                && self
+                    .owner_hosts(*slot)
+                    .is_some_and(|mut owners| owners.all(|owner| records[owner] == records[index]))
+            {
                 return Some((*slot, key.clone()));
             }
         }
         None
+    }
+
+    /// The hosts of a slot's owners, if any running node knows them. A slot is rebuilt from these only, not from hints.
+    fn owner_hosts(&self, slot: Slot) -> Option<impl Iterator<Item = usize> + '_> {
+        Some(self.newest_view()?.slot(slot).read_set().iter().filter_map(|id| self.ids.get(id).copied()))
     }
 
     /// Runs the scrub of a node, and again every second until all damage is repaired.

@@ -28,6 +28,7 @@ use crate::protocol::node::Node;
 use crate::protocol::output::{Destination, Notice, Output};
 use crate::protocol::storage::op::MetaKey;
 use crate::protocol::time::Moment;
+use crate::protocol::wire::gossip::{Body, Gossip};
 use crate::protocol::wire::peer::PeerMessage;
 
 /// The delay of messages from and to the second process, in microseconds.
@@ -190,6 +191,7 @@ impl World {
         }
         self.duplicate = Some(duplicate);
         for reply in replies {
+            self.observer.duplicate_disk_replied(&reply);
             let Some(duplicate) = self.duplicate.take() else { return };
             self.input_to_duplicate(duplicate, Input::Disk(reply));
         }
@@ -215,7 +217,7 @@ impl World {
             match output {
                 Output::Send { to, message } => self.send_for_duplicate(&mut duplicate, to, message),
                 Output::Disk { ticket, request } => {
-                    self.zombie_asks_disk(&request);
+                    self.observer.duplicate_disk_requested(ticket, &request);
                     duplicate.machine.disk.submit(ticket, request);
                     let is_busy = duplicate.machine.process.as_mut().map(|process| &mut process.disk_is_busy);
                     if is_busy.is_some_and(|is_busy| !std::mem::replace(is_busy, true)) {
@@ -261,6 +263,9 @@ impl World {
         let listens = self.hosts[to].process.as_ref().is_some_and(|process| process.has_started);
         if listens && self.zombie_reaches(duplicate, to) {
             duplicate.met.insert(to);
+            if let PeerMessage::Gossip(Gossip { body: Body::Known { boot_record: None, .. }, .. }) = message {
+                self.confirmed_by_duplicate(to, duplicate.original);
+            }
             let delay = Duration::from_micros(self.rng.between(DELAY_MICROS.0, DELAY_MICROS.1));
             let boot = self.hosts[to].boot;
             let event = Event::Deliver { to, boot, from: duplicate.id, message: Box::new(message) };

@@ -77,6 +77,23 @@ fn owner_without_one_slot_still_serves_all_others() {
     assert_eq!(owed.len(), expected.min(12).min(world.workload.requests_max()));
 }
 
+#[test]
+fn record_is_not_corrupted_while_only_hints_could_restore_it() {
+    let mut world = at_work(1, 5);
+    world.crash(0, Duration::from_secs(3_600), "crashes");
+    world.go_on(Duration::from_secs(15));
+    world.hosts[1].disk.catch_up().unwrap();
+    let picked: BTreeSet<_> = (0..200).filter_map(|_| world.pick_damageable_record(1)).collect();
+    assert!(!picked.is_empty());
+    for (slot, key) in picked {
+        let owners = world.newest_view().unwrap().slot(slot).read_set().to_vec();
+        let record = world.hosts[1].disk.holds_durably(&key);
+        for owner in owners {
+            assert_eq!(world.hosts[world.ids[&owner]].disk.holds_durably(&key), record, "{key:?}");
+        }
+    }
+}
+
 fn is_write(operation: &&Operation) -> bool {
     matches!(operation.action, Action::Write { .. })
 }

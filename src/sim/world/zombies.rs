@@ -26,7 +26,6 @@ use super::{CopyState, Event, World};
 use crate::protocol::id::SessionId;
 use crate::protocol::input::Input;
 use crate::protocol::rng::Rng;
-use crate::protocol::storage::op::DiskRequest;
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::{Answer, Level, Read, Request};
 use crate::protocol::wire::peer::PeerMessage;
@@ -108,6 +107,7 @@ impl World {
         self.note(About::All, || {
             format!("{} is cut off for {cut:?}, and taken for lost although it runs", host::name(index))
         });
+        self.observer.became_zombie(index);
         self.lose_disk(index);
         self.enqueue(self.now + down, Event::Start { host: index });
         let zombie = Zombie {
@@ -182,11 +182,6 @@ impl World {
         self.trace.answered(self.now, from, client, key.as_ref(), &answer);
         let event = Event::Answered { client, id, answer: Box::new(answer) };
         self.enqueue(self.now + Duration::from_micros(500), event);
-    }
-
-    /// The old process writes to its disk; its records may appear on other nodes.
-    pub(super) fn zombie_asks_disk(&mut self, request: &DiskRequest) {
-        self.observer.unobserved_disk_request(request);
     }
 
     /// Whether the old process reaches a host. If so, that host tells it of the later process.

@@ -1,0 +1,44 @@
+//! Writes of clones and zombies. Their disks are not checked, but their records may spread to other nodes.
+
+use super::{DiskOperation, Observer};
+use crate::protocol::causality::{Applied, Change};
+use crate::protocol::storage::op::{DiskReply, DiskRequest, Ticket};
+use crate::sim::invariants::honest_contexts::{ExecutedWrite, RecordSummary};
+
+impl Observer {
+    /// The process on this host continues as a zombie, with its pending disk requests.
+    pub(in super::super) fn became_zombie(&mut self, host: usize) {
+        let pending = self.hosts[host].pending.drain(..);
+        let puts = pending.filter_map(|(ticket, key, requested)| match requested {
+            DiskOperation::Put { write, .. } => Some((ticket, (key, write))),
+            _ => None,
+        });
+        self.duplicate_puts = puts.collect();
+    }
+
+    /// A second process sends a request to its disk.
+    pub(in super::super) fn duplicate_disk_requested(&mut self, ticket: Ticket, request: &DiskRequest) {
+        // An earlier process may have ended with this ticket pending.
+        self.duplicate_puts.remove(&ticket);
+        let DiskRequest::Update { key, change, .. } = request else { return };
+        let key = self.number(key);
+        match change {
+            Change::Put(put) => {
+                self.writes.insert(put.dot, key);
+                self.duplicate_puts.insert(ticket, (key, ExecutedWrite::from(put)));
+            }
+            Change::Merge { record, .. } => _ = self.key_writes[key].add_state(&RecordSummary::of(record)),
+            Change::Compact(_) => {}
+        }
+    }
+
+    /// Its disk replies. A put that was refused, or that adopted an earlier attempt, has written nothing under its dot.
+    pub(in super::super) fn duplicate_disk_replied(&mut self, reply: &DiskReply) {
+        if let DiskReply::Applied { ticket, applied, .. } = reply
+            && let Some((key, write)) = self.duplicate_puts.remove(ticket)
+            && matches!(applied, Applied::Changed { .. })
+        {
+            self.key_writes[key].add_write(write);
+        }
+    }
+}
