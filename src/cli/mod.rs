@@ -117,6 +117,9 @@ enum Command {
     /// Sees that nothing outlives a lab
     #[command(name = crate::lab::supervisor::COMMAND, hide = true)]
     LabSupervisor,
+    /// Kills the job of a lease that is no longer renewed
+    #[command(name = lease::WATCHDOG_COMMAND, hide = true)]
+    LeaseWatchdog(lease::WatchdogArgs),
     /// Keeps a detached lab
     #[command(name = lab::DETACHED_LAB_COMMAND, hide = true)]
     DetachedLab(lab::DetachedLabArgs),
@@ -168,6 +171,7 @@ impl Command {
                 | Command::Token(_)
                 | Command::Completions(_)
                 | Command::LabSupervisor
+                | Command::LeaseWatchdog(_)
         )
     }
 
@@ -180,6 +184,7 @@ impl Command {
             Command::Delete(args) => args.run(),
             Command::Increment(args) => args.run(),
             Command::Lease(args) => args.run(),
+            Command::LeaseWatchdog(args) => args.run(),
             Command::List(args) => args.run(),
             Command::Watch(args) => args.run(),
             Command::Shell(args) => args.run(),

@@ -1,5 +1,4 @@
-//! The supervisor: a small process that kills the nodes if the lab's own process is killed. `starling lease` has one for its
-//! command.
+//! The supervisor: a small process that kills the nodes if the lab's own process is killed.
 //!
 //! A lab that ends in good order stops its nodes first; a killed lab cannot. Its nodes end when their standard
 //! input is closed, but a paused node (SIGSTOP) does not notice that. So the supervisor reads from a pipe whose
@@ -13,8 +12,8 @@ use std::io::{BufRead, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, ChildStdin, Stdio};
 
-use nix::sys::signal::{Signal, kill, killpg};
-use nix::unistd::{Pid, getpgid};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use super::program;
 use super::record::LabError;
@@ -48,16 +47,6 @@ impl Identity {
     pub fn signal(&self, signal: Signal) -> bool {
         let Ok(pid) = i32::try_from(self.pid) else { return false };
         self.exists() && kill(Pid::from_raw(pid), signal).is_ok()
-    }
-}
-
-impl Identity {
-    /// Kills the process group that this process leads, if it does.
-    fn kill_group(&self) {
-        let Ok(pid) = i32::try_from(self.pid).map(Pid::from_raw) else { return };
-        if self.exists() && getpgid(Some(pid)) == Ok(pid) {
-            let _ = killpg(pid, Signal::SIGKILL);
-        }
     }
 }
 
@@ -135,7 +124,6 @@ pub fn run(orders: impl BufRead) {
         handle_line(&line, &mut watched);
     }
     for process in watched.into_values() {
-        process.kill_group();
         process.signal(Signal::SIGKILL);
     }
 }

@@ -1,6 +1,7 @@
-//! Counters, expiry, listings and registers, on real nodes.
+//! Counters, expiry, leases, listings and registers, on real nodes.
 
 mod counters;
 mod expiry;
+mod leases;
 mod listing;
 mod registers;

@@ -1,0 +1,184 @@
+//! Supervises a job: the command that runs under a lease, and all of its descendants.
+
+use std::sync::mpsc::RecvTimeoutError;
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::Signal::{self, SIGCONT, SIGHUP, SIGKILL, SIGTERM, SIGUSR1, SIGUSR2};
+use nix::sys::signal::{kill, killpg};
+use nix::unistd::{Pid, getpgrp};
+
+use super::processes::{Descendants, Process};
+use super::signals::Received;
+use super::watchdog::{Report, Watchdog};
+use super::{GRACE_DEFAULT, LeaseArgs, POLL_INTERVAL};
+use crate::cli::failure::Failure;
+use crate::client::Lease;
+
+/// How long descendants may outlive the command before the user is told about them.
+const LINGER_NOTICE_AFTER: Duration = Duration::from_secs(1);
+
+/// The most processes that this notice names.
+const NAMED_PROCESSES_MAX: usize = 5;
+
+pub(super) struct Job<'a> {
+    args: &'a LeaseArgs,
+    pub(super) watchdog: Watchdog,
+    /// Set while the command runs.
+    command: Option<Pid>,
+    exit_code: Option<u8>,
+    /// Whether the job was asked to stop.
+    is_stopping: bool,
+    /// Descendants that the stop signal missed, or that ignore it. They get SIGTERM once the command has exited.
+    missed: Vec<Process>,
+    kill_at: Option<Instant>,
+    linger_notice_at: Option<Instant>,
+    /// Whether the job is being stopped because the lease was lost or could not be renewed.
+    is_evicted: bool,
+}
+
+impl<'a> Job<'a> {
+    pub(super) fn start(args: &'a LeaseArgs, lease: &Lease) -> Result<Job<'a>, Failure> {
+        let watchdog = Watchdog::start(args, lease)
+            .map_err(|error| Failure::Failed(format!("cannot start the lease watchdog: {error}")))?;
+        let mut job = Job {
+            args,
+            watchdog,
+            command: None,
+            exit_code: None,
+            is_stopping: false,
+            missed: Vec::new(),
+            kill_at: None,
+            linger_notice_at: None,
+            is_evicted: false,
+        };
+        // Signals can only be forwarded once the command has started.
+        if let Ok(report) = job.watchdog.reports.recv() {
+            job.on_report(&report);
+        }
+        Ok(job)
+    }
+
+    /// Waits for up to [`POLL_INTERVAL`]. Returns false once the watchdog has exited.
+    pub(super) fn poll(&mut self) -> bool {
+        let now = Instant::now();
+        if self.kill_at.is_some_and(|at| at <= now) {
+            self.descendants().signal(SIGKILL);
+        } else if self.linger_notice_at.take_if(|at| *at <= now).is_some() {
+            self.name_lingering_processes();
+        }
+        match self.watchdog.reports.recv_timeout(POLL_INTERVAL) {
+            Ok(report) => self.on_report(&report),
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return false,
+        }
+        true
+    }
+
+    /// Returns the exit code of the command. No process of the job is left afterwards.
+    pub(super) fn finish(self) -> Result<u8, Failure> {
+        let name = &self.args.name;
+        match (self.watchdog.finish(), self.exit_code) {
+            _ if self.is_evicted => {
+                Err(Failure::Failed(format!("could not renew the lease {name}, so the job was stopped")))
+            }
+            (true, Some(code)) => Ok(code),
+            _ => {
+                Err(Failure::Failed(format!("the watchdog of the lease {name} died, so the job was killed")))
+            }
+        }
+    }
+
+    pub(super) fn forward(&mut self, Received { signal, is_from_terminal }: Received) {
+        match (signal, self.command) {
+            (SIGUSR1 | SIGUSR2, Some(command)) => drop(kill(command, signal)),
+            (SIGUSR1 | SIGUSR2, None) => {}
+            // Services reload their configuration on SIGHUP. It stops the job only if it kills the command.
+            (SIGHUP, Some(command)) => {
+                let send = if self.args.foreground { kill::<Signal> } else { killpg::<Signal> };
+                let _ = send(command, SIGHUP).and_then(|()| send(command, SIGCONT));
+            }
+            (SIGHUP, None) => self.stop(SIGTERM),
+            // The command has received this Ctrl-C already, and may well keep running.
+            _ if is_from_terminal && self.args.foreground => {
+                let is_missed = |process: &Process| process.group != getpgrp() || process.ignores(signal);
+                self.missed = self.descendants().processes.into_iter().filter(is_missed).collect();
+                self.is_stopping = true;
+            }
+            _ => self.stop(signal),
+        }
+        self.stop_leftovers();
+    }
+
+    /// Stops the job because the lease is ending, and kills it after `grace` at the latest.
+    pub(super) fn evict(&mut self, grace: Duration) {
+        if !std::mem::replace(&mut self.is_evicted, true) {
+            self.stop(SIGTERM);
+        }
+        self.kill_within(grace);
+    }
+
+    fn on_report(&mut self, report: &Report) {
+        match *report {
+            Report::Started { pid } => self.command = Some(Pid::from_raw(pid)),
+            Report::Exited { code } => {
+                (self.command, self.exit_code) = (None, Some(code));
+                self.linger_notice_at = Some(Instant::now() + LINGER_NOTICE_AFTER);
+                if code == 128 + SIGHUP as u8 && !self.is_stopping {
+                    self.stop(SIGTERM);
+                }
+                self.stop_leftovers();
+            }
+            Report::Expired => self.is_evicted = true,
+        }
+    }
+
+    fn stop(&mut self, signal: Signal) {
+        let descendants = self.descendants();
+        descendants.signal(signal);
+        // A suspended process cannot handle the signal.
+        descendants.signal(SIGCONT);
+        // Shells start background processes with SIGINT and SIGQUIT ignored.
+        let is_missed = |process: &Process| signal != SIGTERM && process.ignores(signal);
+        self.missed = descendants.processes.into_iter().filter(is_missed).collect();
+        self.is_stopping = true;
+        if let Some(grace) = self.args.grace {
+            self.kill_within(grace);
+        }
+    }
+
+    /// Once a stopped command has exited, limits the time that its descendants have left. Those that are shutting down
+    /// get no second signal, which many services take as an order to abort.
+    fn stop_leftovers(&mut self) {
+        if self.is_stopping && self.command.is_none() {
+            for process in self.missed.drain(..) {
+                process.signal(SIGTERM);
+                process.signal(SIGCONT);
+            }
+            self.kill_within(self.args.grace.unwrap_or(GRACE_DEFAULT));
+        }
+    }
+
+    fn kill_within(&mut self, grace: Duration) {
+        self.kill_at = self.kill_at.into_iter().chain(Instant::now().checked_add(grace)).min();
+    }
+
+    fn descendants(&self) -> Descendants {
+        Descendants::of(self.watchdog.pid)
+    }
+
+    fn name_lingering_processes(&self) {
+        let processes = self.descendants().processes;
+        let name = |process: &Process| format!("{} (pid {})", process.name.escape_debug(), process.pid);
+        let mut names = Vec::from_iter(processes.iter().take(NAMED_PROCESSES_MAX).map(name));
+        if processes.len() > names.len() {
+            names.push(format!("{} more", processes.len() - names.len()));
+        }
+        if !names.is_empty() {
+            eprintln!(
+                "starling: the command has exited; holding the lease {} while its descendants run: {}",
+                self.args.name,
+                names.join(", ")
+            );
+        }
+    }
+}
