@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::answer::to_line;
 use super::connection::ConnectionArgs;
 use super::failure::{CommandResult, Failure};
+use super::lease::values::is_marked;
 use super::output;
 use super::session::Session;
 use super::text::{self, Text};
@@ -25,7 +26,7 @@ use crate::json;
 #[command(after_help = "\
 Writes a JSON object with \"key\" and \"value\" a line, in the order of the keys: what `starling import` reads. Bytes that \
 are no text are written as {\"base64\":\"...\"}. Of concurrent values the newest is written, and the summary says how many \
-keys have some; --siblings writes \"values\" and \"context\" instead, which `import` does not read. A value that expires has \"expires_at_ms\", in milliseconds since 1970.
+keys have some; --siblings writes \"values\" and \"context\" instead, which `import` does not read. A value that expires has \"expires_at_ms\", in milliseconds since 1970. Leases are left out.
 
 The file appears when it is complete. If an export fails, FILE.partial has what was written, and the same command with \
 --resume goes on from there.
@@ -142,7 +143,7 @@ impl ExportArgs {
     /// Writes the keys behind `after`.
     fn export(&self, session: &Session, out: &mut dyn Write, mut after: Option<Bytes>) -> CommandResult {
         let (client, spinner) = (session.client(), output::spinner("exporting"));
-        let (mut keys, mut conflicts) = (0_u64, 0_u64);
+        let (mut keys, mut conflicts, mut leases) = (0_u64, 0_u64, 0_u64);
         loop {
             let list = client.list(&self.prefix).deadline(self.patience);
             let list = after.iter().fold(list, |list, after| list.after(after));
@@ -163,6 +164,10 @@ impl ExportArgs {
                 Failure::Failed(format!("{keys} keys are written, then it failed: {error}.{again}"))
             })?;
             for reading in readings.iter().filter(|reading| !reading.is_absent()) {
+                if reading.values().iter().all(|value| is_marked(value)) {
+                    leases += 1;
+                    continue;
+                }
                 keys += 1;
                 conflicts += u64::from(reading.values().len() > 1);
                 let written = writeln!(out, "{}", self.line(reading));
@@ -185,7 +190,8 @@ impl ExportArgs {
                 )
             }
         };
-        eprintln!("{keys} keys exported{note}");
+        let leases = if leases > 0 { format!("; {leases} leases skipped") } else { String::new() };
+        eprintln!("{keys} keys exported{note}{leases}");
         Ok(())
     }
 

@@ -79,9 +79,10 @@ pub(super) async fn acquire(
         return Err(WriteError::NotApplied { problem: Problem::new(Code::BadRequest, message) });
     }
     let asked = Asked::now(client);
-    // Tells this lease from an earlier one of the same holder.
+    // Distinguishes this lease from an earlier one of the same holder. Clients of 0.2.0 expect it at the end.
     let nonce = client.cluster.with_rng(|rng| rng.bits());
-    let holder = Bytes::from([holder, format!(" {nonce:016x}").as_bytes()].concat());
+    let holder =
+        Bytes::from([holder, Lease::MARKER.as_bytes(), format!(" {nonce:016x}").as_bytes()].concat());
     let version = match client.put_if(&name, Condition::Absent, holder.clone()).ttl(ttl).await {
         Ok(Decided::Done(receipt)) => receipt.version().unwrap_or_default(),
         Ok(Decided::NotDone(found)) => return Ok(Acquired::Taken(found)),
@@ -96,6 +97,9 @@ pub(super) async fn acquire(
 }
 
 impl Lease {
+    /// Follows the holder in the stored value, so that backups can tell leases from data.
+    pub(crate) const MARKER: &str = " (starling-lease)";
+
     /// The fencing token: higher than that of every earlier lease of this name. A resource that remembers the highest one
     /// it has seen can refuse a holder that does not know yet that its lease has ended.
     #[must_use]

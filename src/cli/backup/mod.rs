@@ -19,6 +19,7 @@ use self::file::{FORMAT, Header, Reader, Record, Summary, Writer};
 pub(super) use self::restore::RestoreArgs;
 use super::connection::ConnectionArgs;
 use super::failure::{CommandResult, Failure};
+use super::lease::values::is_marked;
 use super::session::Session;
 use super::{files, operation, output};
 use crate::client::Client;
@@ -33,7 +34,7 @@ const CHAIN_FILES_MAX: usize = 30;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Each key is saved as a majority read returns it at some moment of the backup, with all of its concurrent values. So the \
-backup has every write that a majority had when it began. It is no snapshot of one moment across keys.
+backup has every write that a majority had when it began. It is no snapshot of one moment across keys. Leases are left out.
 
 The first backup in a directory is full, and so is every thirtieth. The others read all keys, too, and store only what \
 differs. A backup that fails or is killed leaves the earlier ones as they are.
@@ -155,7 +156,8 @@ impl BackupArgs {
             for (pair, reading) in pairs.into_iter().zip(readings) {
                 let unread =
                     |error| format!("no backup was made: {}: {error}", text::shown(&pair.key, false));
-                let record = Record::from(&reading.map_err(unread).map_err(Failure::Failed)?);
+                let mut record = Record::from(&reading.map_err(unread).map_err(Failure::Failed)?);
+                record.values.retain(|(value, _)| !is_marked(value));
                 let present = Some(&record).filter(|record| !record.values.is_empty());
                 keys += u64::from(present.is_some());
                 if present != pair.saved.as_ref() {

@@ -12,6 +12,7 @@ use super::file::Record;
 use super::{Progress, title};
 use crate::cli::connection::ConnectionArgs;
 use crate::cli::failure::{CommandResult, Failure};
+use crate::cli::lease::values::{HELD, is_held, is_saved_lease};
 use crate::cli::session::Session;
 use crate::cli::{operation, output};
 use crate::client::{Client, Code, Problem, Put, Reading};
@@ -26,7 +27,7 @@ const NAMED_KEYS_MAX: u64 = 10;
 #[command(after_help = "\
 The backup is verified before anything is written. By default only keys that the cluster lacks are written; if others \
 differ, they stay as they are, and the exit code is 1. A restore that was interrupted is completed by the same command; \
-keys that got only some of their concurrent values then need --overwrite.
+keys that got only some of their concurrent values then need --overwrite. No option creates, changes or releases a lease.
 
 Examples:
   starling restore ./backups --lab ./lab
@@ -74,11 +75,12 @@ enum Verdict {
     Deleted,
     Extra,
     Expired,
+    Lease,
     Refused,
 }
 
 /// Each verdict in JSON and for people.
-const NAMES: [(Verdict, &str, &str); 8] = [
+const NAMES: [(Verdict, &str, &str); 9] = [
     (Verdict::Equal, "equal", "equal"),
     (Verdict::Added, "added", "added"),
     (Verdict::Overwritten, "overwritten", "overwritten"),
@@ -86,6 +88,7 @@ const NAMES: [(Verdict, &str, &str); 8] = [
     (Verdict::Deleted, "deleted", "deleted"),
     (Verdict::Extra, "extra", "only in the cluster (--prune deletes them)"),
     (Verdict::Expired, "expired", "expired"),
+    (Verdict::Lease, "leases", "skipped as leases"),
     (Verdict::Refused, "refused", "refused"),
 ];
 
@@ -130,6 +133,7 @@ impl RestoreArgs {
                 let key = || text::shown(&pair.key, false);
                 let (verdict, note) = match result {
                     Ok(Verdict::Differing) => (Verdict::Differing, Some("has other values".to_owned())),
+                    Ok(Verdict::Lease) => (Verdict::Lease, Some("skipped as a lease".to_owned())),
                     Ok(verdict) => (verdict, None),
                     Err(problem) if is_about_key(&problem) => (Verdict::Refused, Some(problem.message)),
                     Err(problem) => {
@@ -157,12 +161,24 @@ impl RestoreArgs {
     }
 
     async fn restore_key(&self, client: &Client, pair: &Pair) -> Result<Verdict, Problem> {
-        if pair.saved.is_none() && !self.prune {
-            return Ok(Verdict::Extra);
+        let saved = pair.saved.clone().map(without_expired);
+        let saved_values = saved.as_ref().map_or(&[][..], |saved| &saved.values);
+        // Backups by 0.2.0 contain leases, and later ones those of 0.2.0 clients.
+        if saved_values.iter().any(|(value, expiry)| is_saved_lease(value, expiry.is_some())) {
+            return Ok(Verdict::Lease);
         }
+        let has_saved_value = !saved_values.is_empty();
         let reading =
             client.get(&pair.key).deadline(self.patience).await.map_err(|error| error.problem().clone())?;
-        let (verdict, writes) = self.plan(client, &reading, pair.saved.clone().map(without_expired));
+        let (verdict, writes) = self.plan(client, &reading, saved);
+        // A lease that is acquired after the read is safe too: a register rejects writes whose context is older.
+        if verdict != Verdict::Equal && is_held(&reading) {
+            return if has_saved_value {
+                Err(Problem::new(Code::BadRequest, HELD))
+            } else {
+                Ok(Verdict::Lease)
+            };
+        }
         for write in writes.into_iter().filter(|_| !self.dry_run) {
             let decided =
                 write.deadline(self.patience).decide().await.map_err(|error| error.problem().clone())?;
@@ -179,9 +195,10 @@ impl RestoreArgs {
         let present = Record::from(reading);
         let Some(saved) = saved.as_ref().filter(|saved| !saved.values.is_empty()) else {
             return match (reading.is_absent(), self.prune) {
-                (true, _) => (if saved.is_some() { Verdict::Expired } else { Verdict::Deleted }, Vec::new()),
+                (true, _) if saved.is_some() => (Verdict::Expired, Vec::new()),
+                (true, true) => (Verdict::Deleted, Vec::new()),
                 (false, true) => (Verdict::Deleted, vec![client.delete_with(reading.context())]),
-                (false, false) => (Verdict::Extra, Vec::new()),
+                (_, false) => (Verdict::Extra, Vec::new()),
             };
         };
         // The order of concurrent values follows the clocks of their coordinators.

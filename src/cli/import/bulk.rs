@@ -9,6 +9,7 @@ use async_std::channel::{Receiver, Sender};
 
 use super::load::{Doubt, Event, Job, Loaded};
 use super::queue::JobQueue;
+use crate::cli::lease::values::is_marked;
 use crate::client::Client;
 use crate::protocol::wire::client::Level;
 use crate::protocol::wire::insert::{INSERT_ENTRIES_MAX, Insertion};
@@ -71,7 +72,8 @@ impl BulkWorker {
             let (mut batch, mut bytes) = (Vec::with_capacity(records_max), 0);
             let others = std::iter::from_fn(|| ready.try_recv().ok());
             for job in std::iter::once(first).chain(others).take(records_max) {
-                if job.bytes() > RECORD_BYTES_MAX || job.pair.expires.is_some() {
+                if job.bytes() > RECORD_BYTES_MAX || job.pair.expires.is_some() || is_marked(&job.pair.value)
+                {
                     self.pass_on(job);
                     continue;
                 }

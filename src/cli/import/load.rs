@@ -8,6 +8,7 @@ use async_std::channel::{Receiver, Sender};
 
 use super::parse::KeyValue;
 use super::queue::JobQueue;
+use crate::cli::lease::values::{HELD, is_held, is_saved_lease};
 use crate::client::{Client, ReadError, WriteError};
 use crate::protocol::causality::OperationId;
 use crate::protocol::ring::slot::key_hash;
@@ -76,6 +77,8 @@ pub(super) enum Loaded {
     Unchanged,
     /// Left out, since its value has expired.
     Expired,
+    /// Skipped, because writing it would create a lease that nobody holds.
+    Lease,
 }
 
 /// Why a record is not known to be loaded.
@@ -223,6 +226,9 @@ impl Worker {
         if pair.expires.is_some_and(|moment| moment <= SystemTime::now()) {
             return Ok(Some(Loaded::Expired));
         }
+        if is_saved_lease(&pair.value, pair.expires.is_some()) {
+            return Ok(Some(Loaded::Lease));
+        }
         let reading = self.client.get(&pair.key).await.map_err(|error| {
             let (ReadError::Unavailable(problem) | ReadError::Refused(problem)) = error;
             (problem.code, problem.message)
@@ -232,6 +238,9 @@ impl Worker {
         let is_there = [pair.value.clone()] == reading.values()
             && reading.expires() == pair.expires
             && reading.siblings().iter().all(|sibling| sibling.value.is_some());
+        if !is_there && is_held(&reading) {
+            return Err((Code::BadRequest, HELD.to_owned()));
+        }
         let mut put = self.client.put_with(reading.context(), pair.value.clone()).w(self.w);
         match *doubt {
             None if is_there => return Ok(Some(Loaded::Unchanged)),

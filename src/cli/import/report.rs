@@ -18,6 +18,8 @@ pub(super) struct Summary {
     pub(super) unchanged: u64,
     /// Records that were left out, since their values have expired.
     pub(super) expired: u64,
+    /// Records that were skipped because they are leases.
+    pub(super) leases: u64,
     pub(super) failed: u64,
     pub(super) malformed: u64,
     pub(super) bytes: u64,
@@ -105,6 +107,12 @@ impl Report {
                     Loaded::Written => self.summary.written += 1,
                     Loaded::Unchanged => self.summary.unchanged += 1,
                     Loaded::Expired => self.summary.expired += 1,
+                    Loaded::Lease => {
+                        self.summary.leases += 1;
+                        if self.summary.leases <= MESSAGES_MAX {
+                            self.print(&format!("line {}: skipped as a lease", finished.line));
+                        }
+                    }
                 }
             }
             Err(why) => {
@@ -181,6 +189,9 @@ fn summary_text(summary: &Summary) -> String {
     );
     if summary.expired > 0 {
         summary_text += &format!("; {} left out, since they have expired", summary.expired);
+    }
+    if summary.leases > 0 {
+        summary_text += &format!("; {} leases skipped", summary.leases);
     }
     if summary.failed > 0 {
         summary_text += &format!("; {} not loaded", summary.failed);

@@ -3,13 +3,13 @@
 mod job;
 mod processes;
 mod signals;
+pub(super) mod values;
 mod watchdog;
 
 use std::ffi::OsString;
 use std::thread::{JoinHandle, sleep, spawn};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use futures_lite::future::block_on;
 
 use self::job::Job;
@@ -139,7 +139,9 @@ impl LeaseArgs {
                     let _ = block_on(lease.release());
                     "was granted too late to use it".to_owned()
                 }
-                Ok(Acquired::Taken(found)) if !is_holder(&found) => {
+                Ok(Acquired::Taken(found))
+                    if found.values.iter().any(|value| values::holder(value).is_none()) =>
+                {
                     let why = format!(
                         "{} is no lease, but a key with another value: choose another name",
                         self.name
@@ -210,16 +212,9 @@ impl LeaseArgs {
     }
 }
 
-/// Whether a lease has this value: it ends with a number.
-fn is_holder(found: &Found) -> bool {
-    let is_number = |word: &[u8]| word.len() == 16 && word.iter().all(u8::is_ascii_hexdigit);
-    let last_word = |value: &Bytes| value.rsplit(|byte| *byte == b' ').next().is_some_and(is_number);
-    found.values.iter().all(last_word)
-}
-
-/// The holder as people know it: without the number that tells its leases apart.
 fn holder_of(found: &Found) -> String {
-    let Some(value) = found.values.first() else { return "somebody else".to_owned() };
-    let value = String::from_utf8_lossy(value);
-    value.rsplit_once(' ').map_or(&*value, |(holder, _)| holder).escape_debug().to_string()
+    let holder = found.values.first().and_then(|value| values::holder(value));
+    holder.map_or("someone else".to_owned(), |holder| {
+        String::from_utf8_lossy(holder).escape_debug().to_string()
+    })
 }

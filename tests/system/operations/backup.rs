@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::{Duration, SystemTime};
 
-use starling::client::{Bytes, Client, Condition, Reading};
+use starling::client::{Acquired, Bytes, Client, Condition, Reading};
 
 use super::cluster::Cluster;
 use super::{Process, Writer, wait};
@@ -155,4 +155,48 @@ fn backup_of_format_1_is_restored() {
     let cluster = Cluster::start(1, "");
     cluster.run("restore tests/golden/backup-format-1").ok();
     assert_eq!(cluster.run("get fruit").ok().out, "apple\npear\n");
+}
+
+#[test]
+fn bulk_commands_neither_create_nor_release_leases() {
+    let cluster = Cluster::start(1, "");
+    let (client, hour) = (cluster.client(), Duration::from_secs(3_600));
+    let acquire = |name| match wait(client.acquire(name, "n1", hour)).unwrap() {
+        Acquired::Held(lease) => lease,
+        Acquired::Taken(found) => panic!("{name} is held: {found:?}"),
+    };
+    let register = |key, value: &'static str| {
+        assert!(wait(client.put_if(key, Condition::Absent, value).ttl(hour)).unwrap().is_done());
+    };
+    let released = acquire("released");
+    let marked = wait(client.get("released")).unwrap().values()[0].clone();
+    // As `starling lease` 0.2.0 wrote it.
+    register("old-released", "web-1 4711 0123456789abcdef");
+    register("session", "alice 0123456789abcdef");
+    cluster.run("put reused data").ok();
+    assert!(cluster.run("backup @b").ok().out.contains("3 keys"));
+    cluster.run("export @all.jsonl").failed(0, "3 keys exported; 1 leases skipped");
+    let session = contents(&client).remove(&b"session"[..]).unwrap();
+
+    wait(released.release()).unwrap();
+    for key in ["old-released", "session", "reused"] {
+        cluster.run(&format!("delete {key}")).ok();
+    }
+    let held = [acquire("held"), acquire("reused")];
+    // As `Client::acquire` of 0.2.0 wrote it.
+    register("old-held", "n2 0123456789abcdef");
+    let mut expected = contents(&client);
+    expected.insert("session".into(), session);
+    for options in ["", "--overwrite", "--prune", "--overwrite --prune", "--overwrite --prune --dry-run"] {
+        let ran = cluster.run(&format!("restore @b --json {options}"));
+        assert_eq!(ran.failed(1, "reused: the key holds a lease").json()["leases"], 3, "{options}");
+        assert_eq!(contents(&client), expected, "{options}");
+    }
+    assert_eq!(cluster.run("import @all.jsonl --json").failed(1, "holds a lease").json()["leases"], 1);
+    cluster.place.write("lease.tsv", &[b"copy\t", &marked[..]].concat());
+    cluster.run("import @lease.tsv").failed(0, "line 1: skipped as a lease");
+    assert_eq!(contents(&client), expected);
+    for mut lease in held {
+        assert!(wait(lease.renew()).unwrap());
+    }
 }

@@ -1,0 +1,62 @@
+//! Tells leases from data, so that backup, restore, export and import neither create nor release one.
+//!
+//! A lease is a register with an expiring value `HOLDER (starling-lease) NONCE`. Clients of 0.2.0 leave out the marker, so
+//! their leases can only be recognised by their shape, which data may have too.
+
+use crate::client::{Lease, Reading};
+
+/// The part of a lease's value before its nonce of 16 hex digits.
+fn before_nonce(value: &[u8]) -> Option<&[u8]> {
+    let (rest, [b' ', nonce @ ..]) = value.split_last_chunk::<17>()? else { return None };
+    nonce.iter().all(u8::is_ascii_hexdigit).then_some(rest)
+}
+
+/// The holder, if the value has the shape of a lease of any version.
+pub(super) fn holder(value: &[u8]) -> Option<&[u8]> {
+    before_nonce(value).map(|rest| rest.strip_suffix(Lease::MARKER.as_bytes()).unwrap_or(rest))
+}
+
+/// Whether the value is certainly a lease. Only these are left out of backups and exports.
+pub(crate) fn is_marked(value: &[u8]) -> bool {
+    before_nonce(value).is_some_and(|rest| rest.ends_with(Lease::MARKER.as_bytes()))
+}
+
+/// Whether a value from a file must not be written: it is marked, or expires and is the `HOST PID NONCE` that
+/// `starling lease` 0.2.0 wrote. Any wider rule would lose sessions.
+pub(crate) fn is_saved_lease(value: &[u8], expires: bool) -> bool {
+    let is_host_and_pid = |holder: &[u8]| {
+        let words = str::from_utf8(holder).ok().and_then(|holder| holder.split_once(' '));
+        words.is_some_and(|(_, pid)| pid.parse::<u32>().is_ok())
+    };
+    is_marked(value) || expires && holder(value).is_some_and(is_host_and_pid)
+}
+
+/// Whether the key may be a lease that is held now. In doubt it counts as one: releasing it would let two holders run.
+pub(crate) fn is_held(reading: &Reading) -> bool {
+    reading.expires().is_some() && matches!(reading.values(), [value] if holder(value).is_some())
+}
+
+/// Why a key that [`is_held`] is not overwritten.
+pub(crate) const HELD: &str =
+    "the key holds a lease; retry once it has been released, or delete the key if the value is data";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leases_are_told_from_data() {
+        for (value, expected_holder, marked, saved) in [
+            ("n1 (starling-lease) 0123456789abcdef", Some("n1"), true, true),
+            ("web-1 4711 0123456789abcdef", Some("web-1 4711"), false, true),
+            ("alice 0123456789abcdef", Some("alice"), false, false),
+            ("0123456789abcdef", None, false, false),
+            ("about (starling-lease) and other words", None, false, false),
+        ] {
+            let value = value.as_bytes();
+            assert_eq!(holder(value), expected_holder.map(str::as_bytes));
+            assert_eq!((is_marked(value), is_saved_lease(value, false)), (marked, marked));
+            assert_eq!(is_saved_lease(value, true), saved);
+        }
+    }
+}
