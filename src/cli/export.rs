@@ -11,13 +11,14 @@ use memchr::memrchr;
 use serde::{Deserialize, Serialize};
 
 use super::answer::to_line;
+use super::batches::{Batches, sized};
 use super::connection::ConnectionArgs;
 use super::failure::{CommandResult, Failure};
 use super::lease::values::is_marked;
+use super::operation;
 use super::output;
 use super::session::Session;
 use super::text::{self, Text};
-use super::{key_list, operation};
 use crate::client::{ReadError, Reading};
 use crate::json;
 
@@ -144,37 +145,28 @@ impl ExportArgs {
     fn export(&self, session: &Session, out: &mut dyn Write, mut after: Option<Bytes>) -> CommandResult {
         let (client, spinner) = (session.client(), output::spinner("exporting"));
         let (mut keys, mut conflicts, mut leases) = (0_u64, 0_u64, 0_u64);
+        let mut batches = Batches::new(client);
         loop {
             let list = client.list(&self.prefix).deadline(self.patience);
             let list = after.iter().fold(list, |list, after| list.after(after));
-            let read = block_on(async {
-                let page = list.await?;
-                let readings = key_list::read_all(client, &page.keys, self.patience).await?;
-                Ok((page.next, readings))
-            });
-            let (next, readings) = read.map_err(|error: ReadError| {
-                let _ = out.flush();
-                let again = match after.as_ref().and_then(|after| text::word(after, false)) {
-                    _ if self.file.as_os_str() != "-" => {
-                        " To go on from there, repeat it with --resume.".to_owned()
-                    }
-                    Some(after) => format!(" To go on from there, add --after {after}."),
-                    None => String::new(),
-                };
-                Failure::Failed(format!("{keys} keys are written, then it failed: {error}.{again}"))
-            })?;
-            for reading in readings.iter().filter(|reading| !reading.is_absent()) {
+            let page =
+                block_on(list.into_future()).map_err(|error| self.stopped(&error, keys, after.as_ref()))?;
+            for (key, reading) in
+                batches.results(&page.keys, |key| sized(client.get(key).wait_for_owners(self.patience)))
+            {
+                let reading = reading.map_err(|error| self.stopped(&error, keys, after.as_ref()))?;
+                after = Some(key.clone());
                 if reading.values().iter().all(|value| is_marked(value)) {
-                    leases += 1;
+                    leases += u64::from(!reading.is_absent());
                     continue;
                 }
                 keys += 1;
                 conflicts += u64::from(reading.values().len() > 1);
-                let written = writeln!(out, "{}", self.line(reading));
+                let written = writeln!(out, "{}", self.line(&reading));
                 written.map_err(|error| Failure::Failed(format!("the file cannot be written: {error}")))?;
             }
             spinner.set_message(format!("{keys} keys"));
-            after = next;
+            after = page.next;
             if after.is_none() {
                 break;
             }
@@ -193,6 +185,16 @@ impl ExportArgs {
         let leases = if leases > 0 { format!("; {leases} leases skipped") } else { String::new() };
         eprintln!("{keys} keys exported{note}{leases}");
         Ok(())
+    }
+
+    /// The error for a failed read, after `keys` keys up to `last` were written.
+    fn stopped(&self, error: &ReadError, keys: u64, last: Option<&Bytes>) -> Failure {
+        let advice = match last.and_then(|last| text::word(last, false)) {
+            _ if self.file.as_os_str() != "-" => " To continue, repeat the command with --resume.".to_owned(),
+            Some(last) => format!(" To continue, add --after {last}."),
+            None => String::new(),
+        };
+        Failure::Failed(format!("the export failed after {keys} keys: {error}.{advice}"))
     }
 
     fn line(&self, reading: &Reading) -> String {

@@ -6,13 +6,11 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::answer::{ErrorJson, to_line};
+use super::batches::{BYTES_MAX, Batches, sized, value_bytes};
 use super::operation::Operation;
 use super::text::{self, Text};
-use crate::client::{Client, ReadError, Reading};
+use crate::client::{Client, ReadError};
 use crate::protocol::wire::client::{Problem, ReadAnswer};
-
-/// Keys whose values are read at once: each may have a mebibyte or more.
-const READ_AT_ONCE: usize = 64;
 
 /// The result of a `list`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -75,13 +73,25 @@ impl KeyList {
             }
             return Ok(KeyList { count: Some(count), ..KeyList::default() });
         }
-        let readings = if options.values {
-            let readings = read_all(client, &page.keys, wait_for_owners).await.map_err(problem)?;
-            Some(readings.into_iter().map(ReadAnswer::from).collect())
-        } else {
-            None
-        };
-        Ok(KeyList { keys: page.keys, readings, count: None, next: page.next })
+        if !options.values {
+            return Ok(KeyList { keys: page.keys, readings: None, count: None, next: page.next });
+        }
+        let (mut batches, mut unread) = (Batches::new(client), &page.keys[..]);
+        let (mut readings, mut bytes) = (Vec::new(), 0);
+        while !unread.is_empty() && bytes < BYTES_MAX {
+            let get = |key| sized(client.get(key).wait_for_owners(wait_for_owners));
+            for (_, reading) in batches.run(&mut unread, get).await {
+                let reading = reading.map_err(problem)?;
+                bytes += value_bytes(&reading);
+                readings.push(ReadAnswer::from(reading));
+            }
+        }
+        // Large values end the page early.
+        if !unread.is_empty() {
+            page.keys.truncate(readings.len());
+            page.next = page.keys.last().cloned();
+        }
+        Ok(KeyList { keys: page.keys, readings: Some(readings), count: None, next: page.next })
     }
 
     /// A line for each key.
@@ -141,20 +151,4 @@ pub(crate) fn json(listed: &Result<KeyList, Problem>, operation: &Operation, bas
         next: list.next.as_ref().map(text),
         error: listed.as_ref().err().map(ErrorJson::from),
     })
-}
-
-/// Reads all of these keys, some at a time.
-pub(crate) async fn read_all(
-    client: &Client,
-    keys: &[Bytes],
-    wait_for_owners: Duration,
-) -> Result<Vec<Reading>, ReadError> {
-    let mut readings = Vec::with_capacity(keys.len());
-    for keys in keys.chunks(READ_AT_ONCE) {
-        let gets = keys.iter().map(|key| client.get(key).wait_for_owners(wait_for_owners));
-        for reading in client.batch(gets).await {
-            readings.push(reading?);
-        }
-    }
-    Ok(readings)
 }

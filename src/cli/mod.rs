@@ -22,6 +22,7 @@ macro_rules! eprintln {
 
 mod answer;
 mod backup;
+mod batches;
 mod bench;
 mod cert;
 mod completion;

@@ -8,11 +8,9 @@ use futures_lite::future::block_on;
 
 use super::directory::Chain;
 use super::file::Record;
+use crate::cli::batches::{BYTES_MAX, KEYS_MAX};
 use crate::cli::failure::Failure;
 use crate::client::Client;
-
-/// Keys in a batch. Bounds the values in memory.
-const BATCH_KEYS: usize = 256;
 
 /// A key of the backup, of the cluster, or of both.
 pub(super) struct Pair {
@@ -49,8 +47,20 @@ impl<'a> Comparison<'a> {
 
     /// The next keys; `None` when both sides were read to their ends.
     pub(super) fn next_batch(&mut self) -> Result<Option<Vec<Pair>>, Failure> {
-        let pairs = std::iter::from_fn(|| self.next().transpose()).take(BATCH_KEYS);
-        Ok(Some(pairs.collect::<Result<Vec<_>, _>>()?).filter(|pairs| !pairs.is_empty()))
+        let (mut pairs, mut bytes) = (Vec::new(), 0);
+        while pairs.len() < KEYS_MAX
+            && bytes < BYTES_MAX
+            && let Some(pair) = self.next()?
+        {
+            bytes += pair
+                .saved
+                .iter()
+                .flat_map(|saved| &saved.values)
+                .map(|(value, _)| value.len())
+                .sum::<usize>();
+            pairs.push(pair);
+        }
+        Ok(Some(pairs).filter(|pairs| !pairs.is_empty()))
     }
 
     fn next(&mut self) -> Result<Option<Pair>, Failure> {

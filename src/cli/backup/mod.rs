@@ -17,6 +17,7 @@ use self::comparison::Comparison;
 use self::directory::{Chain, Directory};
 use self::file::{FORMAT, Header, Reader, Record, Summary, Writer};
 pub(super) use self::restore::RestoreArgs;
+use super::batches::{Batches, sized};
 use super::connection::ConnectionArgs;
 use super::failure::{CommandResult, Failure};
 use super::lease::values::is_marked;
@@ -148,12 +149,11 @@ impl BackupArgs {
         let failed = |error| Failure::Failed(format!("cannot write {}: {error}", path.display()));
         let mut writer = Writer::create(path, header).map_err(failed)?;
         let mut comparison = Comparison::new(client, &self.prefix, self.patience, base);
-        let (mut progress, mut keys) = (Progress::new(), 0);
+        let (mut progress, mut batches, mut keys) = (Progress::new(), Batches::new(client), 0);
         while let Some(pairs) = comparison.next_batch()? {
-            let readings = block_on(
-                client.batch(pairs.iter().map(|pair| client.get(&pair.key).deadline(self.patience))),
-            );
-            for (pair, reading) in pairs.into_iter().zip(readings) {
+            for (pair, reading) in
+                batches.results(&pairs, |pair| sized(client.get(&pair.key).deadline(self.patience)))
+            {
                 let unread =
                     |error| format!("no backup was made: {}: {error}", text::shown(&pair.key, false));
                 let mut record = Record::from(&reading.map_err(unread).map_err(Failure::Failed)?);

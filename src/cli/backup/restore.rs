@@ -10,6 +10,7 @@ use super::comparison::{Comparison, Pair};
 use super::directory::Directory;
 use super::file::Record;
 use super::{Progress, title};
+use crate::cli::batches::{Batches, sized};
 use crate::cli::connection::ConnectionArgs;
 use crate::cli::failure::{CommandResult, Failure};
 use crate::cli::lease::values::{HELD, is_held, is_saved_lease};
@@ -127,9 +128,9 @@ impl RestoreArgs {
         }
         let mut comparison = Comparison::new(client, prefix, self.patience, Some(directory.chain(number)?));
         let mut counts: BTreeMap<Verdict, u64> = NAMES.map(|(verdict, ..)| (verdict, 0)).into();
+        let mut batches = Batches::new(client);
         while let Some(pairs) = comparison.next_batch()? {
-            let results = block_on(client.batch(pairs.iter().map(|pair| self.restore_key(client, pair))));
-            for (pair, result) in pairs.iter().zip(results) {
+            for (pair, result) in batches.results(&pairs, |pair| self.read_and_restore(client, pair)) {
                 let key = || text::shown(&pair.key, false);
                 let (verdict, note) = match result {
                     Ok(Verdict::Differing) => (Verdict::Differing, Some("has other values".to_owned())),
@@ -160,7 +161,15 @@ impl RestoreArgs {
         }
     }
 
-    async fn restore_key(&self, client: &Client, pair: &Pair) -> Result<Verdict, Problem> {
+    /// Also returns the size of the values that the cluster had.
+    async fn read_and_restore(&self, client: &Client, pair: &Pair) -> (Result<Verdict, Problem>, usize) {
+        match sized(client.get(&pair.key).deadline(self.patience)).await {
+            (Ok(reading), size) => (self.restore_key(client, pair, &reading).await, size),
+            (Err(error), size) => (Err(error.problem().clone()), size),
+        }
+    }
+
+    async fn restore_key(&self, client: &Client, pair: &Pair, reading: &Reading) -> Result<Verdict, Problem> {
         let saved = pair.saved.clone().map(without_expired);
         let saved_values = saved.as_ref().map_or(&[][..], |saved| &saved.values);
         // Backups by 0.2.0 contain leases, and later ones those of 0.2.0 clients.
@@ -168,11 +177,9 @@ impl RestoreArgs {
             return Ok(Verdict::Lease);
         }
         let has_saved_value = !saved_values.is_empty();
-        let reading =
-            client.get(&pair.key).deadline(self.patience).await.map_err(|error| error.problem().clone())?;
-        let (verdict, writes) = self.plan(client, &reading, saved);
+        let (verdict, writes) = self.plan(client, reading, saved);
         // A lease that is acquired after the read is safe too: a register rejects writes whose context is older.
-        if verdict != Verdict::Equal && is_held(&reading) {
+        if verdict != Verdict::Equal && is_held(reading) {
             return if has_saved_value {
                 Err(Problem::new(Code::BadRequest, HELD))
             } else {

@@ -242,6 +242,8 @@ impl Worker {
             return Err((Code::BadRequest, HELD.to_owned()));
         }
         let mut put = self.client.put_with(reading.context(), pair.value.clone()).w(self.w);
+        // The old values may be much larger than the record, and do not count against the queue's limit.
+        drop(reading);
         match *doubt {
             None if is_there => return Ok(Some(Loaded::Unchanged)),
             Some(Doubt::Siblings) if is_there => return Ok(Some(Loaded::Written)),

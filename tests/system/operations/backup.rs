@@ -200,3 +200,33 @@ fn bulk_commands_neither_create_nor_release_leases() {
         assert!(wait(lease.renew()).unwrap());
     }
 }
+
+#[test]
+fn memory_of_bulk_commands_does_not_grow_with_large_values() {
+    const MIB: usize = 160;
+    let cluster = Cluster::start(1, "");
+    let (client, value) = (cluster.client(), Bytes::from(vec![b'v'; 1 << 20]));
+    for number in 0..MIB {
+        wait(client.put_blind(format!("k{number}"), value.clone()).deadline(PATIENCE)).unwrap();
+    }
+    for command in ["backup @b", "restore @b", "export -", "list --values --json"] {
+        let line = format!(
+            "{command} --connect {} --ca @ops.ca --cert @ops.pem --key @ops.key",
+            cluster.addresses[0]
+        );
+        let out = fs::File::create(cluster.place.path("out")).unwrap();
+        let mut child =
+            cluster.with_words(&line, |words| cluster.place.command(words)).stdout(out).spawn().unwrap();
+        let mut peak_kib = 0;
+        eventually("the command exits", || {
+            let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap();
+            let peak = status.split_once("VmHWM:").and_then(|(_, rest)| rest.split_whitespace().next());
+            peak_kib = peak.map_or(peak_kib, |kib| kib.parse().unwrap());
+            child.try_wait().unwrap().is_some()
+        });
+        assert!(child.wait().unwrap().success() && peak_kib >> 10 < MIB, "{command}: {peak_kib} KiB");
+        if command.starts_with("export") || command.starts_with("list") {
+            assert_eq!(fs::metadata(cluster.place.path("out")).unwrap().len() >> 20, MIB as u64, "{command}");
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Runs the requests of bulk commands in batches that are bounded by bytes as well as by keys.
+//!
+//! The size of a value is only known once it has been read. So a batch starts no further request once its results have
+//! reached [`BYTES_MAX`], and the sizes in one batch decide how many keys the next one may have. Where small values are
+//! followed by large ones, one batch overshoots by the requests that [`Client::batch`] has in flight.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use futures_lite::future::block_on;
+
+use crate::client::{Client, Get, ReadError, Reading};
+
+/// The budget for the values of a batch.
+pub(crate) const BYTES_MAX: usize = 8 << 20;
+
+pub(crate) const KEYS_MAX: usize = 256;
+
+/// The keys of the first batch, when nothing is known about sizes.
+const KEYS_FIRST: usize = 8;
+
+/// Sizes consecutive batches.
+pub(crate) struct Batches {
+    client: Client,
+    keys_max: usize,
+}
+
+impl Batches {
+    pub(crate) fn new(client: &Client) -> Batches {
+        Batches { client: client.clone(), keys_max: KEYS_FIRST }
+    }
+
+    /// Runs `request` for the first few items, at least one, and removes them from `items`. A request returns its result
+    /// and the bytes that it has read.
+    pub(crate) async fn run<'a, T, R, F: Future<Output = (R, usize)>>(
+        &mut self,
+        items: &mut &'a [T],
+        request: impl Fn(&'a T) -> F,
+    ) -> Vec<(&'a T, R)> {
+        let bytes = &AtomicUsize::new(0);
+        let started =
+            items.iter().take(self.keys_max).take_while(|_| bytes.load(Ordering::Relaxed) < BYTES_MAX);
+        let requests = started.map(|item| {
+            let running = request(item);
+            async move {
+                let (result, size) = running.await;
+                bytes.fetch_add(size, Ordering::Relaxed);
+                (item, result)
+            }
+        });
+        let results = self.client.batch(requests).await;
+        *items = &items[results.len()..];
+        self.keys_max = next_keys_max(self.keys_max, results.len(), bytes.load(Ordering::Relaxed));
+        results
+    }
+
+    /// The results for all items, in order. Blocks to [`run`](Batches::run) a batch once the previous one is consumed.
+    pub(crate) fn results<'a, T, R, F: Future<Output = (R, usize)>>(
+        &mut self,
+        mut items: &'a [T],
+        request: impl Fn(&'a T) -> F,
+    ) -> impl Iterator<Item = (&'a T, R)> {
+        std::iter::from_fn(move || (!items.is_empty()).then(|| block_on(self.run(&mut items, &request))))
+            .flatten()
+    }
+}
+
+/// The limit for the next batch, after one with the limit `keys_max` has read `keys` and `bytes`.
+fn next_keys_max(keys_max: usize, keys: usize, bytes: usize) -> usize {
+    let fitting = keys.saturating_mul(BYTES_MAX) / bytes.max(1);
+    fitting.min(2 * keys_max).clamp(1, KEYS_MAX)
+}
+
+/// A read as a request for [`Batches`].
+pub(crate) async fn sized(get: Get) -> (Result<Reading, ReadError>, usize) {
+    let reading = get.await;
+    let size = reading.as_ref().map_or(0, value_bytes);
+    (reading, size)
+}
+
+pub(crate) fn value_bytes(reading: &Reading) -> usize {
+    reading.values().iter().map(Bytes::len).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_grow_gradually_and_shrink_at_once() {
+        let mut keys = KEYS_FIRST;
+        let sizes = [10, 10, 10, 10, 10, 10, 1 << 20, 1 << 20, 20 << 20, 0].map(|value_bytes| {
+            keys = next_keys_max(keys, keys, keys * value_bytes);
+            keys
+        });
+        assert_eq!(sizes, [16, 32, 64, 128, 256, 256, 8, 8, 1, 2]);
+    }
+}
