@@ -291,3 +291,51 @@ fn new_keys_go_in_bulk_and_no_key_gets_a_sibling() {
     let status = run(&["status", "--json"]).json_lines().remove(0);
     assert!(status["counts"]["reads"].as_u64().unwrap() < 2_000, "not every key was read: {status}");
 }
+
+#[test]
+fn expiry_columns_are_used_and_other_columns_and_padding_are_reported() {
+    let test = ImportTest::new();
+    let stored = || test.place.run(&["export", "-", "--connect", &test.address]).ok().json_lines();
+    for (name, content) in [
+        ("a.csv", "key,value,expires_at_ms\nold,a,1000000000000\nnew,b,4102444800000\nkept,c,\n"),
+        ("a.tsv", "Expires At Ms\tkey\tvalue\n1000000000000\told\ta\n4102444800000.0\tnew\tb\n"),
+        ("a.jsonl", r#"{"KEY":"new","VALUE":"b","expiresAtMs":"4102444800000"}"#),
+    ] {
+        assert_eq!(test.import(name, content.as_bytes(), &[]).ok().err, "", "{name}");
+        let new = json!({"key": "new", "value": "b", "expires_at_ms": 4_102_444_800_000_u64});
+        assert_eq!(stored(), [json!({"key": "kept", "value": "c"}), new], "{name}");
+    }
+    test.import("a.csv", b"key,value,expires_at_ms\nk,v,2030-01-01\n", &[])
+        .failed(1, "line 2: `expires_at_ms` must");
+
+    for (name, content, options, warning) in [
+        ("b.csv", "key,value,ttl\nk,v,60\n", "", "the column \"ttl\" is ignored; only expires_at_ms"),
+        ("b.csv", "key,value,Value\nk,v,w\n", "", "the column \"Value\" is ignored"),
+        ("b.csv", "k,x,v\n", "--columns 1,3", "column 2 is ignored"),
+        ("b.csv", "Title\nlost,\nkey,value\nk,v\n", "", "above the heading: \"lost\""),
+        ("b.csv", "key,value\nk,v\nkey,value\n", "", "line 3: this looks like a repeated heading"),
+        (
+            "b.csv",
+            "key,value,expires_at_ms\nk,v,4102444800\n",
+            "",
+            "line 2: expires_at_ms is in the early 1970s",
+        ),
+        ("b.csv", "key,value\nk,v\nl, v\nm, v\n", "", "line 3: white space around values"),
+        ("b.csv", "key,value\nk\u{a0},v\n", "", "line 2: white space around keys"),
+        ("b.csv", "key,value\nk, \"v\"\n", "--trim", "line 2: quotes that follow white space"),
+        ("b.tsv", "k\tv\t60\n", "", "line 1: everything after the first tab"),
+        (
+            "b.json",
+            r#"[{"key":"k","value":"v","n":1},{"key":"l","value":"v","n":2}]"#,
+            "",
+            "the field \"n\" is ignored",
+        ),
+        ("b.json", r#"{"key":"k ","value":"v"}"#, "", "white space around keys"),
+    ] {
+        let ran = test.import(name, content.as_bytes(), &Vec::from_iter(options.split_whitespace())).ok();
+        assert_eq!(ran.err.matches(warning).count(), 1, "{content:?}: {ran:#?}");
+    }
+    assert_eq!(test.import("c.csv", b"key , value\n padded , a b \n", &["--trim"]).ok().err, "");
+    assert_eq!(test.get("padded"), json!(["a b"]));
+    test.import("c.csv", b"key,value\n ,v\n", &["--trim"]).failed(1, "the key is empty");
+}

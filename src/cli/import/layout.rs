@@ -53,6 +53,9 @@ pub(super) struct LayoutArgs {
     /// if it is that]
     #[arg(long, value_name = "NAME", value_parser = Encoding::parse)]
     pub(super) encoding: Option<Encoding>,
+    /// Remove white space around keys and values
+    #[arg(long, conflicts_with = "base64")]
+    pub(super) trim: bool,
 }
 
 fn parse_delimiter(text: &str) -> Result<u8, String> {
@@ -205,7 +208,7 @@ fn looks_like_json(text: &[u8], first: &Range<usize>, named: Option<Format>) -> 
 /// If the first line is a record, every line is one. If it ends within an object, objects span several lines.
 fn json(window: &mut Window, line: &Range<usize>) -> std::io::Result<Layout> {
     let first = &window.text()[line.clone()];
-    if parse::object(first).is_ok() {
+    if parse::object(first, |_| {}).is_ok() {
         return Ok(Layout::ObjectLines);
     }
     if first.trim_ascii_start().starts_with(b"[") {
@@ -241,7 +244,7 @@ mod tests {
     }
 
     fn cells(delimiter: u8, key: usize, value: usize, width: usize) -> Layout {
-        Layout::Table(Table { delimiter, quoted: delimiter != b'\t', key, value, width })
+        Layout::Table(Table { delimiter, quoted: delimiter != b'\t', key, value, width, expiry: None })
     }
 
     #[test]

@@ -37,6 +37,7 @@ mod resume;
 mod rows;
 mod source;
 mod table;
+mod warnings;
 mod window;
 mod zstd_frames;
 
@@ -58,9 +59,12 @@ A file holds a record a line: KEY, a tab, VALUE; or it is CSV; or JSON objects w
 line or in an array. Columns are found by a heading with key and value, in any order. Files may be packed with gzip or \
 zstd, and be UTF-8 or UTF-16. `-` reads standard input.
 
-A line that holds no record is reported with its number, the rest is loaded, and the exit code is 1. Of several lines with \
-one key the last one counts. Values that are equal already are skipped, so an import can be repeated after any failure. In JSON, \"expires_at_ms\" says \
-when a value expires, in milliseconds since 1970; one that has expired is left out.
+A malformed line is reported with its number, the rest is loaded, and the exit code is 1. If a key occurs more than once, \
+its last line wins. Values that are already stored are skipped, so an import can be repeated after any failure.
+
+A column or field named expires_at_ms says when a value expires, in milliseconds since 1970. Expired records and leases are \
+skipped. Other columns and fields are ignored with a warning. White space around keys and values is stored with a warning, \
+unless you pass --trim.
 
 Examples:
   starling import packages.jsonl --lab ./lab
@@ -142,7 +146,7 @@ impl ImportArgs {
         import.read_all(&mut input.records, &queue, &self.file);
         queue.lock().unwrap_or_else(PoisonError::into_inner).close();
         while import.mark.under_way() > 0 && import.wait() {}
-        import.finish(&input.records, self.json)
+        import.finish(self.json)
     }
 
     /// Continues where an earlier import of the same file ended. Returns the identity under which progress is saved.
@@ -271,7 +275,7 @@ impl Input {
             }
         };
         let layout = layout::detect(&mut window, &args.layout, &path.display().to_string(), &mut say)?;
-        let records = Records::new(window, layout, source.encoding, args.base64);
+        let records = Records::new(window, layout, source.encoding, args.base64, args.layout.trim);
         Ok(Input { records, length: source.length, read: source.read })
     }
 }
@@ -312,6 +316,7 @@ impl Import {
                     break;
                 }
             };
+            records.warnings.pending.drain(..).for_each(|warning| self.report.print(&warning));
             let position = self.mark.begin(records.text_position());
             if item.is_unterminated {
                 // If the file grows, the line may become longer and thereby another record.
@@ -427,14 +432,8 @@ impl Import {
         }
     }
 
-    fn finish(mut self, records: &Records, json: bool) -> CommandResult {
+    fn finish(mut self, json: bool) -> CommandResult {
         self.save();
-        if let Some(line) = records.first_quoted_line {
-            self.report.print(&format!(
-                "line {line}: quotes around keys and values, and tabs behind values, are stored as part of them; if a \
-                 spreadsheet wrote the file, import it with --format csv"
-            ));
-        }
         // Records that are still in flight may be loaded or not.
         self.report.count_not_loaded(self.mark.under_way());
         if self.report.finish(json, Instant::now()) { Ok(()) } else { Err(Failure::AlreadyReported) }
@@ -459,7 +458,7 @@ mod tests {
             let source = Source::open(&path, None, &interrupted).unwrap();
             let mut window = Window::new(source.text);
             let layout = layout::detect(&mut window, &LayoutArgs::default(), "file", &mut |_| {}).unwrap();
-            let mut records = Records::new(window, layout, source.encoding, false);
+            let mut records = Records::new(window, layout, source.encoding, false, false);
             for _ in 0..taken {
                 assert!(records.next().unwrap().unwrap().result.is_ok());
             }

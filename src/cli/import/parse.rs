@@ -1,5 +1,6 @@
 //! Parses the text of one record into a key and a value.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -10,6 +11,14 @@ use super::rows::Cells;
 use super::table::Table;
 use crate::cli::text::{Text, parse_bytes};
 
+/// The name of the column or field that says when a value expires.
+pub(super) const EXPIRY: &str = "expires_at_ms";
+
+/// Whether a name is [`EXPIRY`] in any spelling, such as `Expires At Ms` or `expiresAtMs`.
+pub(super) fn is_expiry(name: &str) -> bool {
+    name.replace([' ', '_', '-'], "").eq_ignore_ascii_case("expiresatms")
+}
+
 /// The key and the value of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KeyValue {
@@ -19,6 +28,20 @@ pub(super) struct KeyValue {
     pub(super) value: Bytes,
     /// When the value expires.
     pub(super) expires: Option<SystemTime>,
+}
+
+impl KeyValue {
+    /// Removes the padding around the key and the value.
+    pub(super) fn trimmed(self) -> Result<KeyValue, ParseError> {
+        let trim = |text: &Bytes| text.slice_ref(without_padding(text));
+        Ok(KeyValue { expires: self.expires, ..checked(trim(&self.key), trim(&self.value))? })
+    }
+}
+
+/// A text without leading and trailing white space, including invisible spaces. Binary data is returned unchanged.
+pub(super) fn without_padding(text: &[u8]) -> &[u8] {
+    let is_padding = |c: char| c.is_whitespace() || matches!(c, '\u{200b}' | '\u{feff}');
+    str::from_utf8(text).map_or(text, |text| text.trim_matches(is_padding).as_bytes())
 }
 
 /// Why a text is no valid record.
@@ -80,7 +103,20 @@ pub(super) fn row(cells: &Cells, table: &Table, base64: bool) -> Result<KeyValue
             format!("only {} of {width} columns, parted by {delimiter:?}", cells.len())
         }));
     }
-    of_bytes(cells.get(table.key), cells.get(table.value), base64)
+    let expiry =
+        table.expiry.map(|column| without_padding(cells.get(column))).filter(|cell| !cell.is_empty());
+    let expires = expiry.map(|cell| expiry_time(&String::from_utf8_lossy(cell))).transpose()?;
+    Ok(KeyValue { expires, ..of_bytes(cells.get(table.key), cells.get(table.value), base64)? })
+}
+
+fn expiry_time(millis: &str) -> Result<SystemTime, ParseError> {
+    // pandas writes a column of integers as floats if some are missing.
+    let millis = millis.strip_suffix(".0").unwrap_or(millis);
+    let time =
+        millis.parse().ok().and_then(|ms| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(ms)));
+    time.ok_or_else(|| {
+        ParseError::new(format!("`{EXPIRY}` must be a whole number of milliseconds since 1970"))
+    })
 }
 
 fn of_bytes(key: &[u8], value: &[u8], base64: bool) -> Result<KeyValue, ParseError> {
@@ -102,7 +138,7 @@ fn checked(key: Bytes, value: Bytes) -> Result<KeyValue, ParseError> {
     }
 }
 
-/// A record as a JSON object. Other fields are ignored.
+/// A record as a JSON object, with its fields in lower case.
 #[derive(Deserialize)]
 #[serde(expecting = "an object with the fields \"key\" and \"value\"")]
 struct Object<'a> {
@@ -113,15 +149,6 @@ struct Object<'a> {
     /// As `starling export` writes it.
     #[serde(borrow)]
     expires_at_ms: Option<&'a RawValue>,
-}
-
-/// The fields in other spellings. They are used if those of [`Object`] are missing.
-#[derive(Deserialize)]
-struct Capitalized<'a> {
-    #[serde(borrow, default, deserialize_with = "present", rename = "Key", alias = "KEY")]
-    key: Option<&'a RawValue>,
-    #[serde(borrow, default, deserialize_with = "present", rename = "Value", alias = "VALUE")]
-    value: Option<&'a RawValue>,
 }
 
 /// Deserializes a field that exists. A null is a value, not a missing field.
@@ -136,15 +163,19 @@ const FIELDS: &str = "a record is an object like {\"key\":\"K\",\"value\":\"V\"}
 /// The advice for values that are JSON themselves.
 const STRINGS: &str = "jq -c '.value |= tojson' FILE stores JSON as text";
 
-/// Parses `{"key":K,"value":V}`.
-pub(super) fn object(text: &[u8]) -> Result<KeyValue, ParseError> {
+/// Parses `{"key":K,"value":V}`, and calls `ignore` with the name of each field that it does not use.
+pub(super) fn object(text: &[u8], mut ignore: impl FnMut(&str)) -> Result<KeyValue, ParseError> {
     let text = std::str::from_utf8(text)
         .map_err(|error| ParseError::new("these bytes are no UTF-8").at(error.valid_up_to()))?;
     let wrong = |error: serde_json::Error| ParseError::of_json(&error, text, 0);
-    let Object { mut key, mut value, expires_at_ms } = serde_json::from_str(text).map_err(wrong)?;
-    if key.is_none() || value.is_none() {
-        let other: Capitalized<'_> = serde_json::from_str(text).map_err(wrong)?;
-        (key, value) = (key.or(other.key), value.or(other.value));
+    let Object { mut key, mut value, mut expires_at_ms } = serde_json::from_str(text).map_err(wrong)?;
+    // This fails for a record that is written as an array, which has no further fields.
+    let mut others: BTreeMap<String, &RawValue> = serde_json::from_str(text).unwrap_or_default();
+    for (wanted, field) in [("key", &mut key), ("value", &mut value), (EXPIRY, &mut expires_at_ms)] {
+        let is_wanted = |name: &str| name.eq_ignore_ascii_case(wanted) || wanted == EXPIRY && is_expiry(name);
+        if others.remove(wanted).is_none() && field.is_none() {
+            *field = others.extract_if(.., |name, _| is_wanted(name)).next().map(|(_, raw)| raw);
+        }
     }
     let missing = |field: &str| {
         let end = text.trim_end().len().saturating_sub(1);
@@ -176,15 +207,12 @@ pub(super) fn object(text: &[u8]) -> Result<KeyValue, ParseError> {
     };
     let expires = |raw: &RawValue| {
         let start = raw.get().as_ptr() as usize - text.as_ptr() as usize;
-        let at = raw
-            .get()
-            .parse()
-            .ok()
-            .and_then(|ms| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(ms)));
-        at.ok_or_else(|| ParseError::new("`expires_at_ms` is no number of milliseconds since 1970").at(start))
+        expiry_time(raw.get().trim_matches('"')).map_err(|error| error.at(start))
     };
-    let expires = expires_at_ms.map(expires).transpose()?;
-    Ok(KeyValue { expires, ..checked(bytes("key", key)?, bytes("value", value)?)? })
+    let expires = expires_at_ms.filter(|raw| raw.get() != "null").map(expires).transpose()?;
+    let record = KeyValue { expires, ..checked(bytes("key", key)?, bytes("value", value)?)? };
+    others.keys().for_each(|name| ignore(name));
+    Ok(record)
 }
 
 #[cfg(test)]
@@ -207,7 +235,7 @@ mod tests {
 
     #[test]
     fn row_must_have_the_columns_of_its_table() {
-        let table = Table { delimiter: b',', quoted: true, key: 2, value: 0, width: 3 };
+        let table = Table { delimiter: b',', quoted: true, key: 2, value: 0, width: 3, expiry: None };
         let read = |text: &str| {
             let mut cells = Cells::new(b',', true);
             cells.split(text.as_bytes());
@@ -221,7 +249,7 @@ mod tests {
 
     #[test]
     fn object_must_have_a_key_and_a_value() {
-        let json = |text: &str| object(text.as_bytes());
+        let json = |text: &str| object(text.as_bytes(), |_| {});
         assert_eq!(json(r#"{"key":"k","value":"v","size":3}"#), two("k", "v"));
         assert_eq!(json(r#"{"KEY":1,"key":"k","value":"v","Value":7,"VALUE":8}"#), two("k", "v"));
         assert_eq!(json(r#"{"Key":"k","VALUE":"v"}"#), two("k", "v"));
@@ -240,7 +268,7 @@ mod tests {
             (r#"{"key":"k","value":"\ud800"}"#, 26, "hex escape"),
             ("{\"key\":\"k\",\n \"value\":x}", 21, "expected value"),
             (r#"{"key":"k","#, 10, "the record ends within a value"),
-            (r#"{"key":"k","value":"v","expires_at_ms":"soon"}"#, 39, "no number of milliseconds"),
+            (r#"{"key":"k","value":"v","expires_at_ms":"soon"}"#, 39, "whole number of milliseconds"),
             ("7", 0, "an object with the fields"),
         ] {
             let fault = json(text).unwrap_err();

@@ -6,6 +6,7 @@ use super::layout::Layout;
 use super::parse::{self, KeyValue, ParseError};
 use super::rows::{Cells, RowEnd, RowScan};
 use super::source::Encoding;
+use super::warnings::Warnings;
 use super::window::{RECORD_BYTES_MAX, TextPosition, Window};
 
 /// One record, or the error in its place.
@@ -35,6 +36,7 @@ pub(super) struct Records {
     layout: Layout,
     encoding: Encoding,
     base64: bool,
+    trim: bool,
     cells: Cells,
     /// Whether the next objects are elements of an array.
     in_array: bool,
@@ -44,9 +46,7 @@ pub(super) struct Records {
     pub(super) is_unparsable: bool,
     /// Whether the end of the text was reached.
     ended: bool,
-    /// The first line whose key or value looks like a quoted cell of a spreadsheet, in a layout in which quotes are
-    /// stored.
-    pub(super) first_quoted_line: Option<u64>,
+    pub(super) warnings: Warnings,
 }
 
 /// The length of a record in the window.
@@ -59,7 +59,13 @@ enum Extent {
 
 impl Records {
     /// Reads the records of a text, from behind its heading.
-    pub(super) fn new(window: Window, layout: Layout, encoding: Encoding, base64: bool) -> Records {
+    pub(super) fn new(
+        window: Window,
+        layout: Layout,
+        encoding: Encoding,
+        base64: bool,
+        trim: bool,
+    ) -> Records {
         let (delimiter, quoted) = match &layout {
             Layout::Table(table) => (table.delimiter, table.quoted),
             _ => (b'\t', false),
@@ -70,18 +76,22 @@ impl Records {
             layout,
             encoding,
             base64,
+            trim,
             cells,
             in_array: false,
             resyncing: false,
             is_unparsable: false,
             ended: false,
-            first_quoted_line: None,
+            warnings: Warnings::default(),
         }
     }
 
     /// Describes how the text is parsed. A resumed import must parse it in the same way.
     pub(super) fn reading(&self) -> String {
-        format!("{:?} {} base64: {}", self.layout, self.encoding.name(), self.base64)
+        // Options that are not in use are left out, so that progress files of earlier releases still match.
+        let layout = format!("{:?}", self.layout).replace(", expiry: None", "");
+        let trim = if self.trim { " trimmed" } else { "" };
+        format!("{layout} {} base64: {}{trim}", self.encoding.name(), self.base64)
     }
 
     /// The position where the next record begins.
@@ -120,18 +130,13 @@ impl Records {
                 self.layout != Layout::Objects && matches!(extent, Some(Extent::Whole(_, 0)));
             let (result, consumed) = match extent {
                 None => return Ok(None),
-                Some(Extent::Whole(length, gap)) => match self.parse(length) {
+                Some(Extent::Whole(length, gap)) => match self.parse(line, length) {
                     Ok(None) => {
                         self.window.consume(length + gap);
                         continue;
                     }
                     Ok(Some(pair)) => {
-                        if self.first_quoted_line.is_none()
-                            && self.keeps_quotes()
-                            && looks_like_spreadsheet_cell(&pair)
-                        {
-                            self.first_quoted_line = Some(line);
-                        }
+                        self.warnings.check(line, &pair, &self.layout, self.base64);
                         (Ok(pair), length + gap)
                     }
                     Err(fault) => (Err(self.complaint(fault)), length + gap),
@@ -143,22 +148,13 @@ impl Records {
         }
     }
 
-    /// Whether quotes around a cell are stored as part of it.
-    fn keeps_quotes(&self) -> bool {
-        match &self.layout {
-            Layout::Pairs => !self.base64,
-            Layout::Table(table) => !table.quoted && !self.base64,
-            Layout::ObjectLines | Layout::Objects => false,
-        }
-    }
-
     fn complaint(&self, fault: ParseError) -> MalformedRecord {
         let (line, column) = self.window.locate(fault.offset.unwrap_or(0));
         MalformedRecord { line, column: fault.offset.map(|_| column), fault }
     }
 
     /// Parses the first `length` bytes of the window; `None` if they are blank.
-    fn parse(&mut self, length: usize) -> Result<Option<KeyValue>, ParseError> {
+    fn parse(&mut self, line: u64, length: usize) -> Result<Option<KeyValue>, ParseError> {
         let text = &self.window.text()[..length];
         let text = text.strip_suffix(b"\r").unwrap_or(text);
         // In concatenated files a line may begin with a byte-order mark.
@@ -178,16 +174,23 @@ impl Records {
         }
         let result = match &self.layout {
             Layout::Pairs => parse::pair(text, self.base64),
-            Layout::ObjectLines | Layout::Objects => parse::object(text),
+            Layout::ObjectLines | Layout::Objects => {
+                parse::object(text, |name| self.warnings.ignore_field(line, name))
+            }
             Layout::Table(table) => {
                 self.cells.split(text);
                 if self.cells.used() == 0 {
                     return Ok(None);
                 }
+                if table.quoted {
+                    self.warnings.check_cell(line, self.cells.get(table.key));
+                    self.warnings.check_cell(line, self.cells.get(table.value));
+                }
                 parse::row(&self.cells, table, self.base64)
             }
         };
         result
+            .and_then(|record| if self.trim { record.trimmed() } else { Ok(record) })
             .map(Some)
             .map_err(|fault| ParseError { offset: fault.offset.map(|offset| mark + offset), ..fault })
     }
@@ -351,15 +354,6 @@ impl Records {
     }
 }
 
-/// Whether a record looks like quoted cells that a spreadsheet wrote: a key or a value in quotes, or with an opening
-/// quote whose end is on another line, or a value followed by an empty column.
-fn looks_like_spreadsheet_cell(pair: &KeyValue) -> bool {
-    let is_quoted = |text: &[u8]| {
-        text.strip_prefix(b"\"").is_some_and(|rest| rest.ends_with(b"\"") || !rest.contains(&b'"'))
-    };
-    is_quoted(&pair.key) || is_quoted(&pair.value) || pair.value.ends_with(b"\t")
-}
-
 /// The byte-order mark in UTF-8.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
@@ -386,12 +380,14 @@ mod tests {
 
     fn records(text: &'static str, layout: Layout) -> Records {
         let window = Window::new(Box::new(text.as_bytes()));
-        Records::new(window, layout, Encoding::Text(encoding_rs::UTF_8), false)
+        Records::new(window, layout, Encoding::Text(encoding_rs::UTF_8), false, false)
     }
 
     #[test]
-    fn line_with_stored_quotes_is_remembered() {
-        let table = |quoted| Layout::Table(Table { delimiter: b'\t', quoted, key: 0, value: 2, width: 3 });
+    fn first_line_with_stored_quotes_is_reported() {
+        let table = |quoted| {
+            Layout::Table(Table { delimiter: b'\t', quoted, key: 0, value: 2, width: 3, expiry: None })
+        };
         for (text, layout, line) in [
             ("a\t1\n\"Smith, John\"\t5\n", Layout::Pairs, Some(2)),
             ("a\tx\t\"1,234.50\"\n", table(false), Some(1)),
@@ -400,13 +396,15 @@ mod tests {
         ] {
             let mut records = records(text, layout);
             while records.next().unwrap().is_some() {}
-            assert_eq!(records.first_quoted_line, line, "{text:?}");
+            let warned = Vec::from_iter(records.warnings.pending.iter().map(|warning| &warning[..14]));
+            assert_eq!(warned, Vec::from_iter(line.map(|line| format!("line {line}: quotes"))), "{text:?}");
         }
     }
 
     #[test]
     fn last_line_without_line_feed_is_unterminated() {
-        let row = Layout::Table(Table { delimiter: b',', quoted: true, key: 0, value: 1, width: 2 });
+        let row =
+            Layout::Table(Table { delimiter: b',', quoted: true, key: 0, value: 1, width: 2, expiry: None });
         let object = "{\"key\":\"a\",\"value\":\"1\"}";
         for (text, layout, expected) in [
             ("a\t1\nb\t2", Layout::Pairs, vec![false, true]),

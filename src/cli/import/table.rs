@@ -5,7 +5,9 @@ use std::cmp::Reverse;
 use memchr::memchr;
 
 use super::layout::Layout;
+use super::parse::is_expiry;
 use super::rows::{Cells, RowEnd, RowScan};
+use super::warnings::expiry_hint;
 use crate::cli::failure::Failure;
 
 /// The format of a table.
@@ -21,6 +23,21 @@ pub(super) struct Table {
     pub(super) value: usize,
     /// The number of columns.
     pub(super) width: usize,
+    /// The column of expiry times, from 0.
+    pub(super) expiry: Option<usize>,
+}
+
+impl Table {
+    /// Names the columns that are not imported. `heading` is empty if the file has none.
+    fn report_ignored_columns(&self, heading: &[String], file: &str, say: &mut dyn FnMut(String)) {
+        let is_used = |column| column == self.key || column == self.value || Some(column) == self.expiry;
+        for column in (0..self.width).filter(|column| !is_used(*column)) {
+            say(match heading.get(column).filter(|name| !name.is_empty()) {
+                Some(name) => format!("{file}: the column {name:?} is ignored{}", expiry_hint(name)),
+                None => format!("{file}: column {} is ignored", column + 1),
+            });
+        }
+    }
 }
 
 /// The columns of keys and values, as the user specifies them.
@@ -189,21 +206,27 @@ pub(super) fn find_columns(
     say: &mut dyn FnMut(String),
 ) -> Result<(Layout, usize), Failure> {
     // The first row with two filled cells is the heading or the first record. A row above the heading is a title.
-    let (mut title, mut first) = (None, None);
+    let (mut titles, mut first) = (Vec::new(), None);
     for_each_row(sample, delimiter, quoted, |cells, end| {
         if cells.filled() > 1 {
             // Empty cells at the end of the first row count as columns only if the user has specified columns.
             // Otherwise a value that contains the delimiter would lose its end.
             let width = if columns.is_none() { cells.used() } else { cells.len() };
             first = Some((cells.names(), width, end));
-        } else if cells.filled() == 1 && title.is_none() {
-            title = Some(cells.names().concat());
+        } else if cells.filled() == 1 {
+            titles.push(cells.names().concat());
         }
         first.is_none()
     });
     let plain = delimiter == b'\t' && !quoted && columns.is_none();
     let Some((names, width, end)) = first else {
-        let table = Table { delimiter, quoted, key: 0, value: 1, width: 2 };
+        // Without a row to check them against, only positions can be honoured.
+        let (key, value) = match columns {
+            Some(Columns::Positions(key, value)) => (*key, *value),
+            _ => (0, 1),
+        };
+        let table = Table { delimiter, quoted, key, value, width: key.max(value) + 1, expiry: None };
+        table.report_ignored_columns(&[], name, say);
         return Ok((if plain { Layout::Pairs } else { Layout::Table(table) }, 0));
     };
     let found = heading(&names, columns).map_err(|wanted| {
@@ -215,11 +238,14 @@ pub(super) fn find_columns(
         return Err(Failure::Failed(format!("{name} has the columns 1 to {width}")));
     }
     if let Some((key, value)) = found {
-        if let Some(title) = title {
-            say(format!("{name}: what stands above the heading is left out: {title:?}"));
+        for title in titles {
+            say(format!("{name}: skipping a row above the heading: {title:?}"));
         }
         let pairs = plain && (key, value, width) == (0, 1, 2);
-        let table = Table { delimiter, quoted, key, value, width };
+        let expiry = names.iter().position(|name| is_expiry(name));
+        let expiry = expiry.filter(|column| ![key, value].contains(column));
+        let table = Table { delimiter, quoted, key, value, width, expiry };
+        table.report_ignored_columns(&names, name, say);
         return Ok((if pairs { Layout::Pairs } else { Layout::Table(table) }, end));
     }
     if plain {
@@ -243,7 +269,9 @@ pub(super) fn find_columns(
         char::from(delimiter),
         heading_advice(&names, key, value)
     ));
-    Ok((Layout::Table(Table { delimiter, quoted, key, value, width }), 0))
+    let table = Table { delimiter, quoted, key, value, width, expiry: None };
+    table.report_ignored_columns(&[], name, say);
+    Ok((Layout::Table(table), 0))
 }
 
 #[cfg(test)]
