@@ -1,7 +1,7 @@
 //! `starling export`.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write, stdout};
+use std::io::{self, BufWriter, IsTerminal, Read, Seek, SeekFrom, Write, stdout};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::answer::to_line;
 use super::batches::{Batches, sized};
 use super::connection::ConnectionArgs;
+use super::escape;
 use super::failure::{CommandResult, Failure};
 use super::lease::values::is_marked;
 use super::operation;
@@ -145,6 +146,7 @@ impl ExportArgs {
     fn export(&self, session: &Session, out: &mut dyn Write, mut after: Option<Bytes>) -> CommandResult {
         let (client, spinner) = (session.client(), output::spinner("exporting"));
         let (mut keys, mut conflicts, mut leases) = (0_u64, 0_u64, 0_u64);
+        let is_terminal = self.file.as_os_str() == "-" && stdout().is_terminal();
         let mut batches = Batches::new(client);
         loop {
             let list = client.list(&self.prefix).deadline(self.patience);
@@ -162,7 +164,12 @@ impl ExportArgs {
                 }
                 keys += 1;
                 conflicts += u64::from(reading.values().len() > 1);
-                let written = writeln!(out, "{}", self.line(&reading));
+                let line = self.line(&reading);
+                let written = writeln!(
+                    out,
+                    "{}",
+                    if is_terminal { escape::controls(&line) } else { line.as_str().into() }
+                );
                 written.map_err(|error| Failure::Failed(format!("the file cannot be written: {error}")))?;
             }
             spinner.set_message(format!("{keys} keys"));

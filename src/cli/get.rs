@@ -17,6 +17,8 @@ With several keys, all of it is on one line for each key. There is more than one
 A key that is absent is an answer: exit code 0. Too few owners in reach is not: exit code 1, after a second in which they \
 may come back if the answer goes to a terminal, and otherwise, or with --deadline, at the deadline.
 
+On a terminal, control characters in a value are shown escaped, as in \\u001b. Pipes get the text unchanged.
+
 Examples:
   starling get user:1 --lab ./lab
   starling get user:1 --r one --via n4 --lab ./lab      what n4 can see now

@@ -4,7 +4,7 @@
 //!
 //! * [`connection`]: the options to connect to a cluster; [`session`]: a connection that runs operations,
 //! * [`operation`]: operations from words and JSON; [`answer`]: their results as text and JSON; [`key_list`]: those of `list`,
-//! * [`output`]: lines, tables and progress bars,
+//! * [`output`]: lines, tables and progress bars; [`escape`]: making text safe for a terminal,
 //! * [`lines`]: input lines; [`words`]: splitting them; [`prompt`], [`completion`] and [`terminal`]: the interactive
 //!   prompt.
 
@@ -31,6 +31,7 @@ mod condition;
 mod connection;
 mod connection_settings;
 mod delete;
+mod escape;
 mod explain;
 mod export;
 mod failure;

@@ -134,7 +134,7 @@ fn print(answer: &Answer, operation: &Operation, session: &Session, base64: bool
         Answer::Read(read) if read.available => {
             let values = answer::shown_values(read, operation);
             for value in &values {
-                output::line(&printed(value, base64));
+                output::data_line(&printed(value, base64));
             }
             let absent = match (values.is_empty(), read.deleted) {
                 (false, _) => "",

@@ -1,5 +1,7 @@
-//! Standard output and standard error: lines, tables, progress, colours.
+//! Standard output and standard error: lines, tables, progress, colours. Control characters are [escaped](escape) on a
+//! terminal; pipes and files get the exact bytes.
 
+use std::borrow::Cow;
 use std::fmt::Arguments;
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::time::Duration;
@@ -8,6 +10,8 @@ use anstream::stream::RawStream;
 use anstream::{AutoStream, ColorChoice};
 use comfy_table::{Attribute, Cell, CellAlignment, Color, ContentArrangement, Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
+
+use super::escape;
 
 /// How results are shown.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
@@ -28,9 +32,21 @@ pub(crate) fn line(text: &str) {
     }
 }
 
+/// Like [`line`], for raw stored text: it may not even use the styles that tables have.
+pub(crate) fn data_line(text: &str) {
+    line(&if std::io::stdout().is_terminal() { escape::controls(text) } else { text.into() });
+}
+
+/// Clears the terminal on standard output.
+pub(crate) fn clear_screen() {
+    // If this fails, so does the line that follows.
+    let _ = std::io::stdout().write_all(b"\x1b[H\x1b[2J");
+}
+
 /// Like [`line`], for callers that have to shut something down first: returns whether the line was written.
 pub(crate) fn try_line(text: &str) -> bool {
     let mut out = std::io::stdout().lock();
+    let text = if out.is_terminal() { escape::controls_except_styles(text) } else { text.into() };
     let written = out.write_all(text.as_bytes()).and_then(|()| out.write_all(b"\n"));
     match written.and_then(|()| out.flush()) {
         Ok(()) => true,
@@ -45,8 +61,10 @@ pub(crate) fn try_line(text: &str) -> bool {
 
 /// Writes a line to standard error. Errors are ignored.
 pub(crate) fn error_line(text: Arguments<'_>) {
+    let (mut out, line) = (std::io::stderr(), format!("{text}\n"));
+    let line = if out.is_terminal() { escape::controls(&line) } else { Cow::from(&line) };
     // In one write, so that the lines of several processes do not mix.
-    let _ = std::io::stderr().write_all(format!("{text}\n").as_bytes());
+    let _ = out.write_all(line.as_bytes());
 }
 
 /// Whether to print colours to this stream: only to a terminal that supports them, and only if neither `NO_COLOR` nor
@@ -83,7 +101,11 @@ impl Columns {
 
     /// Adds a row.
     pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = impl Into<Cell>>) {
-        self.table.add_row(cells.into_iter().map(Into::into).collect::<Vec<Cell>>());
+        let escaped = |cell: Cell| match escape::controls(&cell.content()) {
+            Cow::Owned(text) => Cell::new(text),
+            Cow::Borrowed(_) => cell,
+        };
+        self.table.add_row(cells.into_iter().map(Into::into).map(escaped).collect::<Vec<Cell>>());
     }
 
     /// The table as text, without trailing blanks.

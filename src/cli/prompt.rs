@@ -1,7 +1,7 @@
 //! The interactive prompt: a line editor with history and completion.
 
 use std::collections::VecDeque;
-use std::io::{ErrorKind, IsTerminal, Write, stderr, stdin, stdout};
+use std::io::{ErrorKind, IsTerminal, stdin, stdout};
 use std::mem;
 
 use nix::sys::termios::{FlushArg, tcflush};
@@ -169,7 +169,7 @@ pub(crate) fn without_prompt(line: &str) -> &str {
 
 /// Prints a line on standard error. Errors are ignored, since the terminal may be closed.
 pub(crate) fn say(text: &str) {
-    let _ = writeln!(stderr(), "{text}");
+    eprintln!("{text}");
 }
 
 #[cfg(test)]

@@ -65,7 +65,7 @@ impl StatusArgs {
         if let Some(span) = self.wait {
             let spinner = output::spinner("");
             wait_until_caught_up(&options, span, |why| {
-                spinner.set_message(why.to_owned());
+                spinner.set_message(super::escape::controls(why).into_owned());
                 true
             })
             .map_err(Failure::Failed)?;
@@ -79,8 +79,10 @@ impl StatusArgs {
         loop {
             let text = self.report(session.client(), &mut most);
             // On a terminal, the new report replaces the old one.
-            let is_redrawn = !self.json && std::io::stdout().is_terminal();
-            output::line(&if is_redrawn { format!("\x1b[H\x1b[2J{text}") } else { text });
+            if !self.json && std::io::stdout().is_terminal() {
+                output::clear_screen();
+            }
+            output::line(&text);
             std::thread::sleep(Duration::from_secs(pause));
         }
     }

@@ -8,6 +8,7 @@ use std::os::fd::OwnedFd;
 use std::process::{Child, Command, Stdio};
 
 use crate::program::{Place, eventually, free_address, signal};
+use crate::terminal::AtTerminal;
 
 /// The escape character, with which every colour begins.
 const ESCAPE: char = '\x1b';
@@ -167,4 +168,37 @@ fn colours_are_printed_only_to_terminals_that_support_them() {
     let (coloured, plain) = (members(("CLICOLOR", "1")), members(("NO_COLOR", "1")));
     assert!(coloured.contains("n1") && coloured.contains(ESCAPE), "{coloured:?}");
     assert!(plain.contains("n1") && !plain.contains(ESCAPE), "{plain:?}");
+}
+
+#[test]
+fn control_characters_are_escaped_on_a_terminal_and_kept_in_a_pipe() {
+    const TEXT: &str = "<\x1b]0;title\x07\x1b[31m\u{9b}2J\x7f\x08\r\u{202e}>";
+    let place = Place::new();
+    let (_node, address) = place.lone_node();
+    let run = |arguments: &[&str]| place.run(&[arguments, &["--connect", &address]].concat());
+    run(&["put", TEXT, TEXT]).ok();
+    assert_eq!(run(&["get", TEXT]).ok().out, format!("{TEXT}\n"));
+    assert!(run(&["export", "-"]).ok().out.contains("\u{9b}2J\x7f"));
+    let csv = place.write("file.csv", format!("a,b,\"{TEXT}\"\n").as_bytes());
+    for arguments in [
+        &["get", TEXT][..],
+        &["get", TEXT, "--json"],
+        &["put", TEXT, "v", "--if-absent"],
+        &["explain", TEXT],
+        &["list", "--values"],
+        &["list", "--values", "--json"],
+        &["export", "-"],
+        &["import", &csv],
+        &["watch", "--existing", "--json"],
+    ] {
+        let mut terminal = AtTerminal::run(&place, &[arguments, &["--connect", &address]].concat());
+        terminal.see(">");
+        let shown = terminal.all();
+        assert!(shown.contains("]0;title") && !shown.contains("\\u001b[0m"), "{arguments:?}: {shown:?}");
+        for control in ["\x1b]", "\x07", "\x1b[31m", "\u{9b}", "\x7f", "\x08", "\u{202e}"] {
+            assert!(!shown.contains(control), "{arguments:?}: {shown:?}");
+        }
+        let _ = terminal.child.kill();
+        terminal.child.wait().unwrap();
+    }
 }

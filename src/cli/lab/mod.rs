@@ -201,7 +201,7 @@ fn ask(dir: &std::path::Path, command: &[String], shown: OutputOptions) -> Comma
     let mut reply = control::ask(dir, &request).map_err(Failure::failed)?;
     if !std::io::stdout().is_terminal() {
         // The reply has colours if the lab runs at a terminal.
-        reply.out = anstream::adapter::strip_str(&reply.out).to_string();
+        reply.out = super::escape::without_styles(&reply.out);
     }
     if print(&reply) && reply.ok { Ok(()) } else { Err(Failure::AlreadyReported) }
 }

@@ -406,7 +406,7 @@ fn follow(
                 if progress.is_hidden() && text != said {
                     eprintln!("{text}");
                 }
-                progress.set_message(text.clone());
+                progress.set_message(crate::cli::escape::controls(&text).into_owned());
                 said = text;
             }
             Err(problem) if is_refusal(&problem) => {

@@ -55,7 +55,7 @@ impl OkToStopArgs {
                 eprintln!("waiting: {why}");
             }
             why.clone_into(&mut reported);
-            progress.set_message(why.to_owned());
+            progress.set_message(crate::cli::escape::controls(why).into_owned());
             true
         };
         let (timeout, stable) = (self.wait.unwrap_or_default(), self.stable.unwrap_or_default());

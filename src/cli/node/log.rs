@@ -1,6 +1,7 @@
 //! The log of a node, on standard error.
 
 use std::fs::File;
+use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 
 use tracing::Level;
@@ -12,7 +13,7 @@ use tracing_subscriber::reload;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::cli::failure::Failure;
-use crate::cli::output;
+use crate::cli::{escape, output};
 use crate::server::config::{LogConfig, LogFormat};
 
 /// Changes what is logged.
@@ -31,12 +32,27 @@ pub(super) fn log_filter(directives: &str) -> Result<Targets, String> {
         .map_err(|error| format!("--log {directives:?}: {error}; write a level, or target=level,.."))
 }
 
+/// Escapes control characters in log lines, which may quote what a peer has sent. Each write is a whole line.
+struct Escaping(File);
+
+impl Write for Escaping {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.0.write_all(escape::controls_except_styles(&String::from_utf8_lossy(line)).as_bytes())?;
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
 /// Starts the log on standard error. A separate thread writes it, so the node neither waits for the reader of its log
 /// nor ends when the reader does. Lines are dropped when the queue is full. Dropping the guard writes what is queued.
 pub(super) fn start_log(config: &LogConfig) -> Result<(WorkerGuard, FilterHandle), Failure> {
     let (filter, handle) = reload::Layer::new(log_filter(&config.level).map_err(Failure::Usage)?);
     // Not `std::io::Stderr`: the thread would hold its lock while it waits.
     let out = File::from(std::io::stderr().as_fd().try_clone_to_owned().map_err(Failure::failed)?);
+    let out: Box<dyn Write + Send> = if out.is_terminal() { Box::new(Escaping(out)) } else { Box::new(out) };
     let (writer, guard) =
         NonBlockingBuilder::default().lossy(true).buffered_lines_limit(LOG_LINES_MAX).finish(out);
     let lines = tracing_subscriber::fmt::layer()
