@@ -33,6 +33,9 @@ use crate::transport::link::{CloseCode, LinkSender, PushError};
 /// Outputs are carried out in groups of this many, whose records fit into the processor's cache together.
 const PREFETCH_GROUP: usize = 64;
 
+/// Reads are refused while a connection has this many bytes of unsent answers: half of what would close it.
+const UNSENT_ANSWER_BYTES_MAX: usize = 32 << 20;
+
 /// Connects a node with its disk and its connections (Singular Update Queue). Each task with an input takes the lock
 /// and handles the input, together with all outputs that follow from it. There is a single executor thread, so the
 /// lock is contended only by a reload.
@@ -379,6 +382,12 @@ impl Driver {
             process_status::add_to(status, &state.node, state.disk.as_ref(), &self.peers);
         }
         let Some(link) = state.sessions.get(&session) else { return };
+        if matches!(answer, Answer::Read(_) | Answer::Direct(_))
+            && link.queued_bytes() >= UNSENT_ANSWER_BYTES_MAX
+        {
+            let why = "too many large values are being read at once on this connection";
+            answer = Answer::Refused(Problem::new(Code::Overloaded, why));
+        }
         let frame = AnswerFrame { id, answer };
         match link.push(|out| frame.encode(link.version(), out)) {
             Ok(()) => {}

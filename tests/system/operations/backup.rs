@@ -209,7 +209,9 @@ fn memory_of_bulk_commands_does_not_grow_with_large_values() {
     for number in 0..MIB {
         wait(client.put_blind(format!("k{number}"), value.clone()).deadline(PATIENCE)).unwrap();
     }
-    for command in ["backup @b", "restore @b", "export -", "list --values --json"] {
+    // An import reads hundreds of keys at once, however large the values that it replaces are.
+    cluster.write("small.tsv", &String::from_iter((0..MIB).map(|number| format!("k{number}\tv\n"))));
+    for command in ["backup @b", "restore @b", "export -", "list --values --json", "import @small.tsv"] {
         let line = format!(
             "{command} --connect {} --ca @ops.ca --cert @ops.pem --key @ops.key",
             cluster.addresses[0]
