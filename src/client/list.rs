@@ -1,5 +1,6 @@
 //! Lists keys in order, page by page.
 
+use std::collections::BTreeSet;
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -87,13 +88,16 @@ impl List {
         self
     }
 
-    pub(super) async fn run(self) -> Result<KeyPage, ReadError> {
-        let List { cluster, mut range, limit, mut options } = self;
-        let ends_at = clock::now() + options.deadline;
+    pub(super) async fn run(mut self) -> Result<KeyPage, ReadError> {
+        let ends_at = clock::now() + self.options.deadline;
         let mut page = KeyPage::default();
+        // Deleted and expired keys use up a request's limit without filling the page. Each further request therefore asks
+        // for twice as much, so that a small limit does not cost one round trip per dead key.
+        let mut factor: usize = 1;
         loop {
-            let wanted = (limit - page.keys.len()).min(KEYS_MAX as usize) as u32;
-            match next_keys(&cluster, &range, wanted, options).await {
+            let wanted = (self.limit - page.keys.len()).saturating_mul(factor).min(KEYS_MAX as usize);
+            factor = factor.saturating_mul(2);
+            match self.next_keys(wanted as u32).await {
                 Ok((keys, through)) => {
                     page.keys.extend(keys);
                     page.next = through;
@@ -102,12 +106,46 @@ impl List {
                 Err(_) if page.next.is_some() => return Ok(page),
                 Err(error) => return Err(error),
             }
-            let Some(through) = page.next.as_ref().filter(|_| page.keys.len() < limit) else {
+            if page.keys.len() > self.limit {
+                page.keys.truncate(self.limit);
+                page.next = page.keys.last().cloned();
+            }
+            let Some(through) = page.next.as_ref().filter(|_| page.keys.len() < self.limit) else {
                 return Ok(page);
             };
-            range.from = successor(through).into();
-            options.deadline = ends_at.saturating_duration_since(clock::now());
+            self.range.from = successor(through).into();
+            self.options.deadline = ends_at.saturating_duration_since(clock::now());
         }
+    }
+
+    /// Sends one request with this listing's options, and leaves undecided keys to the caller.
+    pub(super) async fn request(&self, ask: ListKeys) -> Result<ListedKeys, ReadError> {
+        let target = self.cluster.via().map_or(Target::Any, Target::Node);
+        let query = Query { ask, patience: self.cluster.options.deadlines.patience };
+        Ok(operation::run(&self.cluster, target, self.options, None, query)
+            .await
+            .map_err(ReadError::new)?
+            .value)
+    }
+
+    /// The first live keys of the range, and the last key that they cover if there are more.
+    async fn next_keys(&self, keys_max: u32) -> Result<(Vec<Bytes>, Option<Bytes>), ReadError> {
+        let ask = ListKeys { range: self.range.clone(), keys_max };
+        let ListedKeys { mut keys, undecided, through } = self.request(ask).await?;
+        // These keys expire, or their replicas disagree. A read merges the records, and repairs the replicas.
+        let undecided: Vec<Bytes> =
+            undecided.iter().filter_map(|place| keys.get(*place as usize).cloned()).collect();
+        let read = |key: Bytes| {
+            let get = Get::new(Arc::clone(&self.cluster), key.clone()).coordinated();
+            let get = get.deadline(self.options.deadline).wait_for_owners(self.options.wait_for_owners);
+            // The values are dropped at once: there may be many large ones.
+            async move { get.await.map(|reading| reading.is_absent().then_some(key)) }
+        };
+        let results = batch::run(undecided.into_iter().map(read)).await;
+        let absent: BTreeSet<Bytes> =
+            results.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?;
+        keys.retain(|key| !absent.contains(key));
+        Ok((keys, through))
     }
 }
 
@@ -118,37 +156,6 @@ impl IntoFuture for List {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.run())
     }
-}
-
-/// The first keys of a range, and the last key that they cover if there are more.
-async fn next_keys(
-    cluster: &Arc<Cluster>,
-    range: &KeyRange,
-    keys_max: u32,
-    options: CommonOptions,
-) -> Result<(Vec<Bytes>, Option<Bytes>), ReadError> {
-    let target = cluster.via().map_or(Target::Any, Target::Node);
-    let ask = ListKeys { range: range.clone(), keys_max };
-    let query = Query { ask, patience: cluster.options.deadlines.patience };
-    let listed = operation::run(cluster, target, options, None, query).await.map_err(ReadError::new)?.value;
-    let ListedKeys { mut keys, undecided, through } = listed;
-    // Owners have different records of these keys. A read merges them, and repairs the owners.
-    let undecided: Vec<usize> = undecided.into_iter().map(|place| place as usize).collect();
-    let read = |place: &usize| {
-        let get = Get::new(Arc::clone(cluster), keys.get(*place).cloned().unwrap_or_default());
-        let get = get.coordinated().deadline(options.deadline).wait_for_owners(options.wait_for_owners);
-        // The values are dropped at once: there may be many large ones.
-        async move { get.await.map(|reading| reading.is_absent()) }
-    };
-    let mut absent = Vec::new();
-    for (place, is_absent) in undecided.iter().zip(batch::run(undecided.iter().map(read)).await) {
-        if is_absent? {
-            absent.push(*place);
-        }
-    }
-    let mut place = 0..;
-    keys.retain(|_| place.next().is_none_or(|place| !absent.contains(&place)));
-    Ok((keys, through))
 }
 
 struct Query {
