@@ -18,7 +18,7 @@ use crate::text;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Prints each change at least once, those of one key in causal order, until Ctrl-C. It goes on while nodes fail, join and \
-leave. With --json it also prints cursors, from which --after resumes; --cursor-file does that by itself.
+leave. A key that expires is printed as deleted. With --json it also prints cursors, from which --after resumes; --cursor-file does that by itself.
 
 If the nodes have forgotten changes that the watch has not read, it reports a reset, and then every key that exists.
 

@@ -1,6 +1,6 @@
 //! Watches: a stream of the changes of keys.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
 use std::pin::Pin;
 use std::str::FromStr;
@@ -17,10 +17,9 @@ use thiserror::Error;
 use super::error::ReadError;
 use super::reading::Reading;
 use super::{Client, clock};
-use crate::protocol::id::NodeId;
-use crate::protocol::replication::watch::DuplicateFilter;
-use crate::protocol::wire::changes::{PollChanges, WatchCursor};
-use crate::protocol::wire::client::ReadAnswer;
+use crate::protocol::replication::watch::WatchState;
+use crate::protocol::wire::changes::Checkpoint;
+use crate::protocol::wire::client::{Level, ListKeys, ReadAnswer};
 
 /// The pause between two polls: after a change, and when none has come for long.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(200));
@@ -31,8 +30,11 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 /// The most keys that are read at a time, and about how many bytes.
 const READ_BATCH: (usize, usize) = (64, 1 << 20);
 
-/// Undecided keys wait until the watch has caught up, since a read jumps ahead of their changes; unless they are so many.
-const UNREAD_MAX: usize = 4_096;
+/// The deadline of a background listing, during which no changes are delivered.
+const SCAN_DEADLINE: Duration = Duration::from_secs(1);
+
+/// The pause after a background listing has failed.
+const SCAN_BACKOFF: Duration = Duration::from_secs(5);
 
 /// A watch to be awaited, after its options are set. See [`Client::watch`].
 #[derive(Clone, Debug)]
@@ -47,7 +49,7 @@ pub struct Watch {
 /// What a watch reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchEvent {
-    /// A key after a change. It has no values if it was deleted.
+    /// A key after a change. It has no values if it was deleted or has expired.
     Changed(Reading),
     /// A watch that begins [after](Watch::after) this cursor misses nothing that was not reported before this event.
     Checkpoint(Cursor),
@@ -58,7 +60,7 @@ pub enum WatchEvent {
 
 /// A position in the changes of a cluster. Store it as text, by `to_string` and `parse`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cursor(WatchCursor);
+pub struct Cursor(Checkpoint);
 
 /// The text is no [`Cursor`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -77,7 +79,7 @@ impl FromStr for Cursor {
     fn from_str(text: &str) -> Result<Cursor, BadCursor> {
         let bytes =
             URL_SAFE_NO_PAD.decode(text.trim_start_matches('\u{feff}').trim()).map_err(|_| BadCursor)?;
-        WatchCursor::from_bytes(&bytes).map(Cursor).ok_or(BadCursor)
+        Checkpoint::from_bytes(&bytes).map(Cursor).ok_or(BadCursor)
     }
 }
 
@@ -100,21 +102,20 @@ impl Watch {
         let lists = self.with_existing && self.after.is_none();
         let mut watcher = Watcher {
             client: self.client,
-            prefix: self.prefix,
-            cursor: self.after.map(|cursor| cursor.0),
-            filter: DuplicateFilter::default(),
+            state: WatchState::new(self.prefix, self.after.map(|cursor| cursor.0)),
             events: VecDeque::new(),
-            unread: BTreeSet::new(),
             read_batch: 1,
-            polled_at: clock::now(),
-            list_after: None,
+            reading_since: None,
+            is_poll_failing: false,
+            scan_at: clock::now(),
             checkpoint_at: clock::now(),
             pause: Duration::ZERO,
         };
-        watcher.poll().await?;
         if lists {
-            watcher.reset();
+            watcher.state.reset();
+            watcher.events.push_back(WatchEvent::Reset);
         }
+        watcher.poll().await?;
         let next = |mut watcher: Watcher| async move { Some((watcher.next().await, watcher)) };
         Ok(Changes(stream::unfold(watcher, next).boxed()))
     }
@@ -154,20 +155,19 @@ impl fmt::Debug for Changes {
     }
 }
 
+/// Runs the requests that a [`WatchState`] asks for.
 struct Watcher {
     client: Client,
-    prefix: Bytes,
-    /// Holds once `events`, `unread` and the listing are done.
-    cursor: Option<WatchCursor>,
-    filter: DuplicateFilter,
+    state: WatchState,
     events: VecDeque<WatchEvent>,
-    /// Keys to be read and reported.
-    unread: BTreeSet<Bytes>,
-    /// How many of them are read next.
+    /// How many keys are read next.
     read_batch: usize,
-    polled_at: Instant,
-    /// During a reset, the last key that was listed; empty at first.
-    list_after: Option<Bytes>,
+    /// When the first read after the last poll began.
+    reading_since: Option<Instant>,
+    /// Whether the last poll failed. Nothing else is sent until one succeeds.
+    is_poll_failing: bool,
+    /// No background listing runs before this time.
+    scan_at: Instant,
     checkpoint_at: Instant,
     /// Before the next poll; zero while the watch is behind.
     pause: Duration,
@@ -176,82 +176,89 @@ struct Watcher {
 impl Watcher {
     async fn next(&mut self) -> Result<WatchEvent, ReadError> {
         loop {
-            let has_work = !self.unread.is_empty() || self.list_after.is_some();
-            // A long listing must not outlast the history.
-            let is_poll_due = self.pause.is_zero() || clock::now() - self.polled_at > PAUSE.1;
+            let now = clock::now();
             if let Some(event) = self.events.pop_front() {
-                self.checkpoint_at = clock::now();
+                self.checkpoint_at = now;
                 return Ok(event);
-            } else if has_work && is_poll_due && self.unread.len() < UNREAD_MAX {
-                self.poll().await?;
-                // Also a reader that is slower than `PAUSE` gets on with its keys.
-                if !self.pause.is_zero() {
-                    self.read().await?;
-                }
-            } else if has_work {
-                self.read().await?;
-            } else if let Some(cursor) = self.cursor.as_ref().filter(|_| self.checkpoint_at <= clock::now()) {
-                self.checkpoint_at = clock::now() + CHECKPOINT_INTERVAL;
-                return Ok(WatchEvent::Checkpoint(Cursor(cursor.clone())));
-            } else {
-                Timer::after(self.pause).await;
-                let polled = self.poll().await;
-                // An idle checkpoint is a sign of life, so none follows a failed poll.
-                polled.inspect_err(|_| self.checkpoint_at = clock::now() + PAUSE.1)?;
+            }
+            if self.checkpoint_at <= now
+                && let Some(checkpoint) = self.state.checkpoint()
+            {
+                self.checkpoint_at = now + CHECKPOINT_INTERVAL;
+                return Ok(WatchEvent::Checkpoint(Cursor(checkpoint)));
+            }
+            // An idle checkpoint is a sign of life, so none follows a failure.
+            self.step().await.inspect_err(|_| self.checkpoint_at = clock::now() + PAUSE.1)?;
+        }
+    }
+
+    /// Sends the next requests. Long runs of reads are interrupted by polls, so that they do not outlast the history.
+    async fn step(&mut self) -> Result<(), ReadError> {
+        let now = clock::now();
+        let listing = self.state.listing().filter(|_| self.state.is_resetting() || self.scan_at <= now);
+        let has_unread = self.state.unread().next().is_some();
+        let busy = now - *self.reading_since.get_or_insert(now);
+        // Changes must not wait for a background scan, but may wait for the keys that hold up a checkpoint.
+        let busy_max = if self.state.checkpoint().is_some() { self.pause } else { PAUSE.1 };
+        let may_read = busy <= busy_max && !self.is_poll_failing;
+        match listing {
+            _ if has_unread && may_read => self.read().await,
+            Some(listing) if may_read => self.list(listing).await,
+            _ => {
+                Timer::after(self.pause.saturating_sub(busy)).await;
+                self.poll().await
             }
         }
     }
 
     async fn poll(&mut self) -> Result<(), ReadError> {
         self.pause = (2 * self.pause).clamp(PAUSE.0, PAUSE.1);
-        let ask = PollChanges { prefix: self.prefix.clone(), cursor: self.cursor.clone() };
-        let (page, coordinator) = self.client.poll_changes(ask).await?;
+        self.reading_since = None;
+        let polled = self.client.poll_changes(self.state.poll()).await;
+        self.is_poll_failing = polled.is_err();
+        let (page, coordinator) = polled?;
         if page.has_more {
             self.pause = Duration::ZERO;
         } else if !page.changes.is_empty() || !page.undecided.is_empty() {
             self.pause = PAUSE.0;
         }
         if page.is_reset {
-            self.reset();
+            self.events.push_back(WatchEvent::Reset);
         }
-        for change in page.changes {
-            let (key, state) = change.into_parts();
-            self.report(key, state, coordinator);
-        }
-        self.unread.extend(page.undecided);
-        (self.cursor, self.polled_at) = (Some(page.cursor), clock::now());
-        Ok(())
-    }
-
-    fn reset(&mut self) {
-        self.filter = DuplicateFilter::default();
-        self.events.push_back(WatchEvent::Reset);
-        self.list_after = Some(Bytes::new());
-    }
-
-    /// Reads and reports the next keys.
-    async fn read(&mut self) -> Result<(), ReadError> {
-        if let Some(after) = self.list_after.as_ref().filter(|_| self.unread.len() < READ_BATCH.0) {
-            let page = self.client.list(&self.prefix).after(after).await?;
-            self.unread.extend(page.keys);
-            self.list_after = page.next;
-        }
-        let gets: Vec<_> = self.unread.iter().take(self.read_batch).map(|key| self.client.get(key)).collect();
-        self.read_batch = (2 * self.read_batch).min(READ_BATCH.0);
-        for reading in self.client.batch(gets).await {
-            let reading = reading?;
-            let bytes: usize = reading.values().iter().map(Bytes::len).sum();
-            self.read_batch = self.read_batch.min(1 + READ_BATCH.1 / (1 + bytes));
-            let (key, coordinator) = (reading.key().clone(), reading.coordinator());
-            self.unread.remove(&key);
-            self.report(key, reading.into(), coordinator);
-        }
-        Ok(())
-    }
-
-    fn report(&mut self, key: Bytes, state: ReadAnswer, coordinator: NodeId) {
-        if self.filter.admit(&key, &state) {
+        for (key, state) in self.state.on_page(page) {
             self.events.push_back(WatchEvent::Changed(Reading::new(key, state, coordinator)));
         }
+        Ok(())
+    }
+
+    async fn list(&mut self, ask: ListKeys) -> Result<(), ReadError> {
+        let is_background = !self.state.is_resetting();
+        let mut list = self.client.list("");
+        if is_background {
+            list = list.deadline(SCAN_DEADLINE).wait_for_owners(Duration::ZERO);
+        }
+        match list.request(ask).await {
+            Ok(listed) => self.state.on_listed(listed),
+            // Listings also fail while replicas rebuild, when polls still work.
+            Err(_) if is_background => self.scan_at = clock::now() + SCAN_BACKOFF,
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    async fn read(&mut self) -> Result<(), ReadError> {
+        let get = |key| self.client.get(key).r(Level::Majority);
+        let gets: Vec<_> = self.state.unread().take(self.read_batch).map(get).collect();
+        self.read_batch = (2 * self.read_batch).min(READ_BATCH.0);
+        let mut result = Ok(());
+        for reading in self.client.batch(gets).await {
+            let Ok(reading) = reading.map_err(|error| result = Err(error)) else { continue };
+            let bytes: usize = reading.values().iter().map(Bytes::len).sum();
+            self.read_batch = self.read_batch.min(1 + READ_BATCH.1 / (1 + bytes));
+            if self.state.on_read(reading.key(), &ReadAnswer::from(reading.clone())) {
+                self.events.push_back(WatchEvent::Changed(reading));
+            }
+        }
+        result
     }
 }

@@ -1,8 +1,16 @@
-//! Invariant 30: a watch reports every committed write or a state that replaced it, and ends with what a read returns.
+//! Invariant 30: a watch reports every committed write or a state that replaced it, in order, and ends with what a read
+//! returns.
 
-use super::super::history::watch::WatchedKey;
-use super::super::history::{Ending, History};
-use super::{Invariant, Violation, seconds};
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::super::history::watch::{KeyVersion, Report, Watched, WatchedKey};
+use super::super::history::{
+    Basis, Ending, History, Register, RegisterAction, RegisterOperation, RegisterResult, WriteId,
+};
+use super::{Invariant, Violation, registers, seconds};
+use crate::protocol::causality::Dot;
 use crate::protocol::time::Moment;
 
 /// Checks the watch of the run, if there is one.
@@ -28,15 +36,252 @@ pub fn check(history: &History) -> Vec<Violation> {
     });
     let outdated = watch.keys.iter().filter_map(|(key, WatchedKey { last, read, .. })| {
         let read = read.as_ref()?;
-        let has_expired = last.expires && read.values.is_empty();
+        // The value may expire after the read. A resume misses the expiry of a sibling until the next sibling expires.
+        let is_subset =
+            |part: &KeyVersion, all: &KeyVersion| part.values.iter().all(|value| all.values.contains(value));
+        let is_expiring = read.expires && (is_subset(last, read) || is_subset(read, last));
         // Like a read, a watch may show a write that one disk alone had.
         let may_be_lost = !history.lost_disks.is_empty()
             && last.context != read.context
             && last.context.dominates(&read.context);
-        (last.values != read.values && !has_expired && !may_be_lost).then(|| {
+        (last.values != read.values && !is_expiring && !may_be_lost).then(|| {
             let evidence = format!("the watch ended with {last:?}, and a read returns {read:?}");
             Violation::of_key(Invariant::Watches, key, (watch.since, Moment::NEVER), evidence)
         })
     });
-    missed.into_iter().chain(outdated).collect()
+    missed
+        .into_iter()
+        .chain(outdated)
+        .chain(out_of_order(history, watch))
+        .chain(undecided_states(history, watch))
+        .collect()
+}
+
+/// A watch never goes backwards, except that it may repeat itself after a resume or a reset.
+fn out_of_order(history: &History, watch: &Watched) -> Vec<Violation> {
+    let mut violations = BTreeMap::new();
+    for session in &watch.sessions {
+        let mut by_key: BTreeMap<&Bytes, Vec<&Report>> = BTreeMap::new();
+        for report in session {
+            let earlier = by_key.entry(&report.key).or_default();
+            if let Some((before, problem)) = order_problem(history, earlier, report) {
+                let evidence = format!(
+                    "the watch went backwards ({problem}): {:?} at {}, then {:?} at {}",
+                    before.state,
+                    seconds(before.at),
+                    report.state,
+                    seconds(report.at)
+                );
+                let violation =
+                    Violation::of_key(Invariant::Watches, &report.key, (before.at, report.at), evidence);
+                violations.entry(&report.key).or_insert(violation);
+            }
+            earlier.push(report);
+        }
+    }
+    violations.into_values().collect()
+}
+
+/// The earlier report that `report` must not follow, and why.
+fn order_problem<'a>(
+    history: &History,
+    earlier: &[&'a Report],
+    report: &Report,
+) -> Option<(&'a Report, &'static str)> {
+    let last = *earlier.last()?;
+    if history.registers.iter().any(|register| register.key == report.key) {
+        return register_problem(history, earlier, report);
+    }
+    // The contexts of other keys may shrink, because they may become registers.
+    let is_plain = history.operations.iter().any(|operation| operation.key == report.key)
+        || history.counters.iter().any(|counter| counter.key == report.key);
+    // Compaction shrinks a context without changing the values, which may then expire.
+    let (old, new) = (&last.state, &report.state);
+    let is_older =
+        !new.context.is_empty() && old.context != new.context && old.context.dominates(&new.context);
+    if is_plain && is_older && old.values != new.values && !old.expires {
+        return Some((last, "an older context"));
+    }
+    let mut returned = new.values.iter().zip(&new.dots).filter(|(value, _)| !old.values.contains(value));
+    returned
+        .find_map(|(value, dot)| superseded_in(history, earlier, value, *dot))
+        .map(|before| (before, "a superseded value returned"))
+}
+
+/// The report that showed this value as superseded by a committed write.
+fn superseded_in<'a>(
+    history: &History,
+    earlier: &[&'a Report],
+    value: &Bytes,
+    dot: Dot,
+) -> Option<&'a Report> {
+    let id = WriteId::of_value(value).filter(|_| history.retries_are_exact)?;
+    let lacks = |report: &&Report| report.state.context.covers(dot) && !report.state.values.contains(value);
+    let report = earlier.iter().copied().rfind(lacks)?;
+    let mut writes =
+        history.operations.iter().enumerate().filter_map(|(index, operation)| operation.as_write(index));
+    let is_superseded = writes.any(|write| {
+        history.is_at_majority(&write)
+            && write.operation.ended < report.at
+            && matches!(write.basis, Basis::Shown(shown) if shown.contains(&id))
+            && matches!(write.operation.ending, Ending::Committed(Some(dot)) if report.state.context.covers(dot))
+    });
+    is_superseded.then_some(report)
+}
+
+/// The versions of a register rise, and a value that was gone does not return.
+fn register_problem<'a>(
+    history: &History,
+    earlier: &[&'a Report],
+    report: &Report,
+) -> Option<(&'a Report, &'static str)> {
+    let version = |state: &KeyVersion| {
+        let value = state.values.first().filter(|_| history.retries_are_exact)?;
+        conditional_write(history, &report.key, value).and(state.dots.first()).map(|dot| dot.at)
+    };
+    let (last, new) = (*earlier.last()?, version(&report.state)?);
+    let (before, old) = earlier.iter().rev().find_map(|before| Some((*before, version(&before.state)?)))?;
+    if new < old {
+        return Some((before, "a lower version"));
+    }
+    (new == old && last.state.values.is_empty()).then_some((last, "a deleted or expired value returned"))
+}
+
+/// A watch reports only decided states of a register: a proposal that a minority accepted may still be discarded.
+fn undecided_states(history: &History, watch: &Watched) -> Vec<Violation> {
+    if !history.retries_are_exact {
+        return Vec::new();
+    }
+    history.registers.iter().filter_map(|register| undecided_state(history, watch, register)).collect()
+}
+
+fn undecided_state(history: &History, watch: &Watched, register: &Register) -> Option<Violation> {
+    let mut implied = register.clone();
+    let mut seen = BTreeSet::new();
+    for report in watch.sessions.iter().flatten().filter(|report| report.key == register.key) {
+        let (Some(value), Some(dot)) = (report.state.values.first(), report.state.dots.first()) else {
+            continue;
+        };
+        let Some(write) = conditional_write(history, &register.key, value) else { continue };
+        if !seen.insert((value, dot)) {
+            continue;
+        }
+        let operation = implied.operations.iter_mut().find(|operation| operation.action == write.action)?;
+        if operation.result == RegisterResult::Unknown {
+            // The report proves that the write took effect, so the other operations have to agree with that.
+            (operation.result, operation.ended) = (RegisterResult::Done(dot.at.0), report.at);
+        } else if operation.result != RegisterResult::Done(dot.at.0) {
+            let evidence = format!(
+                "at {} the watch reported {value:?} with version {}, but that write ended as {:?}",
+                seconds(report.at),
+                dot.at.0,
+                operation.result
+            );
+            return Some(Violation::of_key(
+                Invariant::Watches,
+                &register.key,
+                (write.started, report.at),
+                evidence,
+            ));
+        }
+    }
+    let linearize = |register| {
+        registers::check(&History {
+            registers: vec![register],
+            retries_are_exact: true,
+            ..History::default()
+        })
+        .pop()
+    };
+    let violation = (implied != *register).then(|| linearize(implied))??;
+    linearize(register.clone()).is_none().then(|| Violation {
+        invariant: Invariant::Watches,
+        evidence: format!("the watch reported a write that cannot have taken effect: {}", violation.evidence),
+        ..violation
+    })
+}
+
+/// The conditional write of this value. Plain writes are reported before they are committed.
+fn conditional_write<'a>(history: &'a History, key: &Bytes, value: &Bytes) -> Option<&'a RegisterOperation> {
+    let register = history.registers.iter().find(|register| register.key == key)?;
+    register.operations.iter().find(|operation| {
+        matches!(&operation.action, RegisterAction::Write { expects: Some(_), value: Some(written), .. } if written == value)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fixture::{HistoryBuilder, dot};
+    use super::*;
+
+    /// A state with these values, by the numbers of their writes, and this context.
+    fn state(values: &[u64], context: &[u64]) -> KeyVersion {
+        KeyVersion {
+            context: context.iter().map(|number| dot(*number)).collect(),
+            values: values.iter().map(|number| WriteId(*number).to_value()).collect(),
+            dots: values.iter().map(|number| dot(*number)).collect(),
+            expires: false,
+        }
+    }
+
+    fn is_wrong(history: &History, sessions: &[&[KeyVersion]]) -> bool {
+        let report = |state: &KeyVersion| Report { at: Moment(100), key: "k".into(), state: state.clone() };
+        let sessions = sessions.iter().map(|session| session.iter().map(report).collect()).collect();
+        let watch = Watched { since: Moment(90), sessions, is_complete: true, ..Watched::default() };
+        !check(&History { watch: Some(watch), ..history.clone() }).is_empty()
+    }
+
+    /// A register with conditional writes, one after the other: the expected value, the new value and the result.
+    fn register(writes: &[(Option<u64>, u64, RegisterResult)]) -> History {
+        let operation = |(expected, value, result): &(Option<u64>, u64, RegisterResult)| RegisterOperation {
+            started: Moment(10 * value),
+            ended: if *result == RegisterResult::Unknown { Moment::NEVER } else { Moment(10 * value + 5) },
+            action: RegisterAction::Write {
+                expects: Some(expected.map(|id| WriteId(id).to_value())),
+                value: Some(WriteId(*value).to_value()),
+                expires: None,
+            },
+            result: result.clone(),
+        };
+        let register = Register { key: "k".into(), operations: writes.iter().map(operation).collect() };
+        History { registers: vec![register], retries_are_exact: true, ..History::default() }
+    }
+
+    #[test]
+    fn reports_plain_key_that_goes_backwards() {
+        let mut builder = HistoryBuilder::new(3);
+        builder.put(1, &[], 0..10).put(2, &[1], 20..30);
+        let (history, one, two) = (&builder.history, || state(&[1], &[1]), || state(&[2], &[2]));
+        assert!(!is_wrong(history, &[&[one(), two()], &[one(), two()]]), "a resume may repeat changes");
+        assert!(is_wrong(history, &[&[two(), one()]]));
+        assert!(
+            is_wrong(history, &[&[two(), state(&[1, 100], &[1, 100])]]),
+            "concurrent, but with a superseded value"
+        );
+    }
+
+    #[test]
+    fn reports_register_that_goes_backwards() {
+        let history = &register(&[(None, 1, RegisterResult::Done(1)), (Some(1), 2, RegisterResult::Done(2))]);
+        let (one, two) = (|| state(&[1], &[1, 100]), || state(&[2], &[2]));
+        assert!(!is_wrong(history, &[&[one(), two()]]));
+        assert!(is_wrong(history, &[&[two(), one()]]));
+        assert!(is_wrong(history, &[&[two(), state(&[], &[2]), two()]]));
+    }
+
+    #[test]
+    fn reports_register_state_that_was_not_decided() {
+        let is_undecided = |second, third_expects| {
+            let writes = [
+                (None, 1, RegisterResult::Done(1)),
+                (Some(1), 2, second),
+                (Some(third_expects), 3, RegisterResult::Done(3)),
+            ];
+            is_wrong(&register(&writes), &[&[state(&[2], &[2])]])
+        };
+        assert!(!is_undecided(RegisterResult::Done(2), 2));
+        assert!(!is_undecided(RegisterResult::Unknown, 2));
+        assert!(is_undecided(RegisterResult::Unknown, 1));
+        assert!(is_undecided(RegisterResult::NotApplied, 1));
+    }
 }

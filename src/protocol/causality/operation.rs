@@ -154,7 +154,7 @@ impl Operations {
     }
 
     /// Whether a mark of this operation may have been dropped.
-    pub(super) fn may_have_forgotten(&self, operation: OperationId) -> bool {
+    pub(in crate::protocol) fn may_have_forgotten(&self, operation: OperationId) -> bool {
         let Some((oldest, newest)) = self.0.first().zip(self.0.last()) else { return false };
         let is_full = self.by_operation().count() == OPERATIONS_MAX;
         let floor = newest.operation.started.0.saturating_sub(OPERATION_LIFETIME.as_millis() as u64);

@@ -54,7 +54,7 @@ pub enum HistoryReply {
     Snapshot(Vec<(Bytes, StoredValue)>),
 }
 
-/// Consecutive changes of one node. Removals are left out: clients cannot see them.
+/// Consecutive changes of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryPage {
     /// The page begins behind this position.
@@ -63,6 +63,9 @@ pub struct HistoryPage {
     pub has_gap: bool,
     /// Position, key and new record of each change.
     pub changes: Vec<(Lsn, Bytes, StoredValue)>,
+    /// Keys that were removed and may have had an expired value. Other removals are invisible to clients.
+    #[serde(default)]
+    pub collected: Vec<Bytes>,
     /// The page has every change up to this position.
     pub through: Lsn,
     /// The end of the synced log.
@@ -87,6 +90,12 @@ impl LoggedChange {
     /// The empty record if the key was absent, or was last written before the history that a start has read.
     fn old_record(&self) -> Record {
         codec::decode(&self.bytes[self.key_end..self.old_end]).unwrap_or_default()
+    }
+
+    /// Whether the old record had an expiring value, or is unknown.
+    fn may_have_expired(&self) -> bool {
+        let old = self.old_record();
+        old.has_expiry() || old.is_empty()
     }
 
     /// `None` if the key was removed.
@@ -227,13 +236,22 @@ impl ChangeHistory {
     ) -> HistoryPage {
         let known = after.filter(|after| (self.floor..=synced).contains(after));
         let (after, has_gap) = (known.unwrap_or(synced), known.is_none());
-        let mut page = HistoryPage { after, has_gap, changes: Vec::new(), through: synced, end: synced };
+        let (changes, collected) = (Vec::new(), Vec::new());
+        let mut page = HistoryPage { after, has_gap, changes, collected, through: synced, end: synced };
         let mut bytes = 0;
-        for change in self.after(after).take_while(|change| change.lsn <= synced) {
-            let Some(new) = change.new_value().filter(|_| change.key().starts_with(prefix)) else { continue };
-            bytes += change.key().len() + new.as_bytes().len();
-            page.changes.push((change.lsn, Bytes::copy_from_slice(change.key()), new));
-            if page.changes.len() >= changes_max || bytes >= PAGE_BYTES_MAX {
+        let durable = self.after(after).take_while(|change| change.lsn <= synced);
+        for change in durable.filter(|change| change.key().starts_with(prefix)) {
+            let key = || Bytes::copy_from_slice(change.key());
+            match change.new_value() {
+                Some(new) => {
+                    bytes += new.as_bytes().len();
+                    page.changes.push((change.lsn, key(), new));
+                }
+                None if change.may_have_expired() => page.collected.push(key()),
+                None => continue,
+            }
+            bytes += change.key().len();
+            if page.changes.len() + page.collected.len() >= changes_max || bytes >= PAGE_BYTES_MAX {
                 page.through = change.lsn;
                 break;
             }

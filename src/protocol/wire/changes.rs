@@ -14,12 +14,13 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::client::ReadAnswer;
+use crate::protocol::causality::{Record, VersionVector};
 use crate::protocol::codec;
 use crate::protocol::id::{ClusterId, Incarnation, NodeId, RequestId};
 use crate::protocol::ring::version::RingVersion;
 use crate::protocol::storage::history::{HistoryQuery, HistoryReply};
 use crate::protocol::storage::op::Lsn;
-use crate::protocol::time::WallTime;
+use crate::protocol::time::{Timestamp, WallTime};
 
 /// A client asks for the next changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +38,9 @@ pub struct ChangePage {
     pub changes: Vec<KeyChange>,
     /// Keys that may have changed further. The client reads them before it goes on.
     pub undecided: Vec<Bytes>,
+    /// Keys that were garbage-collected and may have had an expired value.
+    #[serde(default)]
+    pub collected: Vec<Bytes>,
     /// For the next poll.
     pub cursor: WatchCursor,
     /// Whether changes behind the client's cursor are forgotten. The new cursor is one of the present.
@@ -50,23 +54,52 @@ pub struct ChangePage {
 pub struct KeyChange {
     /// The key.
     pub key: Bytes,
-    /// What a read would have returned, without `expires`, which its frozen encoding lacks.
+    /// What a read would have returned, without the expiry times, which its frozen encoding lacks.
     state: ReadAnswer,
     expires: Option<WallTime>,
+    #[serde(default)]
+    others_expire: Vec<Option<WallTime>>,
+    /// `None` from a node of version 0.2.0.
+    #[serde(default)]
+    pub lineage: Option<Lineage>,
 }
 
 impl KeyChange {
     /// The change after which a read of `key` returns `state`.
     #[must_use]
-    pub fn new(key: Bytes, mut state: ReadAnswer) -> KeyChange {
-        state.others_expire.clear();
-        KeyChange { key, expires: state.expires.take(), state }
+    pub fn new(key: Bytes, mut state: ReadAnswer, lineage: Option<Lineage>) -> KeyChange {
+        let (expires, others_expire) = (state.expires.take(), std::mem::take(&mut state.others_expire));
+        KeyChange { key, state, expires, others_expire, lineage }
     }
 
     /// The key, and what a read would have returned.
     #[must_use]
     pub fn into_parts(self) -> (Bytes, ReadAnswer) {
-        (self.key, ReadAnswer { expires: self.expires, ..self.state })
+        (self.key, ReadAnswer { expires: self.expires, others_expire: self.others_expire, ..self.state })
+    }
+}
+
+/// Lets a client order the states of a key even if their contexts have shrunk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Lineage {
+    /// The context entries of the actors that have a sibling. Every later state covers them, until they are superseded.
+    Plain(VersionVector),
+    /// The version of a register's value or deletion. Versions rise.
+    Register(Timestamp),
+}
+
+impl Lineage {
+    /// `None` if the record has no siblings.
+    #[must_use]
+    pub fn of(record: &Record) -> Option<Lineage> {
+        let dots = || record.siblings().iter().map(|sibling| sibling.dot);
+        let version = dots().map(|dot| dot.at).max()?;
+        let live = record.context().iter().filter(|entry| dots().any(|dot| dot.actor == entry.actor));
+        Some(if record.accepted().is_some() {
+            Lineage::Register(version)
+        } else {
+            Lineage::Plain(live.collect())
+        })
     }
 }
 
@@ -94,24 +127,43 @@ pub struct LogCursor {
     pub gap_at: Option<WallTime>,
 }
 
-/// The first byte of a stored cursor.
-const CURSOR_FORMAT: u8 = 1;
+/// Everything that a client stores to resume a watch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Checkpoint {
+    /// The log positions.
+    pub cursor: WatchCursor,
+    /// Keys that changed before those positions and still have to be read.
+    pub undecided: Vec<Bytes>,
+}
 
-impl WatchCursor {
-    /// The form in which clients store it: format, fields, checksum.
+/// The first byte of a stored checkpoint without undecided keys. Version 0.2.0 reads only this format.
+const CURSOR_ONLY: u8 = 1;
+
+/// The first byte of a stored checkpoint with undecided keys.
+const WITH_KEYS: u8 = 2;
+
+impl Checkpoint {
+    /// The stored form: format, fields, checksum.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut bytes = vec![CURSOR_FORMAT];
-        codec::encode_into(self, &mut bytes);
+        let mut bytes = match &self.undecided[..] {
+            [] => codec::encode(&(CURSOR_ONLY, &self.cursor)),
+            keys => codec::encode(&(WITH_KEYS, &self.cursor, keys)),
+        };
         bytes.extend(checksum(&bytes));
         bytes
     }
 
-    /// Reads a stored cursor; `None` if it is damaged.
+    /// Parses the stored form; `None` if it is corrupt.
     #[must_use]
-    pub fn from_bytes(bytes: &[u8]) -> Option<WatchCursor> {
+    pub fn from_bytes(bytes: &[u8]) -> Option<Checkpoint> {
         let (body, _) = bytes.split_last_chunk().filter(|(body, sum)| checksum(body) == **sum)?;
-        codec::decode(body.strip_prefix(&[CURSOR_FORMAT])?).ok()
+        let (cursor, undecided) = match body.split_first()? {
+            (&CURSOR_ONLY, fields) => (codec::decode(fields).ok()?, Vec::new()),
+            (&WITH_KEYS, fields) => codec::decode(fields).ok()?,
+            _ => return None,
+        };
+        Some(Checkpoint { cursor, undecided })
     }
 }
 
@@ -155,13 +207,16 @@ mod tests {
             caught_up_at: WallTime(5),
             logs: [(NodeId(3), log)].into(),
         };
-        let bytes = cursor.to_bytes();
-        assert_eq!(WatchCursor::from_bytes(&bytes), Some(cursor));
-        for bit in 0..8 * bytes.len() {
-            let mut damaged = bytes.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(WatchCursor::from_bytes(&damaged), None);
-            assert_eq!(WatchCursor::from_bytes(&bytes[..bit / 8]), None);
+        for (format, undecided) in [(CURSOR_ONLY, Vec::new()), (WITH_KEYS, vec![Bytes::from("k")])] {
+            let checkpoint = Checkpoint { cursor: cursor.clone(), undecided };
+            let bytes = checkpoint.to_bytes();
+            assert_eq!((bytes[0], Checkpoint::from_bytes(&bytes)), (format, Some(checkpoint)));
+            for bit in 0..8 * bytes.len() {
+                let mut corrupt = bytes.clone();
+                corrupt[bit / 8] ^= 1 << (bit % 8);
+                assert_eq!(Checkpoint::from_bytes(&corrupt), None);
+                assert_eq!(Checkpoint::from_bytes(&bytes[..bit / 8]), None);
+            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A client that watches all keys, under some seeds. Now and then it pauses, and resumes with nothing but its cursor.
+//! A client that watches all keys, under some seeds. Now and then it pauses, and resumes with nothing but its last checkpoint.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,11 +8,11 @@ use bytes::Bytes;
 use super::probe::Probe;
 use super::{ClientAction, ClusterView};
 use crate::check::history::History;
-use crate::check::history::watch::Watched;
-use crate::protocol::replication::watch::DuplicateFilter;
+use crate::check::history::watch::{KeyVersion, Report, Watched};
+use crate::protocol::replication::watch::WatchState;
 use crate::protocol::rng::Rng;
 use crate::protocol::time::Moment;
-use crate::protocol::wire::changes::{ChangePage, PollChanges, WatchCursor};
+use crate::protocol::wire::changes::ChangePage;
 use crate::protocol::wire::client::{Answer, Level, Read, ReadAnswer, Request};
 
 /// Separates these random numbers from all others, so that those do not depend on them.
@@ -26,13 +26,16 @@ pub(super) struct Watcher {
     rng: Rng,
     /// The number of the last request.
     requests: u64,
-    cursor: Option<WatchCursor>,
-    filter: DuplicateFilter,
+    state: WatchState,
     watched: Watched,
-    /// Keys to be read before the next poll.
-    unread: VecDeque<Bytes>,
-    /// Whether the last poll has reached the ends of the logs.
-    is_caught_up: bool,
+    /// The key that the last request read.
+    reading: Option<Bytes>,
+    /// Keys to read for the checker.
+    uncompared: VecDeque<Bytes>,
+    /// Whether the next request is a poll, even if there are keys to list or read.
+    is_poll_due: bool,
+    /// False in the final phase, so that the last expiries depend on timers and not on the scan after a resume.
+    may_resume: bool,
     phase: Phase,
 }
 
@@ -43,7 +46,7 @@ enum Phase {
     CatchingUp,
     /// It reads all keys, for the checker.
     Comparing,
-    /// It reads the changes that its own reads have repaired.
+    /// It reads the changes that its own reads have repaired, and reports the expiries that they have seen.
     Ending,
     Stopped,
 }
@@ -53,34 +56,51 @@ impl Watcher {
         Watcher {
             rng: Rng::from_number(seed),
             requests: 0,
-            cursor: None,
-            filter: DuplicateFilter::default(),
+            state: WatchState::new(Bytes::new(), None),
             watched: Watched::default(),
-            unread: VecDeque::new(),
-            is_caught_up: false,
+            reading: None,
+            uncompared: VecDeque::new(),
+            is_poll_due: true,
+            may_resume: true,
             phase: Phase::Running,
         }
     }
 
     fn on_page(&mut self, page: ChangePage, now: Moment) {
-        if page.is_reset || self.cursor.is_none() {
-            self.watched = Watched { since: now, ..Watched::default() };
-            self.filter = DuplicateFilter::default();
+        if page.is_reset || self.watched.sessions.is_empty() {
+            (self.watched.since, self.watched.keys) = (now, Default::default());
+            self.watched.sessions.push(Vec::new());
         }
-        for change in page.changes {
-            let (key, state) = change.into_parts();
-            self.report(key, &state);
+        for (key, state) in self.state.on_page(page) {
+            self.report(key, &state, now);
         }
-        (self.cursor, self.unread, self.is_caught_up) =
-            (Some(page.cursor), page.undecided.into(), !page.has_more);
+        self.is_poll_due = false;
     }
 
-    fn report(&mut self, key: Bytes, state: &ReadAnswer) {
-        if self.filter.admit(&key, state) {
-            let watched = self.watched.keys.entry(key).or_default();
-            watched.last = state.into();
-            watched.covered.join(&watched.last.context);
+    fn report(&mut self, key: Bytes, state: &ReadAnswer, at: Moment) {
+        let state = KeyVersion::from(state);
+        let watched = self.watched.keys.entry(key.clone()).or_default();
+        watched.covered.join(&state.context);
+        watched.last = state.clone();
+        if let Some(session) = self.watched.sessions.last_mut() {
+            session.push(Report { at, key, state });
         }
+    }
+
+    fn next_request(&mut self) -> Request {
+        let read = |key: &Bytes, r| Request::Read(Read { key: key.clone(), r, atomic: false });
+        if let Some(key) = self.uncompared.front() {
+            return read(key, Level::All);
+        }
+        self.reading = self.state.unread().next().cloned();
+        let listing = || self.state.listing().map(Request::ListKeys);
+        let work = self.reading.as_ref().map(|key| read(key, Level::Majority)).or_else(listing);
+        work.filter(|_| !self.is_poll_due).unwrap_or_else(|| Request::PollChanges(self.state.poll()))
+    }
+
+    fn is_caught_up(&self) -> bool {
+        let has_work = self.state.unread().next().is_some() || self.state.listing().is_some();
+        !self.is_poll_due && !self.state.is_behind() && !has_work && self.uncompared.is_empty()
     }
 }
 
@@ -92,16 +112,18 @@ impl Probe for Watcher {
         _history: &mut History,
         actions: &mut Vec<ClientAction>,
     ) -> Option<Moment> {
-        let r = match self.phase {
-            Phase::Stopped => return None,
-            Phase::Comparing => Level::All,
-            _ => Level::Majority,
-        };
+        if self.phase == Phase::Stopped {
+            return None;
+        }
+        if self.requests == 0 {
+            // All runs of a planted bug use the same seed for this client, and should still resume at different times.
+            self.rng = Rng::from_number(self.rng.bits() ^ cluster.now.0);
+        }
         self.requests += 1;
-        let request = match self.unread.front() {
-            Some(key) => Request::Read(Read { key: key.clone(), r, atomic: false }),
-            None => Request::PollChanges(PollChanges { prefix: Bytes::new(), cursor: self.cursor.clone() }),
-        };
+        let request = self.next_request();
+        // Like the client library, it polls now and then during a long run of reads.
+        let is_poll = matches!(request, Request::PollChanges(_));
+        self.is_poll_due = self.phase != Phase::Comparing && (is_poll || self.rng.chance(100));
         let (host, deadline_ms) = (self.rng.index(cluster.hosts.len()), PATIENCE.as_millis() as u32);
         actions.push(ClientAction::Ask { client, host, id: self.requests, deadline_ms, request });
         Some(cluster.now + PATIENCE)
@@ -114,27 +136,39 @@ impl Probe for Watcher {
         self.requests += 1;
         match answer {
             Answer::Changes(page) => self.on_page(page, now),
+            Answer::Keys(listed) => self.state.on_listed(listed),
             Answer::Read(read) if read.available && self.phase == Phase::Comparing => {
-                self.watched.keys.get_mut(&self.unread.pop_front()?)?.read = Some((&read).into());
+                self.watched.keys.get_mut(&self.uncompared.pop_front()?)?.read = Some((&read).into());
             }
             Answer::Read(read) if read.available => {
-                let key = self.unread.pop_front()?;
-                self.report(key, &read);
+                let key = self.reading.take()?;
+                if self.state.on_read(&key, &read) {
+                    self.report(key, &read, now);
+                }
             }
-            _ => return Some(now + Duration::from_millis(100)),
+            _ => {
+                self.is_poll_due = self.phase != Phase::Comparing;
+                return Some(now + Duration::from_millis(100));
+            }
         }
         let mut pause_ms = 1;
         match self.phase {
-            _ if !self.is_caught_up || !self.unread.is_empty() => {}
-            Phase::Running if self.rng.chance(50) => {
-                self.filter = DuplicateFilter::default();
+            Phase::Running
+                if self.may_resume
+                    && self.rng.chance(30)
+                    && let Some(checkpoint) = self.state.checkpoint() =>
+            {
+                (self.state, self.is_poll_due) = (WatchState::new(Bytes::new(), Some(checkpoint)), true);
+                self.watched.sessions.push(Vec::new());
                 pause_ms = self.rng.between(1, 5_000);
             }
+            _ if !self.is_caught_up() => {}
             Phase::Running => pause_ms = self.rng.between(1, 200),
             Phase::CatchingUp if !self.watched.keys.is_empty() => {
-                (self.phase, self.unread) = (Phase::Comparing, self.watched.keys.keys().cloned().collect());
+                (self.phase, self.uncompared) =
+                    (Phase::Comparing, self.watched.keys.keys().cloned().collect());
             }
-            Phase::CatchingUp | Phase::Comparing => (self.phase, pause_ms) = (Phase::Ending, 2_000),
+            Phase::CatchingUp | Phase::Comparing => (self.phase, pause_ms) = (Phase::Ending, 4_000),
             Phase::Ending => {
                 history.watch = Some(Watched { is_complete: true, ..std::mem::take(&mut self.watched) });
                 self.phase = Phase::Stopped;
@@ -145,13 +179,13 @@ impl Probe for Watcher {
     }
 
     fn begin_final_phase(&mut self, _history: &mut History) {
-        self.phase = Phase::Running;
+        (self.phase, self.may_resume) = (Phase::Running, false);
     }
 
     fn after_last_write(&mut self, history: &mut History) {
         // The answer to a poll that is under way may lack the last writes.
         self.requests += 1;
-        (self.phase, self.is_caught_up) = (Phase::CatchingUp, false);
+        (self.phase, self.is_poll_due) = (Phase::CatchingUp, true);
         history.watch = Some(Watched::default());
     }
 

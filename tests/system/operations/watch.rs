@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
+use std::time::Duration;
 
 use async_std::future::timeout;
 use serde_json::{Value, json};
@@ -142,4 +143,44 @@ fn all_kinds_of_writes_are_reported_and_forgotten_ones_cause_a_reset() {
         read_until(&mut wait(client.watch("k").after(cursor)).unwrap(), None).0,
         ["reset", "k2=3", "k3=y"]
     );
+}
+
+#[test]
+fn expired_keys_are_reported_by_watches_and_skipped_by_listings() {
+    let cluster = Cluster::start(1, "");
+    let client = cluster.client();
+    let put = |key: &str, value: &'static str, seconds| {
+        wait(client.put_blind(key, value).ttl(Duration::from_secs(seconds))).unwrap();
+    };
+    wait(client.put_blind("k-stays", "x")).unwrap();
+    let mut live = wait(client.watch("k")).unwrap();
+    put("k-session", "up", 1);
+    read_until(&mut live, Some("k-session="));
+
+    // A resumed watch also reports the expiry of values that were written before its cursor.
+    put("k-pair", "short", 3);
+    wait(client.put_blind("k-pair", "long")).unwrap();
+    wait(client.put_if("k-lease", Condition::Absent, "me").ttl(Duration::from_secs(3))).unwrap();
+    let (seen, after_writes) = read_until(&mut wait(client.watch("k").with_existing()).unwrap(), None);
+    assert!(!seen.iter().any(|change| change.starts_with("k-session")), "{seen:?}");
+    read_until(&mut wait(client.watch("k").after(after_writes.clone())).unwrap(), Some("k-lease="));
+    read_until(&mut wait(client.watch("k").after(after_writes)).unwrap(), Some("k-pair=long"));
+
+    let dead = (0..200).map(|number| match format!("q{number:03}") {
+        key if number < 100 => client.put_blind(key, "x").ttl(Duration::from_secs(1)),
+        key => client.put_blind(key, "x"),
+    });
+    wait(client.batch(dead)).into_iter().for_each(|put| drop(put.unwrap()));
+    let deletes = (100..190).map(|number| client.delete(format!("q{number:03}")));
+    wait(client.batch(deletes)).into_iter().for_each(|delete| drop(delete.unwrap()));
+    eventually("the keys expire", || wait(client.list("q")).unwrap().keys.len() == 10);
+    let listings = || -> u64 {
+        let metrics = String::from_utf8(cluster.http(0).get("/metrics").body.to_vec()).unwrap();
+        let count = metrics.lines().find_map(|line| line.split_once(r#"operation="list",result="ok"} "#));
+        count.unwrap().1.parse().unwrap()
+    };
+    let before = listings();
+    let page = wait(client.list("q").limit(1).deadline(PATIENCE)).unwrap();
+    assert_eq!((page.keys, page.next), (vec!["q190".into()], Some("q190".into())));
+    assert!(listings() - before < 30, "one request per dead key");
 }

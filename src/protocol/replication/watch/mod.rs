@@ -5,17 +5,23 @@
 //! | `poll` | the coordinator's two rounds of questions |
 //! | `cursor` | how far each log is read, and when changes may be lost |
 //! | `versions` | which states of one key are reported |
-//! | `filter` | at the client: drops repetitions |
+//! | `state` | at the client: what to request next, and when a checkpoint is safe |
+//! | `filter` | at the client: causal order, and duplicates |
+//! | `expiries` | at the client: expiry timers |
 
 mod cursor;
+mod expiries;
 mod filter;
 mod poll;
+mod state;
+#[cfg(test)]
+mod state_tests;
 #[cfg(test)]
 mod tests;
 mod versions;
 
-pub use filter::DuplicateFilter;
 pub(super) use poll::Poll;
+pub use state::WatchState;
 
 use super::env::ReplicationEnv;
 use crate::protocol::disk_tracker::DiskPurpose;

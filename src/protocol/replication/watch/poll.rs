@@ -1,6 +1,6 @@
 //! One poll of a watch: reads the members' logs behind the cursor, then the owners' records at the cursor.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -18,12 +18,17 @@ use crate::protocol::storage::history::{HistoryQuery, HistoryReply};
 use crate::protocol::storage::op::Lsn;
 use crate::protocol::storage::store::StoredValue;
 use crate::protocol::time::{Moment, Timestamp, WallTime};
-use crate::protocol::wire::changes::{ChangePage, HistoryMessage, KeyChange, PollChanges, WatchCursor};
+use crate::protocol::wire::changes::{
+    ChangePage, HistoryMessage, KeyChange, Lineage, PollChanges, WatchCursor,
+};
 use crate::protocol::wire::client::{Answer, Code, Problem};
 use crate::protocol::wire::peer::PeerMessage;
 
-/// The most changes that one member tells at a time.
+/// The most changes that one member returns at a time.
 const CHANGES_MAX: usize = 256;
+
+/// The same for all members together. A client gets no checkpoint within a page.
+const ALL_CHANGES_MAX: usize = 12 * CHANGES_MAX;
 
 /// Keys whose states do not fit into this many bytes of an answer are left to the client to read.
 const ANSWER_BYTES_MAX: u64 = 16 << 20;
@@ -48,6 +53,7 @@ pub(in super::super) struct Poll {
     /// The cursor of the answer; `None` in the first round.
     next: Option<WatchCursor>,
     keys: BTreeMap<Bytes, KeyVersions>,
+    collected: BTreeSet<Bytes>,
 }
 
 impl Poll {
@@ -75,10 +81,11 @@ impl Poll {
             env.answer(origin, Answer::Refused(Problem::new(Code::RingChanged, message)));
             return None;
         }
+        let changes_max = (ALL_CHANGES_MAX / view.members().count().max(1)).clamp(16, CHANGES_MAX);
         let question = |member| {
             let log = cursor.as_ref().map(|cursor| cursor::of_member(cursor, member));
             let after = log.and_then(|log| log.position);
-            let query = HistoryQuery::Changes { after, prefix: prefix.clone(), changes_max: CHANGES_MAX };
+            let query = HistoryQuery::Changes { after, prefix: prefix.clone(), changes_max };
             (member, (log.and_then(|log| log.directory), query))
         };
         let mut poll = Poll {
@@ -94,6 +101,7 @@ impl Poll {
             pages: Pages::new(),
             next: None,
             keys: BTreeMap::new(),
+            collected: BTreeSet::new(),
         };
         (poll.ask(env) == Progress::Pending).then_some(poll)
     }
@@ -161,6 +169,7 @@ impl Poll {
             let page = ChangePage {
                 changes: Vec::new(),
                 undecided: Vec::new(),
+                collected: Vec::new(),
                 cursor: cursor::at_present(&self.view, &self.pages, self.started),
                 is_reset: self.cursor.is_some(),
                 has_more: false,
@@ -169,9 +178,19 @@ impl Poll {
             return Progress::Done;
         };
         for (member, (_, page)) in &mut self.pages {
+            // Other members remove records when they have handed them over.
+            let is_owner = |key: &Bytes| self.view.ring().owners(Slot::of_key(key)).contains(member);
+            self.collected.extend(page.collected.drain(..).filter(is_owner));
             for (_, key, value) in page.changes.drain(..) {
-                let record = value.open(&key).map(|record| (*member, record));
-                self.keys.entry(key).or_default().logged.extend(record);
+                let record = value.open(&key);
+                // Tombstone GC closes a register before it removes the record.
+                if record
+                    .as_ref()
+                    .is_ok_and(|record| record.closed().is_some() && record.siblings().is_empty())
+                {
+                    self.collected.insert(key.clone());
+                }
+                self.keys.entry(key).or_default().logged.extend(record.map(|record| (*member, record)));
             }
         }
         self.prepare_snapshots();
@@ -221,7 +240,8 @@ impl Poll {
                     break;
                 }
                 at = at.max(written_at(&state));
-                changes.push((at, KeyChange::new(key.clone(), shown(Some(&state), &key, Vec::new(), env))));
+                let answer = shown(Some(&state), &key, Vec::new(), env);
+                changes.push((at, KeyChange::new(key.clone(), answer, Lineage::of(&state))));
             }
             if report.is_undecided {
                 undecided.push(key);
@@ -231,10 +251,9 @@ impl Poll {
         changes.sort_by_key(|(at, _)| *at);
         let changes = changes.into_iter().map(|(_, change)| change).collect();
         let has_more = self.pages.values().any(|(_, page)| page.through < page.end);
-        env.answer(
-            self.origin,
-            Answer::Changes(ChangePage { changes, undecided, cursor, is_reset: false, has_more }),
-        );
+        let collected = std::mem::take(&mut self.collected).into_iter().collect();
+        let page = ChangePage { changes, undecided, collected, cursor, is_reset: false, has_more };
+        env.answer(self.origin, Answer::Changes(page));
         Progress::Done
     }
 

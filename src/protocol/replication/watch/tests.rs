@@ -1,14 +1,9 @@
 use super::super::harness::{B, C, OWN};
-use super::DuplicateFilter;
 use super::versions::KeyVersions;
-use crate::protocol::causality::{
-    Applied, Change, ClusterSecret, ConditionalWrite, ContextToken, Dot, Guard, OperationId, Put, Record,
-};
+use crate::protocol::causality::{Applied, Change, ConditionalWrite, Dot, Guard, OperationId, Put, Record};
 use crate::protocol::consensus::Ballot;
 use crate::protocol::id::{Actor, NodeId, ReapEpoch};
-use crate::protocol::rng::Rng;
 use crate::protocol::time::{Timestamp, WallTime};
-use crate::protocol::wire::client::ReadAnswer;
 
 /// The record after another actor has replaced its values by the number `at`.
 fn put(old: &Record, at: u64) -> Record {
@@ -83,23 +78,10 @@ fn only_chosen_states_of_a_register_are_reported() {
 }
 
 #[test]
-fn filter_drops_repeated_and_older_states() {
-    let (mut filter, secret) = (DuplicateFilter::default(), ClusterSecret::draw(&mut Rng::from_number(1)));
-    let admit = |record: &Record| {
-        let state = ReadAnswer {
-            available: true,
-            values: record.distinct_values(),
-            deleted: false,
-            context: Some(ContextToken::seal(record.context(), b"k", &secret)),
-            replies: Vec::new(),
-            problem: None,
-            expires: None,
-            others_expire: Vec::new(),
-        };
-        filter.admit(b"k", &state)
-    };
-    let reaped = &Record::default();
-    let one = &put(reaped, 1);
-    let two = &put(one, 2);
-    assert_eq!([one, one, two, one, reaped, reaped].map(admit), [true, false, true, false, true, false]);
+fn copy_of_a_discarded_proposal_is_not_a_vote() {
+    let (none, first) = (&Record::default(), &swap(&Record::default(), 1));
+    let (dropped, third) = (&swap(first, 2), &swap(first, 3));
+    assert_eq!(report(&[first, none], &[(OWN, dropped), (B, dropped)]), "?");
+    let logged = [(OWN, dropped), (B, first), (B, dropped), (B, third), (C, third)];
+    assert_eq!(report(&[first, none, first], &logged), "1 3");
 }

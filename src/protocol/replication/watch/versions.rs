@@ -96,6 +96,16 @@ impl KeyVersions {
         states
     }
 
+    /// Whether an owner accepted this ballot without having promised a higher one. The first register record on a new or
+    /// rebuilt replica does not count: it may be a copy of a proposal that was discarded long ago.
+    fn has_voted(&self, owner: NodeId, ballot: Option<Ballot>) -> bool {
+        let is_vote = |record: &Record| record.accepted() == ballot && record.is_settled();
+        let before = self.before.get(&owner);
+        let logged = self.logged.iter().filter(|(node, _)| *node == owner).map(|(_, record)| record);
+        let mut after_first = before.into_iter().chain(logged).filter(|record| record.is_register()).skip(1);
+        before.is_some_and(is_vote) || after_first.any(is_vote)
+    }
+
     /// A state of a register that is not chosen may be dropped, and must not be shown. `first` is the lowest ballot of a
     /// state among the records.
     fn of_register(&self, news: Vec<&Record>, first: Ballot, owners: &[NodeId]) -> Report {
@@ -113,8 +123,11 @@ impl KeyVersions {
         let mut chosen: Vec<&Record> = Vec::new();
         for state in voted {
             let ballot = state.accepted();
-            let votes = owners_with(&|held| held.accepted() == ballot && held.is_settled());
-            if votes >= majority || chosen.last().is_some_and(|later| descends_from(later, state)) {
+            let votes = owners.iter().filter(|owner| self.has_voted(**owner, ballot)).count();
+            let is_discarded = self.of_owners(owners).any(|(_, held)| discards(held, state));
+            if (votes >= majority && !is_discarded)
+                || chosen.last().is_some_and(|later| descends_from(later, state))
+            {
                 chosen.push(state);
             } else if chosen.is_empty() {
                 let silent = owners.len() - self.before.len();
@@ -152,6 +165,16 @@ fn absorb(state: &mut Record, record: &Record) {
     } else if record.epoch() > state.epoch() && !record.context().is_empty() {
         *state = record.clone();
     }
+}
+
+/// Whether `later` proves that `earlier` was not chosen: it has a higher ballot, and lacks a write that it would remember.
+fn discards(later: &Record, earlier: &Record) -> bool {
+    let is_missing = |dot| {
+        earlier.operations().of(dot).is_some_and(|operation| {
+            later.operations().of(dot).is_none() && !later.operations().may_have_forgotten(operation)
+        })
+    };
+    later.accepted() > earlier.accepted() && earlier.siblings().iter().any(|sibling| is_missing(sibling.dot))
 }
 
 /// Whether the writes of one state of a register are among the operations that led to another.
