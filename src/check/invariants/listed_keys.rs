@@ -8,9 +8,13 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::super::history::{Action, Basis, Ending, History, Listing, Operation, Seen, WriteId};
+use super::super::history::{
+    Action, Basis, Ending, History, Listing, Operation, Register, RegisterAction, RegisterOperation,
+    RegisterResult, Seen, Sum, WriteId,
+};
+use super::expiry::{self, CLOCKS_WITHIN};
 use super::supersession::Writes;
-use super::{Invariant, Violation, regular_reads, seconds};
+use super::{Invariant, Violation, counters, regular_reads, seconds};
 use crate::protocol::wire::client::Level;
 
 /// Checks every page, and that a healed cluster has listed all of its keys.
@@ -31,6 +35,7 @@ pub fn check(history: &History) -> Vec<Violation> {
         }
     }
     violations.extend(missing_keys(history));
+    violations.extend(feature_keys(history));
     for (key, operations) in history.by_key() {
         let writes = Writes::of(history, &operations);
         let listed = history.listings.iter().filter(|listing| listing.states(key) == Some(true));
@@ -101,11 +106,84 @@ fn is_deleted(history: &History, writes: &Writes<'_>, listing: &Listing) -> bool
         })
 }
 
+/// Checks what listings say about expiring keys, counters and registers.
+fn feature_keys(history: &History) -> Vec<Violation> {
+    let mut violations = as_reads(history);
+    if history.retries_are_exact {
+        violations
+            .extend(history.registers.iter().filter_map(|register| register_problem(history, register)));
+    }
+    violations
+}
+
+/// The pages that say whether the key exists, each with its answer.
+fn answers<'a>(history: &'a History, key: &Bytes) -> Vec<(&'a Listing, bool)> {
+    history.listings.iter().filter_map(|listing| Some((listing, listing.states(key)?))).collect()
+}
+
+/// Replaces the reads of expiring keys and counters by the listings, and runs the checkers of those features.
+fn as_reads(history: &History) -> Vec<Violation> {
+    let mut listed = history.clone();
+    for value in &mut listed.expiring {
+        let read = |(listing, exists): (&Listing, bool)| (listing.invoked, listing.ended, exists);
+        value.reads = answers(history, &value.key).into_iter().map(read).collect();
+    }
+    for counter in &mut listed.counters {
+        // A listed counter has no known sum, so only its absence can be checked.
+        let sum = |(listing, exists): (&Listing, bool)| {
+            (!exists).then_some(Sum { invoked: listing.invoked, ended: listing.ended, values: Vec::new() })
+        };
+        counter.sums = answers(history, &counter.key).into_iter().filter_map(sum).collect();
+    }
+    let blame_listing = |violation: Violation| Violation {
+        invariant: Invariant::ListedKeys,
+        evidence: format!("a listing is wrong about the key, taken as a read: {}", violation.evidence),
+        ..violation
+    };
+    expiry::check(&listed).into_iter().chain(counters::check(&listed)).map(blame_listing).collect()
+}
+
+fn register_problem(history: &History, register: &Register) -> Option<Violation> {
+    let mut answers = answers(history, &register.key).into_iter();
+    let (listing, exists) = answers.find(|(listing, exists)| !is_possible(register, listing, *exists))?;
+    let evidence = format!(
+        "a listing between {} and {} {} the register, which no recent or concurrent write explains",
+        seconds(listing.invoked),
+        seconds(listing.ended),
+        if exists { "has" } else { "lacks" }
+    );
+    Some(Violation::of_key(Invariant::ListedKeys, &register.key, (listing.invoked, listing.ended), evidence))
+}
+
+/// A listing is a regular read, not a linearizable one: it reflects the last completed write or a concurrent one.
+fn is_possible(register: &Register, listing: &Listing, exists: bool) -> bool {
+    let completed = register.operations.iter().filter(|operation| {
+        matches!(operation.result, RegisterResult::Done(_)) && operation.ended < listing.invoked
+    });
+    let last_started = completed.map(|operation| operation.started).max();
+    let explains = |operation: &RegisterOperation| {
+        let RegisterAction::Write { value, expires, .. } = &operation.action else { return false };
+        let fits = match exists {
+            true => value.is_some() && expires.is_none_or(|at| listing.invoked <= at + CLOCKS_WITHIN),
+            false => value.is_none() || expires.is_some_and(|at| at <= listing.ended + CLOCKS_WITHIN),
+        };
+        let is_superseded = last_started.is_some_and(|started| operation.ended < started);
+        fits && !is_superseded
+            && operation.started < listing.ended
+            && operation.result != RegisterResult::NotApplied
+    };
+    (!exists && last_started.is_none()) || register.operations.iter().any(explains)
+}
+
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use super::super::super::history::{Addition, Counter, ExpiringValue};
     use super::super::fixture::HistoryBuilder;
     use super::*;
     use crate::protocol::time::Moment;
+    use crate::protocol::wire::client::Outcome;
 
     /// The violations if a page without an end has the key, or does not.
     fn violations(history: &History, when: (u64, u64)) -> (usize, usize) {
@@ -162,5 +240,54 @@ mod tests {
         let listing = Listing { client: 1, from, through, keys, undecided, invoked, ended };
         let history = History { owes_listing: true, listings: vec![listing], ..History::default() };
         assert_eq!(check(&history).len(), 2);
+    }
+
+    fn second(number: u64) -> Moment {
+        Moment(number * 1_000_000)
+    }
+
+    /// Whether it is wrong to list the key at that second, and whether it is wrong not to.
+    fn is_wrong(history: &History, at: u64) -> [bool; 2] {
+        [vec![Bytes::from("k")], Vec::new()].map(|keys| {
+            let (from, through, undecided) = (Bytes::new(), None, Vec::new());
+            let listing =
+                Listing { client: 1, from, through, keys, undecided, invoked: second(at), ended: second(at) };
+            !check(&History { listings: vec![listing], retries_are_exact: true, ..history.clone() })
+                .is_empty()
+        })
+    }
+
+    #[test]
+    fn expiring_key_is_listed_until_it_expires() {
+        let (started, committed, ttl) = (second(0), Some(second(1)), Duration::from_secs(10));
+        let value = ExpiringValue { key: "k".into(), started, ttl, committed, reads: Vec::new() };
+        let history = History { expiring: vec![value], ..History::default() };
+        assert_eq!(
+            [5, 10, 15].map(|at| is_wrong(&history, at)),
+            [[false, true], [false, false], [true, false]]
+        );
+    }
+
+    #[test]
+    fn counter_is_listed_after_a_committed_increment() {
+        let additions = vec![Addition { started: second(2), ended: second(4), outcome: Outcome::Committed }];
+        let counter = Counter { key: "k".into(), additions, ..Counter::default() };
+        let history = History { counters: vec![counter], ..History::default() };
+        assert_eq!([3, 5].map(|at| is_wrong(&history, at)), [[false, false], [false, true]]);
+    }
+
+    #[test]
+    fn register_is_listed_between_its_put_and_its_delete() {
+        let write = |at, value| RegisterOperation {
+            started: second(at),
+            ended: second(at + 2),
+            action: RegisterAction::Write { expects: None, value, expires: None },
+            result: RegisterResult::Done(at),
+        };
+        let register =
+            Register { key: "k".into(), operations: vec![write(2, Some("v".into())), write(6, None)] };
+        let history = History { registers: vec![register], ..History::default() };
+        let expected = [[true, false], [false, false], [false, true], [false, false], [true, false]];
+        assert_eq!([1, 3, 5, 7, 9].map(|at| is_wrong(&history, at)), expected);
     }
 }
