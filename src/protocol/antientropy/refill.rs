@@ -280,6 +280,10 @@ impl Refill {
         let holds_all = |node: NodeId| {
             if node == *own { !self.voteless.contains(slot) } else { self.is_copied(node, slot) }
         };
+        #[cfg(test)]
+        if planted::is(Planted::CopiedFromOneReplica) {
+            return view.ring().owners(slot).iter().copied().any(holds_all);
+        }
         view.slot(slot).quorum_sets().next().is_some_and(|owners| has_enough(view, owners, holds_all))
     }
 

@@ -117,7 +117,10 @@ fn send_register(
     env: &mut ReplicationEnv<'_>,
 ) {
     // A node that has lost data may have lost a promise.
-    if env.node.slots.statuses.status(slot) != SlotStatus::Votes {
+    let votes = env.node.slots.statuses.status(slot) == SlotStatus::Votes;
+    #[cfg(test)]
+    let votes = votes || planted::is(Planted::CorruptReplicaVotes);
+    if !votes {
         return env.node.send(from, PeerMessage::Refused { request, reason: PeerRefusal::Refilling });
     }
     let reply = env.node.slots.reply(slot, Some(record));
@@ -196,6 +199,8 @@ pub fn on_fetch_compared(
     }
     let Reply { raised, committed, .. } = env.node.slots.reply(Slot::of_key(&key), None);
     let reply = EqualReply { hash: known, raised, committed };
+    #[cfg(test)]
+    let lsn = if planted::is(Planted::DigestConfirmedBeforeDurable) { Lsn(0) } else { lsn };
     if let Some(waiter) = env.node.disk.wait(lsn, SyncWaiter::Equal { to: from, request, reply }) {
         on_durable(waiter, env);
     }

@@ -11,6 +11,8 @@ use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128};
 
 use super::expiries::first_expiry;
 use crate::protocol::causality::{ContextToken, VersionVector};
+#[cfg(test)]
+use crate::protocol::planted::{self, Planted};
 use crate::protocol::time::Timestamp;
 use crate::protocol::wire::changes::Lineage;
 use crate::protocol::wire::client::ReadAnswer;
@@ -91,6 +93,10 @@ impl Summary {
     }
 
     fn order_of_logged(&mut self, new: &Summary) -> Order {
+        #[cfg(test)]
+        if planted::is(Planted::WatchDeliversUnordered) && !self.context.dominates(&new.context) {
+            return Order::Newer;
+        }
         if self.context.is_empty() || new.context.is_empty() {
             return Order::Unknown;
         }

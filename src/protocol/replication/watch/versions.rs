@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::protocol::causality::{OPERATION_LIFETIME, Record};
 use crate::protocol::consensus::Ballot;
 use crate::protocol::id::NodeId;
+#[cfg(test)]
+use crate::protocol::planted::{self, Planted};
 use crate::protocol::time::{Timestamp, WallTime};
 
 /// What the members have told of one key.
@@ -125,9 +127,10 @@ impl KeyVersions {
             let ballot = state.accepted();
             let votes = owners.iter().filter(|owner| self.has_voted(**owner, ballot)).count();
             let is_discarded = self.of_owners(owners).any(|(_, held)| discards(held, state));
-            if (votes >= majority && !is_discarded)
-                || chosen.last().is_some_and(|later| descends_from(later, state))
-            {
+            let is_chosen = votes >= majority && !is_discarded;
+            #[cfg(test)]
+            let is_chosen = is_chosen || planted::is(Planted::WatchShowsProposals);
+            if is_chosen || chosen.last().is_some_and(|later| descends_from(later, state)) {
                 chosen.push(state);
             } else if chosen.is_empty() {
                 let silent = owners.len() - self.before.len();

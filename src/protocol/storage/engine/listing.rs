@@ -8,6 +8,8 @@ use super::super::op::{KeyPage, KeyRange, Lsn, Page};
 use super::super::store::{Store, StoreError};
 use super::Engine;
 use crate::protocol::causality::{KeyState, RecordHash};
+#[cfg(test)]
+use crate::protocol::planted::{self, Planted};
 use crate::protocol::ring::slot::Slot;
 
 /// A page of a slot ends after this many bytes of records: the store reads records together with their keys.
@@ -69,7 +71,30 @@ impl<S: Store> Engine<S> {
             (key, *state)
         });
         let (keys, through) = lay_over((found, until), waiting, keys_max);
+        #[cfg(test)]
+        let keys = keys
+            .into_iter()
+            .map(|(key, state)| (key.clone(), self.planted_state(&key).unwrap_or(state)))
+            .collect();
         Ok((newest, KeyPage { keys, through }))
+    }
+
+    /// The wrong state that a planted bug lists for this key.
+    #[cfg(test)]
+    fn planted_state(&self, key: &Bytes) -> Option<KeyState> {
+        use crate::protocol::causality::Record;
+        let applies = |bug, to: fn(&Record) -> bool| {
+            planted::is(bug)
+                && self.current(Slot::of_key(key), key).is_ok_and(
+                    |current| matches!(&current.stored, super::super::op::Stored::Present(record) if to(record)),
+                )
+        };
+        if applies(Planted::CountersUnlisted, Record::is_counter) {
+            return Some(KeyState::Deleted);
+        }
+        let exists = applies(Planted::ExpiredKeysListed, Record::has_expiry)
+            || applies(Planted::DeletedRegistersListed, Record::is_register);
+        exists.then_some(KeyState::Values)
     }
 }
 

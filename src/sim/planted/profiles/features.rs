@@ -66,6 +66,39 @@ pub(in super::super) const SHORT_HISTORIES: Profile = Profile {
     ..WATCHES
 };
 
+/// Concurrent writes that reach the logs in different orders.
+pub(in super::super) const WATCHED_CONFLICTS: Profile = Profile {
+    description: "3 nodes, 6 watched keys; partitions, messages late or lost",
+    keys: Some(6),
+    ..WATCHES
+};
+
+/// Proposals that a minority accepts before a higher ballot discards them.
+pub(in super::super) const WATCHED_REGISTERS: Profile = Profile {
+    description: "3 nodes; watched registers, each written by three clients; a fifth of the messages very late",
+    client_count: Some(1),
+    clients: |clients| {
+        watch(clients);
+        clients.swappers = PROBE;
+    },
+    ..REGISTERS_WITH_LATE_VOTES
+};
+
+/// Keys of every kind in the key index.
+pub(in super::super) const LISTED_FEATURES: Profile = Profile {
+    description: "3 nodes; expiring values, counters and registers, listed all the time; no faults",
+    nodes: Some(3),
+    keys: Some(3),
+    seconds: 10,
+    client_count: Some(1),
+    faults: |swarm| *swarm = Swarm::calm(),
+    clients: |clients| {
+        calm(clients);
+        (clients.lister, clients.expirer, clients.adder, clients.swappers) = (PROBE, PROBE, PROBE, PROBE);
+    },
+    ..SWARM
+};
+
 /// Nodes whose stores fall back behind their logs.
 pub(in super::super) const LISTINGS_AFTER_CRASHES: Profile = Profile {
     description: "3 nodes, blind puts to 400 keys, which are listed all the time; crashes, many right after *applied*; slow syncs",

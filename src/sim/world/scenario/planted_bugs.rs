@@ -51,6 +51,9 @@ const SCENARIO_ONLY: &[(&str, Planted)] = &[
     ("majority_lost", Planted::GivenUpWaitedFor),
     ("owner_misses_two_changes", Planted::EarlierGainsForgotten),
     ("newcomer_copies_first", Planted::JointBeforeCopied),
+    ("corrupt_replica_does_not_vote", Planted::CorruptReplicaVotes),
+    ("new_replica_needs_a_majority", Planted::CopiedFromOneReplica),
+    ("crash_after_a_digest_read", Planted::DigestConfirmedBeforeDurable),
 ];
 
 /// A scenario has to notice its bug under one of these: the seed decides, for instance, which bit of a log flips.
