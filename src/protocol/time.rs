@@ -139,6 +139,12 @@ impl HybridClock {
         self.last
     }
 
+    /// Advances the clock by this many ticks, and returns the timestamp that it has reached.
+    pub fn skip(&mut self, ticks: u64) -> Timestamp {
+        self.last = Timestamp(self.last.0 + ticks);
+        self.last
+    }
+
     /// Advances the clock to a timestamp seen in a record, but at most `skew` ahead of the local wall clock: one
     /// node with a wrong clock must not affect the others.
     pub fn observe(&mut self, seen: Timestamp, wall: WallTime, skew: Duration) {

@@ -8,6 +8,9 @@ use crate::protocol::time::{HybridClock, Timestamp, WallTime};
 /// Earlier actors that are remembered, because operations that began under them may still be acknowledged.
 const FORMER_MAX: usize = 8;
 
+/// How many bits of an actor give the offset of its timestamps: at most 1/64 of a millisecond.
+const OFFSET_BITS: u32 = 10;
+
 /// The node's present actor and its hybrid clock. All dots of the node are issued here.
 ///
 /// An actor must never forget its own writes. When there is proof that the node has lost a record, or that
@@ -85,7 +88,12 @@ impl DotIssuer {
         if self.is_doubted || !self.is_durable {
             return None;
         }
-        let at = self.clock.issue(wall);
+        let mut at = self.clock.issue(wall);
+        // The clock has jumped to a new millisecond or to an observed timestamp, and so may the clocks of other nodes.
+        // Timestamps are the versions of plain values, so concurrent writes should not share one.
+        if at.0 > self.issued.0 + 1 {
+            at = self.clock.skip(self.actor.0 >> (u64::BITS - OFFSET_BITS));
+        }
         self.issued = at;
         Some(Dot { actor: self.actor, at })
     }
@@ -143,6 +151,21 @@ mod tests {
         dots.replace(Actor(2));
         dots.became_durable(Actor(1));
         assert_eq!(dots.issue(WALL), None);
+    }
+
+    #[test]
+    fn concurrent_writes_of_two_nodes_have_different_timestamps() {
+        let [one, other] = [Actor(0x1234 << 48), Actor(0xabcd << 48)].map(|actor| {
+            let mut dots = DotIssuer::new(actor);
+            dots.became_durable(actor);
+            let first = [dots.issue(WALL), dots.issue(WALL)];
+            dots.observe(Timestamp::at(WallTime(WALL.0 + 100)), WALL);
+            [first[0], first[1], dots.issue(WALL)].map(|dot| dot.unwrap().at)
+        });
+        assert!(
+            one.is_sorted_by(|a, b| a < b) && one.iter().all(|at| !other.contains(at)),
+            "{one:?} {other:?}"
+        );
     }
 
     #[test]
