@@ -58,6 +58,8 @@ pub(super) struct Put {
     is_answered: bool,
     /// Whether this is a further attempt of an addition that was made already.
     is_repetition: bool,
+    /// Set once an increment is known to have gone to a deleted partial sum.
+    withdrawal: Option<Box<addition::Withdrawal>>,
     /// What goes on with the write, if the key is a register.
     replacement: Option<ConditionalPut>,
 }
@@ -122,6 +124,7 @@ impl Put {
                     fallbacks,
                     is_answered,
                     is_repetition,
+                    withdrawal: None,
                     replacement: None,
                 })
             }
@@ -289,7 +292,7 @@ impl Put {
     /// too.
     fn answer_if_committed(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
         let State::Replicating { quorum, .. } = &self.state else { return Progress::Pending };
-        if !self.is_answered && quorum.status() == QuorumStatus::Reached {
+        if !self.is_answered && self.withdrawal.is_none() && quorum.status() == QuorumStatus::Reached {
             return self.answer(Outcome::Committed, None, env);
         }
         self.progress()
@@ -463,8 +466,10 @@ impl Operation for Put {
                 }
                 Progress::Pending
             }
-            (State::Replicating { .. }, Event::Fetched { from, reply }) if from != env.node.id => {
-                self.on_owner_disagrees(reply, env)
+            (State::Replicating { .. }, Event::Fetched { from, reply })
+                if from != env.node.id || self.withdrawal.is_some() =>
+            {
+                self.on_owner_disagrees(from, reply, env)
             }
             (State::Replicating { record, epoch, .. }, Event::Fetched { reply, .. }) => {
                 // A late reply to a read from before the write does not include the write.

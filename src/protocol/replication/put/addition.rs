@@ -1,14 +1,26 @@
 //! Additions to counters: what differs from other writes.
 
 use super::{Put, State, issue, uncommitted};
-use crate::protocol::causality::{Applied, Record, Refusal, VersionVector};
+use crate::protocol::causality::{Applied, Dot, Record, Refusal, VersionVector};
 use crate::protocol::disk_tracker::{DiskPurpose, Reply};
-use crate::protocol::id::{ReapEpoch, RequestId};
+use crate::protocol::id::{NodeId, ReapEpoch, RequestId};
 use crate::protocol::local_node::RecordAtEpoch;
 use crate::protocol::replication::additions::{Execution, Memory};
 use crate::protocol::replication::coordinator::Progress;
 use crate::protocol::replication::env::{Origin, ReplicationEnv};
-use crate::protocol::wire::client::{Answer, Code, Outcome, Problem, Write};
+use crate::protocol::replication::get::bring_up_to_date;
+use crate::protocol::replication::quorum::{Quorum, QuorumStatus};
+use crate::protocol::ring::view::SlotDigest;
+use crate::protocol::wire::client::{Answer, Code, Level, Outcome, Problem, Write};
+
+/// An increment went to a partial sum that another replica has deleted. The client may repeat it only when a majority has that
+/// deletion on disk: until then a read could count both attempts.
+#[derive(Debug)]
+pub(super) struct Withdrawal {
+    /// The replicas that have the deletion.
+    quorum: Quorum,
+    digest: SlotDigest,
+}
 
 /// Executes an addition, unless an earlier attempt was executed: then the own disk is asked for the record that includes
 /// it.
@@ -47,6 +59,13 @@ pub(super) fn start(
     }
 }
 
+/// Whether the record has the partial sum that this increment went to. If it was deleted since, the increment may have come before
+/// or after the deletion.
+fn includes(record: &Record, increment: Dot) -> bool {
+    record.context().covers(increment)
+        && record.subtotal_of(increment.actor).is_some_and(|first| first <= increment)
+}
+
 /// The answer to a retry of which nobody can tell whether it would add a second time.
 pub(in crate::protocol::replication) fn forgotten() -> (Outcome, Problem) {
     let message = "the node that was asked cannot tell whether an earlier attempt was made: it has passed that on to an owner \
@@ -63,7 +82,7 @@ impl Put {
             (
                 Memory::Executed(Execution { dot: made, is_made: true, .. }),
                 Applied::Changed { record, .. } | Applied::Unchanged { record },
-            ) if made == dot && record.context().covers(dot) => {
+            ) if made == dot && includes(&record, dot) => {
                 self.is_repetition = true;
                 return self.start_replicating(record, dot, env);
             }
@@ -77,11 +96,14 @@ impl Put {
         Progress::Done
     }
 
-    /// An owner has sent its record, because this write has no place there. The own disk learns that.
-    ///
-    /// * The counter is deleted or replaced there, and this addition will go with it: the client adds anew.
-    /// * The key has become a register.
-    pub(super) fn on_owner_disagrees(&mut self, reply: Reply, env: &mut ReplicationEnv<'_>) -> Progress {
+    /// A replica has sent its record instead of an acknowledgement: the key has become a register there, or the partial sum of
+    /// this increment is deleted. The local replica merges the record.
+    pub(super) fn on_owner_disagrees(
+        &mut self,
+        from: NodeId,
+        reply: Reply,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Progress {
         let State::Replicating { record, dot, .. } = &self.state else { return Progress::Pending };
         let Some(theirs) = reply.record else { return Progress::Pending };
         let is_register = theirs.is_register();
@@ -91,8 +113,10 @@ impl Put {
             return Progress::Pending;
         }
         let theirs = RecordAtEpoch { record: theirs, epoch: reply.raised };
-        env.node.merge(DiskPurpose::Repair, &self.write.key, theirs);
-        self.fallbacks.abandon(&self.write.key, &mut env.node);
+        if self.withdrawal.is_none() {
+            env.node.merge(DiskPurpose::Repair, &self.write.key, theirs.clone());
+            self.fallbacks.abandon(&self.write.key, &mut env.node);
+        }
         if is_register {
             // The first state of the register may have been made with this write, or without it. A retry finds out.
             let problem = match self.write.adds {
@@ -104,6 +128,38 @@ impl Put {
         // If an earlier attempt was answered, the deletion may have come later.
         if self.is_repetition {
             return self.give_up(forgotten().1, env);
+        }
+        if self.withdrawal.is_none() {
+            self.start_withdrawal(from, &theirs, env);
+        }
+        self.on_deletion_stored(from, env)
+    }
+
+    /// Sends the deletion to the replicas other than its `source`, followed by the increment. Like `source`, they answer that
+    /// with their record once it is durable.
+    fn start_withdrawal(&mut self, source: NodeId, deletion: &RecordAtEpoch, env: &mut ReplicationEnv<'_>) {
+        let State::Replicating { record, epoch, dot, .. } = &self.state else { return };
+        let (key, slot) = (&self.write.key, env.node.slots.of_key(&self.write.key));
+        let quorum = Quorum::of_writes(&slot, Level::Majority);
+        for owner in quorum.members().filter(|owner| *owner != source) {
+            if owner == env.node.id {
+                env.node.read_for_operation(self.request, key);
+            } else if env.node.can_reach(owner) {
+                bring_up_to_date(owner, key, deletion, env);
+                env.replicate(owner, self.request, dot.actor, key, record, *epoch);
+            }
+        }
+        self.withdrawal = Some(Box::new(Withdrawal { quorum, digest: slot.digest }));
+    }
+
+    fn on_deletion_stored(&mut self, owner: NodeId, env: &mut ReplicationEnv<'_>) -> Progress {
+        let Some(withdrawal) = &mut self.withdrawal else { return Progress::Pending };
+        if withdrawal.digest != env.node.slots.of_key(&self.write.key).digest {
+            return self.give_up(forgotten().1, env);
+        }
+        withdrawal.quorum.accept(owner);
+        if withdrawal.quorum.status() != QuorumStatus::Reached {
+            return Progress::Pending;
         }
         env.additions.remove(self.write.operation);
         let message = "the counter was deleted or replaced at the same time; try again";

@@ -53,12 +53,25 @@ fn addition_to_a_counter_that_is_deleted_elsewhere_is_made_anew() {
     start_put(&mut harness, add(5));
     // Another owner has a deletion that this node has missed.
     let deleted = overwritten(&harness.stored(), 9, None);
+    let record = harness.stored();
     let out = harness.fetched_from(B, Some(&deleted));
-    assert_eq!(outcome(&out[out.len() - 1..]), (Outcome::NotApplied, Some(Code::NotReady)));
-    harness.run_disk();
+    assert_eq!(out, [harness.repair(C, &deleted), harness.replicate(C, &record)]);
+    assert_eq!(harness.run_disk(), [], "a read of this node and C could still count the increment");
+    assert_eq!(outcome(&harness.sync_disk()), (Outcome::NotApplied, Some(Code::NotReady)));
     assert_eq!(sum(&harness), [""; 0]);
     start_put(&mut harness, add(5));
     assert_eq!(sum(&harness), ["5"]);
+}
+
+#[test]
+fn retry_is_unknown_once_its_partial_sum_is_deleted() {
+    let mut harness = Harness::new();
+    start_put(&mut harness, add(5));
+    // Repair brings a deletion that may have been committed before the increment started.
+    let deleted = overwritten(&harness.stored(), 9, None);
+    harness.records.insert(key(), deleted);
+    harness.send_request(Request::Write(Write { attempt: 2, ..add(5) }));
+    assert_eq!(outcome(&harness.run_disk()), (Outcome::Unknown, Some(Code::OperationExpired)));
 }
 
 #[test]
