@@ -9,7 +9,7 @@ use super::{Client, ClientAction, ClusterView, Step, Workload};
 use crate::protocol::config::Limits;
 use crate::protocol::rng::Rng;
 use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Code, Level};
+use crate::protocol::wire::client::{Code, Level, Request};
 
 /// Nodes refuse operations that begin this much later than their own time.
 const FUTURE_REFUSED_AFTER: Duration = Duration::from_secs(10);
@@ -190,7 +190,15 @@ impl Workload {
         if self.clients[client].active.as_ref().is_none_or(|active| active.attempts <= 1) {
             return false;
         }
-        let Route::Among(hosts) = &self.clients[client].route else { return false };
+        let Client { route, active, must_succeed_by, .. } = &self.clients[client];
+        let Route::Among(hosts) = route else {
+            // The operation was dated by a node with a wrong clock that had not heard the others yet.
+            let Some(Request::Write(write)) = active.as_ref().map(|active| &active.request) else {
+                return false;
+            };
+            let is_ahead = |host| write.operation.started > cluster.time(host).plus(FUTURE_REFUSED_AFTER);
+            return must_succeed_by.is_some() && (0..cluster.hosts.len()).any(is_ahead);
+        };
         let times = || hosts.iter().map(|&host| cluster.time(host));
         let (earliest, latest) = (times().min(), times().max());
         earliest.zip(latest).is_some_and(|(earliest, latest)| latest > earliest.plus(FUTURE_REFUSED_AFTER))
