@@ -8,6 +8,7 @@
 //! writes.
 
 mod registers;
+pub mod shared_keys;
 pub mod watch;
 
 use std::borrow::Cow;
@@ -117,6 +118,8 @@ pub struct History {
     pub counters: Vec<Counter>,
     /// Registers, which clients write on conditions.
     pub registers: Vec<Register>,
+    /// Keys on which clients combine all features.
+    pub shared_keys: Vec<shared_keys::SharedKey>,
     /// Whether an operation takes effect at most once however often it is attempted. False while the clocks of the
     /// nodes differ by more than the lifetime of an operation id, which is how long nodes remember ids.
     pub retries_are_exact: bool,
@@ -186,10 +189,24 @@ pub struct Counter {
 pub const ADDITIONS_MAX: usize = 30;
 
 impl Counter {
-    /// What the addition at this place adds: a power of four, so that a sum tells how often each one counts.
+    /// The amount of the increment at this place: a power of four, so that a sum shows how often each one counts. Every third
+    /// one is negative.
     #[must_use]
     pub fn number(place: usize) -> i64 {
-        1 << (2 * place)
+        (if place % 3 == 2 { -1 } else { 1 }) << (2 * place)
+    }
+
+    /// How often (0 to 3) each of the first `places` increments counts in a sum, and the rest in units of 4^`places`.
+    #[must_use]
+    pub fn counts(sum: i64, places: usize) -> (Vec<i64>, i128) {
+        let mut rest = i128::from(sum);
+        let count = |place| {
+            let sign = i128::from(Counter::number(place).signum());
+            let count = (sign * rest).rem_euclid(4);
+            rest = (rest - sign * count) / 4;
+            count as i64
+        };
+        ((0..places).map(count).collect(), rest)
     }
 }
 

@@ -121,6 +121,14 @@ pub(crate) enum Planted {
     VotelessReadDirectly,
     StrangersReadDirectly,
     JointSlotsReadDirectly,
+    LargerSubtotalWins,
+    ReapedWithExpiredSibling,
+    ExpiryInherited,
+    SumsExpireWithNumbers,
+    RegistersBeginWithoutExpiries,
+    VersionIgnoresSiblings,
+    SumsKeepTheirVersions,
+    NegativeCountersUnlisted,
     /// Not in the catalog: the tests of the storage engine find it. Elsewhere the sums of the slots show what is missing
     /// before it does harm.
     FlushForgetsReplaced,

@@ -31,6 +31,7 @@ pub fn unit(invariant: Invariant) -> &'static str {
         Invariant::Counters => "reads of counters",
         Invariant::Registers => "operations on registers",
         Invariant::Inserts => "entries of inserts",
+        Invariant::SharedKeys => "operations on shared keys",
         _ => "runs",
     }
 }
@@ -80,6 +81,8 @@ pub(super) fn count(history: &History, seen: &ObserverCounts) -> CheckCounts {
     counts.insert(Invariant::Counters, reads.sum());
     let operations = history.registers.iter().map(|register| register.operations.len() as u64);
     counts.insert(Invariant::Registers, operations.sum());
+    let operations = history.shared_keys.iter().map(|key| key.operations.len() as u64);
+    counts.insert(Invariant::SharedKeys, operations.sum());
     counts.insert(Invariant::DeletionsForgotten, u64::from(seen.has_awaited_reaps));
     for invariant in [Invariant::ExactSiblings, Invariant::Convergence] {
         counts.insert(invariant, history.final_reads.len() as u64);

@@ -160,6 +160,8 @@ impl BugInjector {
     /// Applies the clients of the bug's profile.
     pub(super) fn tune_clients(&self, clients: &mut Clients) {
         if let Some(entry) = self.entry {
+            // Only the profiles that need these clients pay for them.
+            clients.sharers = None;
             (entry.profile.clients)(clients);
         }
     }

@@ -8,6 +8,7 @@ mod inserts;
 mod listings;
 mod probe;
 mod profile;
+mod shared_keys;
 mod swaps;
 mod tasks;
 mod watches;

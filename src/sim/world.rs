@@ -157,6 +157,10 @@ impl World {
         }
         #[cfg(test)]
         planted.tune_clients(&mut profile);
+        if profile.sharers.is_some() && options.rate.is_none() {
+            // The clients of shared keys take the place of some ordinary operations, so that the run costs no more.
+            profile.think_max *= 2;
+        }
         profile.clocks_agree = swarm.clocks_agree_within(1_000);
         let keys = profile.keys;
         let hosts = (0..cluster.nodes()).filter_map(|index| {

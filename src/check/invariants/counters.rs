@@ -28,12 +28,10 @@ fn problem(counter: &Counter, sum: &Sum) -> Option<String> {
         [value] if let Some(number) = number_in(value) => number,
         values => return Some(format!("was shown {values:?}, which is not one number")),
     };
-    let mut rest = number;
-    let digits = (0..=ADDITIONS_MAX).map(|_| {
-        let digit = rest.rem_euclid(BASE);
-        rest = rest.div_euclid(BASE);
-        digit
-    });
+    let (digits, rest) = Counter::counts(number, ADDITIONS_MAX);
+    if rest != 0 {
+        return Some(format!("was shown {number}, which is no sum of the increments"));
+    }
     let none = Addition { outcome: Outcome::NotApplied, ..Addition::default() };
     let additions = counter.additions.iter().chain(std::iter::repeat(&none));
     additions.zip(digits).enumerate().find_map(|(place, (addition, times))| {
@@ -62,9 +60,6 @@ fn problem(counter: &Counter, sum: &Sum) -> Option<String> {
         })
     })
 }
-
-/// Each digit has room for an addition that counts three times.
-const BASE: i64 = 4;
 
 fn number_in(value: &Bytes) -> Option<i64> {
     std::str::from_utf8(value).ok()?.parse().ok()
@@ -95,9 +90,22 @@ mod tests {
             let sums: [&[&'static str]; 4] = [&both, &first, &[], &twice];
             assert_eq!(sums.map(|sum| !is_wrong(outcome, sum)), right, "{outcome:?}");
         }
-        for values in [&["1", "4"][..], &["many"], &["16"], &["-1"]] {
+        for values in [&["1", "4"][..], &["many"], &["-16"], &["-1"]] {
             assert!(is_wrong(Outcome::Unknown, values), "{values:?}");
         }
+    }
+
+    #[test]
+    fn decrement_counts_like_an_increment() {
+        let addition = Addition { started: Moment(1), ended: Moment(2), outcome: Outcome::Committed };
+        let is_wrong = |value: &'static str| {
+            let sums = vec![Sum { invoked: Moment(3), ended: Moment(4), values: vec![value.into()] }];
+            let counter =
+                Counter { key: "k".into(), additions: vec![addition.clone(); 3], sums, ..Counter::default() };
+            !check(&History { counters: vec![counter], ..History::default() }).is_empty()
+        };
+        // 1 + 4 - 16; then with the decrement lost, added, and subtracted twice.
+        assert_eq!(["-11", "5", "21", "-27"].map(is_wrong), [false, true, true, true]);
     }
 
     #[test]

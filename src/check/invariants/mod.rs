@@ -36,6 +36,7 @@
 //! | 29 | [`registers`] | | all operations on a key that is written on conditions |
 //! | 30 | [`watches`] | | what a watch was told, against the last reads |
 //! | 31 | [`inserts`] | | committed entries of bulk inserts |
+//! | 32 | [`shared_keys`] | | reads, conditional writes, inserts and listings of keys that combine features |
 //!
 //! Each file ends with histories that violate its invariant: a checker that cannot fail is worthless.
 
@@ -63,6 +64,7 @@ pub mod one_dot_one_value;
 pub mod outcomes;
 pub mod registers;
 pub mod regular_reads;
+pub mod shared_keys;
 mod supersession;
 pub mod watches;
 
@@ -133,6 +135,8 @@ pub enum Invariant {
     Watches,
     /// 31: an insert writes new keys only.
     Inserts,
+    /// 32: features that share a key keep their guarantees.
+    SharedKeys,
 }
 
 impl Invariant {
@@ -171,6 +175,7 @@ impl Invariant {
             Invariant::Registers => 29,
             Invariant::Watches => 30,
             Invariant::Inserts => 31,
+            Invariant::SharedKeys => 32,
         }
     }
 
@@ -210,6 +215,7 @@ impl Invariant {
             Invariant::Registers => "registers are linearizable",
             Invariant::Watches => "a watch misses no change",
             Invariant::Inserts => "an insert writes new keys only",
+            Invariant::SharedKeys => "features that share a key keep their guarantees",
         }
     }
 }
@@ -259,7 +265,7 @@ pub type Checker = fn(&History) -> Vec<Violation>;
 
 /// The invariants that clients can see, with their checkers. Each checker reports at most one violation of each
 /// key.
-pub const CHECKERS: [(Invariant, Checker); 18] = [
+pub const CHECKERS: [(Invariant, Checker); 19] = [
     (Invariant::NoLostWrite, no_lost_write::check),
     (Invariant::OneDotOneValue, one_dot_one_value::check),
     (Invariant::NoResurrection, no_resurrection::check),
@@ -278,6 +284,7 @@ pub const CHECKERS: [(Invariant, Checker); 18] = [
     (Invariant::Registers, registers::check),
     (Invariant::Watches, watches::check),
     (Invariant::Inserts, inserts::check),
+    (Invariant::SharedKeys, shared_keys::check),
 ];
 
 /// Runs all checkers on a history.

@@ -391,6 +391,7 @@ mod tests {
             expiring: Vec::new(),
             counters: Vec::new(),
             registers: Vec::new(),
+            shared_keys: Vec::new(),
         };
         let event = |at, what: &str| ClusterEvent { at: Moment(at), what: what.to_owned() };
         let events = vec![event(3, "kill n1"), event(900, "n1 answers again\nafter a while")];

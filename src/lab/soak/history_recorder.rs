@@ -304,6 +304,7 @@ impl HistoryRecorder {
             expiring: Vec::new(),
             counters: Vec::new(),
             registers: Vec::new(),
+            shared_keys: Vec::new(),
         };
         (history, events)
     }

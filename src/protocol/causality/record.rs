@@ -216,6 +216,12 @@ impl Record {
     #[must_use]
     pub fn key_state(&self) -> KeyState {
         let deletions = self.parts.siblings.iter().filter(|sibling| sibling.value.is_none()).count();
+        #[cfg(test)]
+        if planted::is(Planted::NegativeCountersUnlisted)
+            && self.parts.subtotals.iter().any(|dot| self.subtotal(*dot) < Some(0))
+        {
+            return KeyState::Deleted;
+        }
         match self.parts.siblings.len() {
             // Whether the key exists depends on the time.
             _ if self.has_expiry() => KeyState::Mixed,
@@ -382,7 +388,14 @@ impl Record {
         parts.operations.insert(OperationMark { operation: put.operation, dot: put.dot });
         parts.supersede_all_attempts();
         parts.operations.prune();
-        let expiry = put.expires.map(|at| Expiry { dot: put.dot, at });
+        let expires = put.expires;
+        #[cfg(test)]
+        let expires = expires.or(parts
+            .expiries
+            .first()
+            .map(|other| other.at)
+            .filter(|_| planted::is(Planted::ExpiryInherited)));
+        let expiry = expires.map(|at| Expiry { dot: put.dot, at });
         parts.settle_expiries(expiry.as_slice());
         parts.settle_subtotals(&[]);
     }

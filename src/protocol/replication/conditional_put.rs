@@ -187,22 +187,23 @@ impl ConditionalPut {
     fn on_read(&mut self, replies: MergedReplies, env: &mut ReplicationEnv<'_>) -> Progress {
         let record = replies.record.unwrap_or_default();
         let shown = record.shown_at(env.node.node_time());
-        if !record.is_register() {
-            if self.write.condition.is_none() {
-                let problem = Problem::new(Code::NotReady, "the key takes plain writes again; try again");
-                return self.finish(uncommitted(Outcome::NotApplied, problem), env);
+        if !record.is_register() && self.write.condition.is_none() {
+            let problem = Problem::new(Code::NotReady, "the key takes plain writes again; try again");
+            return self.finish(uncommitted(Outcome::NotApplied, problem), env);
+        }
+        let unfit = match shown.distinct_values().len() {
+            _ if record.is_counter() && !record.is_register() => {
+                Some("the key is a counter: add to it, or delete it first")
             }
-            let message = match shown.distinct_values().len() {
-                _ if record.is_counter() => "the key is a counter: add to it, or delete it first",
-                0 | 1 => "",
-                _ => {
-                    "the key has concurrent values: read it, and write back one value with the context of that read"
-                }
-            };
-            if !message.is_empty() {
-                let problem = Problem::new(Code::BadRequest, message);
-                return self.finish(uncommitted(Outcome::NotApplied, problem), env);
-            }
+            // A register has concurrent values if a plain write raced with its first ballot.
+            2.. if self.write.condition.is_some() => Some(
+                "the key has concurrent values: read it, and write back one value with the context of that read",
+            ),
+            _ => None,
+        };
+        if let Some(message) = unfit {
+            return self
+                .finish(uncommitted(Outcome::NotApplied, Problem::new(Code::BadRequest, message)), env);
         }
         if !self.change.guard.holds(&shown) {
             let is_same = replies.stale.is_empty();

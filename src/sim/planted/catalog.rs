@@ -4,9 +4,11 @@
 
 mod features;
 mod ring_changes;
+mod shared_keys;
 
 use self::features::FEATURES;
 use self::ring_changes::RING_CHANGES;
+use self::shared_keys::SHARED_KEYS;
 use super::Planted;
 use super::profiles::{self, Profile};
 use crate::check::invariants::Invariant;
@@ -555,7 +557,7 @@ const CATALOG: &[Entry] = &[
 
 /// All planted bugs.
 pub(super) fn all() -> impl Iterator<Item = &'static Entry> {
-    CATALOG.iter().chain(RING_CHANGES).chain(FEATURES)
+    CATALOG.iter().chain(RING_CHANGES).chain(FEATURES).chain(SHARED_KEYS)
 }
 
 /// The entry of a planted bug.

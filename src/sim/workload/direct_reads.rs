@@ -53,20 +53,6 @@ impl DirectReader {
         self.rng.pick(&latest).map(|operation| operation.key.clone())
     }
 
-    /// As many hosts as are a majority of the key's owners, according to some node. One may be among them twice.
-    fn draw_hosts(&mut self, key: &[u8], cluster: &ClusterView<'_>) -> Option<Vec<usize>> {
-        let view = self.rng.pick(cluster.hosts)?.process.as_ref()?.node.ring_view()?;
-        let owners = view.ring().owners(Slot::of_key(key));
-        let host_of = |owner: &_| cluster.hosts.iter().position(|host| host.id == Some(*owner));
-        let mut hosts = Vec::from_iter(owners.iter().filter_map(host_of));
-        let is_misdirected = self.rng.chance(MISDIRECTED_PER_MILLE);
-        let draw = |_| match hosts.len() {
-            left if left > 0 && !is_misdirected => hosts.swap_remove(self.rng.index(left)),
-            _ => self.rng.index(cluster.hosts.len()),
-        };
-        Some((0..Level::Majority.of(owners.len())).map(draw).collect())
-    }
-
     fn end(&mut self, now: Moment, history: &mut History) {
         let Some(PendingRead { index, answers, .. }) = self.pending.take() else { return };
         let operation = &mut history.operations[index];
@@ -74,6 +60,20 @@ impl DirectReader {
         operation.ending = agreed(answers)
             .map_or(Ending::Unavailable, |read| Ending::Answered(Seen::of(&read.values, read.deleted)));
     }
+}
+
+/// As many hosts as are a majority of the key's owners, according to some node. One may be among them twice.
+pub(super) fn draw_majority(key: &[u8], cluster: &ClusterView<'_>, rng: &mut Rng) -> Option<Vec<usize>> {
+    let view = rng.pick(cluster.hosts)?.process.as_ref()?.node.ring_view()?;
+    let owners = view.ring().owners(Slot::of_key(key));
+    let host_of = |owner: &_| cluster.hosts.iter().position(|host| host.id == Some(*owner));
+    let mut hosts = Vec::from_iter(owners.iter().filter_map(host_of));
+    let is_misdirected = rng.chance(MISDIRECTED_PER_MILLE);
+    let draw = |_| match hosts.len() {
+        left if left > 0 && !is_misdirected => hosts.swap_remove(rng.index(left)),
+        _ => rng.index(cluster.hosts.len()),
+    };
+    Some((0..Level::Majority.of(owners.len())).map(draw).collect())
 }
 
 impl Probe for DirectReader {
@@ -90,7 +90,7 @@ impl Probe for DirectReader {
         }
         let again_at = Some(cluster.now + PATIENCE);
         let Some(key) = self.draw_key(history) else { return again_at };
-        let Some(hosts) = self.draw_hosts(&key, cluster) else { return again_at };
+        let Some(hosts) = draw_majority(&key, cluster, &mut self.rng) else { return again_at };
         let (index, first) = (history.operations.len(), self.requests + 1);
         self.pending = Some(PendingRead { index, first, asked: hosts.len(), answers: Vec::new() });
         for (host, id) in hosts.into_iter().zip(first..) {

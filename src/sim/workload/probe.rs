@@ -1,10 +1,11 @@
-//! Clients that exercise one feature each, under some seeds, beside those that read and write.
+//! Clients that exercise particular features, under some seeds, beside those that read and write.
 
 use super::additions::Adder;
 use super::direct_reads::DirectReader;
 use super::expirations::Expirer;
 use super::inserts::Inserter;
 use super::listings::Lister;
+use super::shared_keys::Sharer;
 use super::swaps::Swapper;
 use super::watches::Watcher;
 use super::{ClientAction, ClusterView, Profile};
@@ -36,6 +37,7 @@ pub(super) fn all(profile: &Profile) -> Vec<Box<dyn Probe>> {
     probes.extend(profile.watcher.map(Watcher::new).map(boxed));
     probes.extend(profile.inserter.map(Inserter::new).map(boxed));
     probes.extend(profile.direct_reader.map(DirectReader::new).map(boxed));
+    probes.extend(profile.sharers.into_iter().flat_map(|seed| Sharer::all(seed, profile.clocks_agree)));
     probes
 }
 

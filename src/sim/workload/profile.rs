@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use super::{additions, crowded_slots, direct_reads, expirations, inserts, listings, probe, swaps, watches};
+use super::{
+    additions, crowded_slots, direct_reads, expirations, inserts, listings, probe, shared_keys, swaps,
+    watches,
+};
 use crate::protocol::config::{HintConfig, Limits, NodeConfig, ReapConfig};
 use crate::protocol::rng::Rng;
 
@@ -57,6 +60,8 @@ pub(in crate::sim) struct Profile {
     pub(in crate::sim) inserter: Option<u64>,
     /// The seed of a client that reads directly from owners; `None` if there is none.
     pub(in crate::sim) direct_reader: Option<u64>,
+    /// The seed of clients that use all features on the same keys; `None` if there are none.
+    pub(in crate::sim) sharers: Option<u64>,
     /// Whether the run waits until all deletions are forgotten, which takes minutes of virtual time.
     pub(in crate::sim) awaits_reaps: bool,
 }
@@ -110,6 +115,7 @@ impl Profile {
             watcher: None,
             inserter: None,
             direct_reader: None,
+            sharers: None,
             awaits_reaps: false,
         };
         if rng.chance(150) {
@@ -140,6 +146,7 @@ impl Profile {
             watcher: probe::draw(seed, watches::STREAM),
             inserter: probe::draw(seed, inserts::STREAM),
             direct_reader: probe::draw(seed, direct_reads::STREAM),
+            sharers: probe::draw(seed, shared_keys::STREAM),
             awaits_reaps,
             ..self
         }

@@ -13,7 +13,7 @@
 
 use bytes::Bytes;
 
-use super::{Parts, Put, Record, Refusal, Sibling};
+use super::{Expiry, Parts, Put, Record, Refusal, Sibling};
 use crate::protocol::causality::Dot;
 use crate::protocol::id::Actor;
 #[cfg(test)]
@@ -117,7 +117,14 @@ impl Parts {
         if i64::try_from(sum).is_err() && sum.unsigned_abs() > largest.unsigned_abs() {
             return Err(Refusal::CounterOverflow);
         }
-        let value = Subtotal { through: dot.at, total }.to_value();
+        let through = dot.at;
+        #[cfg(test)]
+        let through = if planted::is(Planted::LargerSubtotalWins) {
+            Timestamp(total as u64 ^ 1 << 63)
+        } else {
+            through
+        };
+        let value = Subtotal { through, total }.to_value();
         match own {
             Some(at) => self.siblings[at].value = value,
             None => {
@@ -198,6 +205,41 @@ impl Parts {
             }
         }
         subtotals.retain(|subtotal| siblings.binary_search_by_key(subtotal, |sibling| sibling.dot).is_ok());
+    }
+
+    /// Turns a counter into ordinary values for the first state of a register, when an increment has raced with a conditional
+    /// write.
+    ///
+    /// The sums are new values, so they get new dots from the ballot's: a version or context from before the increments must not
+    /// match them. If all numbers that were put expire, the bare sum is kept beside them, because increments never expire.
+    pub(super) fn freeze_counter(&mut self, ballot: Dot) {
+        #[cfg(test)]
+        if planted::is(Planted::SumsKeepTheirVersions) {
+            return self.show_sum();
+        }
+        if self.subtotals.is_empty() {
+            return;
+        }
+        let sum = self.sum();
+        let subtotals = std::mem::take(&mut self.subtotals);
+        let mut numbers = Vec::new();
+        let Parts { siblings, expiries, .. } = self;
+        siblings.retain(|sibling| !subtotals.contains(&sibling.dot));
+        siblings.retain(|sibling| {
+            let number = sibling.value.as_ref().and_then(number_in);
+            let expiry = expiries.iter().find(|expiry| expiry.dot == sibling.dot);
+            numbers.extend(number.map(|number| (number, expiry.map(|expiry| expiry.at))));
+            number.is_none()
+        });
+        if numbers.iter().all(|(_, expires)| expires.is_some()) {
+            numbers.push((0, None));
+        }
+        for (offset, (number, expires)) in (0..).zip(numbers) {
+            let dot = Dot { actor: Actor(ballot.actor.0.wrapping_add(offset)), ..ballot };
+            self.siblings.push(Sibling { dot, value: Some((i128::from(number) + sum).to_string().into()) });
+            self.siblings.sort_by_key(|sibling| sibling.dot);
+            self.settle_expiries(expires.map(|at| Expiry { dot, at }).as_slice());
+        }
     }
 
     /// Shows the sum in place of the subtotals: added to each number that a client has put, or by itself.

@@ -7,6 +7,8 @@ use bytes::Bytes;
 
 use super::{Parts, Record};
 use crate::protocol::causality::Dot;
+#[cfg(test)]
+use crate::protocol::planted::{self, Planted};
 use crate::protocol::time::WallTime;
 
 /// When a value expires.
@@ -31,6 +33,12 @@ impl Record {
     pub fn gone_from(&self) -> Option<WallTime> {
         let Parts { siblings, expiries, .. } = &*self.parts;
         let values = siblings.iter().filter(|sibling| sibling.value.is_some()).count();
+        #[cfg(test)]
+        let values = if planted::is(Planted::ReapedWithExpiredSibling) && self.has_expiry() {
+            expiries.len()
+        } else {
+            values
+        };
         let last = expiries.iter().map(|expiry| expiry.at).max().unwrap_or_default();
         ((!siblings.is_empty() || self.has_ballots()) && values == expiries.len()).then_some(last)
     }

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use super::{Expiry, Parts, Record, Sibling};
 use crate::protocol::causality::{Dot, OperationId, OperationMark, VersionVector};
 use crate::protocol::consensus::Ballot;
-use crate::protocol::id::ReapEpoch;
+use crate::protocol::id::{Actor, ReapEpoch};
 #[cfg(test)]
 use crate::protocol::planted::{self, Planted};
 use crate::protocol::time::{Timestamp, WallTime};
@@ -49,7 +49,7 @@ pub enum Condition {
     Absent,
     /// The key has this value, and no other beside it.
     Value(Bytes),
-    /// The newest value of the key has this version: the timestamp of its write. Equal concurrent values are one, with a
+    /// The key has one value, with this version: the timestamp of its write. Equal concurrent values are one, with a
     /// version each.
     Version(u64),
 }
@@ -113,10 +113,13 @@ impl Condition {
                 matches!(&values[..], [only] if only.value.as_ref() == Some(expected))
             }
             // Also the attempts of a plain write are such values, and a read may have shown any of them.
-            Condition::Version(version) => values.last().is_some_and(|newest| {
-                let is_same = |sibling: &&Sibling| sibling.value == newest.value;
-                shown.siblings().iter().filter(is_same).any(|sibling| sibling.dot.at.0 == *version)
-            }),
+            Condition::Version(version) => {
+                let is_alone = values.len() == 1;
+                #[cfg(test)]
+                let is_alone = is_alone || planted::is(Planted::VersionIgnoresSiblings);
+                let has_version = |sibling: &Sibling| sibling.value.is_some() && sibling.dot.at.0 == *version;
+                is_alone && shown.siblings().iter().any(has_version)
+            }
         }
     }
 }
@@ -198,15 +201,22 @@ impl Record {
         now: WallTime,
     ) -> (Record, Option<Decision>) {
         let mut next = self.clone();
-        let parts = Arc::make_mut(&mut next.parts);
         if self.accepted().is_none() {
-            parts.show_sum();
+            let parts = Arc::make_mut(&mut next.parts);
+            parts.freeze_counter(dot_of(ballot));
+            parts.renew_ambiguous_versions(dot_of(ballot));
             #[cfg(test)]
             if planted::is(Planted::RegistersBeginWithoutMarks) {
                 parts.operations = Default::default();
             }
+            #[cfg(test)]
+            if planted::is(Planted::RegistersBeginWithoutExpiries) {
+                parts.expiries.clear();
+            }
         }
-        let decision = write.map(|write| parts.decide(ballot, write, &self.shown_at(now)));
+        let shown = next.shown_at(now);
+        let parts = Arc::make_mut(&mut next.parts);
+        let decision = write.map(|write| parts.decide(ballot, write, &shown));
         parts.context = parts.dots().collect();
         parts.register = Some(Register { promised: ballot, accepted: Some(ballot), closed: self.closed() });
         (next, decision)
@@ -249,6 +259,26 @@ impl Parts {
         let closed = self.register.map(|register| register.promised);
         let register = self.register.map(|register| Register { accepted: None, closed, ..register });
         *self = Parts { epoch: epoch.max(self.epoch), register, ..Parts::default() };
+    }
+
+    /// Plain writes through two nodes can have the same timestamp, and so the same version. Gives such a value a dot from the
+    /// ballot's, so that a client that has read one of the writes cannot replace the other.
+    fn renew_ambiguous_versions(&mut self, ballot: Dot) {
+        let marks = &self.operations;
+        let is_ambiguous = |dot: &Dot| {
+            marks.iter().any(|mark| mark.dot.at == dot.at && Some(mark.operation) != marks.of(*dot))
+        };
+        let ambiguous: Vec<Dot> =
+            self.siblings.iter().map(|sibling| sibling.dot).filter(is_ambiguous).collect();
+        // Counts down, because the sums of a counter count up.
+        for (offset, old) in (1..).zip(ambiguous) {
+            let new = Dot { actor: Actor(ballot.actor.0.wrapping_sub(offset)), ..ballot };
+            let siblings = self.siblings.iter_mut().map(|sibling| &mut sibling.dot);
+            let expiries = self.expiries.iter_mut().map(|expiry| &mut expiry.dot);
+            siblings.chain(expiries).filter(|dot| **dot == old).for_each(|dot| *dot = new);
+        }
+        self.siblings.sort_by_key(|sibling| sibling.dot);
+        self.expiries.sort_by_key(|expiry| expiry.dot);
     }
 
     /// Changes the state if the condition holds of what clients are `shown`, unless an earlier attempt was decided.

@@ -6,6 +6,8 @@ use smallvec::SmallVec;
 
 use super::expiry::Expiry;
 use super::{Record, Sibling};
+#[cfg(test)]
+use crate::protocol::planted::{self, Planted};
 use crate::protocol::time::WallTime;
 
 impl Record {
@@ -19,6 +21,10 @@ impl Record {
         let mut shown = self.clone();
         let parts = Arc::make_mut(&mut shown.parts);
         parts.register = None;
+        #[cfg(test)]
+        if planted::is(Planted::SumsExpireWithNumbers) {
+            parts.show_sum();
+        }
         for Expiry { dot, at } in std::mem::take(&mut parts.expiries) {
             if at <= now
                 && let Ok(place) = parts.siblings.binary_search_by_key(&dot, |sibling| sibling.dot)

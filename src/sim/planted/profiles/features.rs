@@ -193,6 +193,24 @@ pub(in super::super) const REGISTERS_WITH_RETRIES: Profile = Profile {
     ..YOUNG_REGISTERS
 };
 
+/// Operations of different features that race on one key.
+pub(in super::super) const SHARED_KEYS: Profile = Profile {
+    description: "3 nodes; all features on the same keys, which are listed; messages up to 30 ms late",
+    client_count: Some(1),
+    keys: Some(1),
+    seconds: 30,
+    faults: |swarm| {
+        *swarm = Swarm::calm();
+        swarm.conditions.delay_spread = Duration::from_millis(30);
+    },
+    clients: |clients| {
+        (REAPS.clients)(clients);
+        clients.think_max = Duration::from_secs(10);
+        (clients.sharers, clients.lister) = (PROBE, PROBE);
+    },
+    ..YOUNG_REGISTERS
+};
+
 /// Coordinators that have missed writes.
 pub(in super::super) const INSERTS: Profile = Profile {
     description: "3 nodes; bulk inserts; a fifth of the messages lost",

@@ -73,6 +73,48 @@ fn each_attempt_of_a_plain_write_has_a_version_that_holds() {
 }
 
 #[test]
+fn version_does_not_hold_beside_a_concurrent_value() {
+    let unseen = after(&absent(), put(&[], dot_a(5), "unseen"));
+    let both = unseen.merged(&after(&absent(), put(&[], dot_b(6), "seen")));
+    let (register, decision) = decide(&both, 7, &write(Condition::Version(6), "new", 1));
+    assert_eq!(decision, Decision::Refused);
+    assert_eq!(register.values(), ["unseen", "seen"]);
+}
+
+#[test]
+fn version_of_a_deleted_value_does_not_hold_of_another_with_the_same_timestamp() {
+    let seen = after(&absent(), put(&[], dot_a(5), "seen"));
+    let deleted = after(&seen, delete(&[dot_a(5)], dot_a(6)));
+    let record = deleted.merged(&after(&absent(), put(&[], dot_b(5), "unseen")));
+    let (register, decision) = decide(&record, 7, &write(Condition::Version(5), "new", 1));
+    assert_eq!((decision, register.values()), (Decision::Refused, vec!["unseen".into()]));
+    assert!(is_done(decide(&register, 8, &write(Condition::Version(7), "new", 2)).1));
+}
+
+/// The number 10, put with this expiry, and a concurrent increment of 1.
+fn counter(expires: Option<WallTime>) -> Record {
+    let number = after(&absent(), Put { expires, ..put(&[], dot_a(5), "10") });
+    number.merged(&after(&absent(), Put { value: None, adds: Some(1), ..put(&[], dot_b(6), "") }))
+}
+
+#[test]
+fn increment_that_races_with_the_first_ballot_changes_the_version() {
+    let (register, decision) = decide(&counter(None), 7, &write(Condition::Version(5), "new", 1));
+    assert_eq!(decision, Decision::Refused);
+    assert_eq!(register.values(), ["11"]);
+    assert!(!is_done(decide(&register, 8, &write(Condition::Version(5), "new", 2)).1));
+    assert!(is_done(decide(&register, 8, &write(Condition::Version(7), "new", 2)).1));
+}
+
+#[test]
+fn increments_outlive_an_expiring_number_in_a_register() {
+    let (register, _) = decide(&counter(Some(WallTime(2_000))), 7, &write(Condition::Absent, "new", 1));
+    assert_eq!(register.shown_at(NOW).values(), ["11", "1"]);
+    assert_eq!(register.shown_at(WallTime(2_000)).values(), ["1"]);
+    assert_eq!(codec::decode::<Record>(&codec::encode(&register)).unwrap(), register);
+}
+
+#[test]
 fn retries_get_the_first_decision() {
     let first = write(Condition::Absent, "a", 1);
     let retry = ConditionalWrite { is_retry: true, ..first.clone() };

@@ -1,0 +1,99 @@
+//! Operations on shared keys, where puts, deletes, expiry, increments, conditional writes and bulk inserts meet.
+//!
+//! An operation is identified by its index on the key. Every value that a read returns can be decoded into the operations that
+//! produced it: an increment is ±4^index, and a put writes a multiple of 4^[`SHARED_OPERATIONS_MAX`], or a text.
+
+use bytes::Bytes;
+
+use super::Counter;
+use crate::protocol::time::Moment;
+use crate::protocol::wire::client::Outcome;
+
+/// The number of operations on a shared key, not counting the final read.
+pub const SHARED_OPERATIONS_MAX: usize = 26;
+
+/// A shared key and the operations of all clients on it, in the order in which they started.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the names say it all")]
+pub struct SharedKey {
+    pub key: Bytes,
+    pub operations: Vec<SharedOperation>,
+}
+
+/// An operation with all of its attempts. Reads and writes use majority quorums.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SharedOperation {
+    /// When the first attempt was sent.
+    pub started: Moment,
+    /// When the outcome was known; [`Moment::NEVER`] if it never was.
+    pub ended: Moment,
+    /// What the client requested.
+    pub action: SharedAction,
+    /// *Committed* also stands for an answered read, and *not applied* for a condition that did not hold.
+    pub outcome: Outcome,
+    /// The values that a read returned, each with whether it was reported to expire.
+    pub values: Vec<(Bytes, bool)>,
+}
+
+/// What an operation on a shared key requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SharedAction {
+    /// A read through a coordinator, or a direct read.
+    Read {
+        /// Whether the result must be on a majority before it is returned.
+        atomic: bool,
+    },
+    /// Writes [`SharedKey::value`] of its index.
+    Put {
+        /// The values that it may replace.
+        replaces: Replaces,
+        /// When the value expires, if it does.
+        expires: Option<Moment>,
+    },
+    /// Deletes these values.
+    Delete(Replaces),
+    /// Adds [`Counter::number`] of its index.
+    Increment,
+}
+
+/// The values that a put or a delete may replace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Replaces {
+    /// A put without a context.
+    Nothing,
+    /// A delete without a context.
+    Everything,
+    /// The write carries the context of the read with this index.
+    Context(usize),
+    /// Compare-and-set on the value or version that the read with this index returned.
+    IfUnchanged(usize),
+    /// Compare-and-set on an absent key.
+    IfAbsent,
+    /// A bulk insert, which skips existing keys.
+    IfNew,
+}
+
+impl SharedKey {
+    /// The value of the put with this index. Most are numbers, so that they can be incremented.
+    #[must_use]
+    pub fn value(index: usize) -> Bytes {
+        match index % 5 {
+            4 => format!("text {index}").into(),
+            _ => ((index as i64 + 1) << (2 * SHARED_OPERATIONS_MAX)).to_string().into(),
+        }
+    }
+
+    /// The indexes of the put and the increments that a value consists of. An increment that was counted twice appears twice.
+    /// `None` if no operations can produce the value.
+    #[must_use]
+    pub fn decode(value: &[u8]) -> Option<(Option<usize>, Vec<usize>)> {
+        let text = std::str::from_utf8(value).ok()?;
+        if let Some(index) = text.strip_prefix("text ") {
+            return Some((Some(index.parse().ok()?), Vec::new()));
+        }
+        let (counts, rest) = Counter::counts(text.parse().ok()?, SHARED_OPERATIONS_MAX);
+        let increments =
+            counts.into_iter().enumerate().flat_map(|(index, count)| vec![index; count as usize]);
+        Some((usize::try_from(rest).ok()?.checked_sub(1), increments.collect()))
+    }
+}

@@ -1,0 +1,286 @@
+//! Invariant 32: features that share a key keep their guarantees.
+//!
+//! Every put and increment is visible from its commit until it expires or another write replaces it, and no longer. Which write
+//! may replace which is the same for plain keys, counters and registers, so the rules hold while a key changes between them:
+//!
+//! | write | may replace a put | may replace an increment |
+//! | --- | --- | --- |
+//! | put without a context, increment, bulk insert, CAS on absence | no | no |
+//! | put or delete with a context | if its client had read it | if its client had read a counter, and the increment did not start after it |
+//! | delete without a context | if the put did not start after it | the same, or if it overlapped another increment |
+//! | CAS on a value or version | if its client had read it | if its client had read it |
+//!
+//! The rules are checked against every *observation*: a read, a successful CAS (which saw what its condition names), a bulk
+//! insert (which saw nothing), and a listing.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::super::history::shared_keys::{Replaces, SharedAction, SharedKey, SharedOperation};
+use super::super::history::{History, Listing};
+use super::expiry::CLOCKS_WITHIN;
+use super::{Invariant, Violation, seconds};
+use crate::protocol::time::Moment;
+use crate::protocol::wire::client::Outcome;
+
+/// By then all attempts of a write have passed their deadline.
+const ATTEMPTS_END_WITHIN: Duration = Duration::from_secs(5);
+
+/// Checks each shared key by itself.
+#[must_use]
+pub fn check(history: &History) -> Vec<Violation> {
+    if !history.retries_are_exact {
+        return Vec::new();
+    }
+    let violation = |key: &SharedKey| {
+        let problem = Checker::new(key).and_then(|checker| checker.check(&history.listings)).err()?;
+        let span = (key.operations.first()?.started, problem.at);
+        let evidence = format!("{}; the operations: {}", problem.evidence, describe(key));
+        Some(Violation::of_key(Invariant::SharedKeys, &key.key, span, evidence))
+    };
+    history
+        .shared_keys
+        .iter()
+        .filter(|key| !may_have_lost_its_register(key, history))
+        .filter_map(violation)
+        .collect()
+}
+
+/// Whether a replica may have acknowledged a plain write after it lost the register with its disk. The protocol does not guarantee
+/// such a write.
+fn may_have_lost_its_register(key: &SharedKey, history: &History) -> bool {
+    let is_conditional = |operation: &&SharedOperation| {
+        matches!(replaces(operation), Replaces::IfAbsent | Replaces::IfUnchanged(_))
+    };
+    let Some(first) = key.operations.iter().find(is_conditional) else { return false };
+    let writes =
+        key.operations.iter().filter(|operation| !matches!(operation.action, SharedAction::Read { .. }));
+    let plain = writes.filter(|write| !is_conditional(write) && write.outcome != Outcome::NotApplied);
+    let last = plain.map(|write| write.ended.min(write.started + ATTEMPTS_END_WITHIN)).max();
+    history.lost_disks.iter().any(|(at, _)| first.started <= *at && Some(*at) <= last)
+}
+
+struct Problem {
+    at: Moment,
+    evidence: String,
+}
+
+/// The time during which the key was seen in some state.
+#[derive(Clone, Copy)]
+struct Observation {
+    started: Moment,
+    ended: Moment,
+    /// The operation that saw it; `None` for a listing.
+    by: Option<usize>,
+}
+
+impl Observation {
+    fn of(index: usize, operation: &SharedOperation) -> Observation {
+        Observation { started: operation.started, ended: operation.ended, by: Some(index) }
+    }
+
+    fn problem(self, what: String) -> Problem {
+        let by = self.by.map_or("a listing".to_owned(), |index| format!("#{index}"));
+        let evidence = format!("{by}, between {} and {}, {what}", seconds(self.started), seconds(self.ended));
+        Problem { at: self.ended, evidence }
+    }
+}
+
+struct Checker<'a> {
+    key: &'a SharedKey,
+    operations: &'a [SharedOperation],
+    /// For each read, the puts and increments that it returned.
+    returned: Vec<BTreeSet<usize>>,
+}
+
+impl<'a> Checker<'a> {
+    fn new(key: &'a SharedKey) -> Result<Checker<'a>, Problem> {
+        let operations = &key.operations[..];
+        let decode = |(index, read)| {
+            decode(read, operations).map_err(|what| Observation::of(index, read).problem(what))
+        };
+        let returned = operations.iter().enumerate().map(decode).collect::<Result<_, _>>()?;
+        Ok(Checker { key, operations, returned })
+    }
+
+    fn check(&self, listings: &[Listing]) -> Result<(), Problem> {
+        let nothing = BTreeSet::new();
+        let mut swapped = BTreeSet::new();
+        for (index, operation) in self.committed() {
+            let observation = Observation::of(index, operation);
+            match (operation.action, replaces(operation)) {
+                (SharedAction::Read { .. }, _) => self.check_state(observation, &self.returned[index])?,
+                (_, Replaces::IfAbsent | Replaces::IfNew) => self.check_state(observation, &nothing)?,
+                (_, Replaces::IfUnchanged(read)) => {
+                    self.check_state(observation, &self.returned[read])?;
+                    if let Some(write) = self.returned[read].iter().find(|write| !swapped.insert(**write)) {
+                        return Err(observation.problem(format!("is the second CAS that replaced #{write}")));
+                    }
+                }
+                _ => {}
+            }
+        }
+        for listing in listings {
+            let observation = Observation { started: listing.invoked, ended: listing.ended, by: None };
+            let may_exist = || self.writes().any(|write| self.why_invisible(write, observation).is_none());
+            match listing.states(&self.key.key) {
+                Some(false) => self.check_state(observation, &nothing)?,
+                Some(true) if !may_exist() => {
+                    return Err(observation.problem("saw a key without values".into()));
+                }
+                Some(true) | None => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks an observation of exactly these puts and increments.
+    fn check_state(&self, observation: Observation, seen: &BTreeSet<usize>) -> Result<(), Problem> {
+        let problem = |write| match seen.contains(&write) {
+            true => self.why_invisible(write, observation).map(|why| format!("saw #{write}, which {why}")),
+            false => self
+                .must_be_visible(write, observation)
+                .then(|| format!("missed #{write}, which nothing had replaced")),
+        };
+        self.writes().find_map(problem).map_or(Ok(()), |what| Err(observation.problem(what)))
+    }
+
+    fn committed(&self) -> impl Iterator<Item = (usize, &'a SharedOperation)> {
+        self.operations.iter().enumerate().filter(|(_, operation)| operation.outcome == Outcome::Committed)
+    }
+
+    /// The indexes of the puts and increments.
+    fn writes(&self) -> impl Iterator<Item = usize> {
+        let is_write = |index: &usize| {
+            matches!(self.operations[*index].action, SharedAction::Put { .. } | SharedAction::Increment)
+        };
+        (0..self.operations.len()).filter(is_write)
+    }
+
+    fn is_increment(&self, index: usize) -> bool {
+        self.operations[index].action == SharedAction::Increment
+    }
+
+    fn must_be_visible(&self, write: usize, observation: Observation) -> bool {
+        let operation = &self.operations[write];
+        // An atomic read has written back what it returned. A refused increment is withdrawn whoever has seen it.
+        let proves_it = |(index, by): (usize, &SharedOperation)| {
+            let is_atomic = by.action == SharedAction::Read { atomic: true };
+            by.ended < observation.started
+                && (index == write || is_atomic && self.returned[index].contains(&write))
+        };
+        self.committed().any(proves_it)
+            && expires(operation).is_none_or(|expires| observation.ended + CLOCKS_WITHIN < expires)
+            && !self.may_be_replaced(write, observation)
+    }
+
+    fn may_be_replaced(&self, write: usize, observation: Observation) -> bool {
+        let is_increment = self.is_increment(write);
+        self.operations.iter().enumerate().any(|(index, by)| {
+            let is_later = by.ended < self.operations[write].started;
+            let can_reach = match replaces(by) {
+                Replaces::Nothing | Replaces::IfAbsent | Replaces::IfNew => false,
+                Replaces::Everything => !is_later || is_increment && self.overlaps_an_increment(by),
+                Replaces::Context(read) if is_increment => {
+                    !is_later && self.returned[read].iter().any(|seen| self.is_increment(*seen))
+                }
+                Replaces::Context(read) | Replaces::IfUnchanged(read) => self.returned[read].contains(&write),
+            };
+            can_reach
+                && by.outcome != Outcome::NotApplied
+                && by.started <= observation.ended
+                && observation.by != Some(index)
+        })
+    }
+
+    /// Each attempt of a delete without a context reads the key anew. One that did not commit may have found a partial sum that
+    /// the committed one missed, and deletes it, with all later increments, when it spreads.
+    fn overlaps_an_increment(&self, delete: &SharedOperation) -> bool {
+        let mut increments =
+            self.operations.iter().filter(|operation| operation.action == SharedAction::Increment);
+        increments.any(|increment| increment.started <= delete.ended && delete.started <= increment.ended)
+    }
+
+    /// Why the observation must not include a write; `None` if it may.
+    fn why_invisible(&self, write: usize, observation: Observation) -> Option<String> {
+        let operation = &self.operations[write];
+        if operation.started > observation.ended {
+            return Some("had not started".into());
+        }
+        if operation.outcome == Outcome::NotApplied {
+            // An increment that meets a delete is refused, and may be seen until then.
+            let is_withdrawn = self.is_increment(write) && observation.started <= operation.ended;
+            return (!is_withdrawn).then(|| "was not applied".into());
+        }
+        if expires(operation).is_some_and(|expires| observation.started > expires + CLOCKS_WITHIN) {
+            return Some("had expired".into());
+        }
+        // Until a write has ended, another attempt of it may still take effect.
+        let has_replaced = |(_, by): &(usize, &SharedOperation)| {
+            let covers = match replaces(by) {
+                Replaces::Nothing | Replaces::IfAbsent | Replaces::IfNew => false,
+                Replaces::Everything | Replaces::IfUnchanged(_) => true,
+                Replaces::Context(read) => self.returned[read].contains(&write),
+            };
+            covers && operation.ended < by.started && by.ended < observation.started
+        };
+        self.committed().find(has_replaced).map(|(by, _)| format!("#{by} had replaced"))
+    }
+}
+
+/// The puts and increments that a read returned, or what is wrong with its values.
+fn decode(read: &SharedOperation, operations: &[SharedOperation]) -> Result<BTreeSet<usize>, String> {
+    let mut returned = BTreeSet::new();
+    for (value, is_expiring) in &read.values {
+        let invented = || format!("returned {value:?}, which no operations produce");
+        let (put, increments) = SharedKey::decode(value).ok_or_else(invented)?;
+        let action = |index: usize| operations.get(index).map(|operation| operation.action);
+        if increments.iter().any(|index| action(*index) != Some(SharedAction::Increment)) {
+            return Err(invented());
+        }
+        if let Some(pair) = increments.windows(2).find(|pair| pair[0] == pair[1]) {
+            return Err(format!("counted #{} more than once", pair[0]));
+        }
+        match put.map(action) {
+            None if !increments.is_empty() => {}
+            Some(Some(SharedAction::Put { expires, .. })) => {
+                // A sum outlives the expiring number that it includes.
+                if *is_expiring != expires.is_some() && (*is_expiring || increments.is_empty()) {
+                    return Err(format!("returned {value:?} with the wrong expiry"));
+                }
+            }
+            _ => return Err(invented()),
+        }
+        returned.extend(put.into_iter().chain(increments));
+    }
+    Ok(returned)
+}
+
+fn replaces(operation: &SharedOperation) -> Replaces {
+    match operation.action {
+        SharedAction::Put { replaces, .. } | SharedAction::Delete(replaces) => replaces,
+        SharedAction::Read { .. } | SharedAction::Increment => Replaces::Nothing,
+    }
+}
+
+fn expires(operation: &SharedOperation) -> Option<Moment> {
+    match operation.action {
+        SharedAction::Put { expires, .. } => expires,
+        _ => None,
+    }
+}
+
+fn describe(key: &SharedKey) -> String {
+    let line = |(index, operation): (usize, &SharedOperation)| {
+        let SharedOperation { started, ended, action, outcome, values } = operation;
+        let values = values.iter().filter_map(|(value, _)| SharedKey::decode(value));
+        let values: String = values
+            .map(|(put, increments)| format!(" {:?}", Vec::from_iter(put.into_iter().chain(increments))))
+            .collect();
+        format!("#{index} {} to {} {action:?} {outcome:?}{values}", seconds(*started), seconds(*ended))
+    };
+    key.operations.iter().enumerate().map(line).collect::<Vec<_>>().join("; ")
+}
+
+#[cfg(test)]
+mod tests;

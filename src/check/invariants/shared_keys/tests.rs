@@ -1,0 +1,143 @@
+//! Histories of shared keys. Operations run one after the other, ten seconds apart, unless a test overlaps them.
+
+use bytes::Bytes;
+
+use super::*;
+use crate::check::history::Counter;
+
+const BLIND: SharedAction = put(Replaces::Nothing);
+const INCREMENT: SharedAction = SharedAction::Increment;
+const READ: SharedAction = SharedAction::Read { atomic: false };
+
+const fn put(replaces: Replaces) -> SharedAction {
+    SharedAction::Put { replaces, expires: None }
+}
+
+fn second(number: usize) -> Moment {
+    Moment(number as u64 * 1_000_000)
+}
+
+/// Committed operations. The reads return `results` in order: each value is the sum of the writes with these indexes.
+fn key(actions: &[SharedAction], results: &[&[&[usize]]]) -> SharedKey {
+    let number = |index: &usize| match actions[*index] {
+        INCREMENT => Counter::number(*index),
+        _ => std::str::from_utf8(&SharedKey::value(*index)).unwrap().parse().unwrap(),
+    };
+    let value = |writes: &&[usize]| {
+        let expires = matches!(actions[writes[0]], SharedAction::Put { expires: Some(_), .. });
+        (Bytes::from(writes.iter().map(number).sum::<i64>().to_string()), expires)
+    };
+    let mut results = results.iter();
+    let operation = |(index, &action): (usize, &SharedAction)| SharedOperation {
+        started: second(10 * index),
+        ended: second(10 * index + 1),
+        action,
+        outcome: Outcome::Committed,
+        values: if action == READ { results.next().unwrap().iter().map(value).collect() } else { Vec::new() },
+    };
+    SharedKey { key: "k".into(), operations: actions.iter().enumerate().map(operation).collect() }
+}
+
+#[track_caller]
+fn assert_reports(key: SharedKey, listings: Vec<Listing>, expected: Option<&str>) {
+    let found =
+        check(&History { shared_keys: vec![key], listings, retries_are_exact: true, ..History::default() });
+    match (&found[..], expected) {
+        ([], None) => {}
+        ([found], Some(words)) if found.evidence.contains(words) => {}
+        _ => panic!("expected {expected:?}, found {found:?}"),
+    }
+}
+
+#[track_caller]
+fn expect(actions: &[SharedAction], results: &[&[&[usize]]], expected: Option<&str>) {
+    assert_reports(key(actions, results), Vec::new(), expected);
+}
+
+#[test]
+fn increments_and_decrements_count_once_on_top_of_a_put() {
+    assert!(Counter::number(1) > 0 && Counter::number(2) < 0);
+    let actions = [BLIND, INCREMENT, INCREMENT, READ];
+    expect(&actions, &[&[&[0, 1, 2]]], None);
+    expect(&actions, &[&[&[0, 1]]], Some("missed #2"));
+    expect(&actions, &[&[&[1, 2]]], Some("missed #0"));
+    expect(&actions, &[&[&[0, 1, 2, 2]]], Some("counted #2 more than once"));
+    expect(&actions, &[&[&[3]]], Some("no operations produce"));
+}
+
+#[test]
+fn only_the_expiring_sibling_expires() {
+    let expiring = SharedAction::Put { replaces: Replaces::Nothing, expires: Some(second(35)) };
+    let actions = [BLIND, expiring, INCREMENT, READ, READ];
+    let both: &[&[usize]] = &[&[0, 2], &[1, 2]];
+    expect(&actions, &[both, &[&[0, 2]]], None);
+    expect(&actions, &[both, both], Some("had expired"));
+    expect(&actions, &[both, &[&[2]]], Some("missed #0"));
+    expect(&actions, &[both, &[&[0]]], Some("missed #2"));
+    expect(&actions, &[&[&[0, 2]], &[&[0, 2]]], Some("missed #1"));
+    let mut mislabelled = key(&[BLIND, READ], &[&[&[0]]]);
+    mislabelled.operations[1].values[0].1 = true;
+    assert_reports(mislabelled, Vec::new(), Some("wrong expiry"));
+}
+
+#[test]
+fn write_with_a_context_replaces_what_was_read() {
+    let actions = [BLIND, READ, BLIND, put(Replaces::Context(1)), READ];
+    expect(&actions, &[&[&[0]], &[&[2], &[3]]], None);
+    expect(&actions, &[&[&[0]], &[&[3]]], Some("missed #2"));
+    expect(&actions, &[&[&[0]], &[&[0], &[2], &[3]]], Some("#3 had replaced"));
+}
+
+#[test]
+fn delete_spares_later_increments() {
+    let actions = [INCREMENT, SharedAction::Delete(Replaces::Everything), INCREMENT, READ];
+    expect(&actions, &[&[&[2]]], None);
+    expect(&actions, &[&[]], Some("missed #2"));
+    expect(&actions, &[&[&[0, 2]]], Some("#1 had replaced"));
+}
+
+#[test]
+fn compare_and_set_sees_every_committed_write() {
+    let swap = put(Replaces::IfUnchanged(1));
+    for other in [BLIND, INCREMENT] {
+        expect(&[BLIND, READ, other, swap], &[&[&[0]]], Some("missed #2"));
+        let mut concurrent = key(&[BLIND, READ, other, swap, READ], &[&[&[0]], &[&[3]]]);
+        concurrent.operations[2].ended = second(32);
+        assert_reports(concurrent, Vec::new(), Some("#4, between"));
+        for replaces in [Replaces::IfAbsent, Replaces::IfNew] {
+            expect(&[other, put(replaces)], &[], Some("missed #0"));
+        }
+    }
+    let mut twice = key(&[BLIND, READ, swap, swap], &[&[&[0]]]);
+    twice.operations[2].ended = second(32);
+    assert_reports(twice, Vec::new(), Some("second CAS"));
+}
+
+#[test]
+fn refused_writes_are_invisible_and_unknown_ones_are_optional() {
+    for (outcome, ended, expected) in
+        [(Outcome::NotApplied, second(1), Some("not applied")), (Outcome::Unknown, Moment::NEVER, None)]
+    {
+        for write in [BLIND, INCREMENT] {
+            let mut key = key(&[write, READ, READ], &[&[&[0]], &[]]);
+            (key.operations[0].outcome, key.operations[0].ended) = (outcome, ended);
+            assert_reports(key.clone(), Vec::new(), expected);
+            key.operations[1].action = SharedAction::Read { atomic: true };
+            assert_reports(key, Vec::new(), expected.or(Some("missed #0")));
+        }
+    }
+}
+
+#[test]
+fn listing_has_the_key_while_it_has_a_value() {
+    let key = key(&[INCREMENT, SharedAction::Delete(Replaces::Everything)], &[]);
+    let listing = |at, keys: &[Bytes]| {
+        let (from, through, keys, undecided) = (Bytes::new(), None, keys.to_vec(), Vec::new());
+        vec![Listing { client: 1, from, through, keys, undecided, invoked: second(at), ended: second(at) }]
+    };
+    let listed = [key.key.clone()];
+    assert_reports(key.clone(), listing(5, &listed), None);
+    assert_reports(key.clone(), listing(5, &[]), Some("missed #0"));
+    assert_reports(key.clone(), listing(15, &[]), None);
+    assert_reports(key, listing(15, &listed), Some("without values"));
+}

@@ -1,0 +1,283 @@
+//! Clients that use all features on the same keys, under some seeds.
+//!
+//! Each key gets two [features](Feature) and now and then more: with all of them at once, every key would be a register after a
+//! few operations. The clients often start at the same moment, so that their operations race while the key changes its kind.
+
+mod choice;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use self::choice::{Feature, LastRead};
+use super::direct_reads::draw_majority;
+use super::probe::Probe;
+use super::{ClientAction, ClusterView};
+use crate::check::history::History;
+use crate::check::history::shared_keys::{SHARED_OPERATIONS_MAX, SharedAction, SharedKey, SharedOperation};
+use crate::protocol::replication::direct_read::agreed;
+use crate::protocol::rng::Rng;
+use crate::protocol::time::Moment;
+use crate::protocol::wire::client::{
+    Answer, Code, DirectRead, Level, Outcome, Read, ReadAnswer, Request, Written,
+};
+use crate::protocol::wire::insert::Insertion;
+
+/// Separates these random numbers from all others, so that those do not depend on them.
+pub(super) const STREAM: u64 = 0x7368_6172_6564;
+
+const CLIENTS: u64 = 3;
+
+/// How long a client waits for an answer before it retries.
+const PATIENCE: Duration = Duration::from_millis(700);
+
+const ATTEMPTS_MAX: u32 = 4;
+
+/// Operations start shortly after a multiple of this.
+const BEAT: Duration = Duration::from_millis(250);
+
+/// How long every third key rests halfway through its operations: long enough for tombstone GC under most seeds.
+const REST: Duration = Duration::from_secs(14);
+
+pub(super) struct Sharer {
+    /// The same for all clients, which derive the features of a key from it.
+    seed: u64,
+    rng: Rng,
+    uses_expiry: bool,
+    requests: u64,
+    pending: Option<Pending>,
+    last_read: Option<LastRead>,
+    /// Whether this client does the final reads.
+    is_reader: bool,
+    /// In the final phase, the next key to read.
+    unread: Option<usize>,
+    is_stopped: bool,
+}
+
+/// The operation in flight.
+struct Pending {
+    /// The index of the key in the history, and of the operation on the key.
+    key: usize,
+    index: usize,
+    request: Request,
+    host: usize,
+    first_request: u64,
+    attempts: u32,
+    /// The requests that may have an effect.
+    in_doubt: BTreeSet<u64>,
+    /// Whether a refusal has shown that further attempts are pointless.
+    is_refused: bool,
+    /// The replies to a direct read.
+    replies: Vec<Answer>,
+}
+
+impl Sharer {
+    /// The clients of a run.
+    pub(super) fn all(seed: u64, uses_expiry: bool) -> impl Iterator<Item = Box<dyn Probe>> {
+        (0..CLIENTS).map(move |number| -> Box<dyn Probe> {
+            Box::new(Sharer {
+                seed,
+                rng: Rng::from_number(seed.wrapping_add(number)),
+                uses_expiry,
+                requests: 0,
+                pending: None,
+                last_read: None,
+                is_reader: number == 0,
+                unread: None,
+                is_stopped: false,
+            })
+        })
+    }
+
+    fn begin(&mut self, cluster: &ClusterView<'_>, history: &mut History) -> Pending {
+        let host = self.rng.index(cluster.hosts.len());
+        let key = self.unread.unwrap_or_else(|| current_key(history, cluster.now));
+        // Planted bugs are searched with one seed for these clients, so the features depend on the rest of the run too.
+        let began = history.shared_keys[0].operations.first().map_or(cluster.now, |first| first.started);
+        let shared = &mut history.shared_keys[key];
+        let (action, request) = if self.unread.is_some() {
+            let read = Read { key: shared.key.clone(), r: Level::All, atomic: true };
+            (SharedAction::Read { atomic: true }, Request::Read(read))
+        } else {
+            let features = Feature::of_key(self.seed ^ began.0, key, self.uses_expiry);
+            let last_read = self.last_read.as_ref().filter(|read| read.key == key);
+            choice::draw(&features, shared, last_read, (cluster.now, cluster.time(host)), &mut self.rng)
+        };
+        let (started, ended, outcome) = (cluster.now, Moment::NEVER, Outcome::Unknown);
+        shared.operations.push(SharedOperation { started, ended, action, outcome, values: Vec::new() });
+        Pending {
+            key,
+            index: shared.operations.len() - 1,
+            request,
+            host,
+            first_request: self.requests + 1,
+            attempts: 0,
+            in_doubt: BTreeSet::new(),
+            is_refused: false,
+            replies: Vec::new(),
+        }
+    }
+
+    /// The hosts and requests of the next attempt.
+    fn attempt(&mut self, pending: &mut Pending, cluster: &ClusterView<'_>) -> Vec<(usize, Request)> {
+        pending.attempts += 1;
+        let is_increment = matches!(&pending.request, Request::Write(write) if write.adds.is_some());
+        // Like the client library, retry an increment on the same node as long as an attempt is in doubt.
+        if pending.attempts > 1 && (!is_increment || pending.in_doubt.is_empty()) {
+            pending.host = self.rng.index(cluster.hosts.len());
+        }
+        match &mut pending.request {
+            Request::Write(write) if is_increment => write.attempt = pending.in_doubt.len() as u32 + 1,
+            Request::Write(write) => write.attempt = pending.attempts,
+            Request::DirectRead(DirectRead { key, .. }) => {
+                let hosts = draw_majority(key, cluster, &mut self.rng).unwrap_or_default();
+                let read = |(place, host)| {
+                    (host, Request::DirectRead(DirectRead { key: key.clone(), wants_values: place == 0 }))
+                };
+                return hosts.into_iter().enumerate().map(read).collect();
+            }
+            _ => {}
+        }
+        vec![(pending.host, pending.request.clone())]
+    }
+
+    fn end(&mut self, outcome: Outcome, now: Moment, history: &mut History) {
+        let Some(pending) = self.pending.take() else { return };
+        let operation = &mut history.shared_keys[pending.key].operations[pending.index];
+        if outcome != Outcome::Unknown {
+            (operation.outcome, operation.ended) = (outcome, now);
+        }
+    }
+
+    fn read_answered(&mut self, answer: ReadAnswer, now: Moment, history: &mut History) {
+        let Some(Pending { key, index, .. }) = self.pending else { return };
+        let last = answer.values.len().saturating_sub(1);
+        let expires = |place| {
+            if place == last { answer.expires } else { answer.others_expire.get(place).copied().flatten() }
+        };
+        let values = answer.values.iter().enumerate();
+        let values =
+            values.filter_map(|(place, sibling)| Some((sibling.value.clone()?, expires(place).is_some())));
+        history.shared_keys[key].operations[index].values = values.collect();
+        self.last_read = Some(LastRead { key, index, answer });
+        self.unread = self.unread.map(|key| key + 1).filter(|next| *next < history.shared_keys.len());
+        self.end(Outcome::Committed, now, history);
+    }
+
+    fn written(&mut self, id: u64, written: &Written, now: Moment, history: &mut History) {
+        let Some(pending) = &mut self.pending else { return };
+        let code = written.problem.as_ref().map(|problem| problem.code);
+        pending.is_refused |= matches!(code, Some(Code::BadRequest | Code::OperationExpired));
+        match written.outcome {
+            // The replicas have committed to refusing all attempts.
+            Outcome::Committed if written.found.is_some() => self.end(Outcome::NotApplied, now, history),
+            Outcome::Committed => self.end(Outcome::Committed, now, history),
+            Outcome::NotApplied => _ = pending.in_doubt.remove(&id),
+            Outcome::Unknown => {}
+        }
+    }
+
+    fn next_beat(&mut self, now: Moment) -> Moment {
+        let beat = BEAT.as_micros() as u64;
+        let jitter_max = *self.rng.pick(&[1_000, 4_000, 30_000, beat]).unwrap_or(&beat);
+        Moment((now.0 / beat + 1) * beat + self.rng.below(jitter_max))
+    }
+}
+
+impl Pending {
+    fn may_retry(&self) -> bool {
+        matches!(self.request, Request::Write(_)) && self.attempts < ATTEMPTS_MAX && !self.is_refused
+    }
+
+    /// The outcome if no further answer arrives.
+    fn outcome(&self) -> Outcome {
+        if self.in_doubt.is_empty() { Outcome::NotApplied } else { Outcome::Unknown }
+    }
+}
+
+/// The index of the first key that has room for an operation and does not rest. Adds a key if there is none.
+fn current_key(history: &mut History, now: Moment) -> usize {
+    let is_open = |(index, key): (usize, &SharedKey)| {
+        let is_recent = key.operations.last().is_some_and(|last| now.since(last.started) < REST);
+        let rests = index % 3 == 0 && key.operations.len() == SHARED_OPERATIONS_MAX / 2 && is_recent;
+        key.operations.len() < SHARED_OPERATIONS_MAX && !rests
+    };
+    let keys = &mut history.shared_keys;
+    keys.iter().enumerate().position(is_open).unwrap_or_else(|| {
+        keys.push(SharedKey { key: Bytes::from(format!("shared {}", keys.len())), operations: Vec::new() });
+        keys.len() - 1
+    })
+}
+
+impl Probe for Sharer {
+    fn wake(
+        &mut self,
+        client: usize,
+        cluster: &ClusterView<'_>,
+        history: &mut History,
+        actions: &mut Vec<ClientAction>,
+    ) -> Option<Moment> {
+        if self.requests == 0 {
+            // Planted bugs are searched with one seed for these clients, and different ones for the rest.
+            self.rng = Rng::from_number(self.rng.bits() ^ cluster.now.0);
+        }
+        if let Some(pending) = self.pending.as_ref().filter(|pending| !pending.may_retry()) {
+            self.end(pending.outcome(), cluster.now, history);
+        }
+        let mut pending = match self.pending.take() {
+            Some(pending) => pending,
+            None if self.is_stopped && self.unread.is_none() => return None,
+            None => self.begin(cluster, history),
+        };
+        for (host, request) in self.attempt(&mut pending, cluster) {
+            self.requests += 1;
+            pending.in_doubt.insert(self.requests);
+            // Nodes give up later than the client, which retries meanwhile.
+            let deadline_ms = 3 * PATIENCE.as_millis() as u32;
+            actions.push(ClientAction::Ask { client, host, id: self.requests, deadline_ms, request });
+        }
+        self.pending = Some(pending);
+        Some(cluster.now + PATIENCE)
+    }
+
+    fn answer(&mut self, id: u64, answer: Answer, now: Moment, history: &mut History) -> Option<Moment> {
+        let pending = self.pending.as_mut().filter(|pending| id >= pending.first_request)?;
+        match answer {
+            _ if matches!(pending.request, Request::DirectRead(_)) => {
+                pending.replies.push(answer);
+                if pending.replies.len() < pending.in_doubt.len() {
+                    return None;
+                }
+                if let Some(read) = agreed(std::mem::take(&mut pending.replies)) {
+                    self.read_answered(read, now, history);
+                }
+            }
+            Answer::Read(read) if read.available => self.read_answered(read, now, history),
+            Answer::Written(written) => self.written(id, &written, now, history),
+            Answer::Inserted(inserted) => match inserted.outcomes[..] {
+                [Insertion::Committed(_)] => self.end(Outcome::Committed, now, history),
+                [Insertion::NotApplied] => self.end(Outcome::NotApplied, now, history),
+                _ => {}
+            },
+            _ => _ = pending.in_doubt.remove(&id),
+        }
+        if self.pending.as_ref().is_some_and(|pending| !pending.may_retry() && pending.in_doubt.is_empty()) {
+            self.end(Outcome::NotApplied, now, history);
+        }
+        Some(if self.unread.is_some() { now + Duration::from_millis(10) } else { self.next_beat(now) })
+    }
+
+    fn begin_final_phase(&mut self, history: &mut History) {
+        self.pending = None;
+        self.unread = (self.is_reader && !history.shared_keys.is_empty()).then_some(0);
+    }
+
+    fn stop(&mut self) {
+        self.is_stopped = true;
+    }
+
+    fn is_idle(&self) -> bool {
+        self.unread.is_none()
+    }
+}

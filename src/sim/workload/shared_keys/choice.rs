@@ -1,0 +1,192 @@
+//! Chooses the features of a shared key, and the next operation on it.
+
+use std::time::Duration;
+
+use super::CLIENTS;
+use crate::check::history::Counter;
+use crate::check::history::shared_keys::{Replaces, SharedAction, SharedKey};
+use crate::protocol::causality::{Condition, OperationId};
+use crate::protocol::rng::Rng;
+use crate::protocol::time::{Moment, WallTime};
+use crate::protocol::wire::client::{DirectRead, Insert, Level, Read, ReadAnswer, Request, Write};
+
+/// A way to write a key. All keys are also read in every way, and some puts carry the context of a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Feature {
+    Put,
+    Delete,
+    Expiry,
+    Increment,
+    CompareAndSet,
+    Insert,
+}
+
+const FEATURES: [Feature; 6] = [
+    Feature::Put,
+    Feature::Delete,
+    Feature::Expiry,
+    Feature::Increment,
+    Feature::CompareAndSet,
+    Feature::Insert,
+];
+
+impl Feature {
+    /// The features of the key with this index. Consecutive keys go through all pairs.
+    pub(super) fn of_key(seed: u64, key: usize, uses_expiry: bool) -> Vec<Feature> {
+        let all =
+            Vec::from_iter(FEATURES.into_iter().filter(|feature| uses_expiry || *feature != Feature::Expiry));
+        let pairs = pairs(&all);
+        let pair = pairs[(seed as usize % pairs.len() + key) % pairs.len()];
+        let mut rng = Rng::from_number(seed ^ key as u64);
+        all.into_iter().filter(|feature| rng.chance(300) || pair.contains(feature)).collect()
+    }
+}
+
+fn pairs(features: &[Feature]) -> Vec<[Feature; 2]> {
+    let all = features.iter().flat_map(|one| features.iter().map(|other| [*one, *other]));
+    all.filter(|[one, other]| one < other).collect()
+}
+
+/// The last read that a client had answered.
+pub(super) struct LastRead {
+    /// The index of the key in the history, and of the read on the key.
+    pub(super) key: usize,
+    pub(super) index: usize,
+    pub(super) answer: ReadAnswer,
+}
+
+/// The next operation on a key, and its request. `node_time` is what the first node that gets it believes `now` to be.
+pub(super) fn draw(
+    features: &[Feature],
+    shared: &SharedKey,
+    last_read: Option<&LastRead>,
+    (now, node_time): (Moment, WallTime),
+    rng: &mut Rng,
+) -> (SharedAction, Request) {
+    let (key, index) = (shared.key.clone(), shared.operations.len());
+    let Some(feature) = draw_feature(features, shared, rng) else {
+        let atomic = rng.chance(300);
+        let request = if !atomic && rng.chance(250) {
+            Request::DirectRead(DirectRead { key, wants_values: true })
+        } else {
+            Request::Read(Read { key, r: Level::Majority, atomic })
+        };
+        return (SharedAction::Read { atomic }, request);
+    };
+    let (operation, w) = (OperationId { started: node_time, nonce: rng.bits() }, Level::Majority);
+    let (value, context, ttl, adds, condition) = Default::default();
+    let mut write =
+        Write { key, value, context, operation, attempt: 0, w, sloppy: false, ttl, adds, condition };
+    let replaces = match (feature, last_read) {
+        (Feature::Increment, _) => {
+            return (
+                SharedAction::Increment,
+                Request::Write(Write { adds: Some(Counter::number(index)), ..write }),
+            );
+        }
+        (Feature::Insert, _) => {
+            let insert = Insert { entries: vec![(write.key, SharedKey::value(index))], operation, w };
+            return (SharedAction::Put { replaces: Replaces::IfNew, expires: None }, Request::Insert(insert));
+        }
+        (Feature::CompareAndSet, _) => {
+            let (condition, replaces) = draw_condition(last_read, rng);
+            write.condition = Some(Box::new(condition));
+            replaces
+        }
+        (_, Some(read)) if read.answer.context.is_some() && rng.chance(600) => {
+            write.context.clone_from(&read.answer.context);
+            Replaces::Context(read.index)
+        }
+        (Feature::Delete, _) => Replaces::Everything,
+        (Feature::Put | Feature::Expiry, _) => Replaces::Nothing,
+    };
+    if feature == Feature::Delete || matches!(replaces, Replaces::IfUnchanged(_)) && rng.chance(200) {
+        return (SharedAction::Delete(replaces), Request::Write(write));
+    }
+    if feature == Feature::Expiry
+        || features.contains(&Feature::Expiry) && feature != Feature::Put && rng.chance(400)
+    {
+        // Short times end while the key is in use, and long ones outlast the slack that the checker gives clocks.
+        let longest_ms = if rng.chance(600) { 1_000 } else { 8_000 };
+        write.ttl = Some(Duration::from_millis(rng.between(50, longest_ms)));
+    }
+    let action = SharedAction::Put { replaces, expires: write.ttl.map(|ttl| now + ttl) };
+    (action, Request::Write(Write { value: Some(SharedKey::value(index)), ..write }))
+}
+
+/// The feature of the next write; `None` for a read.
+fn draw_feature(features: &[Feature], shared: &SharedKey, rng: &mut Rng) -> Option<Feature> {
+    // A key becomes a register only once. For races with that, most such keys start as a plain value that all clients read.
+    let starts_plain = match shared.operations.first() {
+        _ if !features.contains(&Feature::CompareAndSet) => false,
+        None => rng.chance(800),
+        Some(first) => matches!(first.action, SharedAction::Put { replaces: Replaces::Nothing, .. }),
+    };
+    // By the number of operations that each client has done.
+    match shared.operations.len() / CLIENTS as usize {
+        _ if starts_plain && shared.operations.is_empty() => {
+            Some(if features.contains(&Feature::Expiry) { Feature::Expiry } else { Feature::Put })
+        }
+        0 | 1 if starts_plain => None,
+        2 if starts_plain => rng.pick(features).copied(),
+        _ => rng.pick(features).copied().filter(|_| rng.chance(600)),
+    }
+}
+
+/// A condition on the value that the client has read, or on absence if it has not read exactly one.
+fn draw_condition(last_read: Option<&LastRead>, rng: &mut Rng) -> (Condition, Replaces) {
+    if let Some(read) = last_read
+        && let [only] = &read.answer.values[..]
+        && let Some(value) = &only.value
+    {
+        let condition =
+            if rng.chance(300) { Condition::Value(value.clone()) } else { Condition::Version(only.dot.at.0) };
+        return (condition, Replaces::IfUnchanged(read.index));
+    }
+    (Condition::Absent, Replaces::IfAbsent)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::check::history::shared_keys::SharedOperation;
+    use crate::protocol::wire::client::Outcome;
+    use crate::sim::options::Options;
+    use crate::sim::workload::{probe, shared_keys};
+
+    fn features_used(operation: &SharedOperation) -> Vec<Feature> {
+        let of = |replaces, otherwise| match replaces {
+            Replaces::IfAbsent | Replaces::IfUnchanged(_) => Feature::CompareAndSet,
+            Replaces::IfNew => Feature::Insert,
+            _ => otherwise,
+        };
+        match operation.action {
+            _ if operation.outcome != Outcome::Committed => Vec::new(),
+            SharedAction::Read { .. } => Vec::new(),
+            SharedAction::Increment => vec![Feature::Increment],
+            SharedAction::Delete(replaces) => vec![of(replaces, Feature::Delete)],
+            SharedAction::Put { replaces, expires: None } => vec![of(replaces, Feature::Put)],
+            SharedAction::Put { replaces, .. } => vec![of(replaces, Feature::Expiry), Feature::Expiry],
+        }
+    }
+
+    #[test]
+    fn every_pair_of_features_commits_writes_on_one_key() {
+        let mut missing = BTreeSet::from_iter(pairs(&FEATURES));
+        for seed in (0..).filter(|seed| probe::draw(*seed, shared_keys::STREAM).is_some()).take(10) {
+            let (nodes, clients, rate, faults) = (Some(3), Some(1), Some(1), Some(BTreeSet::new()));
+            let report = crate::sim::run(&Options { nodes, clients, rate, faults, ..Options::new(seed) });
+            assert_eq!(report.violations, [], "seed {seed}");
+            for key in &report.history.shared_keys {
+                let used = Vec::from_iter(key.operations.iter().flat_map(features_used));
+                missing.retain(|pair| !pair.iter().all(|feature| used.contains(feature)));
+            }
+            if missing.is_empty() {
+                return;
+            }
+        }
+        panic!("never on one key: {missing:?}");
+    }
+}
