@@ -100,6 +100,7 @@ pub(crate) enum Planted {
     ExpiredKeysListed,
     CountersUnlisted,
     DeletedRegistersListed,
+    WatchIgnoresExpiry,
     ExpiriesNotMerged,
     ReapedBeforeExpiry,
     AdditionsForgotten,

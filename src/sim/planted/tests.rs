@@ -266,6 +266,7 @@ hunts! {
     an_expired_key_that_is_listed: ExpiredKeysListed,
     a_counter_that_is_not_listed: CountersUnlisted,
     a_deleted_register_that_is_listed: DeletedRegistersListed,
+    a_watch_that_ignores_expiry: WatchIgnoresExpiry,
     a_digest_that_is_not_compared: AnyRecordIsEqual,
     an_insert_that_asks_one_owner: InsertAsksOneOwner,
     an_insert_that_counts_refusals: InsertCountsRefusals,

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+#[cfg(test)]
+use crate::protocol::planted::{self, Planted};
 use crate::protocol::time::WallTime;
 use crate::protocol::wire::client::ReadAnswer;
 
@@ -21,6 +23,8 @@ impl Expiries {
 
     /// Replaces the key's timer; `None` cancels it.
     pub(super) fn set(&mut self, key: &Bytes, at: Option<WallTime>) {
+        #[cfg(test)]
+        let at = at.filter(|_| !planted::is(Planted::WatchIgnoresExpiry));
         if let Some(old) = self.by_key.remove(key) {
             self.by_time.remove(&(old, key.clone()));
         }

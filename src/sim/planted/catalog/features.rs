@@ -226,6 +226,15 @@ pub(super) const FEATURES: &[Entry] = &[
         budget: 20,
     },
     Entry {
+        bug: Planted::WatchIgnoresExpiry,
+        number: "own 69",
+        name: "a watch sets no expiry timers",
+        seen_in: OWN,
+        profile: profiles::WATCHED_EXPIRATIONS,
+        checkers: &[Watches],
+        budget: 20,
+    },
+    Entry {
         bug: Planted::AnyRecordIsEqual,
         number: "own 57",
         name: "an owner confirms the coordinator's record without comparing it",

@@ -99,6 +99,16 @@ pub(in super::super) const LISTED_FEATURES: Profile = Profile {
     ..SWARM
 };
 
+/// Values that expire after the watch has reported them.
+pub(in super::super) const WATCHED_EXPIRATIONS: Profile = Profile {
+    description: "3 nodes; watched values that expire; no faults",
+    clients: |clients| {
+        watch(clients);
+        clients.expirer = PROBE;
+    },
+    ..LISTED_FEATURES
+};
+
 /// Nodes whose stores fall back behind their logs.
 pub(in super::super) const LISTINGS_AFTER_CRASHES: Profile = Profile {
     description: "3 nodes, blind puts to 400 keys, which are listed all the time; crashes, many right after *applied*; slow syncs",
