@@ -41,7 +41,7 @@ mod delete_prefix;
 mod direct_read;
 mod error;
 mod get;
-mod held_lease;
+pub(crate) mod held_lease;
 #[cfg(feature = "cli")]
 mod insert;
 mod inspect;

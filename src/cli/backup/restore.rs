@@ -13,7 +13,7 @@ use super::{Progress, title};
 use crate::cli::batches::{Batches, sized};
 use crate::cli::connection::ConnectionArgs;
 use crate::cli::failure::{CommandResult, Failure};
-use crate::cli::lease::values::{HELD, is_held, is_saved_lease};
+use crate::cli::lease::values::{HELD, is_saved_lease};
 use crate::cli::session::Session;
 use crate::cli::{operation, output};
 use crate::client::{Client, Code, Problem, Put, Reading};
@@ -179,7 +179,7 @@ impl RestoreArgs {
         let has_saved_value = !saved_values.is_empty();
         let (verdict, writes) = self.plan(client, reading, saved);
         // A lease that is acquired after the read is safe too: a register rejects writes whose context is older.
-        if verdict != Verdict::Equal && is_held(reading) {
+        if verdict != Verdict::Equal && reading.may_be_held_lease() {
             return if has_saved_value {
                 Err(Problem::new(Code::BadRequest, HELD))
             } else {

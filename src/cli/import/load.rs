@@ -8,7 +8,7 @@ use async_std::channel::{Receiver, Sender};
 
 use super::parse::KeyValue;
 use super::queue::JobQueue;
-use crate::cli::lease::values::{HELD, is_held, is_saved_lease};
+use crate::cli::lease::values::{HELD, is_saved_lease};
 use crate::client::{Client, ReadError, WriteError};
 use crate::protocol::causality::OperationId;
 use crate::protocol::ring::slot::key_hash;
@@ -238,7 +238,7 @@ impl Worker {
         let is_there = [pair.value.clone()] == reading.values()
             && reading.expires() == pair.expires
             && reading.siblings().iter().all(|sibling| sibling.value.is_some());
-        if !is_there && is_held(&reading) {
+        if !is_there && reading.may_be_held_lease() {
             return Err((Code::BadRequest, HELD.to_owned()));
         }
         let mut put = self.client.put_with(reading.context(), pair.value.clone()).w(self.w);

@@ -3,13 +3,8 @@
 //! A lease is a register with an expiring value `HOLDER (starling-lease) NONCE`. Clients of 0.2.0 leave out the marker, so
 //! their leases can only be recognised by their shape, which data may have too.
 
-use crate::client::{Lease, Reading};
-
-/// The part of a lease's value before its nonce of 16 hex digits.
-fn before_nonce(value: &[u8]) -> Option<&[u8]> {
-    let (rest, [b' ', nonce @ ..]) = value.split_last_chunk::<17>()? else { return None };
-    nonce.iter().all(u8::is_ascii_hexdigit).then_some(rest)
-}
+use crate::client::Lease;
+use crate::client::held_lease::before_nonce;
 
 /// The holder, if the value has the shape of a lease of any version.
 pub(super) fn holder(value: &[u8]) -> Option<&[u8]> {
@@ -31,12 +26,7 @@ pub(crate) fn is_saved_lease(value: &[u8], expires: bool) -> bool {
     is_marked(value) || expires && holder(value).is_some_and(is_host_and_pid)
 }
 
-/// Whether the key may be a lease that is held now. In doubt it counts as one: releasing it would let two holders run.
-pub(crate) fn is_held(reading: &Reading) -> bool {
-    reading.expires().is_some() && matches!(reading.values(), [value] if holder(value).is_some())
-}
-
-/// Why a key that [`is_held`] is not overwritten.
+/// Why a key that may be a held lease is not overwritten.
 pub(crate) const HELD: &str =
     "the key holds a lease; retry once it has been released, or delete the key if the value is data";
 
