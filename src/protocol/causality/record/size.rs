@@ -56,8 +56,9 @@ impl Record {
     #[must_use]
     pub fn may_be_deletion_of(&self, stored: Option<&Record>) -> bool {
         let before = stored.map_or(&[][..], Record::siblings);
-        let is_known = |sibling: &Sibling| before.iter().any(|known| known.dot == sibling.dot);
-        let adds_value = self.siblings().iter().any(|sibling| sibling.value.is_some() && !is_known(sibling));
+        // An increment changes the value of a partial sum and keeps its dot, so both are compared.
+        let is_new = |sibling: &Sibling| sibling.value.is_some() && !before.contains(sibling);
+        let adds_value = self.siblings().iter().any(is_new);
         let is_bare_promise = self.is_register() && self.siblings().is_empty();
         !adds_value && !is_bare_promise
     }
