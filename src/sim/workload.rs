@@ -32,6 +32,10 @@ pub(super) use profile::Profile;
 use tasks::Route;
 pub(super) use tasks::{CoreWorkload, Task};
 
+/// The longest pause between operations that have a common deadline. With many clients and a low rate, normal pauses alone would
+/// use up the time that the cluster has to answer.
+const THINK_MAX_BEFORE_DEADLINE: Duration = Duration::from_secs(2);
+
 /// An action that the simulation executes for a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ClientAction {
@@ -535,8 +539,12 @@ impl Workload {
     }
 
     fn think(&mut self, client: usize) -> Duration {
-        let longest = self.profile.think_max.as_micros() as u64;
-        Duration::from_micros(self.clients[client].rng.between(1_000, longest.max(1_000)))
+        let actor = &mut self.clients[client];
+        let longest = match actor.must_succeed_by {
+            Some(_) => self.profile.think_max.min(THINK_MAX_BEFORE_DEADLINE),
+            None => self.profile.think_max,
+        };
+        Duration::from_micros(actor.rng.between(1_000, (longest.as_micros() as u64).max(1_000)))
     }
 
     fn wake_when_due(&mut self, client: usize, actions: &mut Vec<ClientAction>) {

@@ -349,3 +349,17 @@ fn gossip_does_not_grow_with_late_and_duplicated_messages() {
     }
     assert!(said[4] < 2 * said[1], "{said:?}");
 }
+
+#[test]
+fn slow_clients_finish_the_final_phase_in_time() {
+    let options = Options {
+        nodes: Some(3),
+        clients: Some(100),
+        rate: Some(1),
+        keys: Some(100),
+        faults: Some(BTreeSet::new()),
+        duration: Duration::from_secs(30),
+        ..Options::new(1)
+    };
+    assert_eq!(World::new(&options).run().violations, []);
+}
