@@ -1,82 +1,87 @@
-//! Boot records: how far the log of a node had got in each start of its process, and how a node proves that it has
-//! everything it ever acknowledged.
+//! Boot records, which detect a node that was started from an old copy of its data directory.
+//!
+//! A boot record identifies one run of a node's process and says how far its log got.
 //!
 //! ```text
-//!  directory 1   boot 1 ──────▶ 120   boot 2 ──────▶ 300            boot 3 ──▶ 340     what n1 has done
-//!                                  └─ copied                        └─ heard by n2: boot 3, at 340
-//!  the copy                        boot 2' begins at 120: it comes after boot 1, and not after what n2 has heard
+//!  directory 1   boot 1 ──────▶ 120   boot 2 ──────▶ 300            boot 3 ──▶ 340     n1's history
+//!                                  └─ copied                        └─ n2 remembers: boot 3, at 340
+//!  the copy                        boot 2' starts at 120: it follows boot 1, but not the record n2 remembers
 //! ```
 //!
-//! A restored backup, or a second process on a copy of a directory, has a new incarnation and a new actor like any
-//! other start, so it reuses no dot. But it lacks what was acknowledged since the copy was made, and cannot know
-//! that. The other members can: each remembers the latest [`BootRecord`] of every other one that had a vote, kept
-//! current by [`LogProgress`]. A node that starts sends its [`BootClaim`] to the other members before it votes for
-//! its slots.
+//! A restored backup, or a second process running on a copy of a directory, gets a new incarnation and a new
+//! actor like any other start, so it never reuses a dot. But it is missing the writes acknowledged since the
+//! copy was made, and it cannot detect that by itself. The other members can: each keeps the latest
+//! [`BootRecord`] of every peer that has counted towards quorums, and updates it from [`LogProgress`]. On
+//! startup, a node sends them its [`BootClaim`] before it serves its slots.
 //!
-//! A start without a vote has acknowledged nothing, so nobody remembers it. A copy that is started beside its
-//! running original is refused by members that remember more, and leaves no trace with the others.
+//! A run that never counted towards a quorum (never had a "vote") acknowledged nothing, so it is not
+//! recorded. A copy started while the original is still running is therefore rejected by the members that
+//! know a later record, and leaves no trace on the rest.
 //!
-//! Positions and incarnations only rise within one data directory. A node that comes back without its disk begins a
-//! new directory, whose number is above all earlier ones.
+//! Within one data directory, log positions and incarnations only increase. A node that returns without its
+//! disk creates a new directory, numbered higher than all previous ones.
 
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::id::Incarnation;
 use crate::protocol::storage::op::Lsn;
 
-/// One start of a node's process and how far its log had got: what other members remember of it. A Generation Clock
-/// (*Patterns of Distributed Systems*) that others keep for a node that cannot know that its disk was set back.
+/// One run of a node's process and how far its log got, as remembered by the other members. This is a
+/// Generation Clock (*Patterns of Distributed Systems*) kept by peers, because a node cannot tell that its
+/// own disk was rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BootRecord {
-    /// The incarnation in which the data directory was created: at the node's first start, or its latest recovery.
+    /// The incarnation that created the data directory: the node's first start or its latest recovery.
     pub directory: Incarnation,
-    /// The incarnation of this start.
+    /// The incarnation of this run.
     pub incarnation: Incarnation,
-    /// Random for each start; identifies it.
+    /// A random id for this run.
     pub nonce: u64,
-    /// The position of the last durable log entry that holds more than what the node knows of other members.
+    /// The position of the last durable log entry, ignoring entries that only record facts about other
+    /// members.
     pub position: Lsn,
 }
 
-/// The log position of a node, sent with its acknowledgements: everything acknowledged so far lies at or before it.
+/// A node's log position, attached to its acknowledgements. Everything it has acknowledged is at or before
+/// this position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogProgress {
-    /// The [`BootRecord::nonce`] of the start.
+    /// The [`BootRecord::nonce`] of the current run.
     pub nonce: u64,
-    /// As in [`BootRecord`]: durable, so that a crash never takes it back.
+    /// As in [`BootRecord`]. The position is durable, so a crash cannot roll it back.
     pub position: Lsn,
 }
 
 impl BootRecord {
-    /// Whether the directory was created in this start.
+    /// Whether this run created the directory.
     #[must_use]
     pub fn begins_directory(&self) -> bool {
         self.directory == self.incarnation
     }
 
-    /// The position as it is sent with acknowledgements.
+    /// The position in the form attached to acknowledgements.
     #[must_use]
     pub fn progress(&self) -> LogProgress {
         LogProgress { nonce: self.nonce, position: self.position }
     }
 }
 
-/// What a node presents after a start, so that others can check that it follows the boot record they remember.
+/// Sent by a node on startup, so that its peers can check it against the boot record they remember.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BootClaim {
-    /// The present start.
+    /// The current run.
     pub now: BootRecord,
-    /// The end of the log at the beginning of this start.
+    /// The end of the log when this run started.
     pub began: Lsn,
-    /// The last earlier start in this directory that had a vote, with its final position; `None` if there was none.
+    /// The last previous run in this directory that counted towards quorums, with its final position.
     pub last: Option<BootRecord>,
-    /// Whether the present start has a vote, durably.
+    /// Whether the current run has durably recorded that it counts towards quorums.
     pub votes: bool,
 }
 
 impl BootClaim {
-    /// Whether this process has everything that was durable in the start that another member `remembers`. If not,
-    /// it runs from an older copy of the directory, or beside another process of the same identity.
+    /// Whether this process has everything that was durable in the run that a peer `remembers`. If not, it is
+    /// running on an older copy of the directory, or alongside another process with the same identity.
     #[must_use]
     pub fn comes_after(&self, remembers: &BootRecord) -> bool {
         let BootClaim { now, last, .. } = self;
@@ -102,7 +107,7 @@ mod tests {
         BootRecord { directory, incarnation: Incarnation(incarnation), nonce, position: Lsn(position) }
     }
 
-    /// The claim of a node in its third start, which began where the log of the second one had ended.
+    /// The claim of a node's third run, which started where the second run's log ended.
     fn claim() -> BootClaim {
         BootClaim { now: boot(3, 33, 310), began: Lsn(300), last: Some(boot(2, 22, 300)), votes: true }
     }
@@ -119,14 +124,15 @@ mod tests {
     #[test]
     fn a_copy_does_not_come_after_what_was_done_since_it_was_made() {
         for missed in [
-            // The copy was made during a start that continued to write.
+            // The copy was made during a run that went on writing.
             boot(2, 22, 301),
-            // The copy follows a start of which a later position was heard, so another process wrote that.
+            // The peer saw a later position of a run that the copy descends from, so another process wrote
+            // it.
             boot(1, 11, 301),
-            // A later start, of which the copy knows nothing.
+            // A later run that the copy does not know about.
             boot(3, 34, 310),
             boot(4, 44, 400),
-            // Another process with the same past.
+            // Another process with the same history.
             boot(2, 23, 200),
         ] {
             assert!(!claim().comes_after(&missed), "{missed:?}");

@@ -1,9 +1,9 @@
-//! The messages of watches. Links of version 1 do not carry them.
+//! Messages for watches. Requires protocol version 2.
 //!
 //! ```text
-//! client ──PollChanges { cursor }──▶ node      any node; it keeps nothing between two polls
-//! node   ──Ask { Changes }─────────▶ members   what have you logged behind the cursor?
-//! node   ──Ask { Snapshot }────────▶ owners    what did you hold of these keys at the cursor?
+//! client ──PollChanges { cursor }──▶ node      any node; it keeps no state between polls
+//! node   ──Ask { Changes }─────────▶ members   what have you logged after the cursor?
+//! node   ──Ask { Snapshot }────────▶ replicas  what were the records of these keys at the cursor?
 //! client ◀─ChangePage { cursor }──── node
 //! ```
 
@@ -22,57 +22,57 @@ use crate::protocol::storage::history::{HistoryQuery, HistoryReply};
 use crate::protocol::storage::op::Lsn;
 use crate::protocol::time::{Timestamp, WallTime};
 
-/// A client asks for the next changes.
+/// A client's request for the next page of changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PollChanges {
-    /// The beginning of the keys.
+    /// Only keys with this prefix are watched.
     pub prefix: Bytes,
-    /// That of the last page; `None` asks for a cursor of the present.
+    /// The cursor from the previous page, or `None` to start from now.
     pub cursor: Option<WatchCursor>,
 }
 
-/// The changes behind a cursor.
+/// A page of the changes after a cursor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangePage {
-    /// The changes; those of one key in causal order.
+    /// Changes to the same key are in causal order.
     pub changes: Vec<KeyChange>,
-    /// Keys that may have changed further. The client reads them before it goes on.
+    /// Keys that may have further changes. The client reads them before it continues.
     pub undecided: Vec<Bytes>,
     /// Keys that were garbage-collected and may have had an expired value.
     #[serde(default)]
     pub collected: Vec<Bytes>,
-    /// For the next poll.
+    /// The cursor for the next poll.
     pub cursor: WatchCursor,
-    /// Whether changes behind the client's cursor are forgotten. The new cursor is one of the present.
+    /// Whether changes after the client's cursor are no longer available. If so, the new cursor starts from
+    /// now.
     pub is_reset: bool,
-    /// Whether the next poll will find more at once.
+    /// Whether more changes are available immediately.
     pub has_more: bool,
 }
 
-/// A key after a change.
+/// The state of a key after a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyChange {
-    /// The key.
     pub key: Bytes,
-    /// What a read would have returned, without the expiry times, which its frozen encoding lacks.
+    /// What a read would have returned. Its frozen encoding has no expiry times, so they are separate fields.
     state: ReadAnswer,
     expires: Option<WallTime>,
     #[serde(default)]
     others_expire: Vec<Option<WallTime>>,
-    /// `None` from a node of version 0.2.0.
+    /// `None` if the node runs 0.2.0.
     #[serde(default)]
     pub lineage: Option<Lineage>,
 }
 
 impl KeyChange {
-    /// The change after which a read of `key` returns `state`.
+    /// A change after which a read of `key` returns `state`.
     #[must_use]
     pub fn new(key: Bytes, mut state: ReadAnswer, lineage: Option<Lineage>) -> KeyChange {
         let (expires, others_expire) = (state.expires.take(), std::mem::take(&mut state.others_expire));
         KeyChange { key, state, expires, others_expire, lineage }
     }
 
-    /// The key, and what a read would have returned.
+    /// Returns the key and its state, with the expiry times restored.
     #[must_use]
     pub fn into_parts(self) -> (Bytes, ReadAnswer) {
         (self.key, ReadAnswer { expires: self.expires, others_expire: self.others_expire, ..self.state })
@@ -103,27 +103,26 @@ impl Lineage {
     }
 }
 
-/// How far a watch has read the log of each member.
+/// A watch's position in the log of each member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchCursor {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The ring whose members these are.
+    /// The ring version whose members are listed in `logs`.
     pub ring: RingVersion,
-    /// When the watch last had every committed write, in node time.
+    /// The last time the watch had seen every committed write, in node time.
     pub caught_up_at: WallTime,
-    /// The positions.
     pub logs: BTreeMap<NodeId, LogCursor>,
 }
 
-/// How far a watch has read one log.
+/// A watch's position in one member's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogCursor {
-    /// The incarnation in which the node's data directory was created; `None` if the node has not answered yet.
+    /// The incarnation that created the node's data directory; `None` if the node has not replied yet.
     pub directory: Option<Incarnation>,
-    /// The last entry that was read; `None` if the node has not answered since the watch began.
+    /// The last entry read; `None` if the node has not replied since the watch started.
     pub position: Option<Lsn>,
-    /// When the watch skipped entries, until the other owners have made up for them.
+    /// When the watch skipped entries of this log. Cleared once the other replicas' logs have covered the
+    /// gap.
     pub gap_at: Option<WallTime>,
 }
 

@@ -32,22 +32,22 @@ use crate::protocol::ring::replicas::Replicas;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::time::WallTime;
 
-/// How many owners have to agree.
+/// The consistency level: how many replicas must acknowledge a write or reply to a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Level {
-    /// A single owner. Promises little: a majority read may miss what was written this way.
+    /// One replica. A majority read may miss a write made at this level.
     One,
-    /// More than half of the owners: any two such quorums share a replica (Majority Quorum).
+    /// More than half of the replicas. Any two such quorums overlap (Majority Quorum).
     #[default]
     Majority,
-    /// Every owner.
+    /// Every replica.
     All,
-    /// This many; more than there are owners means all of them, zero means one.
+    /// A fixed number of replicas, clamped to the range from one to all of them.
     Count(u8),
 }
 
 impl Level {
-    /// How many of `owners` that is.
+    /// The number of replicas this level requires for a key that has `owners` replicas.
     #[must_use]
     pub fn of(self, owners: usize) -> usize {
         match self {
@@ -59,77 +59,74 @@ impl Level {
     }
 }
 
-/// What a client asks.
+/// A client request. Variants marked `serde(skip)` require protocol version 2 and are encoded separately.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// Store or delete a value.
+    /// Stores, deletes or increments a value.
     Write(Write),
-    /// Fetch all concurrent values of a key.
+    /// Fetches all concurrent values of a key.
     Read(Read),
-    /// Which replica holds which sibling, and why.
-    Explain {
-        /// The key.
-        key: Bytes,
-    },
-    /// Asks for what is needed to route requests: members, replicas, node time. The handshake of a client.
+    /// Reports which replica holds which sibling of a key.
+    Explain { key: Bytes },
+    /// Fetches the routing information: members, replication factor and node time. This is the client's
+    /// handshake.
     Topology,
-    /// Asks for the state of the node.
+    /// Fetches the node's status.
     Status,
-    /// For clients with the admin role; answered by the server, not by the protocol.
+    /// Requires the admin role. Handled by the server rather than the protocol.
     Admin(AdminRequest),
-    /// Asks which programs the nodes run; answered by the server, too. Not on links of version 1.
+    /// Fetches the Starling version of each node. Handled by the server.
     #[serde(skip)]
     Programs,
-    /// Asks for the ring, and for changes of it. Not on links of version 1.
+    /// Fetches the ring, and optionally requests a ring change.
     #[serde(skip)]
     Ring(RingRequest),
-    /// Lists keys in order. Not on links of version 1.
+    /// Lists keys in order.
     #[serde(skip)]
     ListKeys(ListKeys),
-    /// Asks for the node's own record of a key. Not on links of version 1.
+    /// Fetches the node's local record of a key.
     #[serde(skip)]
     ReadLocal(ReadLocal),
-    /// Asks for the next changes of a watch. Not on links of version 1.
+    /// Fetches the next changes for a watch.
     #[serde(skip)]
     PollChanges(PollChanges),
-    /// Asks for the settings of the node; answered by the server. Not on links of version 1.
+    /// Fetches the node's settings. Handled by the server.
     #[serde(skip)]
     Settings,
-    /// Writes those of many keys that are new. Not on links of version 1.
+    /// Bulk insert. Skips keys that already exist.
     #[serde(skip)]
     Insert(Insert),
-    /// Asks for the node's part of a read that the client coordinates. Not on links of version 1.
+    /// One replica's part of a read that the client coordinates.
     #[serde(skip)]
     DirectRead(DirectRead),
 }
 
-/// A put, a delete or an addition.
+/// A put, delete or increment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Write {
-    /// The key.
     pub key: Bytes,
-    /// The value; `None` deletes, unless the write adds.
+    /// The new value. `None` is a delete, unless `adds` is set.
     pub value: Option<Bytes>,
-    /// The context of the read that this write answers. A put without one is *blind*: it adds a sibling. A delete
-    /// without one reads first and deletes what it read.
+    /// The causal context from a previous read. A put without one is *blind* and adds a sibling. A delete
+    /// without one reads the key first and deletes what it finds.
     pub context: Option<ContextToken>,
-    /// Names the operation over all its attempts.
+    /// Identifies the operation across retries.
     pub operation: OperationId,
-    /// 1 for the first attempt. For an addition also if every earlier attempt has ended with *not applied*: others must go
-    /// to the same node, which remembers what it has added.
+    /// The attempt number, starting at 1. An increment stays at 1 as long as every earlier attempt was *not
+    /// applied*. Any other retry of an increment must go to the same node, which deduplicates it.
     pub attempt: u32,
-    /// How many owners must have it on disk.
+    /// How many replicas must store the write durably.
     pub w: Level,
-    /// Whether a hint on another node counts like the owner that it is kept for.
+    /// Sloppy quorum: whether a hint counts towards `w` in place of the replica it is meant for.
     pub sloppy: bool,
-    /// How long after the start of the operation the value expires; `None` if it does not. Not on links of version 1, and
-    /// beside the encoded write on others: see [`Extension`](super::extension::Extension).
+    /// Time to live, measured from the start of the operation. Requires protocol version 2, and is sent as an
+    /// [`Extension`](super::extension::Extension).
     #[serde(skip)]
     pub ttl: Option<Duration>,
-    /// Adds this to the number that is there. Then there is neither a value nor a context. As above.
+    /// The amount to increment by. Excludes `value` and `context`. Sent as an extension.
     #[serde(skip)]
     pub adds: Option<i64>,
-    /// What has to hold of the key for the write to be done. Then there is no context. As above.
+    /// The write's precondition. Excludes `context`. Sent as an extension.
     #[serde(skip)]
     pub condition: Option<Box<Condition>>,
 }
@@ -137,53 +134,54 @@ pub struct Write {
 /// A get.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Read {
-    /// The key.
     pub key: Bytes,
-    /// How many owners must reply.
+    /// How many replicas must reply.
     pub r: Level,
-    /// Whether the answer must be at a majority before it is given, so that no later majority read sees less.
+    /// Whether a majority must hold the result before it is returned, so that no later majority read returns
+    /// an older value.
     pub atomic: bool,
 }
 
-/// What a node answers.
+/// A node's response to a [`Request`]. Variants marked `serde(skip)` require protocol version 2 and are
+/// encoded separately.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// Answers a write.
+    /// Response to `Write`.
     Written(Written),
-    /// Answers a read.
+    /// Response to `Read`.
     Read(ReadAnswer),
-    /// Answers `Explain`.
+    /// Response to `Explain`.
     Explained(Explanation),
-    /// Answers `Topology`.
+    /// Response to `Topology`.
     Topology(Topology),
-    /// Answers `Status`.
+    /// Response to `Status`.
     Status(Status),
-    /// Answers an admin request.
+    /// Response to `Admin`.
     Admin(AdminAnswer),
-    /// The request could not be begun; nothing was changed.
+    /// The request was rejected before it started. Nothing was changed.
     Refused(Problem),
-    /// Answers `Programs`. Not on links of version 1.
+    /// Response to `Programs`.
     #[serde(skip)]
     Programs(Programs),
-    /// Answers `Ring`. Not on links of version 1.
+    /// Response to `Ring`.
     #[serde(skip)]
     Ring(RingAnswer),
-    /// Answers `ListKeys`. Not on links of version 1.
+    /// Response to `ListKeys`.
     #[serde(skip)]
     Keys(ListedKeys),
-    /// Answers `ReadLocal`. Not on links of version 1.
+    /// Response to `ReadLocal`.
     #[serde(skip)]
     LocalRecord(LocalRecord),
-    /// Answers `PollChanges`. Not on links of version 1.
+    /// Response to `PollChanges`.
     #[serde(skip)]
     Changes(ChangePage),
-    /// Answers `Settings`. Not on links of version 1.
+    /// Response to `Settings`.
     #[serde(skip)]
     Settings(NodeSettings),
-    /// Answers `Insert`. Not on links of version 1.
+    /// Response to `Insert`.
     #[serde(skip)]
     Inserted(Inserted),
-    /// Answers `DirectRead`; `None` if the node leaves the read to a coordinator. Not on links of version 1.
+    /// Response to `DirectRead`; `None` if the client must read through a coordinator instead.
     #[serde(skip)]
     Direct(Option<DirectReply>),
 }
@@ -191,146 +189,151 @@ pub enum Answer {
 /// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Outcome {
-    /// On the disks of as many owners as were asked for.
+    /// The write is durable on as many replicas as its consistency level requires.
     Committed,
-    /// Some replica may hold it. It may still become visible, now or later.
+    /// The write may be stored on some replica, and may become visible now or later.
     Unknown,
-    /// No replica holds it or ever will: the attempt ended before anything was logged. About this attempt; the client
-    /// library says it of an operation only if it holds for every attempt.
+    /// The write failed before anything was logged, so no replica has it or ever will.
+    ///
+    /// A node reports this for a single attempt. The client library reports it for an operation only if it is
+    /// true of every attempt.
     NotApplied,
 }
 
-/// The answer to a write.
+/// The response to a write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
-    /// What became of it.
+    /// Whether the write took effect.
     pub outcome: Outcome,
-    /// For the client's next write of this key: the record's context if the written value is now the only one,
-    /// otherwise the context that was sent ("read to resolve").
+    /// The causal context for the next write to this key. If the written value is now the key's only value,
+    /// this is the record's context. Otherwise it is the context that was sent, and the client has to read
+    /// the key to resolve the conflict.
     pub context: Option<ContextToken>,
-    /// The write's dot, where it is known.
+    /// The dot that identifies the write, if known.
     pub dot: Option<Dot>,
-    /// The number of concurrent values of the key at the coordinator after the write, the written one included. 0
-    /// if unknown.
+    /// How many concurrent values the key has on the coordinator after the write, including the new one; 0 if
+    /// unknown.
     pub siblings: u32,
-    /// The owners that have it on disk.
+    /// The replicas that stored the write durably.
     pub acks: Vec<NodeId>,
-    /// The nodes that keep a hint of it.
+    /// The nodes that stored it as a hint for an unreachable replica.
     pub hinted: Vec<NodeId>,
-    /// Why it is not committed.
+    /// Why the write was not committed.
     pub problem: Option<Problem>,
-    /// What the key has instead, if the condition of the write did not hold. The outcome is *committed* if that was decided
-    /// for all attempts, and *not applied* if for this one. Not on links of version 1, and beside the encoded answer on
-    /// others: see [`Extension`](super::extension::Extension).
+    /// The key's actual state, if the write's precondition failed. The outcome is then *committed* if the
+    /// failure is final for every attempt, or *not applied* if it applies only to this attempt.
+    ///
+    /// Requires protocol version 2, and is sent as an [`Extension`](super::extension::Extension).
     #[serde(skip)]
     pub found: Option<Box<ReadAnswer>>,
 }
 
-/// The answer to a read.
+/// The response to a read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadAnswer {
-    /// Whether enough owners replied. If not, the rest of the answer is empty.
+    /// Whether enough replicas replied. If not, the response has no values and no context.
     pub available: bool,
     /// The concurrent values, oldest dot first. Siblings with equal bytes appear once.
     pub values: Vec<Sibling>,
-    /// Whether the key was deleted, not merely absent.
+    /// Whether the key has a tombstone, as opposed to no record at all.
     pub deleted: bool,
-    /// For the next write of this key; `None` if no replica knows of it.
+    /// The causal context for the next write to this key; `None` if no replica that replied has a record of
+    /// it.
     pub context: Option<ContextToken>,
-    /// The owners whose replies were merged.
+    /// The replicas whose replies were merged.
     pub replies: Vec<NodeId>,
-    /// Why it is not available.
+    /// Why the read failed.
     pub problem: Option<Problem>,
-    /// When the newest value expires, if it does. Not on links of version 1, and beside the encoded answer on others: see
+    /// When the newest value expires, if it has a TTL. Requires protocol version 2, and is sent as an
     /// [`Extension`](super::extension::Extension).
     #[serde(skip)]
     pub expires: Option<WallTime>,
-    /// The same for each of the other values; empty if none of them expires. As above.
+    /// When each of the other values expires; empty if none has a TTL. Sent as an extension.
     #[serde(skip)]
     pub others_expire: Vec<Option<WallTime>>,
 }
 
-/// The health of a member as gossip believes it.
+/// A member's health according to gossip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Health {
-    /// Heard of lately.
+    /// The member was heard from recently.
     Alive,
-    /// It announced a clean stop.
+    /// The member announced a clean shutdown.
     Stopped,
-    /// Some observer cannot reach it.
+    /// At least one other node cannot reach the member.
     Suspect,
-    /// It did not refute the suspicion in time.
+    /// The member was suspected and did not refute the suspicion in time.
     Down,
 }
 
-/// One line of `members`.
+/// A cluster member as seen by the responding node: one row of `starling members`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberView {
-    /// The member's own entry.
+    /// The information the member publishes about itself.
     pub entry: Entry,
-    /// What gossip believes of it.
+    /// The member's health according to gossip.
     pub health: Health,
-    /// Whether the answering node can reach it now. Routing goes by this, not by `health`.
+    /// Whether the responding node can currently reach the member. Routing uses this rather than `health`.
     pub reachable: bool,
 }
 
-/// What a client needs to route its requests.
+/// The information a client needs to route requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Topology {
-    /// The answering node.
+    /// The responding node.
     pub node: NodeId,
-    /// Its cluster, once founded.
+    /// The node's cluster; `None` until the node has bootstrapped or joined one.
     pub cluster: Option<ClusterId>,
-    /// Replicas of every key.
+    /// The replication factor.
     pub replicas: Replicas,
-    /// All known members, the answering node included.
+    /// All known members, including the responding node.
     pub members: Vec<MemberView>,
-    /// The node's wall clock: operation ids carry node time.
+    /// The node's wall clock. Operation ids are timestamped in node time.
     pub time: WallTime,
-    /// Changes whenever the answer would, node time apart: a client compares this to see that something changed.
+    /// Changes whenever any field other than `time` does. Compare it to detect a topology change.
     pub version: u64,
 }
 
-/// The state of a node.
+/// A node's status, as shown by `starling status`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// The node.
+    /// The node's id.
     pub node: NodeId,
-    /// Its name.
+    /// The node's name.
     pub name: Name,
-    /// Where it listens.
+    /// The address the node listens on.
     pub address: Option<SocketAddr>,
-    /// Its cluster, once founded.
+    /// The node's cluster; `None` until the node has bootstrapped or joined one.
     pub cluster: Option<ClusterId>,
-    /// What keeps it from serving, if anything does.
+    /// Why the node is not serving requests; `None` if it is.
     pub waiting_for: Option<String>,
-    /// Its generation clock.
+    /// The node's incarnation, which increases on every start.
     pub incarnation: Incarnation,
-    /// Milliseconds since it started.
+    /// Milliseconds since the node started.
     pub uptime_ms: u64,
-    /// Slots that it owns.
+    /// The number of slots for which the node is a replica.
     pub slots_owned: u32,
-    /// Client requests under way.
+    /// The number of client requests in flight.
     pub requests: u32,
-    /// How far its clock is from the median that it hears, in milliseconds.
+    /// The offset of the node's clock from the median of the clocks it has heard, in milliseconds.
     pub clock_offset_ms: i64,
-    /// Counters since the start and gauges, in alphabetical order; the server adds its own.
+    /// Gauges, and counters since startup, sorted by name. The server adds its own to those of the protocol.
     pub counts: Vec<(String, u64)>,
-    /// Slots whose owners may hold different records, or whose own contents the node does not trust: first and last
-    /// of each run, ascending. A difference between two owners is reported by one of them.
+    /// Slots whose replicas may be out of sync, or whose local data the node does not trust, as inclusive
+    /// ranges in ascending order. A difference between two replicas is reported by only one of them.
     pub dirty: Vec<(u16, u16)>,
-    /// Nodes that own slots and that it cannot reach now.
+    /// Nodes that own slots and that this node currently cannot reach.
     pub unreachable: Vec<NodeId>,
 }
 
 impl Status {
-    /// The dirty slots one by one.
+    /// Iterates over the slots in the `dirty` ranges.
     pub fn dirty_slots(&self) -> impl Iterator<Item = Slot> + '_ {
         let runs = self.dirty.iter().map(|(first, last)| *first..=*last);
         runs.flatten().filter_map(|index| Slot::new(index).ok())
     }
 
-    /// Adds dirty slots.
+    /// Adds slots to `dirty`, merging adjacent ranges.
     pub fn add_dirty(&mut self, slots: impl IntoIterator<Item = Slot>) {
         let mut all: BTreeSet<u16> = self.dirty_slots().map(Slot::get).collect();
         all.extend(slots.into_iter().map(Slot::get));
@@ -344,66 +347,66 @@ impl Status {
     }
 }
 
-/// An error, for programs (`code`) and for operators (`message`).
+/// An error reported by a node or the client library: a machine-readable code and a message.
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 #[error("{message}")]
 pub struct Problem {
-    /// For programs.
+    /// The kind of error. Match on this rather than on the message.
     pub code: Code,
-    /// What happened and what to do, as text for operators.
+    /// A human-readable description of what happened and what to do about it.
     pub message: String,
 }
 
 impl Problem {
-    /// A problem.
+    /// Creates a problem from a code and a message.
     pub fn new(code: Code, message: impl Into<String>) -> Problem {
         Problem { code, message: message.into() }
     }
 }
 
-/// What kind of problem it is. Stable names, also in `--json` (snake case).
+/// An error code. The names are stable, and appear in snake case in `--json` output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Code {
-    /// Too few owners can be reached.
+    /// Too few replicas are reachable.
     Unavailable,
     /// The deadline passed.
     Timeout,
-    /// Too much work is waiting; try again in a moment.
+    /// The node is overloaded. Retry after a short delay.
     Overloaded,
-    /// The node is not (or not any more) ready to serve.
+    /// The node is not ready to serve requests, for example because it is starting or stopping.
     NotReady,
-    /// The node and an owner see different rings.
+    /// The coordinator and a replica disagree about the ring.
     RingChanged,
     /// The key is empty or too long.
     BadKey,
     /// The value is too large.
     ValueTooLarge,
-    /// The record would become too large.
+    /// The write would make the key's record too large.
     RecordTooLarge,
-    /// Too many concurrent values.
+    /// The key has too many concurrent values.
     TooManySiblings,
-    /// The context has too many entries.
+    /// The causal context has too many entries.
     ContextTooLong,
-    /// The context is of another key.
+    /// The causal context belongs to a different key.
     ContextOfAnotherKey,
-    /// The context is damaged or forged.
+    /// The causal context is corrupt or forged.
     ContextDamaged,
-    /// The operation id is too old.
+    /// The operation is too old for the node to tell whether an earlier attempt was applied.
     OperationExpired,
     /// The disk is nearly full.
     DiskFull,
-    /// The stored record is damaged.
+    /// The stored record is corrupt.
     RecordLost,
-    /// The certificate does not allow it.
+    /// The client's certificate does not permit the request.
     Forbidden,
-    /// The request makes no sense.
+    /// The request is invalid or unsupported.
     BadRequest,
-    /// The connection broke.
+    /// The connection failed.
     Connection,
 }
 
 impl Code {
-    /// The stable name.
+    /// The code's stable name, such as `not_ready`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -429,31 +432,32 @@ impl Code {
     }
 }
 
-/// Administration of one node, by frames of the client protocol under the admin role.
+/// An administrative request to a single node. Requires a client certificate with the admin role.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AdminRequest {
-    /// Replace the fault towards and from one peer address; needs a node started with `--faults`.
+    /// Sets the faults to inject into traffic to and from one peer, replacing any set before. The node must
+    /// have been started with `--faults`.
     SetFault {
-        /// The peer.
+        /// The peer's address.
         peer: SocketAddr,
-        /// What to do to datagrams sent to it.
+        /// Faults for datagrams sent to the peer.
         outbound: Fault,
-        /// What to do to datagrams received from it: only `cut` and `loss_per_mille` have a meaning here.
+        /// Faults for datagrams received from the peer. Only `cut` and `loss_per_mille` apply.
         inbound: Fault,
     },
-    /// Remove all faults.
+    /// Removes all fault rules.
     ClearFaults,
-    /// Which faults are in force.
+    /// Lists the active fault rules.
     ListFaults,
-    /// Stop in good order.
+    /// Shuts the node down gracefully.
     Stop,
 }
 
-/// The answer to an admin request.
+/// The response to an [`AdminRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AdminAnswer {
-    /// Done.
+    /// The request succeeded.
     Done,
-    /// The faults in force.
+    /// The active fault rules.
     Faults(Vec<FaultRule>),
 }

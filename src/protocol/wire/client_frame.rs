@@ -1,4 +1,4 @@
-//! The frames between clients and nodes, in both versions of the protocol.
+//! Encodes and decodes the frames between clients and nodes, for both protocol versions.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,27 +9,25 @@ use super::program::AskPrograms;
 use super::settings::AskSettings;
 use crate::protocol::codec::{self, DecodeError};
 
-/// One numbered request (Request Pipeline): the answer carries the same number.
+/// A request with an id (Request Pipeline). The response carries the same id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientFrame {
-    /// The client's number for it, unique on its connection.
+    /// Chosen by the client; unique within the connection.
     pub id: u64,
-    /// How many milliseconds the client still waits. Work that is later than that is dropped, not done.
+    /// How much longer the client will wait, in milliseconds. The node drops the request once this has
+    /// elapsed.
     pub deadline_ms: u32,
-    /// What is asked.
     pub request: Request,
 }
 
-/// One numbered answer.
+/// A response, tagged with the id of its request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AnswerFrame {
-    /// The number of the request that this answers.
     pub id: u64,
-    /// The answer.
     pub answer: Answer,
 }
 
-/// The body of a request that version 1 does not have, and that takes time.
+/// The body of a version 2 request that needs a deadline.
 #[derive(Serialize, Deserialize)]
 struct Deadlined<T> {
     /// As in [`ClientFrame`].
@@ -37,20 +35,19 @@ struct Deadlined<T> {
     request: T,
 }
 
-/// A frame of a client, as a node reads it.
+/// A client's frame as decoded by a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReceivedRequest {
-    /// A request.
     Known(ClientFrame),
-    /// A request that only later versions of Starling know. It is answered with [`unsupported`].
+    /// A request from a newer release of Starling. The node responds with [`unsupported`].
     Unknown {
-        /// Its number; zero if no answer is expected.
+        /// The request id; zero if no response is expected.
         id: u64,
     },
 }
 
 impl ClientFrame {
-    /// The first version of the protocol that has the request. Links of earlier versions cannot carry it.
+    /// The lowest protocol version that can carry the request.
     #[must_use]
     pub fn since(request: &Request) -> ProtocolVersion {
         match request {
@@ -67,7 +64,7 @@ impl ClientFrame {
         }
     }
 
-    /// Appends the frame, for a link whose version [has](ClientFrame::since) the request.
+    /// Appends the encoded frame to `out`. `version` must [support](ClientFrame::since) the request.
     pub fn encode(&self, version: ProtocolVersion, out: &mut Vec<u8>) {
         match &self.request {
             Request::Programs => envelope::encode_added(Kind::PROGRAMS, self.id, &AskPrograms {}, out),
@@ -91,7 +88,7 @@ impl ClientFrame {
         }
     }
 
-    /// Reads a frame that arrived on a link of this version.
+    /// Decodes a frame received on a connection with the given protocol version.
     pub fn decode(version: ProtocolVersion, frame: &[u8]) -> Result<ReceivedRequest, DecodeError> {
         let added =
             |id, request| Ok(ReceivedRequest::Known(ClientFrame { id, deadline_ms: u32::MAX, request }));
@@ -100,7 +97,7 @@ impl ClientFrame {
             Frame::Added { kind: Kind::PROGRAMS, number, .. } => added(number, Request::Programs),
             Frame::Added { kind: Kind::SETTINGS, number, .. } => added(number, Request::Settings),
             Frame::Added { kind: Kind::RING_REQUEST, number, body } => {
-                // A change that a later version of Starling knows is no reason to close the link.
+                // An unknown ring edit from a newer release must not close the connection.
                 match codec::decode_named(body) {
                     Ok(request) => added(number, Request::Ring(request)),
                     Err(_) => Ok(ReceivedRequest::Unknown { id: number }),
@@ -136,7 +133,7 @@ impl ClientFrame {
 }
 
 impl AnswerFrame {
-    /// Appends the frame.
+    /// Appends the encoded frame to `out`.
     pub fn encode(&self, version: ProtocolVersion, out: &mut Vec<u8>) {
         match &self.answer {
             Answer::Programs(programs) => envelope::encode_added(Kind::PROGRAMS, self.id, programs, out),
@@ -151,8 +148,8 @@ impl AnswerFrame {
         }
     }
 
-    /// Reads a frame that arrived on a link of this version; `None` if it is of a kind that this program does not know,
-    /// and so answers nothing that it has asked.
+    /// Decodes a frame received on a connection with the given protocol version. Returns `None` for an
+    /// unknown kind, which cannot be the response to any request this client sent.
     pub fn decode(version: ProtocolVersion, frame: &[u8]) -> Result<Option<AnswerFrame>, DecodeError> {
         match Frame::open(version, frame)? {
             Frame::Version1(message) => codec::decode(message).map(Some),
@@ -207,7 +204,7 @@ impl Extensible for AnswerFrame {
     }
 }
 
-/// The answer to a request that the node does not know.
+/// The error returned for an unknown request.
 #[must_use]
 pub fn unsupported() -> Problem {
     let message = "the node runs a version of Starling that does not know this request yet: upgrade the node";

@@ -1,12 +1,13 @@
-//! Digest reads, as Cassandra calls them: an owner whose record equals the coordinator's does not send it.
+//! Digest reads (Cassandra's term): a replica whose record matches the coordinator's does not send it.
 //!
 //! ```text
-//! coordinator ──Fetch { known: hash of its own record }──▶ owner
-//! coordinator ◀──Equal { hash }─────────────────────────── owner    or `Fetched`, if it has another record or none
+//! coordinator ──Fetch { known: hash of the local record }──▶ replica
+//! coordinator ◀──Equal { hash }───────────────────────────── replica    or `Fetched` if its record differs or is absent
 //! ```
 //!
-//! The owner compares, so a difference costs no second round trip. Links of version 1 carry a `Fetch` without the hash. Nearly
-//! every read sends both messages, so their bodies are bincode, and cannot gain fields.
+//! The replica does the comparison, so a mismatch needs no second round trip. Protocol version 1 sends
+//! `Fetch` without the hash. Nearly every read sends both messages, so their bodies use bincode and cannot
+//! gain fields.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -17,14 +18,12 @@ use crate::protocol::causality::RecordHash;
 use crate::protocol::id::{ReapEpoch, RequestId};
 use crate::protocol::ring::view::SlotDigest;
 
-/// The body of a [`Fetch`](PeerMessage::Fetch) that names the coordinator's record.
+/// The body of a [`Fetch`](PeerMessage::Fetch) that includes the hash of the coordinator's record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FetchUnlessEqual {
-    /// Comes back with the answer.
     pub request: RequestId,
     /// The sender's digest of the slot.
     pub digest: SlotDigest,
-    /// The key.
     pub key: Bytes,
     /// The hash of the sender's record.
     pub known: RecordHash,
@@ -36,18 +35,18 @@ impl From<FetchUnlessEqual> for PeerMessage {
     }
 }
 
-/// Stands for a [`Fetched`](PeerMessage::Fetched) with the record that the `Fetch` has named.
+/// Sent instead of [`Fetched`](PeerMessage::Fetched) when the replica's record has the hash given in the
+/// `Fetch`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Equal {
-    /// Of the `Fetch`.
     pub request: RequestId,
-    /// The hash of the record. A reply counts for no other record, whenever it arrives.
+    /// The hash that matched. Echoing it keeps a late reply from being counted for a different record.
     pub hash: RecordHash,
-    /// The replica's reap epoch: raised.
+    /// The highest GC epoch the replica has agreed to.
     pub raised: ReapEpoch,
-    /// The replica's reap epoch: committed.
+    /// The highest GC epoch the replica has committed.
     pub committed: ReapEpoch,
-    /// The log position of the replica, this record included.
+    /// The replica's log position, which covers this record.
     pub progress: LogProgress,
 }
 
@@ -66,7 +65,7 @@ mod tests {
         frame
     }
 
-    /// Kind and number, then the numbers of the body, with 64 bits each.
+    /// Builds a frame from its kind, a zero number and a body of 64-bit words.
     fn frame(kind: u8, body: &[u64]) -> Vec<u8> {
         [kind, 0].into_iter().chain([0].iter().chain(body).flat_map(|word| word.to_le_bytes())).collect()
     }

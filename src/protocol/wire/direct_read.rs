@@ -1,5 +1,5 @@
-//! The messages of a [direct read](crate::protocol::replication::direct_read). Most reads of a busy client send them, so
-//! their bodies are bincode, and cannot gain fields.
+//! Messages for [direct reads](crate::protocol::replication::direct_read). A busy client sends them for most
+//! reads, so their bodies use bincode and cannot gain fields.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -9,42 +9,41 @@ use crate::protocol::id::NodeId;
 use crate::protocol::ring::view::SlotDigest;
 use crate::protocol::time::WallTime;
 
-/// Asks one owner about its own record of a key.
+/// Asks one replica for its local record of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectRead {
-    /// The key.
     pub key: Bytes,
-    /// Whether the owner is to send the values, and not only the hash.
+    /// Whether to return the values as well as the hash.
     pub wants_values: bool,
 }
 
-/// What one owner has on disk of a key.
+/// One replica's durable state of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectReply {
-    /// The owner. Its name would not tell it from the member that it has replaced.
+    /// The replica's id. A name would not distinguish it from a member it replaced.
     pub node: NodeId,
-    /// Its digest of the key's slot.
+    /// The replica's digest of the key's slot.
     pub digest: SlotDigest,
-    /// How many owners are a majority under that digest.
+    /// The size of a majority under that digest.
     pub majority: u8,
-    /// Of its record; [`RecordHash::ABSENT`] if it has none.
+    /// The hash of the replica's record; [`RecordHash::ABSENT`] if it has none.
     pub hash: RecordHash,
-    /// The values, if they were asked for.
+    /// The values, if requested.
     pub shown: Option<Shown>,
 }
 
-/// What clients are shown of a record. The fields are those of a [`ReadAnswer`](super::client::ReadAnswer).
+/// The client-visible part of a record. The fields match those of [`ReadAnswer`](super::client::ReadAnswer).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shown {
     /// The concurrent values.
     pub values: Vec<Sibling>,
     /// Whether the key was deleted.
     pub deleted: bool,
-    /// For the next write of the key.
+    /// The causal context for the next write.
     pub context: Option<ContextToken>,
     /// When the newest value expires.
     pub expires: Option<WallTime>,
-    /// When each of the others does.
+    /// When each of the other values expires.
     pub others_expire: Vec<Option<WallTime>>,
 }
 
@@ -58,7 +57,7 @@ mod tests {
     use crate::protocol::wire::client_frame::ReceivedRequest;
     use crate::protocol::wire::envelope::ProtocolVersion::V2;
 
-    /// Kind 16, and the number 3.
+    /// Kind 16, request id 3.
     const ENVELOPE: [u8; 10] = [16, 0, 3, 0, 0, 0, 0, 0, 0, 0];
 
     fn words(words: &[u64]) -> Vec<u8> {

@@ -1,106 +1,111 @@
-//! How messages are told apart in version 2 of both protocols, so that new ones can be added without a version 3.
+//! The message envelope of version 2 of the client and peer protocols. It allows new messages to be added
+//! without a version 3.
 //!
 //! ```text
 //! ┌──────────┬──────────────────────────────┐
-//! │ kind: 0  │ a message of version 1       │   bincode, frozen byte for byte; only here values of records may expire
+//! │ kind: 0  │ a version 1 message          │   bincode, frozen; unlike in version 1, records may have expiry times
 //! └──────────┴──────────────────────────────┘
 //! ┌──────────┬─────────────┬────────────────┐
-//! │ kind: 1… │ number: u64 │ body           │   MessagePack: a map with the names of the fields; bincode for kinds 13 to 16
+//! │ kind: 1… │ number: u64 │ body           │   a MessagePack map with field names; bincode for kinds 13 to 16
 //! └──────────┴─────────────┴────────────────┘
-//!   u16        0: no answer
-//!              is expected
+//!   u16        0: no reply
+//!              expected
 //! ```
 //!
-//! Integers are little-endian. The rules for changes:
+//! Integers are little-endian. To evolve the protocol:
 //!
-//! * A new message gets a new kind. A receiver that does not know the kind skips the message if its number is zero.
-//!   Otherwise it answers that it does not support the message, under the same number. The link stays open.
-//! * A new field of an existing body has a default (`#[serde(default)]`). Receivers skip fields that they do not know.
-//! * A kind is never used again for something else.
+//! * Give each new message a new kind. A receiver ignores an unknown kind if its number is zero, and
+//!   otherwise replies "unsupported" with the same number. Either way the connection stays open.
+//! * Give each new field of an existing body a default (`#[serde(default)]`). Receivers ignore unknown
+//!   fields.
+//! * Never reuse a kind.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::protocol::codec::{self, DecodeError};
 
-/// The version of a link's protocol, which both sides agree on in the handshake.
+/// A connection's protocol version, negotiated in the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ProtocolVersion {
-    /// Messages without an envelope. No message can be added.
+    /// Messages have no envelope, so none can be added.
     V1,
     /// Every message has an envelope.
     V2,
 }
 
 impl ProtocolVersion {
-    /// All versions, the newest first.
+    /// All versions, newest first.
     pub const ALL: [ProtocolVersion; 2] = [ProtocolVersion::V2, ProtocolVersion::V1];
 }
 
-/// What a message of version 2 is.
+/// The message type in a version 2 envelope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Kind(pub u16);
 
 impl Kind {
-    /// A message of version 1.
+    /// A version 1 message.
     const VERSION_1: Kind = Kind(0);
-    /// The receiver did not know the kind of the message with this number, and has done nothing. Without a body.
+    /// The receiver did not recognise the kind of the message with this number, and ignored it. Has no body.
     pub const UNSUPPORTED: Kind = Kind(1);
     /// [`Program`](super::program::Program).
     pub const PROGRAM: Kind = Kind(2);
-    /// [`AskPrograms`](super::program::AskPrograms), and its answer [`Programs`](super::program::Programs).
+    /// [`AskPrograms`](super::program::AskPrograms) and its response, [`Programs`](super::program::Programs).
     pub const PROGRAMS: Kind = Kind(3);
     /// [`RingMessage`](super::ring::RingMessage).
     pub const RING: Kind = Kind(4);
-    /// [`RingRequest`](super::ring_request::RingRequest), and its answer
+    /// [`RingRequest`](super::ring_request::RingRequest) and its response,
     /// [`RingAnswer`](super::ring_request::RingAnswer).
     pub const RING_REQUEST: Kind = Kind(5);
-    /// Between nodes [`KeysMessage`](super::keys::KeysMessage); of clients [`ListKeys`](super::keys::ListKeys), and its
-    /// answer [`ListedKeys`](super::keys::ListedKeys).
+    /// Between nodes, [`KeysMessage`](super::keys::KeysMessage). With clients,
+    /// [`ListKeys`](super::keys::ListKeys) and its response, [`ListedKeys`](super::keys::ListedKeys).
     pub const KEYS: Kind = Kind(6);
-    /// A message of version 1 about a value that expires; see [`Extension`](super::extension::Extension).
+    /// A version 1 message with a TTL or expiry time as an [`Extension`](super::extension::Extension).
     pub const EXPIRING: Kind = Kind(7);
-    /// A message of version 1 about an addition to a counter. As above.
+    /// A version 1 message with a counter increment as an extension.
     pub const ADDING: Kind = Kind(8);
-    /// A message of version 1 about a write on a condition, or an answer to one. As above.
+    /// A version 1 message with a precondition, or the state that failed one, as an extension.
     pub const CONDITIONAL: Kind = Kind(9);
-    /// [`ReadLocal`](super::local_record::ReadLocal), and its answer [`LocalRecord`](super::local_record::LocalRecord).
+    /// [`ReadLocal`](super::local_record::ReadLocal) and its response,
+    /// [`LocalRecord`](super::local_record::LocalRecord).
     pub const LOCAL_RECORD: Kind = Kind(10);
-    /// Between nodes [`HistoryMessage`](super::changes::HistoryMessage); of clients
-    /// [`PollChanges`](super::changes::PollChanges), and its answer [`ChangePage`](super::changes::ChangePage).
+    /// Between nodes, [`HistoryMessage`](super::changes::HistoryMessage). With clients,
+    /// [`PollChanges`](super::changes::PollChanges) and its response,
+    /// [`ChangePage`](super::changes::ChangePage).
     pub const CHANGES: Kind = Kind(11);
-    /// [`AskSettings`](super::settings::AskSettings), and its answer [`NodeSettings`](super::settings::NodeSettings).
+    /// [`AskSettings`](super::settings::AskSettings) and its response,
+    /// [`NodeSettings`](super::settings::NodeSettings).
     pub const SETTINGS: Kind = Kind(12);
-    /// The question of a [digest read](super::digest_read), with a [fixed](encode_fixed) body.
+    /// The request of a [digest read](super::digest_read), with a [fixed](encode_fixed) body.
     pub const FETCH_UNLESS_EQUAL: Kind = Kind(13);
     /// [`Equal`](super::digest_read::Equal), with a fixed body.
     pub const EQUAL: Kind = Kind(14);
-    /// Between nodes [`InsertMessage`](super::insert::InsertMessage), with a fixed body; of clients
-    /// [`Insert`](super::insert::Insert), and its answer [`Inserted`](super::insert::Inserted), with named fields.
+    /// Between nodes, [`InsertMessage`](super::insert::InsertMessage) with a fixed body. With clients,
+    /// [`Insert`](super::insert::Insert) and its response, [`Inserted`](super::insert::Inserted), with named
+    /// fields.
     pub const INSERT: Kind = Kind(15);
-    /// [`DirectRead`](super::direct_read::DirectRead), and its answer, an optional
-    /// [`DirectReply`](super::direct_read::DirectReply); with fixed bodies.
+    /// [`DirectRead`](super::direct_read::DirectRead) and its response, an optional
+    /// [`DirectReply`](super::direct_read::DirectReply). Both have fixed bodies.
     pub const DIRECT_READ: Kind = Kind(16);
 }
 
-/// The content of a frame.
+/// A frame with its envelope parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Frame<'a> {
-    /// A message of version 1, to be decoded with [`codec::decode`].
+    /// A version 1 message. Decode it with [`codec::decode`].
     Version1(&'a [u8]),
-    /// A message that version 1 does not have.
+    /// A message added in version 2.
     Added {
-        /// What it is.
         kind: Kind,
-        /// Comes back with the answer; zero if no answer is expected.
+        /// The request id, echoed in the reply; zero if no reply is expected.
         number: u64,
-        /// To be decoded with [`codec::decode_named`], unless the kind has a [fixed](encode_fixed) body.
+        /// Decode with [`codec::decode_named`], unless the kind has a [fixed](encode_fixed) body.
         body: &'a [u8],
     },
 }
 
 impl<'a> Frame<'a> {
-    /// Reads the envelope of a frame that arrived on a link of this version.
+    /// Parses the envelope of a frame received on a connection with the given protocol version.
     pub fn open(version: ProtocolVersion, frame: &'a [u8]) -> Result<Frame<'a>, DecodeError> {
         if version == ProtocolVersion::V1 {
             return Ok(Frame::Version1(frame));
@@ -116,20 +121,20 @@ impl<'a> Frame<'a> {
     }
 }
 
-/// Appends a message of version 1, as links of this version carry it.
+/// Appends a version 1 message, in an envelope if `version` requires one.
 pub fn encode_version_1<T: Serialize>(version: ProtocolVersion, message: &T, out: &mut Vec<u8>) {
     begin_version_1(version, out);
     codec::encode_into(message, out);
 }
 
-/// Appends what precedes the encoding of a message of version 1.
+/// Appends the envelope for a version 1 message, if `version` requires one.
 pub fn begin_version_1(version: ProtocolVersion, out: &mut Vec<u8>) {
     if version != ProtocolVersion::V1 {
         out.extend(Kind::VERSION_1.0.to_le_bytes());
     }
 }
 
-/// Decodes a frame that holds a message of version 1, on a link of either version.
+/// Decodes a frame that holds a version 1 message, on a connection of either version.
 pub fn decode_version_1<T: DeserializeOwned>(
     version: ProtocolVersion,
     frame: &[u8],
@@ -142,20 +147,20 @@ pub fn decode_version_1<T: DeserializeOwned>(
     }
 }
 
-/// Appends the answer to a message of a kind that this program does not know.
+/// Appends the reply to a message of an unknown kind.
 pub fn encode_unsupported(number: u64, out: &mut Vec<u8>) {
     out.extend(Kind::UNSUPPORTED.0.to_le_bytes());
     out.extend(number.to_le_bytes());
 }
 
-/// Appends a message that only links of version 2 carry. `number` is zero if no answer is expected.
+/// Appends a version 2 message with a MessagePack body. `number` is zero if no reply is expected.
 pub fn encode_added<T: Serialize>(kind: Kind, number: u64, body: &T, out: &mut Vec<u8>) {
     out.extend(kind.0.to_le_bytes());
     out.extend(number.to_le_bytes());
     codec::encode_named_into(body, out);
 }
 
-/// Appends such a message with a body in bincode, which is quicker and can never change.
+/// Appends a version 2 message with a bincode body, which is faster but can never change.
 pub fn encode_fixed<T: Serialize>(kind: Kind, number: u64, body: &T, out: &mut Vec<u8>) {
     codec::encode_into(&(kind.0, number, body), out);
 }

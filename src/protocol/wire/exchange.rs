@@ -1,26 +1,25 @@
-//! Anti-entropy messages between two owners of the same slots, and the messages by which an owner refills slots
-//! that it has lost.
+//! Messages for an anti-entropy session ("exchange") between two replicas, and for rebuilding ("refilling")
+//! lost slots.
 //!
 //! ```text
-//! initiator ──Compare──▶ responder    hashes of what I hold in these hash ranges; at first one hash for everything
-//! initiator ◀─Compared── responder    nothing, if all are equal; else hashes of the parts of the ranges that differ
-//! initiator ──Offer────▶ responder    a short hash of each record that I hold in these ranges
-//! initiator ◀─Records─── responder    records that you lack, in any number of messages
-//! initiator ◀─Answered── responder    hashes of the records that I lack
+//! initiator ──Compare──▶ responder    my hashes of these ranges; initially one hash of everything
+//! initiator ◀─Compared── responder    hashes of the subranges of each range that differs
+//! initiator ──Offer────▶ responder    a short hash of each of my records in these ranges
+//! initiator ◀─Records─── responder    records you are missing, in any number of messages
+//! initiator ◀─Answered── responder    hashes of the records I am missing
 //! initiator ──Records──▶ responder    those records
-//! initiator ◀─Refused─── responder    to Compare and Offer; nothing was changed
-//! responder ──Nudge────▶ initiator    one of us has missed a write: compare soon
+//! initiator ◀─Refused─── responder    in reply to Compare or Offer; nothing was changed
+//! responder ──Nudge────▶ initiator    one of us missed a write: compare soon
 //!
-//! asker ──CompareSlots──▶ owner       I have lost my vote for these slots; which of them differ between us?
-//! asker ◀─SlotsCompared── owner
-//! asker ──PullRecords───▶ owner       what do you hold in this slot after this key, apart from these records?
-//! asker ◀─PulledRecords── owner       the records, and the key to continue from
+//! requester ──CompareSlots──▶ source  I am rebuilding these slots; which of them differ between us?
+//! requester ◀─SlotsCompared── source
+//! requester ──PullRecords───▶ source  send this slot's records after this key, except these
+//! requester ◀─PulledRecords── source  the records, and the key to continue from
 //! ```
 //!
-//! Of two owners the one with the lower id initiates the exchange. The other keeps no state that matters and
-//! answers every question as often as it arrives. Records are merged by their receiver, so that a lost, late or
-//! repeated message costs time or bytes and nothing else. Hashes are salted anew for each exchange: two contents
-//! that happen to have the same short hash differ the next time.
+//! The replica with the lower id initiates. The responder keeps no essential state and replies to every
+//! request, including duplicates. Receivers merge records, so a lost, late or duplicated message only wastes
+//! time or bandwidth. Each session uses a new salt, so a short-hash collision does not recur in the next one.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -33,188 +32,167 @@ use crate::protocol::ring::shared_slots::PairDigest;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::slots::reap::ReapState;
 
-/// No message of an exchange is longer than this, except for a single record that is longer by itself.
+/// The size limit of an anti-entropy message. Only a single larger record may exceed it.
 pub const EXCHANGE_BYTES_MAX: usize = 256 << 10;
 
-/// Identifies one question, so that late answers to earlier ones are ignored.
+/// A request id, used to ignore late replies to earlier requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct QuestionId(pub u64);
 
-/// Random for each exchange; goes into every hash of it.
+/// A random value mixed into every hash of one session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Salt(pub u64);
 
-/// A 64-bit hash of what one side holds in a hash range.
+/// A 64-bit hash of one replica's contents in a hash range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ContentHash(pub u64);
 
-/// The lower 32 bits of a [`ContentHash`]: enough to locate differences, since a collision shows in the next
-/// exchange, under another salt.
+/// The low 32 bits of a [`ContentHash`]. That is enough to locate differences: one hidden by a collision is
+/// found by the next session, which has a different salt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ShortHash(pub u32);
 
 impl ContentHash {
-    /// Its half.
     #[must_use]
     pub fn short(self) -> ShortHash {
         ShortHash(self.0 as u32)
     }
 }
 
-/// A message between two owners; the diagram above shows who sends which.
+/// An anti-entropy or rebuild message. The module's diagram shows who sends each.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Exchange {
-    /// Asks whether both sides hold the same in these ranges.
+    /// Asks whether both replicas have the same contents in these ranges.
     Compare {
-        /// Comes back with the answer.
         id: QuestionId,
-        /// The initiator's digest of the slots that both own; a responder with another one refuses.
+        /// The initiator's digest of the slots the two replicas share. The responder refuses if its own
+        /// differs.
         digest: PairDigest,
-        /// For all hashes of this question.
+        /// The salt of every hash in this request.
         salt: Salt,
-        /// Hash ranges, and the hash of what the initiator holds in each.
+        /// Each range with the initiator's hash of it.
         ranges: Vec<(HashRange, ContentHash)>,
     },
-    /// Answers `Compare` with the ranges that differ.
+    /// Reply to `Compare`.
     Compared {
-        /// Of the question.
         id: QuestionId,
-        /// The ranges that differ. The others are equal, or the responder does not trust its own contents there.
+        /// The ranges that differ. A range that is not listed either matches or has data the responder does
+        /// not trust.
         differing: Vec<Parts>,
-        /// Ranges that were not compared, to bound the work of one answer. Never all of them.
+        /// Ranges that were skipped to bound the work per reply. At least one range is always compared.
         left: Vec<HashRange>,
     },
-    /// Lists the initiator's records in ranges that differ; the other side answers with what is missing on either
-    /// side.
+    /// Lists the initiator's records in the ranges that differ, so that the responder can work out what each
+    /// side is missing.
     Offer {
-        /// Comes back with the answer.
         id: QuestionId,
         /// As in `Compare`.
         digest: PairDigest,
         /// As in `Compare`.
         salt: Salt,
-        /// Hash ranges, none larger than a slot, with the short hash of each record that the initiator holds there.
+        /// Ranges of at most one slot, each with the short hashes of the initiator's records in it.
         ranges: Vec<(HashRange, Vec<ShortHash>)>,
     },
-    /// Records to merge. They are not acknowledged: the next comparison shows what has arrived.
+    /// Records to merge. They are not acknowledged; the next comparison shows whether they arrived.
     Records {
-        /// The sender's digest of the slots that both own.
+        /// The sender's digest of the slots the two replicas share.
         digest: PairDigest,
-        /// The records.
         items: Vec<Item>,
     },
-    /// Ends the answer to an `Offer`.
+    /// The last message of the reply to an `Offer`.
     Answered {
-        /// Of the question.
         id: QuestionId,
-        /// Offered records that the responder does not hold.
+        /// Offered records that the responder is missing.
         lacking: Vec<ShortHash>,
-        /// Ranges that were not compared completely: ask again.
+        /// Ranges that were not fully compared and must be offered again.
         left: Vec<HashRange>,
     },
-    /// The question was refused.
-    Refused {
-        /// Of the question.
-        id: QuestionId,
-        /// Why.
-        reason: ExchangeRefusal,
-    },
-    /// Asks the initiator to compare these slots soon; an empty list means all.
-    Nudge {
-        /// The slots.
-        slots: Vec<Slot>,
-    },
-    /// Asks which of these slots differ. Sent by an owner that has no vote for them. An answer also confirms that
-    /// the responder has durably recorded the asker's raised amnesia generation.
+    /// The request was refused.
+    Refused { id: QuestionId, reason: ExchangeRefusal },
+    /// Asks the initiator to compare these slots soon. An empty list means all slots.
+    Nudge { slots: Vec<Slot> },
+    /// Asks which of these slots differ. Sent by a replica that is rebuilding them. A reply also confirms
+    /// that the responder has durably recorded the requester's new amnesia generation.
     CompareSlots {
-        /// Comes back with the answer.
         id: QuestionId,
         /// As in `Compare`.
         digest: PairDigest,
         /// As in `Compare`.
         salt: Salt,
-        /// Slots, and what the asker holds in each.
+        /// Each slot with the requester's hash of it.
         slots: Vec<(Slot, ContentHash)>,
     },
-    /// Answers `CompareSlots`; slots that are not listed are equal.
+    /// Reply to `CompareSlots`. Slots that are not listed match.
     SlotsCompared {
-        /// Of the question.
         id: QuestionId,
-        /// Slots that differ.
         differing: Vec<Slot>,
-        /// Slots for which the responder has no vote either: it may not hold everything in them.
+        /// Slots that are not readable on the responder either, so its copy may be incomplete.
         voteless: Vec<Slot>,
-        /// Slots about which the responder cannot answer.
+        /// Slots the responder cannot report on.
         closed: Vec<Slot>,
-        /// The reap state of the slots that were ever reaped: the asker must forget what the other owners have
-        /// forgotten.
+        /// The tombstone GC state of every slot that has had a GC round. The requester must forget what the
+        /// other replicas have collected.
         epochs: Vec<(Slot, ReapState)>,
     },
-    /// Asks for the records of a slot, page by page.
+    /// Requests one page of a slot's records.
     PullRecords {
-        /// Comes back with the answer.
         id: QuestionId,
         /// As in `Compare`.
         digest: PairDigest,
         /// As in `Compare`.
         salt: Salt,
-        /// The slot.
         slot: Slot,
-        /// Only what lies behind this key.
+        /// Return only keys after this one.
         after: Option<Bytes>,
-        /// Records that the asker holds there already.
+        /// Hashes of the records the requester already has there.
         held: Vec<ContentHash>,
     },
-    /// Everything between the key that the question named and `next`, apart from what the asker held.
+    /// All records after the requested key up to `next`, except those the requester already has.
     PulledRecords {
-        /// Of the question.
         id: QuestionId,
-        /// The records.
         items: Vec<Item>,
-        /// Ask again from here; `None` at the end of the slot.
+        /// The key to continue from; `None` at the end of the slot.
         next: Option<Bytes>,
-        /// Whether the responder could read all of them. If not, the answer does not prove that the asker has
-        /// everything.
+        /// Whether the responder could read every record. If not, the reply does not prove that the
+        /// requester's copy is complete.
         is_whole: bool,
     },
 }
 
-/// A hash range that differs, and the hashes of its 2^n parts in ascending order. A single part is the range
-/// itself: it holds so few records that they should be offered directly.
+/// A range that differs, with the hashes of its 2^n subranges in ascending order. A single hash means that
+/// the range has so few records that the initiator should offer them directly.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parts {
-    /// The range.
     pub range: HashRange,
-    /// The hashes of what the responder holds in each part.
+    /// The responder's hash of each subrange.
     pub hashes: Vec<ShortHash>,
 }
 
-/// One record on its way.
+/// A record in transit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Item {
-    /// The key.
     pub key: Bytes,
-    /// The reap epoch under which the record was read from a store.
+    /// The GC epoch at which the record was read from storage.
     pub epoch: ReapEpoch,
-    /// The whole record.
     pub record: Record,
 }
 
-/// Why there is no answer. Nothing was changed.
+/// Why an anti-entropy request was refused. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExchangeRefusal {
-    /// The responder has another ring; these are its entries of the two nodes. Gossip resolves the difference.
+    /// The responder has a different ring. Carries its entries for the two nodes; gossip resolves the
+    /// difference.
     OtherRing(Vec<Entry>),
-    /// The responder is in an exchange with another node. It takes part in one at a time, so that nothing is sent
-    /// to it twice.
+    /// The responder is in a session with another node. It runs one at a time, so that it is not sent the
+    /// same records twice.
     Busy,
 }
 
-/// Length of a list, or of bytes, in bytes.
+/// The size of the length prefix of a list or byte string, in bytes.
 const LENGTH: u64 = 8;
 
 impl Item {
-    /// Its length on the wire, in bytes.
+    /// The encoded size in bytes.
     #[must_use]
     pub fn wire_bytes(&self) -> u64 {
         LENGTH + self.key.len() as u64 + 8 + self.record.encoded_len()
@@ -222,12 +200,12 @@ impl Item {
 }
 
 impl Exchange {
-    /// Its length on the wire, in bytes, without encoding it. Entries in a refusal are not counted.
+    /// Computes the encoded size in bytes without encoding. Excludes the entries in a refusal.
     #[must_use]
     pub fn wire_bytes(&self) -> u64 {
         let list = |bytes: u64, count: usize| LENGTH + bytes * count as u64;
         let optional = |key: Option<&Bytes>| 1 + key.map_or(0, |key| LENGTH + key.len() as u64);
-        // The message's number and the exchange's own.
+        // The variant tags of `PeerMessage` and `Exchange`.
         8 + match self {
             Exchange::Compare { ranges, .. } => 24 + list(12, ranges.len()),
             Exchange::Compared { differing, left, .. } => {

@@ -1,4 +1,4 @@
-//! The answer to `explain`: which owner holds what of one key, and why a deletion is still stored.
+//! The response to `explain`: each replica's record of a key, and why its tombstone has not been collected.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,37 +7,38 @@ use super::reap::ReapWait;
 use crate::protocol::causality::Record;
 use crate::protocol::id::NodeId;
 
-/// One owner's view of a key.
+/// One replica's state of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaView {
-    /// The owner.
+    /// The replica's node id.
     pub node: NodeId,
-    /// Whether the coordinator believes that it can reach it.
+    /// Whether the coordinator considers the replica reachable.
     pub reachable: bool,
-    /// What it holds, or why that is not known.
+    /// The replica's record (`None` if it has none), or the error that prevented reading it.
     pub record: Result<Option<Record>, Problem>,
 }
 
-/// The answer to explain.
+/// The state of a key on each of its replicas, as shown by `starling explain`.
 ///
-/// Owners mostly hold the same, and that may be all that fits into a message: equal records travel once.
+/// Identical records are sent only once. Replicas usually agree, and several copies of a large record would
+/// not fit in a message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "Packed", try_from = "Packed")]
 pub struct Explanation {
-    /// The slot of the key.
+    /// The key's slot.
     pub slot: u16,
-    /// Every owner, in the order of the ring.
+    /// Every replica, in ring order.
     pub replicas: Vec<ReplicaView>,
-    /// If an owner holds a deletion: why it is still there.
+    /// If a replica holds a tombstone, why it has not been garbage-collected yet.
     pub reaping: Option<Reaping>,
 }
 
-/// An explanation as it travels.
+/// The wire form of an [`Explanation`].
 #[derive(Clone, Serialize, Deserialize)]
 struct Packed {
     slot: u16,
     records: Vec<Record>,
-    /// What each owner holds: the number of a record from 1, or 0 for nothing.
+    /// Each replica's record as a 1-based index into `records`, or 0 if it has none.
     replicas: Vec<(NodeId, bool, Result<u8, Problem>)>,
     reaping: Option<Reaping>,
 }
@@ -51,7 +52,7 @@ impl From<Explanation> for Packed {
                 records.push(record);
                 records.len() - 1
             });
-            // A key has as many owners as it has replicas at most.
+            // There is at most one distinct record per replica.
             u8::try_from(at + 1).unwrap_or(u8::MAX)
         };
         let pack = |ReplicaView { node, reachable, record }| {
@@ -84,12 +85,12 @@ impl TryFrom<Packed> for Explanation {
     }
 }
 
-/// Why a deletion is still there.
+/// Why a tombstone has not been garbage-collected ("reaped") yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reaping {
-    /// The owner that drives the rounds of reaping of the slot: its first one.
+    /// The node that drives tombstone GC for the slot: its first replica.
     pub driver: NodeId,
-    /// What it waits for, or why that is not known.
+    /// What the driver is waiting for, or the error that prevented asking it.
     pub wait: Result<ReapWait, Problem>,
 }
 

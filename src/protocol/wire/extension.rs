@@ -1,4 +1,5 @@
-//! Facts for which the messages of version 1 have no place. They travel beside the message.
+//! Fields that the frozen version 1 encoding has no room for. Version 2 sends them alongside the encoded
+//! message.
 
 use std::time::Duration;
 
@@ -12,22 +13,23 @@ use crate::protocol::causality::Condition;
 use crate::protocol::codec::{self, DecodeError};
 use crate::protocol::time::WallTime;
 
-/// What belongs to a message and is not encoded with it.
+/// The fields of a message that its version 1 encoding omits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Extension {
-    /// In milliseconds. Of a write: how long after its start the value expires. Of an answer: when it does, since 1970.
+    /// On a write, the TTL in milliseconds. On a response, the expiry time in milliseconds since the Unix
+    /// epoch.
     Expiry(u64),
-    /// Of an answer with several values: when the newest one expires, and when each of the others does.
+    /// On a response with several values, the expiry time of the newest and of each of the others.
     Expiries(Option<WallTime>, Vec<Option<WallTime>>),
-    /// Of a write: what it adds to a counter.
+    /// On a write, the amount to increment a counter by.
     Addition(i64),
-    /// Of a write: what has to hold of the key, and how many milliseconds after its start the value expires.
+    /// On a write, the precondition and the TTL in milliseconds.
     Condition(Condition, Option<u64>),
-    /// Of an answer to such a write: what the key has instead.
+    /// On the response to a conditional write, the state that failed the precondition.
     Found(Box<ReadAnswer>),
 }
 
-/// A message of version 1 about a value that expires.
+/// A version 1 message with a TTL or expiry times.
 #[derive(Serialize, Deserialize)]
 struct Expiring {
     message: Bytes,
@@ -38,7 +40,7 @@ struct Expiring {
 }
 
 impl Expiring {
-    /// The message, and what belongs to it.
+    /// Splits this into the encoded message and its extension.
     fn open(self) -> (Bytes, Extension) {
         let Expiring { message, ms, others } = self;
         let newest = (ms < u64::MAX).then_some(WallTime(ms));
@@ -46,14 +48,14 @@ impl Expiring {
     }
 }
 
-/// A message of version 1 about an addition to a counter.
+/// A version 1 message with a counter increment.
 #[derive(Serialize, Deserialize)]
 struct Adding {
     message: Bytes,
     number: i64,
 }
 
-/// A message of version 1 about a write on a condition, or an answer to one.
+/// A version 1 message with a precondition, or with the state that failed one.
 #[derive(Serialize, Deserialize)]
 struct Conditional {
     message: Bytes,
@@ -68,7 +70,7 @@ struct Conditional {
 }
 
 impl Conditional {
-    /// The message, and what belongs to it.
+    /// Splits this into the encoded message and its extension.
     fn open(self) -> Result<(Bytes, Extension), DecodeError> {
         let extension = match (self.condition, self.found) {
             (Some(condition), _) => Extension::Condition(condition, self.ms),
@@ -85,13 +87,13 @@ impl Conditional {
 
 /// A message that may have an [`Extension`].
 pub(super) trait Extensible: Serialize + DeserializeOwned {
-    /// What its encoding lacks.
+    /// Extracts the fields that the version 1 encoding omits.
     fn extension(&self) -> Option<Extension>;
 
-    /// Puts that back.
+    /// Restores those fields after decoding.
     fn extend(&mut self, extension: Extension);
 
-    /// Appends the message. A link of version 1 gets it without the extension.
+    /// Appends the encoded message. Protocol version 1 drops the extension.
     fn encode_extended(&self, version: ProtocolVersion, number: u64, out: &mut Vec<u8>) {
         let message = || codec::encode(self).into();
         match self.extension().filter(|_| version != ProtocolVersion::V1) {
@@ -123,7 +125,7 @@ pub(super) trait Extensible: Serialize + DeserializeOwned {
         }
     }
 
-    /// Reads a message that has an extension; `None` if messages of this kind have none.
+    /// Decodes a message with an extension. Returns `None` if `kind` is not an extension kind.
     fn decode_extended(kind: Kind, body: &[u8]) -> Option<Result<Self, DecodeError>> {
         let decoded = match kind {
             Kind::EXPIRING => codec::decode_named(body).map(Expiring::open),

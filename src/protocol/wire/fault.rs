@@ -1,71 +1,72 @@
-//! Faults of the network, as the lab asks a node to inject them under QUIC.
+//! Network faults that the lab can ask a node to inject below QUIC.
 
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-/// Which way a datagram travels, seen from the node that holds the rule.
+/// The direction of traffic, relative to the node that has the fault rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Direction {
-    /// From the other side to this node. Only a cut and loss are possible.
+    /// From the peer to this node. Supports only `cut` and `loss_per_mille`.
     Inbound,
-    /// From this node to the other side.
+    /// From this node to the peer.
     Outbound,
 }
 
-/// The faults of one rule; the default is none. Probabilities are per mille and independent for each datagram.
+/// The network faults to inject on one link. The default injects none. Probabilities are per mille and apply
+/// to each datagram independently.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Fault {
-    /// Nothing passes.
+    /// Drops every datagram.
     pub cut: bool,
     /// Mean delay in milliseconds. Outbound only.
     pub delay_ms: u32,
-    /// Each delay is drawn evenly from mean minus jitter to mean plus jitter, in milliseconds, and not below zero. As
-    /// each datagram draws its own, jitter reorders. Outbound only.
+    /// Each delay is drawn uniformly from `delay_ms` ± `jitter_ms`, and is never negative. Datagrams are
+    /// delayed independently, so jitter also reorders them. Outbound only.
     pub jitter_ms: u32,
-    /// Lost datagrams.
+    /// The probability that a datagram is dropped.
     pub loss_per_mille: u16,
-    /// Datagrams that arrive twice. Outbound only.
+    /// The probability that a datagram is sent twice. Outbound only.
     pub duplicate_per_mille: u16,
-    /// Datagrams that are held back until later ones have overtaken them. Outbound only.
+    /// The probability that a datagram is held back until later ones have overtaken it. Outbound only.
     pub reorder_per_mille: u16,
 }
 
 impl Fault {
-    /// Whether it does nothing.
+    /// Whether no fault is set.
     #[must_use]
     pub fn is_none(&self) -> bool {
         *self == Fault::default()
     }
 }
 
-/// How many datagrams met which fault.
+/// Counts of the datagrams affected by each kind of fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Injected {
-    /// Dropped by a cut.
+    /// Dropped because the link was cut.
     pub cut: u64,
-    /// Dropped by loss.
+    /// Dropped by random loss.
     pub lost: u64,
-    /// Delivered later than they were sent (those held back for reordering included).
+    /// Delayed, including those held back for reordering.
     pub delayed: u64,
     /// Delivered twice.
     pub duplicated: u64,
-    /// Held back so that later ones overtake.
+    /// Held back so that later datagrams overtook them.
     pub reordered: u64,
-    /// Dropped because too many were already waiting; always zero in the counters of a single rule.
+    /// Dropped because the delay queue was full. Always zero in the counters of a single rule.
     pub overflowed: u64,
 }
 
-/// A rule in force, and what it has done since it was set.
+/// An active fault rule and its counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultRule {
-    /// The other side.
+    /// The peer's address.
     pub peer: SocketAddr,
-    /// Which way.
+    /// The direction the rule applies to.
     pub direction: Direction,
-    /// What happens.
+    /// The faults to inject.
     pub fault: Fault,
-    /// What has happened.
+    /// The faults injected since the rule was set.
     pub injected: Injected,
 }

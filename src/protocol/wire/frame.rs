@@ -1,53 +1,53 @@
-//! Frames: how a byte stream is cut into messages.
+//! Length-prefixed framing of messages on a byte stream.
 //!
 //! ```text
 //! ┌────────────────────┬─────────────────────────┐
-//! │ payload length     │ payload                 │  repeated, nothing between two frames
+//! │ payload length     │ payload                 │  repeated, with no padding
 //! │ u32, little-endian │ that many bytes         │
 //! └────────────────────┴─────────────────────────┘
 //! ```
 //!
-//! A stream delivers bytes in whatever pieces the network made of them. [`FrameReader`] is fed these pieces and yields
-//! whole payloads; [`append`] writes them. A claimed length is checked against a maximum before a byte is allocated for
-//! it, and memory grows only with bytes that have really arrived: a length prefix alone costs the receiver nothing.
+//! [`append`] writes frames, and [`FrameReader`] reassembles them from chunks of any size. The reader checks
+//! each length prefix against a limit before allocating, and beyond a small reservation its buffer grows only
+//! as bytes arrive. A peer therefore cannot exhaust memory by announcing large frames.
 
 use bytes::{Buf, Bytes, BytesMut};
 use thiserror::Error;
 
 use crate::protocol::codec::DECODED_BYTES_MAX;
 
-/// The length prefix of a frame, in bytes.
+/// The size of the length prefix.
 pub const HEADER_BYTES: usize = 4;
 
-/// The longest request of a client: a value of 1 MiB, its key, its context, and room.
+/// The size limit of a client request: a 1 MiB value, its key and its context, with room to spare.
 pub const CLIENT_REQUEST_BYTES_MAX: usize = 2 << 20;
 
-/// The longest frame between two nodes: what the codec agrees to decode, less room for an envelope around it.
+/// The size limit of a frame between nodes: the codec's limit, minus room for an envelope.
 pub const PEER_FRAME_BYTES_MAX: usize = DECODED_BYTES_MAX as usize - ENVELOPE_ROOM_BYTES;
 
-/// The longest answer to a client: all siblings of a record, which merges may have taken to as many times its limit as the key has
-/// owners.
+/// The size limit of a response to a client. It must hold all siblings of a record, and merges can grow a
+/// record to its size limit times the number of replicas.
 pub const RESPONSE_BYTES_MAX: usize = DECODED_BYTES_MAX as usize - ENVELOPE_ROOM_BYTES;
 
 const ENVELOPE_ROOM_BYTES: usize = 64 << 10;
 
-/// A partial payload reserves at most this much on the word of its length prefix alone.
+/// The most memory to reserve for a partial payload based on its length prefix alone.
 const TRUSTED_BYTES: usize = 64 << 10;
 
-/// A frame claims to be longer than the reader allows. The stream cannot be read any further: where the next frame
-/// begins is only known by reading this one.
+/// A frame's length prefix exceeds the reader's limit. The rest of the stream is unusable, since the next
+/// frame can only be found by reading past this one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("a frame of {bytes} bytes arrived, at most {max} are allowed here")]
 pub struct FrameTooLong {
-    /// The claimed length of the payload, in bytes.
+    /// The announced payload length.
     pub bytes: usize,
-    /// The maximum of this reader, in bytes.
+    /// The reader's limit.
     pub max: usize,
 }
 
-/// Appends a frame to `out`; its payload is what `encode` appends. Returns the length of the payload in bytes.
+/// Appends a frame to `out`, calling `encode` to append its payload. Returns the payload length in bytes.
 ///
-/// Panics if the payload is longer than 4 GiB or if `encode` shortens the buffer: both are mistakes of the caller.
+/// Panics if the payload exceeds 4 GiB or `encode` shortens the buffer.
 pub fn append(out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) -> usize {
     let header = out.len();
     out.extend_from_slice(&[0; HEADER_BYTES]);
@@ -61,10 +61,10 @@ pub fn append(out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) -> usize {
     payload_bytes
 }
 
-/// Cuts a stream into frames again. Fed with chunks of any size, it yields payloads in order.
+/// Splits a stream into frames. Accepts chunks of any size and yields payloads in order.
 ///
-/// A payload that lies within one chunk is a slice of that chunk and is not copied. It keeps the whole chunk alive,
-/// so copy a payload that is kept for long. A payload that spans chunks is assembled in a buffer of its own.
+/// A payload contained in one chunk is returned as a zero-copy slice. The slice keeps the whole chunk alive,
+/// so copy any payload you keep for long. A payload that spans chunks is assembled in its own buffer.
 #[derive(Debug)]
 pub struct FrameReader {
     payload_bytes_max: usize,
@@ -73,11 +73,11 @@ pub struct FrameReader {
 
 #[derive(Debug)]
 enum State {
-    /// Some bytes of a length prefix have arrived, `filled` of them.
+    /// Reading a length prefix, of which `filled` bytes have arrived.
     Header { bytes: [u8; HEADER_BYTES], filled: usize },
-    /// The prefix said `length`; less than that has arrived.
+    /// Reading a payload of `length` bytes.
     Payload { length: usize, arrived: BytesMut },
-    /// An over-long frame was announced. Nothing after it can be understood.
+    /// An oversized frame was announced, so the rest of the stream cannot be parsed.
     Lost(FrameTooLong),
 }
 
@@ -86,21 +86,20 @@ impl State {
 }
 
 impl FrameReader {
-    /// A reader at the beginning of a stream that refuses payloads longer than `payload_bytes_max` bytes.
+    /// Creates a reader that rejects payloads longer than `payload_bytes_max`.
     #[must_use]
     pub fn new(payload_bytes_max: usize) -> FrameReader {
         FrameReader { payload_bytes_max, state: State::START }
     }
 
-    /// How long a payload may be, in bytes.
     #[must_use]
     pub fn payload_bytes_max(&self) -> usize {
         self.payload_bytes_max
     }
 
-    /// Takes the next bytes of the stream and appends every payload that is now complete to `out`.
+    /// Consumes the next chunk of the stream and appends each completed payload to `out`.
     ///
-    /// After an error the reader stays in error; payloads that were complete before it have been appended.
+    /// Errors are permanent. Payloads completed before the error are still appended.
     pub fn feed(&mut self, mut chunk: Bytes, out: &mut Vec<Bytes>) -> Result<(), FrameTooLong> {
         loop {
             match &mut self.state {
@@ -138,7 +137,7 @@ impl FrameReader {
         }
     }
 
-    /// Whether the stream stands between two frames. A stream that ends elsewhere was cut off.
+    /// Whether the reader is at a frame boundary. A stream that ends anywhere else was truncated.
     #[must_use]
     pub fn is_between_frames(&self) -> bool {
         matches!(self.state, State::Header { filled: 0, .. })

@@ -1,31 +1,32 @@
-//! Gossip messages: founding a cluster, heartbeats, boot claims, and the exchange of member tables.
+//! Gossip messages: cluster bootstrap ("founding"), heartbeats, boot claims and synchronisation of member
+//! tables.
 //!
 //! ```text
-//! founding       candidate ──Candidate─▶ seed, candidate    I have no cluster; I know these candidates
-//!                proposer  ──Propose───▶ candidate          these should found the cluster
+//! bootstrap      candidate ──Candidate─▶ seed, candidate    I have no cluster; I know these candidates
+//!                proposer  ──Propose───▶ candidate          these should be the initial members
 //!                proposer  ◀──Confirm─── candidate          durably bound to exactly that proposal
 //!                proposer  ◀──Bound───── candidate          durably bound to another proposer
 //!                proposer  ──Released──▶ candidate          no longer bound
-//!                member    ──Founded───▶ candidate          the cluster exists; here it is
+//!                member    ──Founded───▶ candidate          the cluster exists; here is its identity
 //!
-//! heartbeats     observer  ──Ping──────▶ member             with what the observer knows of the member
+//! heartbeats     observer  ──Ping──────▶ member             with the observer's view of the member
 //!                observer  ◀──Ack─────── member             with the member's clock and log position
 //!                observer  ──PingRequest─▶ helper ──Ping──▶ member
 //!                observer  ◀─IndirectAck── helper ◀──Ack─── member
 //!
-//! boot records   member    ──BootClaim─▶ member             this start and the one before it; do you know a later one?
+//! boot records   member    ──BootClaim─▶ member             my current and previous run; do you know a later one?
 //!                member    ◀──Known───── member             no, or the later boot record
-//!                member    ◀──Unknown─── member             after a log position of an unknown start: send your claim
+//!                member    ◀──Unknown─── member             I got a log position from an unknown run: send your claim
 //!
-//! dissemination  A ──Digest──▶ B    no answer if the tables are equal
+//! dissemination  A ──Digest──▶ B    no reply if the tables match
 //!                A ◀─Buckets── B    only if the table is large
 //!                A ◀─Listing── B    (A ──Listing──▶ B after Buckets)
-//!                A ──Items───▶ B    entries that B lacks or holds in another state
-//!                A ◀Correction─ B   entries that are newer at B; never answered
-//!                A ──Request─▶ B    entries that A lacks; B answers with Items
+//!                A ──Items───▶ B    entries that are missing or different at B
+//!                A ◀Correction─ B   entries that are newer at B; never replied to
+//!                A ──Request─▶ B    entries that A is missing; B replies with Items
 //! ```
 //!
-//! Every message may be lost, repeated, delayed and reordered. None is larger than [`GOSSIP_BYTES_MAX`].
+//! Any message may be lost, duplicated, delayed or reordered. None is larger than [`GOSSIP_BYTES_MAX`].
 
 mod cluster;
 
@@ -39,161 +40,148 @@ use crate::protocol::ring::entry::Entry;
 use crate::protocol::ring::replicas::Replicas;
 use crate::protocol::time::WallTime;
 
-/// The largest encoding of a gossip message, including the peer message around it, in bytes: it fits in one
-/// datagram on every network.
+/// The size limit of an encoded gossip message, including the enclosing peer message. It fits in one datagram
+/// on any network.
 pub const GOSSIP_BYTES_MAX: usize = 1_200;
 
-/// The most bytes of entries, listings or ids in one message; the rest is for the envelope.
+/// The byte budget for the entries, listings or ids in one message. The rest is reserved for the envelope.
 pub const GOSSIP_LOAD_MAX: usize = 1_140;
 
-/// The most addresses of a member: several entries must fit in one message.
+/// The maximum number of addresses per member, chosen so that several entries fit in one message.
 pub const ADDRESSES_MAX: usize = 8;
 
-/// The number of ranges of ids that are hashed separately, by the first six bits.
+/// The number of separately hashed id ranges. The top six bits of an id select its bucket.
 pub const BUCKETS: usize = 64;
 
-/// A gossip message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gossip {
-    /// The sender's cluster, once founded. Two clusters never merge, even if their seeds mix.
+    /// The sender's cluster, if it has one. Two clusters never merge, even if their seed lists overlap.
     pub cluster: Option<ClusterId>,
-    /// The content.
     pub body: Body,
 }
 
-/// The content of a gossip message; the diagram above shows who sends which.
+/// The content of a gossip message. The module's diagram shows who sends each.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
-    /// The sender belongs to no cluster yet.
+    /// The sender does not belong to a cluster yet.
     Candidate {
-        /// The size of the cluster that it wants to found; `None` if it waits to join one.
+        /// The size of the cluster it wants to bootstrap; `None` if it is waiting to join one.
         found: Option<u16>,
-        /// How many replicas that cluster should keep.
+        /// The replication factor of that cluster.
         replicas: Replicas,
-        /// Its own entry, then those of other candidates that it heard lately.
+        /// The sender's entry, followed by those of other candidates it has heard from recently.
         entries: Vec<Entry>,
     },
-    /// Proposes the founders of a cluster.
+    /// Proposes the initial members of a cluster.
     Propose {
-        /// Counts the proposals of this proposer, durably. A later one releases the earlier.
+        /// The proposer's durable proposal counter. A later proposal releases earlier ones.
         ballot: u64,
-        /// Replicas of every key.
+        /// The replication factor.
         replicas: Replicas,
-        /// Exactly as many as the founding size, the proposer included.
+        /// Exactly as many nodes as the bootstrap size, including the proposer.
         founders: Founders,
     },
-    /// The sender is durably bound to this proposal. Repeated until the cluster is there or the proposer lets go.
+    /// The sender is durably bound to this proposal. Resent until the cluster exists or the proposer releases
+    /// the sender.
     Confirm {
-        /// Of the proposal.
         ballot: u64,
-        /// Another proposer that asked for the sender too: the higher of the two yields.
+        /// Another proposer that also asked for the sender. The higher of the two yields.
         rival: Option<NodeId>,
     },
     /// The sender is durably bound to another proposer.
     Bound {
-        /// Of the proposal that it cannot confirm.
+        /// The proposal that the sender cannot confirm.
         ballot: u64,
-        /// Whom it is bound to.
+        /// The proposer it is bound to.
         proposer: NodeId,
     },
-    /// Releases the receiver from this proposal of the sender and all earlier ones.
-    Released {
-        /// Of the proposal.
-        ballot: u64,
-    },
-    /// The sender's cluster, to one that has none.
+    /// Releases the receiver from this proposal and from all of the sender's earlier ones.
+    Released { ballot: u64 },
+    /// The sender's cluster, sent to a node that has none.
     Founded(Cluster),
-    /// HeartBeat (*Patterns of Distributed Systems*).
+    /// A heartbeat (HeartBeat in *Patterns of Distributed Systems*).
     Ping {
-        /// Comes back with the answer.
+        /// Echoed in the `Ack`.
         number: u64,
-        /// The age of the receiver's entry as the sender knows it.
+        /// The incarnation in the sender's copy of the receiver's entry.
         incarnation: Incarnation,
-        /// The other half of that age.
+        /// The version of that entry. Together with the incarnation, it says how recent the copy is.
         version: u32,
-        /// The receiver's health as the sender believes it. A suspected member learns of it from this field and
-        /// refutes it.
+        /// The sender's view of the receiver's health. This is how a suspected member finds out, so that it
+        /// can refute the suspicion.
         health: Health,
     },
-    /// The answer to a ping.
+    /// Reply to `Ping`.
     Ack {
-        /// Of the ping.
         number: u64,
-        /// The wall clock of the answering node.
+        /// The sender's wall clock.
         wall: WallTime,
-        /// The log position of the answering node.
+        /// The sender's log position.
         progress: LogProgress,
     },
-    /// Asks the receiver to ping a member that did not answer the sender.
-    PingRequest {
-        /// Whom.
-        target: NodeId,
-    },
-    /// The target answered the sender's ping. This shows that it runs, not that the receiver could reach it.
-    IndirectAck {
-        /// Who answered.
-        target: NodeId,
-    },
-    /// The boot claim of the sender. It is sent after a start, which has no vote before enough members have
-    /// answered, and again once the vote is durable: from then on it is remembered.
+    /// Asks the receiver to ping a member that did not reply to the sender.
+    PingRequest { target: NodeId },
+    /// The target replied to the sender's ping. This shows that the target is running, but not that the
+    /// receiver can reach it.
+    IndirectAck { target: NodeId },
+    /// The sender's boot claim. It is sent on startup, and the sender does not count towards quorums until
+    /// enough members have replied. It is sent again once the sender has durably recorded that it counts;
+    /// only then do the receivers remember it.
     BootClaim(BootClaim),
-    /// What the sender remembers of the receiver.
+    /// Reply to `BootClaim`.
     Known {
-        /// The nonce of the claim that this answers.
+        /// The nonce of the claim.
         nonce: u64,
-        /// The latest boot record that the sender remembers, if the claim does not come after it.
+        /// The latest boot record the sender remembers, if the claim does not follow it.
         boot_record: Option<BootRecord>,
     },
-    /// The sender received a log position from a start of the receiver whose claim it has not seen, and asks for
-    /// that claim.
+    /// Asks for the receiver's boot claim. The sender got a log position from a run whose claim it has not
+    /// seen.
     Unknown {
-        /// The nonce of that start.
+        /// The nonce of that run.
         nonce: u64,
     },
-    /// One hash over everything that the sender knows of all members.
+    /// A hash of the sender's whole member table.
     Digest {
-        /// Equal hashes end the round.
+        /// If the hashes match, the round ends.
         hash: u64,
     },
     /// One hash for each of the [`BUCKETS`].
     Buckets {
-        /// In the order of the ids.
+        /// In id order.
         hashes: Vec<u64>,
     },
-    /// All members that the sender knows in a range of ids.
+    /// Every member the sender knows in a range of ids.
     Listing {
         /// The first id of the range.
         low: NodeId,
         /// The last id of the range.
         high: NodeId,
-        /// Members and the hashes of what is known of them.
+        /// Each member with the hash of the sender's state for it.
         members: Vec<(NodeId, u64)>,
     },
-    /// Asks for the entries of these members.
-    Request {
-        /// The members.
-        members: Vec<NodeId>,
-    },
-    /// What the sender knows of some members.
+    /// Requests the entries of these members.
+    Request { members: Vec<NodeId> },
+    /// The sender's state for some members.
     Items {
-        /// In no order.
+        /// Unordered.
         updates: Vec<MemberUpdate>,
     },
-    /// Newer entries in answer to `Items` that were out of date. A correction is never answered with another one:
-    /// on a network that delays and repeats messages, it may itself be out of date on arrival, and corrections of
-    /// corrections would multiply without end. What the receiver knows better still spreads as a rumour or by the
+    /// Newer entries, in reply to stale `Items`. A correction never triggers another: when the network delays
+    /// and duplicates messages, it may itself be stale on arrival, and corrections of corrections would
+    /// multiply without bound. Anything newer that the receiver has still spreads as a rumour or with the
     /// next digest.
     Correction {
-        /// In no order.
+        /// Unordered.
         updates: Vec<MemberUpdate>,
     },
 }
 
-/// What is known of one member: what it says of itself, and what others believe of it.
+/// The gossiped state of one member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberUpdate {
-    /// What the member says of itself.
+    /// The information the member publishes about itself.
     pub entry: Entry,
-    /// What gossip believes of it *as of the age of this entry*: a newer entry is a refutation.
+    /// Its health according to other nodes, *as of this version of the entry*. A newer entry refutes it.
     pub health: Health,
 }

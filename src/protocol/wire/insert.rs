@@ -1,15 +1,16 @@
-//! Bulk inserts: many keys in one request, each written only if a majority of its owners has no record of it.
+//! Bulk inserts: many keys in one request, each written only if a majority of its replicas has no record of
+//! it.
 //!
 //! ```text
-//! client ──Insert──▶ coordinator ──Probe──────▶ every other owner, with the keys that it owns
+//! client ──Insert──▶ coordinator ──Probe──────▶ every other replica, with the keys it stores
 //!                    coordinator ◀──Absent───── for each key
-//!                    coordinator ──Replicate──▶ every other owner, with the new records
-//!                    coordinator ◀──Stored───── for each record, once all are in its synced log
+//!                    coordinator ──Replicate──▶ every other replica, with the new records
+//!                    coordinator ◀──Stored───── for each record, once all are durable
 //! client ◀─Inserted─ coordinator
 //! ```
 //!
-//! Only links of version 2 carry these messages. Those between nodes have records, so their bodies are bincode, and cannot gain
-//! fields.
+//! Requires protocol version 2. The messages between nodes carry records, so their bodies use bincode and
+//! cannot gain fields.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -21,91 +22,87 @@ use crate::protocol::id::{Actor, ReapEpoch, RequestId};
 use crate::protocol::ring::view::SlotDigest;
 use crate::protocol::time::Timestamp;
 
-/// The most entries of one request.
+/// The maximum number of entries in one request.
 pub const INSERT_ENTRIES_MAX: usize = 1_024;
 
-/// Asks a node to write those keys that are new. It is never repeated: what it leaves is written by ordinary puts. After an
-/// unknown outcome that put is a further attempt of the same operation, so that a copy which turns up later is no new sibling.
+/// Writes the keys that do not exist yet. The request is not retried: the client writes any remaining keys
+/// with ordinary puts. After an unknown outcome, that put is another attempt of the same operation, so a copy
+/// that turns up later does not become a sibling.
 ///
-/// For each key it does what a majority read and a put without a context do. So it is no test-and-set: a concurrent write of
-/// the key becomes a sibling.
+/// For each key this is equivalent to a majority read followed by a blind put. It is not a test-and-set: a
+/// concurrent write to the key becomes a sibling.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Insert {
-    /// Keys and their values.
+    /// Key-value pairs.
     pub entries: Vec<(Bytes, Bytes)>,
-    /// Names the writes of all keys.
+    /// The operation id shared by all the writes.
     pub operation: OperationId,
-    /// How many owners must have each record on disk.
+    /// How many replicas must store each record durably.
     pub w: Level,
 }
 
-/// The answer to [`Insert`].
+/// The response to [`Insert`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inserted {
-    /// For each entry, in their order.
+    /// One outcome per entry, in request order.
     pub outcomes: Vec<Insertion>,
 }
 
-/// What became of one entry. No reason is given: a put of the key tells it.
+/// The outcome for one entry. It carries no reason; a put of the same key will report one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Insertion {
-    /// On the disks of as many owners as were asked for, under this dot.
+    /// Durable on the required number of replicas, with this dot.
     Committed(Dot),
-    /// Some replica may hold it.
+    /// May be stored on some replica.
     Unknown,
-    /// No replica holds it or ever will. The key has a record, or needs more than this request does: another coordinator, or hints.
+    /// No replica has it or ever will. Either the key already has a record, or the write would need
+    /// forwarding or hints, which bulk inserts do not support.
     NotApplied,
 }
 
-/// A message between the coordinator of an insert and another owner.
+/// A message between the coordinator of an insert and another replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InsertMessage {
-    /// Asks of which keys the owner has no record.
+    /// Asks which of these keys the replica has no record of.
     Probe {
-        /// Comes back with the answer.
         request: RequestId,
         /// Each key with the sender's digest of its slot.
         keys: Vec<(SlotDigest, Bytes)>,
     },
-    /// As many [`Replicate`](super::peer::PeerMessage::Replicate) messages, with one answer.
+    /// A batch of [`Replicate`](super::peer::PeerMessage::Replicate) messages with a single reply.
     Replicate {
-        /// Comes back with the answer.
         request: RequestId,
-        /// The actor of all writes.
+        /// The actor of all the writes.
         actor: Actor,
-        /// The records.
         records: Vec<InsertedRecord>,
     },
-    /// Answers either.
+    /// Reply to `Probe` or `Replicate`.
     Reply {
-        /// Of the question.
         request: RequestId,
-        /// The log position of the owner, all that the reply rests on included.
+        /// The replica's log position, which covers everything the reply depends on.
         progress: LogProgress,
-        /// The answer.
         reply: InsertReply,
     },
 }
 
-/// A record of an insert on its way to another owner.
+/// An inserted record in transit to another replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InsertedRecord {
     /// The sender's digest of the slot.
     pub digest: SlotDigest,
-    /// The reap epoch under which the record was read from the sender's store.
+    /// The GC epoch at which the sender read the record from storage.
     pub epoch: ReapEpoch,
-    /// The key.
     pub key: Bytes,
-    /// The whole record.
     pub record: Record,
 }
 
-/// What an owner answers for each key of the question, in their order.
+/// A replica's result for each key, in request order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InsertReply {
-    /// Whether the owner votes for the key's slot and has no record of it, not even a tombstone.
+    /// Whether the key's slot is readable on the replica and the key has no record there, not even a
+    /// tombstone.
     Absent(Vec<bool>),
-    /// As the entry in [`Stored`](super::peer::PeerMessage::Stored); zero if the owner has refused the record.
+    /// Like `entry` in [`Stored`](super::peer::PeerMessage::Stored); zero if the replica refused the record.
     Stored(Vec<Timestamp>),
 }
 

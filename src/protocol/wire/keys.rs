@@ -1,10 +1,10 @@
-//! Lists the keys of a cluster in order. Links of version 1 do not carry these messages.
+//! Messages for listing keys in order. Requires protocol version 2.
 //!
 //! ```text
-//! client ──ListKeys────────▶ node      any node: it need not own any of the keys
-//! node   ──KeysMessage::Ask──▶ owners  of all slots
-//! node   ◀─KeysMessage::Page── owner   what it holds in the range, once that is durable
-//! client ◀─ListedKeys────── node       once a majority of the owners of each slot has answered
+//! client ──ListKeys────────────▶ node      any node; it need not store any of the keys
+//! node   ──KeysMessage::Ask────▶ replicas  of all slots
+//! node   ◀─KeysMessage::Page──── replica   its keys in the range, once they are durable
+//! client ◀─ListedKeys─────────── node      once a majority of every slot's replicas has replied
 //! ```
 
 use bytes::Bytes;
@@ -15,52 +15,47 @@ use crate::protocol::id::RequestId;
 use crate::protocol::ring::view::SlotDigest;
 use crate::protocol::storage::op::{KeyPage, KeyRange};
 
-/// The most keys in an answer. A node reads them from its index between two other requests.
+/// The maximum number of keys in a response. A node handles no other request while it reads them from its
+/// index.
 pub const KEYS_MAX: u32 = 1_000;
 
-/// A client asks for the keys of a range.
+/// A client's request for the keys in a range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListKeys {
-    /// The range.
     pub range: KeyRange,
-    /// The most keys that are wanted. An answer has [`KEYS_MAX`] at most.
+    /// The maximum number of keys to return, capped at [`KEYS_MAX`].
     pub keys_max: u32,
 }
 
-/// The first keys of the range. There may be fewer than were asked for, or none, although the range has more.
+/// The first keys of the range. The page may be short, or even empty, although the range has more keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListedKeys {
-    /// The keys, in order.
+    /// In ascending order.
     pub keys: Vec<Bytes>,
-    /// The places in `keys` of those that exist only perhaps: some owners hold a value and others a deletion, or the value
-    /// expires. A read of the key tells.
+    /// Indexes into `keys` of the keys that may not exist, because some replicas have a value and others a
+    /// tombstone, or because the value has a TTL. Reading the key settles it.
     #[serde(default)]
     pub undecided: Vec<u32>,
-    /// The answer has every key of the range up to this one; `None` if it has all of them.
+    /// The page covers the range up to and including this key; `None` if it covers the whole range.
     pub through: Option<Bytes>,
 }
 
 /// A message between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeysMessage {
-    /// Asks for the keys of a range that the receiver holds in its own slots.
+    /// Requests the keys in a range from the slots that the receiver owns.
     Ask {
-        /// Comes back with the answer.
         request: RequestId,
-        /// The sender's digest of the whole ring; an owner with another one refuses.
+        /// The sender's digest of the whole ring. The receiver refuses if its own differs.
         digest: SlotDigest,
-        /// The range.
         range: KeyRange,
-        /// The most keys that are wanted.
         keys_max: u32,
     },
-    /// Answers `Ask`.
+    /// Reply to `Ask`.
     Page {
-        /// Of the `Ask`.
         request: RequestId,
-        /// The keys.
         page: KeyPage,
-        /// The log position of the sender, all that it says included.
+        /// The sender's log position, which covers everything in the page.
         #[serde(default)]
         progress: LogProgress,
     },

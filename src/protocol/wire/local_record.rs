@@ -1,22 +1,23 @@
-//! What one node holds of a key, as an owner or as a hint. Only links of version 2 carry these messages.
+//! Reads one node's local record of a key, whether it holds it as a replica or as a hint. Requires protocol
+//! version 2.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::id::Actor;
 
-/// Asks a node for its own record of a key.
+/// Asks a node for its local record of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadLocal {
-    /// The key.
     pub key: Bytes,
 }
 
-/// The answer to [`ReadLocal`]. It may be stale, and counts for no quorum.
+/// The response to [`ReadLocal`]. It may be stale and does not count towards any quorum.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocalRecord {
-    /// The actor with which the node issues dots now.
+    /// The actor the node currently issues dots under.
     pub actor: Actor,
-    /// The [record](crate::protocol::causality::Record) as clients are shown it, in its canonical encoding.
+    /// The client-visible form of the [record](crate::protocol::causality::Record), in its canonical
+    /// encoding.
     pub record: Option<Bytes>,
 }

@@ -1,5 +1,5 @@
-//! Messages between nodes and with clients: plain data, encoded by [`codec`](crate::protocol::codec), framed by
-//! [`frame`].
+//! The messages that nodes exchange with each other and with clients. They are plain data, encoded by
+//! [`codec`](crate::protocol::codec) and framed by [`frame`].
 
 pub mod boot;
 pub mod changes;

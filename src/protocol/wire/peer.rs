@@ -2,30 +2,30 @@
 //!
 //! ```text
 //! either      ──Hello──────▶ the other      first on every connection
-//! coordinator ──Replicate──▶ owner          a write's fan-out, a repair
-//! coordinator ◀──Stored───── owner          once it is in the owner's synced log
-//! coordinator ──Fetch──────▶ owner
-//! coordinator ◀──Fetched──── owner          as it stood when the request came, once that is durable
-//! coordinator ◀──Equal────── owner          instead, if the coordinator has that record; see wire::digest_read
-//! coordinator ◀──Refused──── owner          to either; nothing was changed
-//! node        ──Forward────▶ owner          an operation for an owner to coordinate
-//! node        ◀──Forwarded── owner
+//! coordinator ──Replicate──▶ replica        a write's fan-out, or a repair
+//! coordinator ◀──Stored───── replica        once the record is durable
+//! coordinator ──Fetch──────▶ replica
+//! coordinator ◀──Fetched──── replica        the record as of the request, once it is durable
+//! coordinator ◀──Equal────── replica        instead, if the coordinator has that record; see wire::digest_read
+//! coordinator ◀──Refused──── replica        in reply to either; nothing was changed
+//! node        ──Forward────▶ replica        an operation for the replica to coordinate
+//! node        ◀──Forwarded── replica
 //! node        ──Gossip─────▶ node           membership, see wire::gossip
-//! coordinator ──Hint───────▶ stand-in       a write's fan-out to an owner that cannot be reached
-//! coordinator ◀──Hinted───── stand-in       once it is in the stand-in's synced log
-//! owner       ──AskHints───▶ stand-in       whether the owner may strike it off its register
-//! owner       ◀──NoHints──── stand-in       an answer to that question, and to no later one
-//! owner       ──Exchange───▶ owner          comparing and repairing, see wire::exchange
-//! owner       ──Reap───────▶ owner          forgetting deletions, see wire::reap
-//! node        ──Ring───────▶ node           versions of the ring, see wire::ring
-//! coordinator ──Keys───────▶ owner          listings of keys, see wire::keys
-//! coordinator ──Insert─────▶ owner          bulk inserts, see wire::insert
+//! coordinator ──Hint───────▶ hint holder    a write meant for an unreachable replica
+//! coordinator ◀──Hinted───── hint holder    once the hint is durable
+//! replica     ──AskHints───▶ hint holder    may I remove you from my hint-holder list?
+//! replica     ◀──NoHints──── hint holder    valid for that request only
+//! replica     ──Exchange───▶ replica        anti-entropy, see wire::exchange
+//! replica     ──Reap───────▶ replica        tombstone GC, see wire::reap
+//! node        ──Ring───────▶ node           ring versions, see wire::ring
+//! coordinator ──Keys───────▶ replica        key listings, see wire::keys
+//! coordinator ──Insert─────▶ replica        bulk inserts, see wire::insert
 //! ```
 //!
-//! Every message may be lost, repeated, delayed and reordered; requests are answered as often as they arrive.
+//! Any message may be lost, duplicated, delayed or reordered. Each copy of a request gets a reply.
 //!
-//! Every message that lets a coordinator report success, or a ring change go on, carries the sender's [`LogProgress`]:
-//! members that rely on a node's disk can thereby tell when it has lost something.
+//! Every message that lets a coordinator report success or a ring change advance carries the sender's
+//! [`LogProgress`], so that members that rely on a node's disk can detect when it has lost data.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -50,150 +50,135 @@ use crate::protocol::ring::slot::Slot;
 use crate::protocol::ring::view::SlotDigest;
 use crate::protocol::time::Timestamp;
 
-/// A message between nodes.
+/// A message between nodes. Variants marked `serde(skip)` require protocol version 2 and are encoded
+/// separately. A reply echoes the `request` id of the message it responds to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerMessage {
-    /// Identifies the sender. The transport layer reads it; the protocol only receives messages of nodes that have
-    /// sent it.
+    /// Identifies the sender. The transport layer consumes it, and passes on messages only from nodes that
+    /// have sent it.
     Hello(Hello),
-    /// Asks an owner to merge a record and to answer once it is durable.
+    /// Asks a replica to merge a record and reply once it is durable.
     Replicate {
-        /// Comes back with the answer.
         request: RequestId,
-        /// The sender's digest of the slot; an owner with another one refuses.
+        /// The sender's digest of the slot. The replica refuses if its own differs.
         digest: SlotDigest,
-        /// The reap epoch under which the record was read from a store.
+        /// The GC epoch at which the record was read from storage.
         epoch: ReapEpoch,
         /// The actor of the write. The replica returns its context entry for this actor in `Stored`.
         actor: Actor,
-        /// The key.
         key: Bytes,
-        /// The whole merged record, never only the change, so that a replica's context never covers a write that it
+        /// The whole merged record rather than a delta, so that a replica's context never covers a write it
         /// has not merged.
         record: Record,
     },
-    /// The record is merged and in the synced log.
+    /// The record is merged and durable.
     Stored {
-        /// Of the `Replicate`.
         request: RequestId,
-        /// The replica's context entry for the actor of the `Replicate`; if that adds to a counter which is gone here, its
-        /// first addition. If it is below the write, nothing was merged. If it is the coordinator's own actor and above
-        /// everything that the coordinator issued, the acknowledgement does not count.
+        /// The replica's context entry for the actor in the `Replicate`. For an increment of a counter that
+        /// this replica has seen deleted or replaced, it is the timestamp of the partial sum's first
+        /// increment instead.
+        ///
+        /// A value below the write's timestamp means that the write was not merged. The acknowledgement does
+        /// not count either if the actor is the coordinator's and the value exceeds every timestamp the
+        /// coordinator has issued.
         entry: Timestamp,
-        /// The log position of the replica, this record included.
+        /// The replica's log position, which covers this record.
         progress: LogProgress,
     },
-    /// Asks an owner for its record of a key.
+    /// Asks a replica for its record of a key.
     Fetch {
-        /// Comes back with the answer.
         request: RequestId,
         /// As in `Replicate`.
         digest: SlotDigest,
-        /// The key.
         key: Bytes,
-        /// The hash of a record that the sender has; see [`digest_read`](super::digest_read).
+        /// The hash of the sender's record; see [`digest_read`](super::digest_read).
         #[serde(skip)]
         known: Option<RecordHash>,
     },
-    /// Answers `Fetch` with the owner's record.
+    /// Reply to `Fetch`.
     Fetched {
-        /// Of the `Fetch`.
         request: RequestId,
-        /// The replica's reap epoch: raised.
+        /// The highest GC epoch the replica has agreed to.
         raised: ReapEpoch,
-        /// The replica's reap epoch: committed.
+        /// The highest GC epoch the replica has committed.
         committed: ReapEpoch,
-        /// The log position of the replica, this record included.
+        /// The replica's log position, which covers this record.
         progress: LogProgress,
-        /// Its record; `None` if the key is absent.
+        /// `None` if the key is absent.
         record: Option<Record>,
     },
-    /// Neither stored nor answered; nothing was changed.
-    Refused {
-        /// Of the request.
-        request: RequestId,
-        /// Why.
-        reason: PeerRefusal,
-    },
-    /// Asks an owner to coordinate an operation for the sender's client. The owner never forwards it again.
+    /// The request was refused. Nothing was changed.
+    Refused { request: RequestId, reason: PeerRefusal },
+    /// Asks a replica to coordinate an operation for the sender's client. The replica never forwards it
+    /// again.
     Forward {
-        /// Comes back with the answer.
         request: RequestId,
-        /// How long the client still waits, in milliseconds.
+        /// How much longer the client will wait, in milliseconds.
         deadline_ms: u32,
-        /// What the client asked.
+        /// The client's request.
         ask: Request,
     },
-    /// Answers `Forward`.
+    /// Reply to `Forward`.
     Forwarded {
-        /// Of the `Forward`.
         request: RequestId,
-        /// The log position of the owner that executed the operation.
+        /// The log position of the replica that executed the operation.
         progress: LogProgress,
-        /// The answer for the client.
+        /// The response for the client.
         answer: Answer,
     },
     /// Membership; see [`gossip`](super::gossip).
     Gossip(Gossip),
-    /// Anti-entropy between two owners; see [`exchange`](super::exchange).
+    /// Anti-entropy between two replicas; see [`exchange`](super::exchange).
     Exchange(Exchange),
-    /// Removal of tombstones; see [`reap`](super::reap).
+    /// Tombstone GC; see [`reap`](super::reap).
     Reap(Reap),
-    /// Keep a record for an owner that cannot be reached (Hinted Handoff, the Dynamo paper, section 4.6).
+    /// Asks the receiver to hold a record for an unreachable replica (hinted handoff, section 4.6 of the
+    /// Dynamo paper).
     Hint {
-        /// Comes back with the answer.
         request: RequestId,
         /// As in `Replicate`.
         digest: SlotDigest,
         /// As in `Replicate`.
         epoch: ReapEpoch,
-        /// The owner that it is kept for.
+        /// The replica the hint is meant for.
         target: NodeId,
-        /// The key.
         key: Bytes,
         /// The whole merged record.
         record: Record,
     },
-    /// The hint is in the synced log.
+    /// The hint is durable.
     Hinted {
-        /// Of the `Hint`.
         request: RequestId,
-        /// The log position of the stand-in, this hint included.
+        /// The hint holder's log position, which covers this hint.
         progress: LogProgress,
     },
-    /// Asks whether the receiver still keeps hints of these slots.
-    AskHints {
-        /// Comes back with the answer.
-        request: RequestId,
-        /// The slots.
-        slots: Vec<Slot>,
-    },
-    /// Answers `AskHints` with the slots of which the sender keeps no hints, durably.
+    /// Asks whether the receiver still holds hints for these slots.
+    AskHints { request: RequestId, slots: Vec<Slot> },
+    /// Reply to `AskHints`: the slots for which the sender durably holds no hints.
     NoHints {
-        /// Of the `AskHints`. The answer is valid for that question only: new hints may have arrived since.
+        /// The reply is valid only for this request, because new hints may arrive afterwards.
         request: RequestId,
-        /// The slots.
         slots: Vec<Slot>,
     },
-    /// Versions of the ring; see [`ring`](super::ring). Links of version 1 do not carry it.
+    /// Ring versions; see [`ring`](super::ring).
     #[serde(skip)]
     Ring(RingMessage),
-    /// Listings of keys; see [`keys`](super::keys). Links of version 1 do not carry it.
+    /// Key listings; see [`keys`](super::keys).
     #[serde(skip)]
     Keys(KeysMessage),
-    /// Watches; see [`changes`](super::changes). Links of version 1 do not carry it.
+    /// Watches; see [`changes`](super::changes).
     #[serde(skip)]
     History(HistoryMessage),
-    /// Answers `Fetch` without the record. Links of version 1 do not carry it.
+    /// Reply to a `Fetch` whose hash matched.
     #[serde(skip)]
     Equal(Equal),
-    /// Bulk inserts; see [`insert`](super::insert). Links of version 1 do not carry it.
+    /// Bulk inserts; see [`insert`](super::insert).
     #[serde(skip)]
     Insert(InsertMessage),
 }
 
 impl PeerMessage {
-    /// The log position of the sender, in messages on which the receiver relies.
+    /// The sender's log position, if the receiver relies on this message being backed by the sender's disk.
     #[must_use]
     pub fn progress(&self) -> Option<LogProgress> {
         match self {
@@ -213,7 +198,7 @@ impl PeerMessage {
         }
     }
 
-    /// The first version of the protocol that has the message. Links of earlier versions cannot carry it.
+    /// The lowest protocol version that can carry the message.
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
         match self {
@@ -228,7 +213,7 @@ impl PeerMessage {
         }
     }
 
-    /// Appends the message, for a link whose version [has](PeerMessage::since) it.
+    /// Appends the encoded message to `out`. `version` must [support](PeerMessage::since) it.
     pub fn encode(&self, version: ProtocolVersion, out: &mut Vec<u8>) {
         match self {
             PeerMessage::Ring(message) => envelope::encode_added(Kind::RING, 0, message, out),
@@ -246,7 +231,7 @@ impl PeerMessage {
         }
     }
 
-    /// Reads a message that version 1 does not have; `None` if a message between nodes is never of this kind.
+    /// Decodes a message added in version 2. Returns `None` if `kind` is not a peer message.
     #[must_use]
     pub fn decode_added(kind: Kind, body: &[u8]) -> Option<Result<PeerMessage, DecodeError>> {
         Some(match kind {
@@ -275,8 +260,8 @@ impl PeerMessage {
         one.into_iter().chain(many.iter().map(|item| &item.record))
     }
 
-    /// Whether the message is bulk traffic: records of an exchange or a refill. Bulk is sent apart from requests,
-    /// so that no request waits behind it.
+    /// Whether the message carries records for anti-entropy or a rebuild. Such bulk traffic is sent
+    /// separately, so that requests never queue behind it.
     #[must_use]
     pub fn is_bulk(&self) -> bool {
         matches!(self, PeerMessage::Exchange(Exchange::Records { .. } | Exchange::PulledRecords { .. }))
@@ -301,37 +286,36 @@ impl Extensible for PeerMessage {
     }
 }
 
-/// The first message on every connection between nodes, both ways.
+/// The first message in each direction on every connection between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// The sender.
     pub node: NodeId,
-    /// Its name, which its certificate must carry too.
+    /// Must match the name in the sender's certificate.
     pub name: Name,
-    /// Its cluster, once founded.
+    /// The sender's cluster, if it has one.
     pub cluster: Option<ClusterId>,
-    /// Its generation clock.
     pub incarnation: Incarnation,
 }
 
-/// Why an owner refused. Nothing was changed.
+/// Why a replica refused a request. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerRefusal {
-    /// The owner has another ring; these are its entries of the members that decide the slot.
+    /// The replica has a different ring. Carries its entries for the members that determine the slot's
+    /// placement.
     OtherRing(Vec<Entry>),
-    /// It is not serving (starting, stopping, or without a ring).
+    /// The replica is starting, stopping or has no ring.
     NotReady,
-    /// Too much work is waiting.
+    /// Too much work is queued.
     Overloaded,
-    /// Its disk is nearly full.
+    /// The replica's disk is nearly full.
     DiskFull,
-    /// Its record is damaged: no reply rather than a wrong one.
+    /// The replica's record is corrupt.
     Lost,
-    /// The record was read from a store before a round of reaping that this owner has completed since. The sender reads
-    /// it again, or drops it.
+    /// The record was read from storage before a GC round that this replica has since completed. The sender
+    /// rereads or drops it.
     Reaped,
-    /// The owner has lost data of the slot and refills it from the other owners. Until then it has no vote, and it
-    /// may not take part in requests at all yet.
+    /// The replica has lost data in the slot and is rebuilding it from the other replicas. Until it finishes
+    /// it does not count towards read quorums, and at first it refuses writes too.
     Refilling,
 }
 
@@ -346,8 +330,8 @@ mod tests {
         codec::encode(message).iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// The bytes of acknowledgements are pinned: variant number, request, content, nonce and log position. Nodes of
-    /// two versions that decode them differently would forget what they acknowledged to each other.
+    /// Pins the encoding of acknowledgements: variant tag, request id, content, nonce and log position. If
+    /// two releases decoded them differently, nodes would lose track of what their peers had acknowledged.
     #[test]
     fn the_bytes_of_acknowledgements_match_the_pinned_format() {
         let (request, entry) = (RequestId(0x11), Timestamp(0x22));

@@ -1,18 +1,18 @@
-//! Messages by which the owners of a slot agree to remove tombstones (reaping).
+//! Messages for tombstone GC ("reaping"), in which the replicas of a slot agree to remove tombstones.
 //!
 //! ```text
-//! driver ──Propose──▶ every owner     raise the epoch of the slot; do you hold these tombstones, byte for byte? To the
-//!                                     others only when the driver has raised its own durably: no number is used twice
-//! driver ◀──Agreed─── owner           raised, durably; I held these of them
-//! driver ◀──Declined─ owner           nothing was changed
-//! driver ──Commit───▶ every owner     all of us held these: forget them
-//! driver ◀──Done───── owner           durably
-//! driver ◀──Ask────── any node        why are the deletions of this slot still there?
+//! driver ──Propose──▶ every replica   raise the slot's GC epoch; do you hold exactly these tombstones?
+//! driver ◀──Agreed─── replica         raised durably; these are the ones I held
+//! driver ◀──Declined─ replica         nothing was changed
+//! driver ──Commit───▶ every replica   we all held these: remove them
+//! driver ◀──Done───── replica         removed durably
+//! driver ◀──Ask────── any node        why are this slot's tombstones still there?
 //! driver ──Told─────▶ that node
 //! ```
 //!
-//! Every message may be lost, repeated, delayed and reordered. A round is never proposed twice: if it does not come to
-//! an end, the next one has a higher epoch.
+//! Any message may be lost, duplicated, delayed or reordered. An epoch is never used twice: the driver
+//! durably raises its own before proposing to the others, and a round that does not finish is replaced by one
+//! with a higher epoch.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -27,128 +27,106 @@ use crate::protocol::time::WallTime;
 /// A key and the hash of its record.
 pub type CertifiedKey = (Bytes, RecordHash);
 
-/// A message of a round of reaping.
+/// A message in a tombstone GC round.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reap {
-    /// Agree to the round.
+    /// Asks the receiver to agree to a round.
     Propose {
-        /// The slot.
         slot: Slot,
-        /// The driver's digest of the slot; an owner with another one declines.
+        /// The driver's digest of the slot. The receiver declines if its own differs.
         digest: SlotDigest,
-        /// The round.
         epoch: ReapEpoch,
-        /// Random id of this proposal. Answers to an earlier proposal that the driver forgot in a crash do not
-        /// count.
+        /// A random id, so that replies to an earlier proposal that the driver forgot in a crash are not
+        /// counted.
         proposal: u64,
-        /// Tombstones and records that the driver holds and wants to remove or compact.
+        /// The tombstones the driver wants to remove and the records it wants to compact.
         keys: Vec<CertifiedKey>,
     },
-    /// The sender has durably raised its reap epoch. `equal` describes what it held *before* it did.
+    /// The sender has durably raised its GC epoch. `equal` describes what it held *before* doing so.
     Agreed {
-        /// The slot.
         slot: Slot,
-        /// The round.
         epoch: ReapEpoch,
         /// As in `Propose`.
         proposal: u64,
-        /// Key by key, whether the sender's record has the same hash.
+        /// For each proposed key, whether the sender's record has the same hash.
         equal: Vec<bool>,
-        /// The sender's actor: one that may still write.
+        /// The sender's current actor, which may still write.
         writing: Actor,
     },
-    /// The sender has not agreed, and nothing was changed.
+    /// The sender did not agree. Nothing was changed.
     Declined {
-        /// The slot.
         slot: Slot,
-        /// The round.
         epoch: ReapEpoch,
         /// As in `Propose`.
         proposal: u64,
-        /// Why.
         why: Obstacle,
     },
-    /// All owners held these records when they raised their epochs: remove or compact them.
+    /// Every replica held these records when it raised its epoch, so they can be removed or compacted.
     Commit {
-        /// The slot.
         slot: Slot,
         /// As in `Propose`.
         digest: SlotDigest,
-        /// The round.
         epoch: ReapEpoch,
         /// Tombstones to remove.
         removed: Vec<CertifiedKey>,
-        /// Records whose contexts are to be compacted.
+        /// Records whose contexts to compact.
         compacted: Vec<CertifiedKey>,
-        /// The actors of all owners.
+        /// The current actors of all replicas.
         writing: Vec<Actor>,
-        /// Operations that started before this are forgotten, in node time.
+        /// Forget operations that started before this node time.
         marks_before: WallTime,
     },
-    /// The commit is durable at the sender.
-    Done {
-        /// The slot.
-        slot: Slot,
-        /// The round.
-        epoch: ReapEpoch,
-    },
-    /// Asks the driver of a slot why its deletions are still stored.
-    Ask {
-        /// Comes back with the answer.
-        request: RequestId,
-        /// The slot.
-        slot: Slot,
-    },
-    /// Answers `Ask`.
-    Told {
-        /// Of the `Ask`.
-        request: RequestId,
-        /// What the driver of the slot waits for.
-        wait: ReapWait,
-    },
+    /// The commit is durable on the sender.
+    Done { slot: Slot, epoch: ReapEpoch },
+    /// Asks a slot's driver why its tombstones have not been collected.
+    Ask { request: RequestId, slot: Slot },
+    /// Reply to `Ask`.
+    Told { request: RequestId, wait: ReapWait },
 }
 
-/// What the driver of a slot waits for before it removes tombstones.
+/// Why a slot's tombstones have not been garbage-collected, and when the next attempt is due.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReapWait {
-    /// Why the tombstones are still there.
+    /// What is holding up garbage collection.
     pub cause: ReapCause,
-    /// Milliseconds until the driver tries again.
+    /// Milliseconds until the next attempt.
     pub again_in_ms: u64,
 }
 
-/// Why the tombstones of a slot are not removed yet.
+/// Why a slot's tombstones have not been garbage-collected yet. The *driver* is the replica that runs the
+/// slot's GC rounds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReapCause {
-    /// A round is under way.
+    /// A GC round is in progress.
     UnderWay,
-    /// Nothing is known to stand in the way: the next round is due.
+    /// Nothing is known to block GC, and the next round is due.
     Due,
-    /// A retry of an operation on the key may still arrive, and only the record can recognise it.
+    /// The tombstone is too recent: it is still needed to recognise retries of operations on the key.
     Young,
-    /// The driver has not seen a deletion in the slot since its start. Its sweep over all slots finds older ones.
+    /// The driver has not seen a delete in the slot since it started. Its periodic sweep will find older
+    /// tombstones.
     Unnoticed,
-    /// An owner cannot be reached from the driver.
+    /// The driver cannot reach this replica.
     Unreachable(NodeId),
-    /// An owner did not answer in time.
+    /// This replica did not reply in time.
     Silent(NodeId),
-    /// An owner declined.
+    /// This replica declined the round, for the given reason.
     Declined(NodeId, Obstacle),
-    /// The owners did not hold equal records.
+    /// The replicas' records differed.
     Unequal,
 }
 
-/// Why an owner declines a round of reaping.
+/// Why a replica declined a tombstone GC round.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Obstacle {
-    /// The owner has another ring; these are its entries of the owners.
+    /// The replica has a different ring. Carries its entries for the slot's replicas.
     OtherRing(Vec<Entry>),
-    /// It has agreed to this round already.
+    /// The replica has already agreed to this epoch, which is at least as high as the proposed one.
     Raised(ReapEpoch),
-    /// Other nodes may keep hints of the slot: at least these.
+    /// These nodes, and possibly others, may hold hints for the slot.
     Hints(Vec<NodeId>),
-    /// It may have lost records of the slot.
+    /// The replica may have lost records in the slot.
     Untrusted,
-    /// It is starting, stopping, without a ring, or too busy; or the ring is changing.
+    /// The replica is starting, stopping, overloaded or has no ring, or a ring change is in progress.
     Busy,
 }

@@ -1,19 +1,19 @@
-//! Messages about versions of the ring. Links of version 1 do not carry them.
+//! Messages for ring changes. Requires protocol version 2.
 //!
 //! ```text
-//! proposer ──Consensus::Request──▶ member     to choose the version after the newest
-//! proposer ◀─Consensus::Response── member     once that is durable
-//! node     ──Newest──────────────▶ node       its newest version; whoever has newer ones answers
+//! proposer ──Consensus::Request──▶ member     Paxos, to choose the next ring version
+//! proposer ◀─Consensus::Response── member     once the response is durable
+//! node     ──Newest──────────────▶ node       my newest version; reply if you have newer ones
 //! node     ◀─Versions───────────── node       the versions after it, in order
-//! node     ◀─Snapshot───────────── node       if those are forgotten: the newest one
+//! node     ◀─Snapshot───────────── node       only the newest, if the ones in between were discarded
 //!
-//! leader   ──AskProgress─────────▶ member     how far are you with the change?
+//! leader   ──AskProgress─────────▶ member     have you finished your part of the change?
 //! leader   ◀─Progress───────────── member
-//! newcomer ──Join────────────────▶ member     once a second, until it is admitted
-//! newcomer ◀─Wait───────────────── leader     why it is not admitted yet
+//! newcomer ──Join────────────────▶ member     once a second until admitted
+//! newcomer ◀─Wait───────────────── leader     why it has not been admitted yet
 //!
-//! former owner ──Offer───────────▶ owner      do you have these records?
-//! former owner ◀─Compared──────── owner       for each of them: yes, durably; no; or ask later
+//! former replica ──Offer─────────▶ replica    do you have these records?
+//! former replica ◀─Compared─────── replica    for each: yes (durably), no, or ask later
 //! ```
 
 use bytes::Bytes;
@@ -26,143 +26,124 @@ use crate::protocol::id::{NodeId, RequestId};
 use crate::protocol::ring::version::{RingVersion, VersionedRing};
 use crate::protocol::ring::view::SlotDigest;
 
-/// A message about versions of the ring.
+/// A message about ring versions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RingMessage {
-    /// A proposer asks a voter of the decision about a version.
+    /// A Paxos request from the proposer of a ring version to a voter.
     Request {
-        /// The version to be chosen.
+        /// The version being decided.
         version: RingVersion,
-        /// What is asked.
         request: Request<VersionedRing>,
     },
-    /// A voter answers.
+    /// A voter's Paxos response.
     Response {
-        /// The version to be chosen.
+        /// The version being decided.
         version: RingVersion,
-        /// The answer.
         response: Response<VersionedRing>,
-        /// The log position of the voter, this answer included.
+        /// The voter's log position, which covers this response.
         #[serde(default)]
         progress: LogProgress,
     },
     /// The newest version that the sender has adopted.
-    Newest {
-        /// The version.
-        version: RingVersion,
-    },
-    /// Versions that were chosen, in order and without gaps.
-    Versions {
-        /// The versions.
-        rings: Vec<VersionedRing>,
-    },
-    /// The newest version, for a node that asked for versions which the sender has forgotten. Only nodes that are no
-    /// members take it over.
-    Snapshot {
-        /// The version.
-        ring: VersionedRing,
-    },
-    /// The leader of a ring change asks how far the receiver is.
+    Newest { version: RingVersion },
+    /// Chosen versions, in order and without gaps.
+    Versions { rings: Vec<VersionedRing> },
+    /// The newest version, sent when the requested versions have been discarded. Only non-members adopt it.
+    Snapshot { ring: VersionedRing },
+    /// The leader of a ring change asks for the receiver's progress.
     AskProgress {
-        /// The version in force at the leader.
+        /// The leader's current version.
         version: RingVersion,
     },
-    /// Answers `AskProgress`.
+    /// Reply to `AskProgress`.
     Progress {
-        /// The version in force at the sender.
+        /// The sender's current version.
         version: RingVersion,
-        /// Whether the sender has done its part under that version.
+        /// Whether the sender has finished its part of that version.
         is_done: bool,
-        /// The log position of the sender.
+        /// The sender's log position.
         #[serde(default)]
         progress: LogProgress,
     },
-    /// The sender is no member, and wants to own slots. Whoever has newer versions sends them, too: the sender has to
+    /// A non-member asks to join the ring. Receivers also send it any newer versions, because it needs to
     /// know the members.
     Join {
-        /// The version in force at the sender.
+        /// The sender's current version.
         version: RingVersion,
     },
-    /// Answers `Join`.
+    /// Reply to `Join`.
     Wait {
-        /// What the admission waits for.
+        /// What admission is waiting for.
         reason: RingWait,
     },
-    /// The sender has lost slots, and has these records of them left. Once all owners have one, the sender removes it.
-    Offer {
-        /// Comes back with the answer.
-        request: RequestId,
-        /// The records.
-        records: Vec<OfferedRecord>,
-    },
-    /// Answers `Offer`.
+    /// Offers leftover records from slots the sender no longer owns. The sender deletes each record once all
+    /// replicas have it.
+    Offer { request: RequestId, records: Vec<OfferedRecord> },
+    /// Reply to `Offer`.
     Compared {
-        /// Of the `Offer`.
         request: RequestId,
-        /// For each record that was offered, in that order.
+        /// One result per offered record, in order.
         answers: Vec<OfferAnswer>,
-        /// How far the sender's log is.
+        /// The sender's log position.
         progress: LogProgress,
     },
 }
 
-/// A record that a former owner of its slot has left.
+/// A record left over on a former replica of its slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OfferedRecord {
-    /// The digest of the slot.
+    /// The sender's digest of the slot.
     pub digest: SlotDigest,
-    /// The key.
     pub key: Bytes,
-    /// The hash of the record.
     pub hash: RecordHash,
 }
 
-/// What an owner says of a record that it was offered.
+/// A replica's result for one offered record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OfferAnswer {
-    /// It has this record, durably.
+    /// The replica holds this record durably.
     Held,
-    /// It has another record of the key, or none.
+    /// The replica has a different record of the key, or none.
     Lacking,
-    /// It cannot say now: it knows other owners of the slot, or refills it.
+    /// The replica cannot tell yet: it disagrees about the slot's replicas, or is rebuilding the slot.
     Unknown,
 }
 
-/// What the next step of a ring change waits for.
+/// What the next step of a ring change is waiting for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RingWait {
-    /// Newcomers that arrive within a few seconds are admitted together.
+    /// Waiting a few seconds, so that nodes that arrive close together are admitted in one change.
     FurtherNewcomers,
-    /// A cluster of one member waits for a second newcomer: two members both have to be up for every write.
+    /// A one-member cluster waits for a second newcomer, because with two members both must be up for every
+    /// write.
     SecondNewcomer,
-    /// The node was told to wait for a command, or first started under 0.1.0.
+    /// The node is configured to wait for an operator's command, or was first started with 0.1.0.
     Command,
-    /// An operator has cancelled the admission of the node.
+    /// An operator cancelled the node's admission.
     OnHold,
-    /// The last change had to go back.
+    /// The last change was rolled back.
     Pause {
-        /// How long it is until the next one begins.
+        /// Time until the next change starts.
         seconds: u64,
     },
-    /// This node can be reached, and does not answer questions about the ring.
+    /// This node is reachable but does not reply to ring messages.
     Silent(NodeId),
-    /// This node cannot be reached.
+    /// This node is unreachable.
     Unreachable(NodeId),
-    /// This node copies the records of slots that it owns after the change.
+    /// This node is copying the slots it will own after the change.
     Copying(NodeId),
-    /// This owner cannot be reached, and too few other owners of these slots are left to copy them from.
+    /// A replica is unreachable, and some slots have too few other replicas to copy from.
     MissingOwner {
-        /// The owner.
         node: NodeId,
-        /// How many slots wait for it.
+        /// How many slots are waiting for it.
         slots: u16,
     },
-    /// This node has left, and hands over what it holds.
+    /// This node has left the ring and is handing over its records.
     HandingOver(NodeId),
 }
 
 impl RingWait {
-    /// The reason for people, with the names of nodes.
+    /// A human-readable description, using `name` to look up node names.
     #[must_use]
     pub fn text(&self, name: impl Fn(NodeId) -> String) -> String {
         match self {

@@ -1,8 +1,8 @@
-//! Asks for the ring and for changes of it. Links of version 1 do not carry these messages.
+//! Client requests to read or change the ring. Requires protocol version 2.
 //!
 //! ```text
-//! client ──RingRequest──▶ node that leads ring changes      once a second, until the change has ended
-//! client ◀─RingAnswer──── node
+//! client ──RingRequest──▶ leader of ring changes      once a second until the change ends
+//! client ◀─RingAnswer──── leader
 //! ```
 
 use serde::{Deserialize, Serialize};
@@ -12,42 +12,43 @@ use crate::protocol::id::NodeId;
 use crate::protocol::ring::edit::RingEdit;
 use crate::protocol::ring::version::{RingVersion, VersionedRing};
 
-/// The most edits in one request.
+/// The maximum number of edits in one request.
 pub const EDITS_MAX: usize = 1_000;
 
-/// Asks for the ring, and for changes. Only the node that leads ring changes acts on the latter.
+/// Fetches the ring and optionally requests changes. Only the leader of ring changes acts on those.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RingRequest {
-    /// What is to be changed. The node forgets it after some seconds, unless it is repeated.
+    /// The requested edits. The node discards them after a few seconds unless the request is repeated.
     #[serde(default)]
     pub edits: Vec<RingEdit>,
-    /// The version of the ring when they were first requested. If a change was cancelled since, they are not made.
+    /// The ring version when the edits were first requested. They are not applied if a change has been
+    /// cancelled since.
     pub since: RingVersion,
-    /// Cancels the change that is under way, if this is its version.
+    /// Cancels the change in progress if it has this version.
     #[serde(default)]
     pub cancel: Option<RingVersion>,
 }
 
 impl RingRequest {
-    /// Asks for the ring, and changes nothing.
+    /// A read-only request.
     pub const QUESTION: RingRequest =
         RingRequest { edits: Vec::new(), since: RingVersion::FIRST, cancel: None };
 
-    /// Whether it changes nothing.
+    /// Whether the request is read-only.
     #[must_use]
     pub fn is_question(&self) -> bool {
         self.edits.is_empty() && self.cancel.is_none()
     }
 }
 
-/// The ring as a node knows it.
+/// A node's view of the ring.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RingAnswer {
-    /// The version in force.
+    /// The current version.
     pub ring: VersionedRing,
-    /// The node that leads ring changes, as the sender believes.
+    /// The node that the sender believes leads ring changes.
     pub leader: Option<NodeId>,
-    /// What the next step waits for, if the sender leads.
+    /// What the next step is waiting for, if the sender is the leader.
     #[serde(default)]
     pub waits_for: Option<RingWait>,
 }

@@ -1,4 +1,4 @@
-//! The settings that a node runs with. Links of version 1 do not carry these messages.
+//! Reports a node's current settings. Requires protocol version 2.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +8,17 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AskSettings {}
 
-/// The answer to [`AskSettings`].
+/// The response to [`AskSettings`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeSettings {
-    /// The settings in force that are usually the same on all nodes, by name. Secrets appear as fingerprints.
+    /// The effective values of the settings that normally match across nodes, by name. Secrets are replaced
+    /// by fingerprints.
     pub values: BTreeMap<String, String>,
-    /// The settings that were changed in the file, and take effect at the next start.
+    /// Settings that changed in the configuration file but need a restart to take effect.
     pub pending_restart: Vec<String>,
-    /// Why files that have changed are not in force.
+    /// Errors that prevented changed files from being reloaded.
     pub reload_errors: Vec<String>,
-    /// Where the node serves HTTP/1.1.
+    /// The node's HTTP/1.1 URLs.
     pub http_urls: Vec<String>,
 }

@@ -78,8 +78,8 @@ fn wire_bytes_equals_the_encoded_length() {
     assert_eq!(busy.wire_bytes(), codec::encode(&PeerMessage::Exchange(busy)).len() as u64);
 }
 
-/// The bytes of the messages, pinned: nodes of this version must understand each other for ever. `STARLING_BLESS=1`
-/// rewrites the file; a change there is a change of the protocol.
+/// Pins the wire format, which must stay compatible with released nodes. `STARLING_BLESS=1` rewrites the
+/// golden file; any change to it is a protocol change.
 #[test]
 fn the_bytes_match_the_pinned_format() {
     let mut text =

@@ -1,4 +1,4 @@
-//! The identity and founders of a cluster, fixed at its founding.
+//! A cluster's identity and initial members ("founders"), both fixed at bootstrap.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -11,26 +11,25 @@ use crate::protocol::ring::member::{RingMember, Weight, Zone};
 use crate::protocol::ring::replicas::Replicas;
 use crate::protocol::ring::version::{BadRingChange, RingMembers};
 
-/// The identity of a cluster: created by the proposer once every founder has confirmed, durable at each founder
-/// before it serves, and sent to nodes that join later.
+/// A cluster's identity. The proposer creates it once every initial member has confirmed. Each initial member
+/// persists it before serving, and nodes that join later receive a copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
-    /// The random id of the cluster.
+    /// Chosen at random.
     pub id: ClusterId,
-    /// The key that seals context tokens. Only holders of a node certificate ever receive this message.
+    /// The key that signs context tokens. Only holders of a node certificate ever receive this message.
     pub secret: ClusterSecret,
-    /// Replicas of every key, for ever.
+    /// The replication factor, which can never change.
     pub replicas: Replicas,
-    /// The founders.
     pub founders: Founders,
 }
 
-/// The nodes that found a cluster, with what the ring must know of them.
+/// The initial members of a cluster, with the attributes that determine placement.
 ///
-/// All founders are in the ring from the first moment, at every node. If each had to learn of the others first, the
-/// first one would own all slots alone and commit writes by itself. The ring's fields are therefore part of what
-/// founders confirm. They are packed (zone names once; no places, since a founder's place is its id) so that they
-/// fit in one message.
+/// Every node has all initial members in its ring from the start. If they had to discover each other first,
+/// the first one would own every slot and commit writes alone. The placement attributes are therefore part of
+/// the proposal they confirm. To fit in one message, each zone name is stored once and places are omitted,
+/// since an initial member's place is its id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Packed", into = "Packed")]
 pub struct Founders(Packed);
@@ -38,11 +37,11 @@ pub struct Founders(Packed);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Packed {
     zones: Vec<Zone>,
-    /// Rising by id; the last number is an index of `zones`.
+    /// Sorted by id. The last field is an index into `zones`.
     members: Vec<(NodeId, Weight, u8)>,
 }
 
-/// The founders do not fit in one message. Nothing was changed.
+/// The list of initial members does not fit in one message. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error(
     "so many founders with so many different zones do not fit in one message: found the cluster with fewer nodes, the others join it later"
@@ -50,10 +49,10 @@ struct Packed {
 pub struct TooManyFounders;
 
 impl Founders {
-    /// The most bytes that founders may take up in a message.
+    /// The size limit of the encoded list.
     pub const BYTES_MAX: usize = 1_080;
 
-    /// These members, in the order of their ids.
+    /// Builds the list from `entries`, sorted by id and without duplicates.
     pub fn new<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Result<Founders, TooManyFounders> {
         let mut entries: Vec<&Entry> = entries.into_iter().collect();
         entries.sort_by_key(|entry| entry.id);
@@ -76,35 +75,32 @@ impl Founders {
         }
     }
 
-    /// How many there are.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.members.len()
     }
 
-    /// Whether there are none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.members.is_empty()
     }
 
-    /// Their ids, rising.
+    /// The ids in ascending order.
     pub fn ids(&self) -> impl Iterator<Item = NodeId> {
         self.0.members.iter().map(|&(id, _, _)| id)
     }
 
-    /// Whether this node is one of them.
     #[must_use]
     pub fn contains(&self, id: NodeId) -> bool {
         self.0.members.binary_search_by_key(&id, |&(member, _, _)| member).is_ok()
     }
 
-    /// What the ring knows of all of them. Fails if there are none, which another node could claim.
+    /// The initial members as ring members. Fails if the list is empty, as one received from another node
+    /// could be.
     pub fn ring_members(&self) -> Result<RingMembers, BadRingChange> {
         RingMembers::new(self.ids().filter_map(|id| self.get(id)).collect())
     }
 
-    /// What the ring knows of one of them.
     #[must_use]
     pub fn get(&self, id: NodeId) -> Option<RingMember> {
         let at = self.0.members.binary_search_by_key(&id, |&(member, _, _)| member).ok()?;
@@ -113,8 +109,9 @@ impl Founders {
         Some(RingMember { node, place: Place(node.0), zone, weight })
     }
 
-    /// Makes a founder's entry agree with the founding: it is in the ring, at the place, in the zone and of the weight that all
-    /// confirmed. Such facts change by transitions of the ring only, never by a restart with another configuration.
+    /// Resets an initial member's entry to the place, zone and weight agreed at bootstrap, and marks it as
+    /// being in the ring. Only a ring change can alter these; a restart with a different configuration
+    /// cannot.
     pub fn pin(&self, entry: &mut Entry) {
         if let Some(member) = self.get(entry.id) {
             entry.place = member.place;
