@@ -1,6 +1,7 @@
-//! The record cache: copies of records that the store has, so that reads and updates need no page of the store.
+//! The record cache: in-memory copies of stored records, so that reads and updates need not read the store.
 //!
-//! Eviction is CLOCK: a hand passes over the slots, and evicts the records that were not read since it last came by.
+//! Eviction uses CLOCK: a hand sweeps over the slots and evicts the records that have not been read since its
+//! last pass.
 
 use std::cell::Cell;
 use std::ops::Bound;
@@ -11,9 +12,9 @@ use crate::protocol::ring::slot::Slot;
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub(super) struct RecordCache {
-    /// With each record, whether it was read.
+    /// Each record with its CLOCK bit: whether it has been read since the hand last passed.
     records: RecordMap<Cell<bool>>,
-    /// The slot that eviction has looked at last.
+    /// The slot that eviction visited last.
     hand: Slot,
 }
 
@@ -23,7 +24,7 @@ impl RecordCache {
         self.records.bytes()
     }
 
-    /// The bytes of the stored value of a key.
+    /// Returns the encoded value of a key and marks it as read.
     pub(super) fn get(&self, slot: Slot, key: &[u8]) -> Option<&[u8]> {
         let (record, was_read) = self.records.get(slot, key)?;
         was_read.set(true);
@@ -35,12 +36,12 @@ impl RecordCache {
         self.records.prefetch(keys);
     }
 
-    /// Keeps a record that is known to be whole.
+    /// Caches a record, which must be known to be intact.
     pub(super) fn insert(&mut self, slot: Slot, record: KeyValue) {
         self.records.insert(slot, record, Cell::new(false));
     }
 
-    /// The same for several records of a slot, which it takes out of the list.
+    /// Moves several records of one slot into the cache, leaving `records` empty.
     pub(super) fn insert_all(&mut self, slot: Slot, records: &mut Vec<KeyValue>) {
         if !records.is_empty() {
             self.records.reserve(slot, records.len());
@@ -56,7 +57,7 @@ impl RecordCache {
         self.records.retain(slot, |_, _| false);
     }
 
-    /// Evicts records until the others take at most `bytes_max`.
+    /// Evicts records until the cache uses at most `bytes_max`.
     pub(super) fn shrink_to(&mut self, bytes_max: u64) {
         while self.bytes() > bytes_max {
             let next = self.records.slots((Bound::Excluded(self.hand), Bound::Unbounded)).next();

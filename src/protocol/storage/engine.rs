@@ -1,4 +1,4 @@
-//! The engine of a node's storage: turns disk requests into groups of log entries and batches for the store.
+//! The storage engine: turns disk requests into groups of log entries and batches for the store.
 
 mod comparison;
 mod history;
@@ -26,62 +26,64 @@ use crate::protocol::planted::{self, Planted};
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::ring::slot_set::SlotSet;
 
-/// A group takes no further entry from this size on, in bytes, so that one write has a bound while the previous one
-/// is synced.
+/// A group is closed once it reaches this size, which bounds the size of a single log write.
 const GROUP_BYTES_MAX: usize = 4 << 20;
 
-/// A buffer that grew beyond this size, in bytes, for one large record is shrunk to it.
+/// The encoding buffer is shrunk to this size after a large record has grown it.
 const SEALED_KEPT_BYTES_MAX: usize = 64 << 10;
 
-/// The storage of one node: pure and synchronous, run by the real disk and by the simulated one.
+/// A node's storage engine. It is synchronous and does no I/O of its own, so the real disk and the simulated
+/// one can both drive it.
 ///
-/// Patterns: Singular Update Queue (one caller at a time executes all updates, in order), Request Batch (what arrives
-/// while one group is being synced goes into the next one); see *Patterns of Distributed Systems*.
+/// One caller at a time executes all updates in order, and whatever arrives while a group is being synced
+/// joins the next group (group commit). *Patterns of Distributed Systems* calls these Singular Update Queue
+/// and Request Batch.
 ///
-/// # How to drive it
-/// 1. [`submit`](Engine::submit) executes a request at once and replies *applied*.
-/// 2. [`take_group`](Engine::take_group) gives what is to be written and synced; one group at a time. Then
-///    [`synced`](Engine::synced) replies *durable*. A group that could not be synced is never written again: the
-///    node stops.
-/// 3. When enough records are [in memory](Engine::unfed_bytes), [`take_feed`](Engine::take_feed) gives what is to be put
-///    into the store, from synced entries only, one feed at a time; then [`fed`](Engine::fed).
-/// 4. `Mend` is only submitted while no feed is under way.
-/// 5. Now and then, when no feed is under way: `Store::replace(&[], engine.fed_through())`, `Store::checkpoint`, then
-///    [`checkpoint`](Engine::checkpoint); when its entry is synced, segments that end at or before the low-water mark
-///    may go.
+/// # Driving the engine
+/// 1. [`submit`](Engine::submit) executes a request immediately and replies *applied*.
+/// 2. [`take_group`](Engine::take_group) returns the next group to write and sync, one at a time. Then
+///    [`synced`](Engine::synced) replies *durable*. A failed sync is never retried; the node stops.
+/// 3. When the memtable is [large enough](Engine::unfed_bytes), flush it. [`take_feed`](Engine::take_feed)
+///    returns the next batch ("feed") for the store, one at a time and from synced entries only. Call
+///    [`fed`](Engine::fed) once it is written.
+/// 4. Submit `Mend` only while no batch is in flight.
+/// 5. Periodically, with no batch in flight, call `Store::replace(&[], engine.fed_through())`,
+///    `Store::checkpoint` and then [`checkpoint`](Engine::checkpoint). Once that entry is synced, segments
+///    that end at or before the low-water mark can be freed.
 ///
-/// # Why reads are right
-/// A key whose newest entry is not in the store yet is found in the *memtable*, so a read sees every update before it. The reply names the newest log entry that the record depends on; the node answers a client only when that
-/// entry is durable, so that no crash takes back what was read. (Waiting until *nothing* is pending for the key would
-/// starve on a busy key.)
+/// # Read consistency
+/// A key whose latest entry has not reached the store is found in the memtable, so a read sees every earlier
+/// update. The reply includes the LSN of the latest entry that the record depends on. The node responds to a
+/// client only once that entry is durable, so a crash cannot roll back what was read. Waiting until the key
+/// has *no* pending entries would starve reads of a busy key.
 #[derive(Debug)]
 pub struct Engine<S> {
     store: S,
     meta: BTreeMap<MetaKey, Bytes>,
     sums: Sums,
     memtable: Memtable,
-    /// Has no key that the memtable has.
+    /// Never holds a key that is in the memtable.
     cache: RecordCache,
-    /// Memory for memtable and cache together, in bytes. The cache gets what the memtable leaves.
+    /// The memory budget shared by the memtable and the cache. The cache gets whatever the memtable leaves.
     memory_bytes: u64,
     key_filter: KeyFilter,
-    /// The newest entry that has removed a key.
+    /// The latest entry that removed a key.
     last_removal: Lsn,
     history: ChangeHistory,
-    /// Where each new record is encoded: the same memory stays in the processor's cache.
+    /// Scratch buffer for encoding records, reused so that it stays in the CPU cache.
     sealed: Vec<u8>,
-    /// Groups that wait for the disk; the last one is still open.
+    /// Groups waiting to be written. The last one still accepts entries.
     groups: VecDeque<Group>,
-    /// The group that is being written: where it ends, and its size in bytes.
+    /// The last LSN and the size in bytes of the group being written.
     in_flight: Option<(Lsn, usize)>,
-    /// The maximum of the sizes of recent groups, in bytes. It decays by an eighth with each group.
+    /// The largest recent group size, decaying by an eighth with each group.
     recent_group_bytes: usize,
     is_feeding: bool,
     last: Lsn,
     synced: Lsn,
     fed: Lsn,
     recovered: Lsn,
-    /// Slots that were compared with their sums since the start.
+    /// Slots that have been checked against their sums since startup.
     verified: SlotSet,
     refusing: Option<Refusal>,
     /// Whether deletes are exempt from `refusing`.
@@ -89,11 +91,11 @@ pub struct Engine<S> {
 }
 
 impl<S: Store> Engine<S> {
-    /// The engine over a store and the log that was found in front of it; an empty scan for a new directory.
+    /// Recovers an engine from a store and a scan of its log. Pass an empty scan for a new directory.
     ///
-    /// Nothing is written: the entries behind the last checkpoint are in the memtable again and reach the store as any
-    /// others do. The caller must sync the scanned log before it serves anything, since all of it counts as durable
-    /// from here on.
+    /// This writes nothing: entries after the last checkpoint go back into the memtable and are flushed like
+    /// any others. From here on the whole scanned log counts as durable, so the caller must sync it before
+    /// serving requests.
     pub fn recover(store: S, mut scan: Scan) -> Result<Engine<S>, RecoverError> {
         let mut engine = Engine {
             store,
@@ -141,8 +143,8 @@ impl<S: Store> Engine<S> {
         Ok(engine)
     }
 
-    /// Replays one entry of the log. For sums and for the state that does not belong to records, entries behind the
-    /// checkpoint's own entry count; for records, entries behind its low-water mark, which is earlier.
+    /// Replays one log entry. Sums and metadata are replayed from the checkpoint entry onwards. Records are
+    /// replayed from the checkpoint's low-water mark, which is earlier.
     fn replay(&mut self, lsn: Lsn, entry: Entry, checkpointed_at: Lsn) {
         let (slot, key, old, value) = match entry {
             Entry::Put { slot, key, old, value } => (slot, key, old, Some(value)),
@@ -161,7 +163,8 @@ impl<S: Store> Engine<S> {
                 return;
             }
         };
-        // The index may have fallen back further than the record.
+        // Always rewrite the index entry, since a crash may have rolled the index back further than the
+        // record.
         let state = value.as_ref().map(StoredValue::key_state);
         #[cfg(test)]
         let state = state.filter(|_| !planted::is(Planted::IndexNotReplayed));
@@ -236,8 +239,8 @@ impl<S: Store> Engine<S> {
         Ok(())
     }
 
-    /// Refuses, with this reason, every further update that would have to be logged; `None` ends that. Requests for
-    /// state that does not belong to records are never refused, and neither are updates that change nothing.
+    /// Refuses all further updates that would be logged, giving `reason`. Pass `None` to accept them again.
+    /// Metadata requests and updates that change nothing are never refused.
     pub fn refuse(&mut self, reason: Option<Refusal>) {
         (self.refusing, self.accepts_deletes) = (reason, false);
     }
@@ -252,8 +255,8 @@ impl<S: Store> Engine<S> {
         let stored = match &current.stored {
             Stored::Absent => None,
             Stored::Present(record) => Some(record),
-            // An empty record in its place would hide the loss, and an update of it might erase the lost values in
-            // other owners, too.
+            // Treating the record as empty would hide the loss, and an update based on that could erase the
+            // lost values on other replicas too.
             Stored::Lost => return Ok((current.lsn, Applied::Refused(Refusal::Lost))),
         };
         if let (Change::Compact(round), Some(record)) = (change, stored)
@@ -285,9 +288,9 @@ impl<S: Store> Engine<S> {
         Ok((lsn, applied))
     }
 
-    /// Removes a record whose removal is certified (by a reap, or since all owners hold what it was a hint of), if it
-    /// still has the certified hash. Returns the position of the entry, or `None` if the record has changed since, or
-    /// is gone already.
+    /// Removes a record if it still has the `certified` hash. Used by tombstone GC, and to drop a hint once
+    /// all replicas have its contents. Returns the LSN of the removal, or `None` if the record has changed or
+    /// is already gone.
     pub fn remove(
         &mut self,
         slot: Slot,
@@ -305,7 +308,7 @@ impl<S: Store> Engine<S> {
         Ok(Some(lsn))
     }
 
-    /// Reads keys until the records found have `bytes_max` bytes, but at least one key.
+    /// Reads keys until their records add up to `bytes_max`. Always reads at least one.
     fn read_many(&self, keys: Vec<Bytes>, bytes_max: u64) -> Result<Vec<(Bytes, Stored)>, StoreError> {
         let (mut found, mut bytes) = (Vec::new(), 0);
         for key in keys {
@@ -321,7 +324,8 @@ impl<S: Store> Engine<S> {
         Ok(found)
     }
 
-    /// Whether each key has this hash, and the newest position that those records rest on.
+    /// Checks whether each key has the given hash. Also returns the latest LSN that the matching records
+    /// depend on.
     fn compare(&mut self, records: PerKey<(Bytes, RecordHash)>) -> Result<(Lsn, PerKey<bool>), StoreError> {
         let (mut newest, mut is_equal) = (Lsn(0), PerKey::with_capacity(records.len()));
         for (key, asked) in records {
@@ -338,11 +342,11 @@ impl<S: Store> Engine<S> {
         self.append(|group| group.push(entry))
     }
 
-    /// Lets `push` add one entry to the open group.
+    /// Calls `push` to add one entry to the open group.
     fn append(&mut self, push: impl FnOnce(&mut Group) -> Lsn) -> Lsn {
         if self.groups.back().is_none_or(|group| group.len() >= GROUP_BYTES_MAX) {
             let mut group = Group::new(Lsn(self.last.0 + 1));
-            // It will be about as long as those before it, and growing would copy it.
+            // Preallocate for the size of recent groups, to avoid copying as it grows.
             group.reserve(self.recent_group_bytes);
             self.groups.push_back(group);
         }
@@ -387,7 +391,8 @@ impl<S: Store> Engine<S> {
         }
     }
 
-    /// The group to write and sync next; `None` if there is none, or if the previous one is not synced yet.
+    /// Returns the next group to write and sync, or `None` if there is none or the previous one is still in
+    /// flight.
     pub fn take_group(&mut self) -> Option<Group> {
         if self.in_flight.is_some() {
             return None;
@@ -399,7 +404,7 @@ impl<S: Store> Engine<S> {
         Some(group)
     }
 
-    /// The group that was taken last is in the synced log.
+    /// Reports that the group in flight has been synced.
     pub fn synced(&mut self, through: Lsn, replies: &mut Vec<DiskReply>) {
         let written = self.in_flight.take().map(|(through, _)| through);
         assert_eq!(written, Some(through), "a group was synced that was not under way");
@@ -409,18 +414,18 @@ impl<S: Store> Engine<S> {
         replies.push(DiskReply::Durable { through });
     }
 
-    /// Entries that belong to no key do not go into the store.
+    /// Advances `fed` past entries that have no key, since those are never written to the store.
     fn count_others_as_fed(&mut self) {
         if self.memtable.is_empty() {
             self.fed = self.synced;
         }
     }
 
-    /// The next batch for the store, of at most `entries_max` keys; `None` if there is none, if the previous feed is not
-    /// in the store yet, or if the log is not synced as far as the flush goes that begins with it.
+    /// Returns the next flush batch, of at most `entries_max` keys. Returns `None` if there is nothing to
+    /// flush, the previous batch is still in flight, or the log is not yet synced to the end of the flush.
     ///
-    /// Every key that had an entry when the flush began takes part, also if a newer one came since: the segments of the
-    /// log before that point may be freed as soon as the store counts as fed that far, which is when the flush ends.
+    /// A flush covers every key that had an entry when it started, even if a newer entry has arrived since.
+    /// This is what allows the log before that point to be freed once the flush ends.
     pub fn take_feed(&mut self, entries_max: usize) -> Option<Feed> {
         if self.is_feeding {
             return None;
@@ -430,7 +435,7 @@ impl<S: Store> Engine<S> {
         Some(self.memtable.next_feed(entries_max, self.fed))
     }
 
-    /// The feed that was taken last is in the store.
+    /// Reports that the batch in flight has been written to the store.
     pub fn fed(&mut self, feed: Feed) {
         assert!(self.is_feeding, "a feed was done that was not under way");
         self.is_feeding = false;
@@ -440,8 +445,9 @@ impl<S: Store> Engine<S> {
         self.count_others_as_fed();
     }
 
-    /// Logs what a replay needs once everything up to `low_water` is durable in the store. Returns the position of
-    /// the entry; once that is synced, segments that end at or before `low_water` can be freed.
+    /// Logs a checkpoint: the state that replay needs once everything up to `low_water` is durable in the
+    /// store. Returns the entry's LSN. Once that is synced, segments that end at or before `low_water` can be
+    /// freed.
     pub fn checkpoint(&mut self, low_water: Lsn) -> Lsn {
         assert!(low_water <= self.fed, "the store was not fed that far");
         let checkpoint = Checkpoint {
@@ -452,95 +458,94 @@ impl<S: Store> Engine<S> {
         self.log(&Entry::Checkpoint(checkpoint))
     }
 
-    /// Count and sum of every slot, unsynced updates included.
+    /// The record count and hash sum of every slot, including unsynced updates.
     #[must_use]
     pub fn sums(&self) -> &Sums {
         &self.sums
     }
 
-    /// Plants wrong sums, for the tests of the simulator's checkers.
+    /// Installs wrong sums, to test the simulator's checkers.
     #[cfg(test)]
     pub(crate) fn spoil_sums(&mut self, sums: Sums) {
         self.sums = sums;
     }
 
-    /// Whether all that was recovered from the log is in the store.
+    /// Whether everything recovered from the log has been flushed to the store.
     #[must_use]
     pub fn is_replayed(&self) -> bool {
         self.fed >= self.recovered
     }
 
-    /// The state that does not belong to records.
+    /// The node's metadata: durable state other than records.
     #[must_use]
     pub fn meta(&self) -> &BTreeMap<MetaKey, Bytes> {
         &self.meta
     }
 
-    /// The store, for reading.
     #[must_use]
     pub fn store(&self) -> &S {
         &self.store
     }
 
-    /// The store, for a caller that feeds it from the same thread.
+    /// The store, for a caller that flushes to it on the same thread.
     pub fn store_mut(&mut self) -> &mut S {
         &mut self.store
     }
 
-    /// Replaces the store by one with the same contents. Returns the former one.
+    /// Swaps in a store with the same contents and returns the old one.
     pub fn change_store(&mut self, store: S) -> S {
         assert!(!self.is_feeding, "the store is changed while no feed is under way");
         std::mem::replace(&mut self.store, store)
     }
 
-    /// Drops the engine and keeps the store, as a crash does.
+    /// Drops the engine but keeps the store, as a crash would.
     #[must_use]
     pub fn into_store(self) -> S {
         self.store
     }
 
-    /// The position of the newest entry.
+    /// The LSN of the latest entry.
     #[must_use]
     pub fn last(&self) -> Lsn {
         self.last
     }
 
-    /// Everything up to here is in the synced log.
+    /// The log is synced up to this LSN.
     #[must_use]
     pub fn synced_through(&self) -> Lsn {
         self.synced
     }
 
-    /// Everything up to here is in the store.
+    /// Everything up to this LSN has been flushed to the store.
     #[must_use]
     pub fn fed_through(&self) -> Lsn {
         self.fed
     }
 
-    /// Approximate memory of the records that are not in the store yet, in bytes.
+    /// The approximate size of the memtable in bytes.
     #[must_use]
     pub fn unfed_bytes(&self) -> u64 {
         self.memtable.bytes()
     }
 
-    /// Bytes of the entries that are not in the synced log yet.
+    /// The size of the log entries that have not been synced yet.
     #[must_use]
     pub fn unsynced_bytes(&self) -> u64 {
         let in_flight = self.in_flight.map_or(0, |(_, bytes)| bytes);
         (self.groups.iter().map(Group::len).sum::<usize>() + in_flight) as u64
     }
 
-    /// Whether a flush has begun, so that more feeds follow.
+    /// Whether a flush is in progress, so that more batches will follow.
     #[must_use]
     pub fn is_flushing(&self) -> bool {
         self.memtable.is_flushing()
     }
 }
 
-/// Why an engine could not start from a store and a log.
+/// Why an engine could not be recovered from a store and a log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecoverError {
-    /// Log and store contradict each other. The directory counts as a lost disk.
+    /// The log and the store contradict each other. The directory is treated as a lost disk.
     #[error(transparent)]
     Untrusted(#[from] Untrusted),
     /// The store could not be read.

@@ -1,4 +1,4 @@
-//! The latest changes of a node's records, in the order of its log. Watches read them.
+//! The change history: a node's most recent record changes in log order, kept for watches.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,60 +13,54 @@ use crate::protocol::codec;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::ring::slot_set::SlotSet;
 
-/// The default memory of a history.
+/// The default memory budget of the history.
 pub const HISTORY_BYTES: u64 = 32 << 20;
 
-/// A page ends after this many bytes of keys and records.
+/// A page stops after this many bytes of keys and records.
 const PAGE_BYTES_MAX: usize = 256 << 10;
 
-/// Changes are copied into chunks of this size in bytes, one behind the other. Keeping the records themselves would free them
-/// when they have left the processor's cache, and every later allocation would get such memory.
+/// Changes are copied back to back into chunks of this size. Holding on to the records instead would free
+/// them only after they had left the CPU cache, so every later allocation would get cold memory.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// A question about the history of one node.
+/// A query on one node's change history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HistoryQuery {
-    /// The durable changes behind a position.
+    /// Requests the durable changes after an LSN.
     Changes {
-        /// The position; `None` asks only where the history ends.
+        /// `None` only asks where the history ends.
         after: Option<Lsn>,
-        /// The beginning of the keys.
+        /// Only keys with this prefix are returned.
         prefix: Bytes,
-        /// The most changes.
         changes_max: usize,
     },
-    /// The records that keys had at a position.
-    Snapshot {
-        /// The position.
-        at: Lsn,
-        /// The keys.
-        keys: Vec<Bytes>,
-    },
+    /// Requests the records that some keys had at an LSN.
+    Snapshot { at: Lsn, keys: Vec<Bytes> },
 }
 
-/// The answer to a [`HistoryQuery`].
+/// The reply to a [`HistoryQuery`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HistoryReply {
-    /// Answers `Changes`.
+    /// Reply to `Changes`.
     Changes(HistoryPage),
-    /// Answers `Snapshot`. An absent key has the empty record. Keys are left out if their records are damaged, no longer
-    /// known, or too large together.
+    /// Reply to `Snapshot`. An absent key has an empty record. A key is omitted if its record is corrupt, is
+    /// no longer known, or exceeds the reply's size limit.
     Snapshot(Vec<(Bytes, StoredValue)>),
 }
 
-/// Consecutive changes of one node.
+/// Consecutive changes on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryPage {
-    /// The page begins behind this position.
+    /// The page starts after this LSN.
     pub after: Lsn,
-    /// Whether the history does not have the position that was asked for. The page then begins at its end.
+    /// Whether the requested LSN is outside the history. If so, the page starts at the end of the history.
     pub has_gap: bool,
-    /// Position, key and new record of each change.
+    /// The LSN, key and new record of each change.
     pub changes: Vec<(Lsn, Bytes, StoredValue)>,
     /// Keys that were removed and may have had an expired value. Other removals are invisible to clients.
     #[serde(default)]
     pub collected: Vec<Bytes>,
-    /// The page has every change up to this position.
+    /// The page has every change up to this LSN.
     pub through: Lsn,
     /// The end of the synced log.
     pub end: Lsn,
@@ -76,7 +70,7 @@ pub struct HistoryPage {
 struct LoggedChange {
     lsn: Lsn,
     slot: Slot,
-    /// The key, the canonical bytes of the old record, and the new stored value.
+    /// The key, the old record's canonical bytes and the new stored value, concatenated.
     bytes: Bytes,
     key_end: usize,
     old_end: usize,
@@ -87,7 +81,7 @@ impl LoggedChange {
         &self.bytes[..self.key_end]
     }
 
-    /// The empty record if the key was absent, or was last written before the history that a start has read.
+    /// Empty if the key was absent, or if its previous write predates the history loaded at startup.
     fn old_record(&self) -> Record {
         codec::decode(&self.bytes[self.key_end..self.old_end]).unwrap_or_default()
     }
@@ -103,20 +97,20 @@ impl LoggedChange {
         (self.old_end < self.bytes.len()).then(|| self.bytes.slice(self.old_end..).into())
     }
 
-    /// Approximate memory in bytes. The queue of changes may be half empty.
+    /// Approximate memory in bytes, allowing for the queue being half empty.
     fn memory(&self) -> u64 {
         (self.bytes.len() + 2 * size_of::<LoggedChange>()) as u64
     }
 }
 
-/// The tail of the log in memory, with the record that each entry replaced. A start reads it back from the segments that
-/// the log still has.
+/// An in-memory copy of the tail of the log, with the record that each entry replaced. It is rebuilt on
+/// startup from the remaining log segments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeHistory {
     changes: VecDeque<LoggedChange>,
-    /// The free rest of the newest chunk.
+    /// The unused part of the latest chunk.
     chunk: BytesMut,
-    /// Every change behind this position is in `changes`.
+    /// `changes` has every change after this LSN.
     floor: Lsn,
     bytes: u64,
     bytes_max: u64,
@@ -135,18 +129,18 @@ impl Default for ChangeHistory {
 }
 
 impl ChangeHistory {
-    /// Sets the limit of its memory, and drops the oldest changes beyond it.
+    /// Sets the memory budget and drops the oldest changes that exceed it.
     pub fn set_bytes_max(&mut self, bytes: u64) {
         self.bytes_max = bytes;
         self.shrink();
     }
 
-    /// Every change behind this position is known.
+    /// The history has every change after this LSN.
     pub(super) fn floor(&self) -> Lsn {
         self.floor
     }
 
-    /// The log has no entries up to this position any more.
+    /// Notes that the log no longer has any entry up to `floor`.
     pub(super) fn begin_after(&mut self, floor: Lsn) {
         self.floor = floor;
     }
@@ -175,7 +169,8 @@ impl ChangeHistory {
         self.shrink();
     }
 
-    /// An empty buffer with room for so many bytes: the rest of the chunk, or `own` if they would waste much of one.
+    /// Returns an empty buffer with room for `bytes`: the rest of the current chunk, or `own` if a change of
+    /// that size would waste much of a chunk.
     fn buffer_for<'a>(&'a mut self, bytes: usize, own: &'a mut BytesMut) -> &'a mut BytesMut {
         if bytes > CHUNK_BYTES / 8 {
             own.reserve(bytes);
@@ -187,7 +182,7 @@ impl ChangeHistory {
         &mut self.chunk
     }
 
-    /// Adds an entry of the log, which does not state the record that it replaced.
+    /// Adds a log entry. The log does not store the record it replaced, so that is left empty.
     pub(super) fn push_entry(&mut self, lsn: Lsn, entry: &Entry) {
         match entry {
             Entry::Put { slot, key, value, .. } => self.push(lsn, *slot, key, None, Some(value.as_bytes())),
@@ -196,7 +191,8 @@ impl ChangeHistory {
         }
     }
 
-    /// After the last [`push_entry`](ChangeHistory::push_entry): finds what each entry replaced among the earlier ones.
+    /// Fills in the record that each entry replaced, from the earlier entries. Call this after the last
+    /// [`push_entry`](ChangeHistory::push_entry).
     pub(super) fn link_entries(&mut self) {
         let mut newest = BTreeMap::new();
         self.bytes = 0;
@@ -226,7 +222,8 @@ impl ChangeHistory {
         self.changes.range(self.changes.partition_point(|change| change.lsn <= position)..)
     }
 
-    /// The changes behind `after`, up to `synced`: a crash takes later ones back, and uses their positions again.
+    /// Returns the changes after `after`, up to `synced`. Later ones are excluded because a crash could roll
+    /// them back and reuse their LSNs.
     pub(super) fn page(
         &self,
         after: Option<Lsn>,
@@ -259,7 +256,8 @@ impl ChangeHistory {
         page
     }
 
-    /// The records at a position of those keys that have changed since; `None` if the history does not reach back to it.
+    /// For each of `keys` that changed after `position`, returns its record at `position`. Returns `None` if
+    /// the history does not go back that far.
     pub(super) fn replaced_since(&self, position: Lsn, keys: &[Bytes]) -> Option<BTreeMap<&[u8], Record>> {
         let slots: SlotSet = keys.iter().map(|key| Slot::of_key(key)).collect();
         let (mut wanted, mut replaced) =

@@ -1,32 +1,32 @@
-//! The key filter: tells without a read of the store that a key is absent, as a Bloom filter does.
+//! The key filter. Like a Bloom filter, it can show that a key is absent without reading the store.
 //!
-//! It has a fingerprint of 16 bits for each key of a slot, so it grows with the slot and keys can leave it. With a million
-//! keys on a node, one absent key in a thousand is looked for in the store all the same.
+//! It keeps a 16-bit fingerprint of every key in a slot, so it grows with the slot and supports removal. With
+//! a million keys on a node, the false positive rate is one in a thousand.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::slot_map::SlotMap;
 use crate::protocol::ring::slot::Slot;
 
-/// A slot with more keys has no filter: it would exclude few keys, and be slow to change.
+/// A slot with more keys has no filter, because it would rule out few keys and be slow to update.
 const SLOT_KEYS_MAX: usize = 1 << 15;
 
-/// The sorted fingerprints of each slot whose keys are all known. Keys with equal fingerprints have one each.
+/// The sorted fingerprints of each slot whose keys are all known. Colliding keys each have their own entry.
 #[derive(Debug, Default)]
 pub(super) struct KeyFilter(SlotMap<Vec<u16>>);
 
 impl KeyFilter {
-    /// Whether the key certainly has no record.
+    /// Whether the key definitely has no record.
     pub(super) fn excludes(&self, slot: Slot, key: &[u8]) -> bool {
         self.0.get(slot).is_some_and(|known| known.binary_search(&fingerprint(key)).is_err())
     }
 
-    /// The fingerprint at which a search in the slot begins, to be read ahead of it.
+    /// Reads the fingerprint at which a binary search of the slot starts, to prefetch it.
     pub(super) fn prefetch(&self, slot: Slot) -> Option<u16> {
         self.0.get(slot).and_then(|known| known.get(known.len() / 2)).copied()
     }
 
-    /// These are the [fingerprints](fingerprint) of all keys of the slot.
+    /// Builds the slot's filter from the [fingerprints](fingerprint) of all its keys.
     pub(super) fn set_slot(&mut self, slot: Slot, mut known: Vec<u16>) {
         if known.len() > SLOT_KEYS_MAX {
             return self.forget_slot(slot);
@@ -36,12 +36,12 @@ impl KeyFilter {
         *self.0.get_or_insert_default(slot) = known;
     }
 
-    /// The slot may have any key from now on.
+    /// Drops the slot's filter, so that no key in it is ruled out.
     pub(super) fn forget_slot(&mut self, slot: Slot) {
         self.0.remove(slot);
     }
 
-    /// A key that had no record has one now.
+    /// Adds a key that had no record before.
     pub(super) fn add(&mut self, slot: Slot, key: &[u8]) {
         let Some(known) = self.0.get_mut(slot) else { return };
         if known.len() == SLOT_KEYS_MAX {
@@ -51,7 +51,7 @@ impl KeyFilter {
         known.insert(known.partition_point(|other| *other < new), new);
     }
 
-    /// A key that had a record has none now.
+    /// Removes a key that had a record before.
     pub(super) fn remove(&mut self, slot: Slot, key: &[u8]) {
         if let Some(known) = self.0.get_mut(slot)
             && let Ok(place) = known.binary_search(&fingerprint(key))
@@ -61,7 +61,7 @@ impl KeyFilter {
     }
 }
 
-/// The seed makes it independent of the hash that decides the slot.
+/// The seed makes the fingerprint independent of the hash that selects the slot.
 pub(super) fn fingerprint(key: &[u8]) -> u16 {
     xxh3_64_with_seed(key, 0xf117) as u16
 }

@@ -1,37 +1,38 @@
-//! The byte format of the log: groups of entries, and how to tell a torn write from a damaged directory.
+//! The format of the write-ahead log, and how recovery tells a torn write from corruption.
 //!
 //! ```text
 //! segment (generation g)
 //! ┌────────┬─────────────────────┬─┬────────┬──────────────┬─┬───────────────────────────────┐
-//! │ header │ entry entry entry   │0│ header │ entry        │0│ zeros, or what the file held  │
-//! └────────┴─────────────────────┴─┴────────┴──────────────┴─┴──── under an older generation ┘
+//! │ header │ entry entry entry   │0│ header │ entry        │0│ zeros, or stale bytes from    │
+//! └────────┴─────────────────────┴─┴────────┴──────────────┴─┴──── an older generation ──────┘
 //!   one group = one write and one sync         padded to 8 bytes
 //! ```
 //!
-//! Patterns: Write-Ahead Log, Segmented Log, Low-Water Mark, Request Batch (*Patterns of Distributed Systems*).
+//! Patterns: Write-Ahead Log, Segmented Log, Low-Water Mark, Request Batch (*Patterns of Distributed
+//! Systems*).
 //!
-//! An entry is a full post-state, never a change, so that replaying it twice or over a newer store does no harm.
-//! Entries have no number of their own; the header names the first one and they count up from there, without a hole,
-//! from group to group and from segment to segment.
+//! An entry holds the full new state rather than a delta, so replaying it twice or over a newer store is
+//! harmless. Entries do not store their LSN. The group header gives the first one, and LSNs are consecutive
+//! across groups and segments.
 //!
-//! Layout of a group, version 1, all integers little-endian:
+//! Layout of a group, version 1 (all integers are little-endian):
 //!
 //! | offset | bytes | meaning |
 //! | --- | --- | --- |
 //! | 0 | 4 | `STLG` |
 //! | 4 | 2 | version, 1 |
 //! | 6 | 2 | zero |
-//! | 8 | 8 | generation of the segment, so that stale bytes of a recycled file never count |
+//! | 8 | 8 | segment generation, so that stale bytes in a recycled file are never accepted |
 //! | 16 | 8 | LSN of the first entry |
 //! | 24 | 8 | the last LSN known to be synced when the group was written |
-//! | 32 | 4 | bytes of the body |
-//! | 36 | 4 | entries in the body; zero for a *seal*, which only states that the log reaches to here |
-//! | 40 | 8 | xxh3-64 of the body, seeded with the identity of the log |
-//! | 48 | 8 | xxh3-64 of the 48 bytes above, seeded likewise |
-//! | 56 | | the body: per entry 4 bytes of length, then the [`Entry`] in the codec's form |
+//! | 32 | 4 | body length |
+//! | 36 | 4 | number of entries; zero for an end marker ("seal"), which only records that the log reaches this far |
+//! | 40 | 8 | xxh3-64 of the body, seeded with the log id |
+//! | 48 | 8 | xxh3-64 of the 48 bytes above, with the same seed |
+//! | 56 | | the body: for each entry, a 4-byte length and the encoded [`Entry`] |
 //!
-//! The seed is random per data directory and never leaves it, so that no client can smuggle bytes into a value that
-//! would pass for a group when a torn tail is searched.
+//! The seed is random for each data directory and never leaves it. A client therefore cannot craft a value
+//! that looks like a valid group when recovery searches a torn tail.
 
 mod coalescing;
 
@@ -53,71 +54,65 @@ const VERSION: u16 = 1;
 const HEADER: usize = 56;
 const ALIGNMENT: usize = 8;
 
-/// Initial capacity of a group in bytes: enough for one or two usual entries.
+/// The initial capacity of a group: enough for one or two typical entries.
 const GROUP_BYTES: usize = 4 << 10;
 
-/// The identity of one log: 64 random bits, drawn when its directory is created. Seeds every checksum.
+/// A log's id: 64 random bits chosen when its directory is created. It seeds every checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogId(pub u64);
 
-/// One segment of one log. The generation rises with every segment that is begun, recycled files included.
+/// Identifies a log segment. Every new segment gets a higher generation, even if it reuses a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentName {
-    /// The log that it belongs to.
     pub log: LogId,
-    /// The number of the segment, from 1.
+    /// Starts at 1.
     pub generation: u64,
 }
 
-/// One entry of the log.
+/// A log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Entry {
-    /// The record of a key is now this. The new hash is inside the value.
+    /// Sets a key's record. The new hash is part of the value.
     Put {
-        /// The slot of the key.
         slot: Slot,
-        /// The key.
         key: Bytes,
-        /// Hash of the record before; zero if there was none.
+        /// The hash of the previous record; zero if there was none.
         old: RecordHash,
-        /// The record in the form in which the store holds it.
+        /// The record, encoded as in the store.
         value: StoredValue,
     },
-    /// The record of a key is gone, by a certified reap.
+    /// Removes a key's record, for example in tombstone GC.
     Removed {
-        /// The slot of the key.
         slot: Slot,
-        /// The key.
         key: Bytes,
-        /// Hash of the record before.
+        /// The hash of the removed record.
         old: RecordHash,
     },
-    /// Pieces of the state that does not belong to a record were replaced, all at once; `None` removes one.
+    /// Atomically replaces metadata entries. `None` removes an entry.
     Meta(Vec<(MetaKey, Option<Bytes>)>),
-    /// All state that the store does not hold, so that older segments can be freed.
+    /// A snapshot of all state that is not in the store, which lets older segments be freed.
     Checkpoint(Checkpoint),
-    /// The unreadable records of a slot were dropped: from here on this is the sum of the others. It is absolute and
-    /// not a difference, since the hashes of records that are missing without a trace are not known.
+    /// A slot's corrupt records were dropped, and its sum was reset to that of the rest. The sum is absolute
+    /// rather than a delta, because the hashes of records that vanished are unknown.
     Mended {
-        /// The slot.
         slot: Slot,
-        /// Its count and sum as of this entry.
+        /// The slot's count and sum as of this entry.
         sum: SlotSum,
     },
 }
 
-/// The state just before the checkpoint's own entry.
+/// The state immediately before the checkpoint entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkpoint {
-    /// The Low-Water Mark: everything up to here is safely in the store, and replay begins behind it.
+    /// The low-water mark: everything up to this LSN is durable in the store, and replay starts after it.
     pub low_water: Lsn,
-    /// The whole state that does not belong to records.
+    /// All metadata.
     pub meta: Vec<(MetaKey, Bytes)>,
-    /// Count and content sum of every slot that is not empty, in order.
+    /// The count and sum of every non-empty slot, in order.
     pub sums: Vec<(Slot, SlotSum)>,
 }
 
-/// Entries that are written and synced together.
+/// Entries that are written and synced together (group commit).
 #[derive(Clone, Debug)]
 pub struct Group {
     first: Lsn,
@@ -135,25 +130,24 @@ impl Group {
         Group { first, count: 0, synced: Lsn(0), bytes }
     }
 
-    /// A *seal*: a group without entries, which states that the log reaches to `synced` and is synced that far. It is
-    /// written at every start and at every orderly stop, so that damage to the tail before it is not taken for a torn
-    /// write.
+    /// An end marker ("seal"): an empty group recording that the log is complete and synced up to `synced`.
+    /// One is written on every start and clean shutdown, so that corruption just before it is not mistaken
+    /// for a torn write.
     #[must_use]
     pub fn seal_at(synced: Lsn) -> Group {
         Group { synced, ..Group::new(Lsn(synced.0 + 1)) }
     }
 
-    /// Makes room for entries of this many bytes.
     pub(super) fn reserve(&mut self, bytes: usize) {
         self.bytes.reserve(bytes);
     }
 
-    /// Adds an entry. Returns its position.
+    /// Appends an entry and returns its LSN.
     pub fn push(&mut self, entry: &Entry) -> Lsn {
         self.push_encoded(entry)
     }
 
-    /// Adds an [`Entry::Put`] of parts that it need not own.
+    /// Appends an [`Entry::Put`] built from borrowed parts.
     pub(super) fn push_put(&mut self, slot: Slot, key: &[u8], old: RecordHash, value: &[u8]) -> Lsn {
         let (variant, key, value) = (0_u32, serde_bytes::Bytes::new(key), serde_bytes::Bytes::new(value));
         self.push_encoded(&(variant, slot, key, old, value))
@@ -170,13 +164,13 @@ impl Group {
         Lsn(self.first.0 + u64::from(self.count) - 1)
     }
 
-    /// The position of the last entry; of the last one before the group if it has none.
+    /// The LSN of the last entry, or of the entry before the group if it is empty.
     #[must_use]
     pub fn through(&self) -> Lsn {
         Lsn(self.first.0 + u64::from(self.count) - 1)
     }
 
-    /// Bytes that the group will take in the log.
+    /// The group's size in the log, including padding.
     #[must_use]
     pub fn len(&self) -> usize {
         self.bytes.len().next_multiple_of(ALIGNMENT)
@@ -188,12 +182,12 @@ impl Group {
         self.count == 0
     }
 
-    /// Sets how far the log was synced when the group was taken for writing.
+    /// Records how far the log was synced when the group was taken for writing.
     pub(super) fn note_synced(&mut self, synced: Lsn) {
         self.synced = synced;
     }
 
-    /// Completes the header for the segment that the group goes into, and gives the bytes to write there.
+    /// Finishes the group: fills in its header for `segment` and returns the bytes to write.
     #[must_use]
     pub fn seal(mut self, segment: SegmentName) -> Vec<u8> {
         let seed = segment.log.0;
@@ -205,7 +199,7 @@ impl Group {
         header[8..16].copy_from_slice(&segment.generation.to_le_bytes());
         header[16..24].copy_from_slice(&self.first.0.to_le_bytes());
         header[24..32].copy_from_slice(&self.synced.0.to_le_bytes());
-        // The engine closes a group at a few megabytes, and one entry is at most 16.
+        // The engine closes a group at a few megabytes, and one entry is at most 16 MiB, so the length fits.
         header[32..36].copy_from_slice(&(length as u32).to_le_bytes());
         header[36..40].copy_from_slice(&self.count.to_le_bytes());
         header[40..48].copy_from_slice(&body.to_le_bytes());
@@ -216,93 +210,88 @@ impl Group {
     }
 }
 
-/// Why a log, or the store behind it, cannot be trusted. Such a directory counts as a lost disk.
+/// Why a log or its store cannot be trusted. Such a directory is treated as a lost disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Untrusted {
-    /// A bad group with a good later one is no torn write: something that was synced has changed.
+    /// A bad group is followed by a valid one, so it is not a torn write: synced data is corrupt.
     #[error("segment {generation} of the log is damaged at byte {offset}, behind entry {after}, and goes on after that",
         after = after.0)]
     Damaged {
-        /// The segment.
         generation: u64,
         /// The byte offset in the segment.
         offset: u64,
-        /// The last good entry before.
+        /// The last valid entry before the corruption.
         after: Lsn,
     },
-    /// Entries are missing, or occur twice.
+    /// Entries are missing or duplicated.
     #[error("the log holds entry {found} in segment {generation} where entry {expected} belongs",
         found = found.0, expected = expected.0)]
     Hole {
-        /// The segment in which the gap shows.
+        /// The segment in which the gap was found.
         generation: u64,
-        /// The entry that should come.
         expected: Lsn,
-        /// The entry that came.
         found: Lsn,
     },
-    /// A group has a right checksum and wrong contents, or a version that this program does not know.
+    /// A group has a valid checksum but malformed contents, or an unknown version.
     #[error("segment {generation} of the log holds something at byte {offset} that this program cannot read")]
     Unreadable {
-        /// The segment.
         generation: u64,
         /// The byte offset in the segment.
         offset: u64,
     },
-    /// The log ends before what the store was fed from it.
+    /// The store contains entries from beyond the end of the log.
     #[error("the log ends at entry {end}, but the store was fed up to entry {fed} of it", end = end.0, fed = fed.0)]
     LogBehindStore {
         /// The last entry of the log.
         end: Lsn,
-        /// How far the store was fed.
+        /// How far the store has been flushed.
         fed: Lsn,
     },
-    /// The store lacks what a checkpoint had found safely in it.
+    /// The store is missing entries that a checkpoint recorded as durable in it.
     #[error("the store was fed up to entry {fed} only, but a checkpoint found it fed up to entry {low_water}",
         fed = fed.0, low_water = low_water.0)]
     StoreBehindCheckpoint {
-        /// How far the store was fed.
+        /// How far the store has been flushed.
         fed: Lsn,
-        /// What the checkpoint says.
+        /// The checkpoint's low-water mark.
         low_water: Lsn,
     },
     /// The oldest segments are missing.
     #[error("the log begins at entry {first}, but entry {needed} is still needed", first = first.0, needed = needed.0)]
     Beheaded {
-        /// The first entry there is.
+        /// The first entry present.
         first: Lsn,
         /// The first entry that replay needs.
         needed: Lsn,
     },
 }
 
-/// How the log ended. A crash leaves either.
+/// How the log ends. A crash can leave either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tail {
-    /// After a whole group.
+    /// After a complete group.
     Clean,
-    /// In the middle of a group that was being written. Its entries were never reported as durable.
+    /// Partway through a group. Its entries were never reported as durable.
     Torn,
 }
 
 /// The contents of a whole log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scan {
-    /// All entries, in order; without a hole unless they were [coalesced](Scanner::coalesce).
+    /// All entries in order, with no gaps unless they were [coalesced](Scanner::coalesce).
     pub entries: Vec<(Lsn, Entry)>,
-    /// The position of the last entry; zero for an empty log.
+    /// The LSN of the last entry; zero for an empty log.
     pub end: Lsn,
-    /// Everything up to here was synced, as later groups say. What follows may be only in the page cache, although it
-    /// can be read.
+    /// Later group headers confirm that the log was synced up to this LSN. Entries after it are readable but
+    /// may exist only in the page cache.
     pub synced: Lsn,
-    /// How the log ended.
     pub tail: Tail,
-    /// The latest changes, also those that `entries` has dropped.
+    /// The most recent changes, including those coalesced out of `entries`.
     pub history: ChangeHistory,
 }
 
 impl Scan {
-    /// The newest checkpoint and its own position; an empty one at zero for a log without any.
+    /// The latest checkpoint and its LSN, or an empty checkpoint at zero if the log has none.
     #[must_use]
     pub fn checkpoint(&self) -> (Lsn, Checkpoint) {
         let newest = self.entries.iter().rev().find_map(|(lsn, entry)| match entry {
@@ -313,10 +302,10 @@ impl Scan {
     }
 }
 
-/// Reads a log, segment by segment.
+/// Reads a log segment by segment.
 ///
-/// A bad group is a torn write if nothing good follows it, or if what follows *in a later segment* goes on with the
-/// very entry that the bad group would have begun with: then an earlier recovery has cut the torn group off.
+/// A bad group is a torn write if no valid group follows it. It also is if a *later segment* continues with
+/// the LSN that the bad group would have started at, which means that an earlier recovery discarded it.
 /// Anything else is [`Untrusted`].
 #[derive(Clone, Debug)]
 pub struct Scanner {
@@ -326,7 +315,6 @@ pub struct Scanner {
 }
 
 impl Scanner {
-    /// A scanner for the segments of `log`.
     #[must_use]
     pub fn new(log: LogId) -> Scanner {
         Scanner {
@@ -342,12 +330,13 @@ impl Scanner {
         }
     }
 
-    /// Sets the memory for [`Scan::history`], in bytes.
+    /// Sets the memory budget of [`Scan::history`].
     pub fn set_history_bytes(&mut self, bytes: u64) {
         self.scan.history.set_bytes_max(bytes);
     }
 
-    /// Reads the next segment, in the order of generations. Returns whether it holds any valid group.
+    /// Reads the next segment; call it in generation order. Returns whether the segment holds any valid
+    /// group.
     pub fn segment(&mut self, generation: u64, bytes: &[u8]) -> Result<bool, Untrusted> {
         let name = SegmentName { log: self.log, generation };
         let mut at = 0;
@@ -374,13 +363,13 @@ impl Scanner {
         }
     }
 
-    /// The last entry of the segments that were read so far.
+    /// The last LSN read so far.
     #[must_use]
     pub fn end(&self) -> Lsn {
         self.scan.end
     }
 
-    /// The contents of all segments that were read.
+    /// Returns the contents of all segments read.
     #[must_use]
     pub fn finish(mut self) -> Scan {
         self.scan.history.link_entries();
@@ -427,11 +416,11 @@ struct Header {
 }
 
 enum Parsed {
-    /// A whole group with the right checksums.
+    /// A complete group with valid checksums.
     Group(Header),
-    /// No valid group; `is_torn` if the bytes begin like a group of this segment.
+    /// Not a valid group. `is_torn` is set if the bytes start like a group of this segment.
     Bad { is_torn: bool },
-    /// A good header of another version.
+    /// A valid header with an unknown version.
     Unknown,
 }
 
@@ -443,7 +432,7 @@ fn parse(bytes: &[u8], at: usize, name: SegmentName) -> Parsed {
         u64::from_le_bytes(number)
     };
     let half = |at: usize| (number(at & !7) >> (8 * (at & 7))) as u32;
-    // The cheapest comparison comes first: nearly every offset that is searched fails it.
+    // Do the cheapest check first, since nearly every offset searched fails it.
     if header[..4] != MAGIC || number(8) != name.generation {
         return Parsed::Bad { is_torn: false };
     }

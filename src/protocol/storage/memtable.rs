@@ -1,8 +1,9 @@
-//! The memtable: the newest record of every key that the store does not have yet.
+//! The memtable: the latest record of every key whose last change has not reached the store.
 //!
-//! Records get to the store in *flushes*. A flush *freezes* what each key has at some position of the log, and writes that in
-//! [feeds](super::feed::Feed). What was replaced between two flushes never reaches the store. Newer records wait for the
-//! next flush: they may not be synced yet, and must not reach the store before the log.
+//! A *flush* freezes the memtable at some LSN and writes the frozen records to the store in
+//! [batches](super::feed::Feed). A record that is overwritten between two flushes never reaches the store.
+//! Records newer than the freeze wait for the next flush, because they may not be synced yet and the store
+//! must never be ahead of the log.
 
 use std::collections::BTreeMap;
 
@@ -19,49 +20,50 @@ use crate::protocol::causality::{KeyState, RecordHash};
 use crate::protocol::planted::{self, Planted};
 use crate::protocol::ring::slot::Slot;
 
-/// A feed takes no further record from this size on, in bytes, so that a flush frees memory as it goes.
+/// A flush batch is closed once it reaches this size, so that a flush frees memory as it goes.
 const FEED_BYTES_MAX: usize = 2 << 20;
 
-/// The most entries for the key index in one feed. Each may need another page of the store.
+/// The maximum number of key index entries in one batch. Each may touch a different page of the store.
 pub(super) const FEED_STATES_MAX: usize = 4_096;
 
-/// Approximate memory of an entry for the key index in bytes, beside its key. Keys that come in order leave the tree half empty.
+/// The approximate memory of a key index entry, excluding the key. Keys inserted in order leave the tree half
+/// empty.
 const INDEX_ENTRY_OVERHEAD: u64 = 90;
 
-/// A key of usual length lies within the nodes of the tree, so that a search follows no pointer to compare it.
+/// Keys of typical length are stored inline in the tree's nodes, so comparing them follows no pointer.
 type Key = SmallVec<[u8; 24]>;
 
-/// The newest state of a key, and the entry of the log that wrote it. `None` if the key is removed.
+/// The LSN of a key's latest change and its new state; `None` if the key was removed.
 type IndexEntry = (Lsn, Option<KeyState>);
 
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub(super) struct Memtable {
     active: Generation,
-    /// What the present flush has yet to write.
+    /// What the current flush has yet to write.
     frozen: Generation,
-    /// The position at which the present flush has frozen the records.
+    /// The LSN at which the current flush froze the memtable.
     flush_end: Option<Lsn>,
 }
 
 /// The changes between two flushes.
 #[derive(Debug, Default)]
 struct Generation {
-    /// A key that is removed has an empty value, which no record has.
+    /// An empty value marks a removed key. No record encodes to an empty value.
     records: RecordMap<Version>,
-    /// What the key index of the store does not say yet.
+    /// Pending updates to the store's key index.
     unindexed: BTreeMap<Key, IndexEntry>,
     unindexed_bytes: u64,
 }
 
-/// What a log entry says of a key, beside its value.
+/// The bookkeeping kept with each memtable value.
 ///
-/// Packed, since the alignment of the hash would add 8 bytes to every entry of a table.
+/// Packed, because aligning the hash would add 8 bytes to every table entry.
 #[derive(Clone, Copy, Debug)]
 #[repr(Rust, packed(8))]
 pub(super) struct Version {
     pub(super) lsn: Lsn,
-    /// The hash of what the store has, or will have when this version is written there.
+    /// The hash of the record that this version will overwrite in the store.
     pub(super) old: RecordHash,
 }
 
@@ -75,12 +77,12 @@ impl Memtable {
         [&self.active, &self.frozen].iter().map(|part| part.records.bytes() + part.unindexed_bytes).sum()
     }
 
-    /// Whether a flush has begun and is not complete.
+    /// Whether a flush is in progress.
     pub(super) fn is_flushing(&self) -> bool {
         self.flush_end.is_some()
     }
 
-    /// The position of the newest entry of a key, and its stored value unless the key is removed.
+    /// Returns the LSN of a key's latest entry, and its encoded value unless the key was removed.
     pub(super) fn get(&self, slot: Slot, key: &[u8]) -> Option<(Lsn, Option<&[u8]>)> {
         let (record, version) =
             self.active.records.get(slot, key).or_else(|| self.frozen.records.get(slot, key))?;
@@ -93,12 +95,13 @@ impl Memtable {
         self.frozen.records.prefetch(keys);
     }
 
-    /// The same for keys that are about to be added.
+    /// Prefetches for keys that are about to be inserted.
     pub(super) fn prefetch_new(&self, keys: &[Location]) {
         self.active.records.prefetch(keys);
     }
 
-    /// The first keys of a slot behind `after`, in order, each with the hash of its newest record unless it is removed.
+    /// The first keys of a slot after `after`, in order, each with its latest hash or `None` if it was
+    /// removed.
     pub(super) fn page(
         &self,
         slot: Slot,
@@ -114,7 +117,7 @@ impl Memtable {
             .map(|(record, _)| (record.key(), value_of(record).map(claimed_hash)))
     }
 
-    /// What the key index of the store does not say yet of the keys from `from` on, in order.
+    /// The pending key index updates, in key order starting at `from`.
     pub(super) fn unindexed(&self, from: &Bytes) -> impl Iterator<Item = (&[u8], &IndexEntry)> {
         let [mut newer, mut older] =
             [&self.active, &self.frozen].map(|part| part.unindexed.range(Key::from_slice(from)..).peekable());
@@ -126,11 +129,12 @@ impl Memtable {
         })
     }
 
-    /// Adds a version that is newer than all others. Without a value the key is removed. `state` is what the key index says
-    /// from now on, unless it says that already.
+    /// Inserts a key's latest version. A `value` of `None` removes the key. `state` is the key's new index
+    /// entry, or `None` if that is unchanged.
     ///
-    /// At the key's first version since the last flush began, `take_cached` must remove its outdated record from the cache. That
-    /// record's memory is [reused](KeyValue::set_value).
+    /// `take_cached` is called on the key's first write since the last flush started. It must remove the
+    /// stale record from the cache and return it, so that its allocation can be
+    /// [reused](KeyValue::set_value).
     pub(super) fn insert(
         &mut self,
         slot: Slot,
@@ -151,7 +155,7 @@ impl Memtable {
             *unindexed_bytes += key.len() as u64 + INDEX_ENTRY_OVERHEAD;
         }
         let bytes = value.unwrap_or_default();
-        // The new version goes to the store instead of the former one, which never gets there.
+        // Overwrite in place: the previous version will never reach the store.
         let is_replaced = records.update(slot, key, |record, version| {
             record.set_value(bytes);
             version.lsn = new.lsn;
@@ -168,8 +172,8 @@ impl Memtable {
         }
     }
 
-    /// Begins a flush of everything up to `last`, unless one is under way. Returns its end; `None` if there is nothing
-    /// to write.
+    /// Starts a flush of everything up to `last`, unless one is in progress. Returns the LSN at which the
+    /// flush ends, or `None` if there is nothing to write.
     pub(super) fn begin_flush(&mut self, last: Lsn) -> Option<Lsn> {
         if !self.is_flushing() && !self.is_empty() {
             std::mem::swap(&mut self.active, &mut self.frozen);
@@ -178,7 +182,8 @@ impl Memtable {
         self.flush_end
     }
 
-    /// The next part of the flush, with at most `entries_max` records. `fed` is how far the store is before the flush.
+    /// Builds the next batch of the flush, with at most `entries_max` records. `fed` is the store's LSN
+    /// before the flush.
     pub(super) fn next_feed(&self, entries_max: usize, fed: Lsn) -> Feed {
         let Generation { records, unindexed, .. } = &self.frozen;
         let of_slot = |slot| {
@@ -203,7 +208,7 @@ impl Memtable {
         if rest.next().is_some() {
             return Feed { batch, states: Vec::new(), through: fed };
         }
-        // The replacement of a removed key has taken it out of the index.
+        // Skip removed keys: their `Replacement` has already deleted them from the index.
         let first = unindexed.iter().take(FEED_STATES_MAX);
         buffer.reserve(first.clone().map(|(key, _)| key.len()).sum());
         let states =
@@ -212,14 +217,15 @@ impl Memtable {
         Feed { batch, states: states.collect(), through }
     }
 
-    /// The store has this feed. Calls `keep` with the records of each slot that are still the newest of their keys.
+    /// Drops a batch that has been written to the store. Calls `keep` for each slot with the records that
+    /// have not been overwritten since.
     pub(super) fn remove_fed(&mut self, feed: &Feed, mut keep: impl FnMut(Slot, &mut Vec<KeyValue>)) {
         let Generation { records, unindexed, unindexed_bytes } = &mut self.frozen;
         let mut fed = Vec::new();
         for of_slot in feed.batch.chunk_by(|a, b| a.slot == b.slot) {
             let slot = of_slot[0].slot;
             if of_slot.len() == records.len_of(slot) {
-                // This reads no key, and they are no longer in the processor's cache.
+                // Taking the whole slot avoids reading the keys, which have left the CPU cache by now.
                 fed.extend(records.take_slot(slot));
             } else {
                 fed.extend(of_slot.iter().filter_map(|new| Some(records.remove(slot, &new.key)?.0)));
@@ -236,7 +242,7 @@ impl Memtable {
         }
     }
 
-    /// Takes what the store does not have yet out of the sums of all records. What is left are the sums of the store.
+    /// Undoes the unflushed changes in `sums`, leaving the sums that the store should have.
     pub(super) fn exclude_from(&self, sums: &mut Sums, first: Slot, last: Slot) {
         for Generation { records, .. } in [&self.active, &self.frozen] {
             for slot in records.slots(first..).take_while(|slot| *slot <= last) {
@@ -247,7 +253,8 @@ impl Memtable {
         }
     }
 
-    /// Corrects what is assumed of the store's records of one slot. `stored` has the hash of each readable one.
+    /// Resets the `old` hashes in one slot to what the store actually holds. `stored` has the hash of each
+    /// readable record.
     pub(super) fn correct_old(&mut self, slot: Slot, stored: &BTreeMap<Bytes, Option<RecordHash>>) {
         let keys: Vec<Key> = self.page(slot, None, usize::MAX).map(|(key, _)| key.into()).collect();
         for key in keys {
@@ -259,7 +266,7 @@ impl Memtable {
     }
 }
 
-/// `None` if the key is removed.
+/// `None` if the key was removed.
 fn value_of(record: &KeyValue) -> Option<&[u8]> {
     Some(record.value()).filter(|value| !value.is_empty())
 }

@@ -1,10 +1,10 @@
-//! The storage of a node, without the disk itself: requests and replies, the byte format of the log, and the engine
-//! that both the real disk and the simulated one run.
+//! A node's storage, without the I/O: disk requests and replies, the log format, and the engine that both the
+//! real disk and the simulated one run.
 //!
 //! ```text
-//!            submit                    one group in flight             synced entries only, replacing
+//!            submit                    one group in flight             flush of synced entries
 //! DiskRequest ─────▶ Engine ──Group──▶ log: write, sync ──synced──▶ Engine ──Feed──▶ Store ──fed──▶ Engine
-//!                      │ applied, at once                 durable │                    │
+//!                      │ applied, immediately             durable │                    │
 //!                      └──────▶ DiskReply ◀────────────────────────┘        checkpoint ┘ moves the low-water mark
 //! ```
 

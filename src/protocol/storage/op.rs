@@ -1,4 +1,4 @@
-//! Requests of a node to its disk, and the replies.
+//! A node's requests to its disk, and the replies.
 //!
 //! ```text
 //! node ──Update──▶ disk ──Applied──▶ node    the merged record is known: fan out now
@@ -18,63 +18,63 @@ use crate::protocol::id::NodeId;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::ring::version::RingVersion;
 
-/// The position of an entry in a node's log; zero is before the first one. Rises across restarts, and is never
-/// reused.
+/// A log sequence number: the position of an entry in a node's log. Zero precedes the first entry. LSNs keep
+/// increasing across restarts, and a durable one is never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Lsn(pub u64);
 
-/// The number of a disk request; unique within one start of the node.
+/// The id of a disk request, unique within one run of the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// The key of a piece of durable state that does not belong to a record. It lies in the log, and each checkpoint
-/// repeats it.
+/// The key of a metadata entry: durable state other than records. Metadata is stored in the log, and every
+/// checkpoint repeats it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum MetaKey {
-    /// The id and the name of the node.
+    /// The node's id and name.
     Identity,
-    /// The incarnation and the actor of the node, new at every start.
+    /// The node's incarnation and actor, which change on every start.
     Start,
-    /// The cluster of the node: identity, replicas, secret.
+    /// The node's cluster: its id, replication factor and secret.
     Cluster,
-    /// What the node has promised while the cluster is being founded.
+    /// The node's promises during bootstrap.
     Founding,
-    /// What the node knows of one member.
+    /// What the node knows about one member.
     Member(NodeId),
     /// The address of a seed.
     Seed(SocketAddr),
-    /// The rounds of reaping that a slot has gone through: see
-    /// [`ReapState`](crate::protocol::slots::reap::ReapState).
+    /// A slot's tombstone GC epochs; see [`ReapState`](crate::protocol::slots::reap::ReapState).
     Reaping(Slot),
-    /// The slots that the node does not vote for: see [`SlotTable`](crate::protocol::slots::table::SlotTable).
+    /// The slots that are not readable on this node; see
+    /// [`SlotTable`](crate::protocol::slots::table::SlotTable).
     SlotTable,
-    /// The nodes that may keep hints of one of this node's slots.
+    /// The hint-holder list of one of this node's slots.
     HintHolders(Slot),
-    /// Of a slot of others, the smallest reap epoch under which the hints that this node keeps were read.
+    /// The lowest GC epoch at which any hint that this node holds for the slot was read.
     HintEpoch(Slot),
-    /// The nodes that may keep hints of this node's slots although no register names them, since the register was
+    /// Nodes that may hold hints for this node's slots but are on no hint-holder list, because the lists were
     /// lost.
     HintSuspects,
-    /// The boot record that the node shows to the others, new at every start.
+    /// This node's boot record, which changes on every start.
     OwnBootRecord,
-    /// The last boot record of another member that this node has heard of.
+    /// The latest known boot record of another member.
     BootRecord(NodeId),
-    /// A version of the ring after the first. Since format 2 of the data directory.
+    /// A ring version after the first. This key and all that follow require data directory format 2.
     Ring(RingVersion),
-    /// What the node has promised and accepted in the decision about the version after its newest. As above.
+    /// The node's Paxos promise and vote for the next ring version.
     RingVote,
-    /// The node has lost its disk, and may have promised and accepted what it does not know. As above.
+    /// Set if the node lost its disk, and so may have forgotten Paxos promises and votes.
     ForgottenVotes,
-    /// The slots that the node gained in a ring change and has not synchronised. As above.
+    /// Slots that the node gained in a ring change and has not synchronised yet.
     GainedSlots,
-    /// The node came to a cluster after its founding, and asks to own slots. Nodes that came with an earlier version of
-    /// Starling lack it, and wait for a command. As above.
+    /// Set if the node joined after bootstrap and asks to own slots. Nodes that joined under an earlier
+    /// release do not have it, and wait for an operator's command.
     Newcomer,
 }
 
 impl MetaKey {
-    /// The first format of the data directory that has this key. Programs that know earlier formats only cannot read a
-    /// log with it.
+    /// The lowest data directory format that supports this key. Binaries that know only earlier formats
+    /// cannot read a log containing it.
     #[must_use]
     fn format(&self) -> u32 {
         match self {
@@ -88,88 +88,56 @@ impl MetaKey {
     }
 }
 
-/// What a node asks of its disk.
+/// A node's request to its disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskRequest {
-    /// Read, change by [`Record::apply`], log.
-    Update {
-        /// The slot of the key.
-        slot: Slot,
-        /// The key.
-        key: Bytes,
-        /// The change.
-        change: Change,
-    },
-    /// Read one key.
-    Read {
-        /// The slot of the key.
-        slot: Slot,
-        /// The key.
-        key: Bytes,
-    },
-    /// Count and sum of each slot from `first` to `last`, both included.
-    Sums {
-        /// The first slot.
-        first: Slot,
-        /// The last slot.
-        last: Slot,
-    },
-    /// A page of the keys of one slot with the hashes of their records, in the order of the keys.
+    /// Reads a record, changes it with [`Record::apply`] and logs the result.
+    Update { slot: Slot, key: Bytes, change: Change },
+    /// Reads one key.
+    Read { slot: Slot, key: Bytes },
+    /// Returns the count and sum of each slot from `first` to `last` inclusive.
+    Sums { first: Slot, last: Slot },
+    /// Lists a page of one slot's keys in order, with their record hashes.
     List {
-        /// The slot.
         slot: Slot,
-        /// The page begins behind this key; `None` is the beginning of the slot.
+        /// Start after this key; `None` starts at the beginning of the slot.
         after: Option<Bytes>,
-        /// About how many keys a page has; at least one.
+        /// The approximate page size; at least one.
         keys_max: usize,
     },
-    /// A page of the keys of all slots, in the order of the keys.
+    /// Lists a page of keys from all slots, in key order.
     ListKeys {
-        /// The keys that are asked for.
         range: KeyRange,
-        /// About how many keys the page has; at least one.
+        /// The approximate page size; at least one.
         keys_max: usize,
     },
-    /// Read the history of changes.
+    /// Queries the change history.
     History(HistoryQuery),
-    /// Read the stored hash of a key's record. Without the record, one that is in memory is not decoded.
+    /// Reads the stored hash of a key's record. A record in memory is decoded only if `with_record` is set.
     ReadHash {
-        /// The slot of the key.
         slot: Slot,
-        /// The key.
         key: Bytes,
-        /// Whether the record is needed, too.
+        /// Whether to return the record as well.
         with_record: bool,
     },
-    /// Read several keys, in the order in which they are asked for.
+    /// Reads several keys in the given order.
     ReadMany {
-        /// The keys.
         keys: Vec<Bytes>,
-        /// No further record is read after so many bytes of records.
+        /// Stop after this many bytes of records.
         bytes_max: u64,
     },
-    /// Tell which of these keys have a readable record with this hash, or none if it is [`RecordHash::ABSENT`].
-    Compare {
-        /// The keys, each with a hash.
-        records: PerKey<(Bytes, RecordHash)>,
-    },
-    /// Replace pieces of the state that does not belong to a record, all at once; `None` removes one.
-    Meta {
-        /// The pieces.
-        entries: Vec<(MetaKey, Option<Bytes>)>,
-    },
-    /// Drop the unreadable records of one slot, and set its count and sum to those of the rest. Requested for a slot
-    /// that was reported as [damaged](DiskReply::DamageFound), after the node has given up its vote for it. Repeating
-    /// it changes nothing.
-    Mend {
-        /// The slot.
-        slot: Slot,
-    },
-    /// Remove one key, if its record still has this hash.
+    /// Checks whether each key has a readable record with the given hash, or no record if the hash is
+    /// [`RecordHash::ABSENT`].
+    Compare { records: PerKey<(Bytes, RecordHash)> },
+    /// Atomically replaces metadata entries. `None` removes an entry.
+    Meta { entries: Vec<(MetaKey, Option<Bytes>)> },
+    /// Drops a slot's corrupt records and resets its count and sum to those of the rest. Sent for a slot
+    /// reported as [corrupt](DiskReply::DamageFound), once the node has stopped counting towards its read
+    /// quorums. Idempotent.
+    Mend { slot: Slot },
+    /// Removes a key if its record still has the given hash.
     Remove {
-        /// The slot of the key.
         slot: Slot,
-        /// The key.
         key: Bytes,
         /// The hash of the record that may be removed.
         certified: RecordHash,
@@ -177,7 +145,7 @@ pub enum DiskRequest {
 }
 
 impl DiskRequest {
-    /// What a read or an update of one record is about.
+    /// The slot and key of a single-record read or update.
     #[must_use]
     pub fn slot_and_key(&self) -> Option<(Slot, &Bytes)> {
         match self {
@@ -188,7 +156,7 @@ impl DiskRequest {
         }
     }
 
-    /// The first format of the data directory that can hold what this writes.
+    /// The lowest data directory format that can store what this request writes.
     #[must_use]
     pub fn format(&self) -> u32 {
         match self {
@@ -227,60 +195,59 @@ impl DiskRequest {
     }
 }
 
-/// One `T` for each key of a [`DiskRequest::Compare`]. A digest read compares a single key, which needs no allocation.
+/// One `T` for each key of a [`DiskRequest::Compare`]. A digest read compares a single key, which fits
+/// without allocating.
 pub type PerKey<T> = SmallVec<[T; 1]>;
 
-/// What is wrong with the contents of a slot.
+/// The kind of corruption ("damage") found in a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DamageKind {
-    /// A record in it cannot be read.
+    /// A record is unreadable.
     Damaged,
-    /// Count and sum of its records are not the expected ones.
+    /// The records do not add up to the expected count and sum.
     Mismatch,
 }
 
-/// What a [`DiskRequest::ReadHash`] has found.
+/// The result of a [`DiskRequest::ReadHash`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HashedRecord {
     /// [`RecordHash::ABSENT`] if the key has no record.
     pub hash: RecordHash,
-    /// The record, if there is one and it was asked for.
+    /// The record, if it exists and was requested.
     pub record: Option<Record>,
 }
 
-/// What the storage holds of a key.
+/// The stored state of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stored {
     /// The key has no record, and none was lost.
     Absent,
-    /// The record of the key.
     Present(Record),
-    /// There was a record, and it cannot be read. It is never reported as *absent*.
+    /// The key had a record that can no longer be read. This is never reported as *absent*.
     Lost,
 }
 
-/// A page of the keys of a slot.
+/// A page of a slot's keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
-    /// Keys in order, each with the hash that its record claims to have. A damaged record is listed like any other:
-    /// it is there, although it cannot be read.
+    /// Keys in order, each with the hash stored in its record. Corrupt records are listed too.
     pub entries: Vec<(Bytes, RecordHash)>,
-    /// The last key of this page, behind which the next one begins; `None` if there is no next page.
+    /// The key to continue after; `None` on the last page.
     pub next: Option<Bytes>,
 }
 
-/// A range of keys in their own order, whatever their slots are.
+/// A range of keys in byte order, across all slots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyRange {
-    /// The first key, included; empty for the first of all.
+    /// The inclusive start; empty for no lower bound.
     pub from: Bytes,
-    /// The end, excluded; `None` for the end of all keys.
+    /// The exclusive end; `None` for no upper bound.
     #[serde(default)]
     pub to: Option<Bytes>,
 }
 
 impl KeyRange {
-    /// The keys that begin with this prefix.
+    /// The range of keys that start with `prefix`.
     #[must_use]
     pub fn of_prefix(prefix: &[u8]) -> KeyRange {
         let last = prefix.iter().rposition(|byte| *byte < 0xff);
@@ -293,137 +260,112 @@ impl KeyRange {
     }
 }
 
-/// A page of the keys that a node holds.
+/// A page of the keys stored on a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyPage {
-    /// Keys in order, each with what its siblings are.
+    /// Keys in order, each with the kinds of sibling it has.
     pub keys: Vec<(Bytes, KeyState)>,
-    /// The page has every key of the range up to this one; `None` if it has all of them.
+    /// The page covers the range up to and including this key; `None` if it covers the whole range.
     pub through: Option<Bytes>,
 }
 
-/// What the disk replies. Replies come in the order of the requests, and the position of `Durable` only rises.
+/// A reply from the disk. Replies arrive in request order and carry the request's `ticket`. The LSN in
+/// `Durable` only increases.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskReply {
-    /// An update was executed, in memory and in the log's next group.
+    /// An update was applied in memory and added to the next log group.
     Applied {
-        /// The ticket of the request.
         ticket: Ticket,
-        /// The slot of the key.
         slot: Slot,
-        /// What must be durable before the result may be acknowledged: the position of the newest entry that the
-        /// record rests on, whether this update wrote it or an earlier one.
+        /// The LSN that must be durable before the result is acknowledged: the latest entry that the record
+        /// depends on, whether this update wrote it or an earlier one did.
         lsn: Lsn,
-        /// The result.
         applied: Applied,
     },
-    /// What the store holds.
+    /// Reply to `Read`.
     Read {
-        /// The ticket of the request.
         ticket: Ticket,
-        /// As in `Applied`: once the log is durable up to here, no crash can take back what was read.
+        /// As in `Applied`: once this LSN is durable, a crash cannot roll back what was read.
         lsn: Lsn,
-        /// What was found.
         stored: Stored,
     },
-    /// The key was removed, in memory and in the log's next group, or it was not.
+    /// Reply to `Remove`. Any removal was applied in memory and added to the next log group.
     Removed {
-        /// The ticket of the request.
         ticket: Ticket,
-        /// What must be durable before the node may rely on it.
+        /// The LSN that must be durable before the node relies on the result.
         lsn: Lsn,
-        /// Whether the key is gone; false if its record was not the certified one.
+        /// Whether the key is gone; false if its record did not have the certified hash.
         is_gone: bool,
     },
-    /// Count and sum of slots.
+    /// Reply to `Sums`.
     Sums {
-        /// The ticket of the request.
         ticket: Ticket,
-        /// The first slot of the request.
+        /// The first slot requested.
         first: Slot,
-        /// The last one.
+        /// The last slot requested.
         last: Slot,
-        /// The slots that are not empty, in order; `None` for a slot whose contents are not trusted.
+        /// The non-empty slots in order. The sum is `None` if the slot's contents are not trusted.
         sums: Vec<(Slot, Option<SlotSum>)>,
     },
-    /// A page of a slot.
+    /// Reply to `List`.
     Listed {
-        /// The ticket of the request.
         ticket: Ticket,
-        /// The page; `None` if the slot's contents are not trusted.
+        /// `None` if the slot's contents are not trusted.
         page: Option<Page>,
     },
-    /// A page of the keys of all slots.
+    /// Reply to `ListKeys`.
     KeysListed {
-        /// The ticket of the request.
         ticket: Ticket,
-        /// As in `Applied`, for what the page says of all its keys.
+        /// As in `Applied`, for all keys in the page.
         lsn: Lsn,
-        /// The page; `None` if some slot is not trusted, or not all slots were compared with their sums yet.
+        /// `None` if any slot is untrusted or has not been verified yet.
         page: Option<KeyPage>,
     },
-    /// What the history of changes has. All of it is durable.
-    History {
-        /// The ticket of the request.
-        ticket: Ticket,
-        /// The answer.
-        reply: HistoryReply,
-    },
-    /// The hash of a key's record.
+    /// Reply to `History`. Everything in it is durable.
+    History { ticket: Ticket, reply: HistoryReply },
+    /// Reply to `ReadHash`.
     ReadHash {
-        /// The ticket of the request.
         ticket: Ticket,
         /// As in `Applied`.
         lsn: Lsn,
         /// `None` if the record is [lost](Stored::Lost).
         found: Option<HashedRecord>,
     },
-    /// What the store holds of several keys.
+    /// Reply to `ReadMany`.
     ReadMany {
-        /// The ticket of the request.
         ticket: Ticket,
-        /// For the first keys that were asked for, at least one; fewer than all if the bytes were used up.
+        /// Results for a prefix of the requested keys: at least one, and all of them unless `bytes_max` was
+        /// reached.
         found: Vec<(Bytes, Stored)>,
     },
-    /// Which keys have the record that the request names.
+    /// Reply to `Compare`.
     Compared {
-        /// The ticket of the request.
         ticket: Ticket,
-        /// As in `Applied`, for all of the equal records.
+        /// As in `Applied`, for all matching records.
         lsn: Lsn,
-        /// For each key of the request, in its order.
+        /// One result per key, in request order.
         is_equal: PerKey<bool>,
     },
-    /// The state that does not belong to a record was replaced, in memory and in the log's next group.
+    /// A metadata update was applied in memory and added to the next log group.
     MetaApplied {
-        /// The ticket of the request.
         ticket: Ticket,
-        /// What must be durable before the node may rely on it.
+        /// The LSN that must be durable before the node relies on the update.
         lsn: Lsn,
     },
-    /// The unreadable records of a slot were dropped, in memory and in the log's next group. All that is left can be
-    /// read.
+    /// A slot's corrupt records were dropped in memory, and the removals added to the next log group. All
+    /// remaining records are readable.
     Mended {
-        /// The ticket of the request.
         ticket: Ticket,
-        /// What must be durable before the slot is refilled.
+        /// The LSN that must be durable before the slot is rebuilt.
         lsn: Lsn,
         /// How many records were dropped.
         dropped: u64,
     },
-    /// Without a request: the contents of these slots cannot be trusted. Found by a read, by the verification after a
-    /// start or by the scrub. May come again for a slot that was not mended since.
-    DamageFound {
-        /// The slots.
-        slots: Vec<Slot>,
-        /// What is wrong with them.
-        why: DamageKind,
-    },
-    /// Everything up to here is in the synced log.
-    Durable {
-        /// The position of the last synced entry.
-        through: Lsn,
-    },
+    /// Unsolicited: these slots are corrupt. Found by a read, the startup verification or the scrub. May be
+    /// repeated for a slot until its corrupt records are dropped.
+    DamageFound { slots: Vec<Slot>, why: DamageKind },
+    /// The log is synced up to `through`.
+    Durable { through: Lsn },
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! Records in memory by slot and key: what memtable and record cache are made of.
+//! An in-memory map from slot and key to record, used by the memtable and the record cache.
 //!
-//! Each slot has a hash table of its own, so no growth rehashes more than a slot. The hasher is random, since clients choose the
-//! keys. Whatever depends on the order of records sorts them first, so the engine stays deterministic.
+//! Each slot has its own hash table, so a resize never rehashes more than one slot. The hasher is randomly
+//! seeded because clients choose the keys. Code that depends on record order sorts first, which keeps the
+//! engine deterministic.
 
 use std::hash::{BuildHasher, RandomState};
 use std::hint::black_box;
@@ -13,16 +14,17 @@ use hashbrown::HashTable;
 use super::slot_map::SlotMap;
 use crate::protocol::ring::slot::Slot;
 
-/// The size of a line of the processor's cache, in bytes.
+/// The size of a CPU cache line.
 const CACHE_LINE_BYTES: usize = 64;
 
-/// How much of a record is prefetched, in bytes. The processor streams the rest by itself.
+/// How much of a record to prefetch. The hardware prefetcher streams the rest.
 const PREFETCH_BYTES_MAX: usize = 2 << 10;
 
-/// What the allocator takes for a small record beyond its bytes, as measured: rounding, and pages that are not full.
+/// The measured allocator overhead for a small record, from rounding and partly filled pages.
 const ALLOCATION_OVERHEAD_BYTES: usize = 48;
 
-/// Where a key lies in every map, and how much of its record is about to be read.
+/// A prefetch target: a key's slot and hash, which are the same in every map, and how many bytes of its
+/// record will be read.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Location {
     pub(super) slot: Slot,
@@ -35,24 +37,25 @@ impl Location {
         Location::of_head(slot, key, PREFETCH_BYTES_MAX)
     }
 
-    /// Of the key and the first bytes of its value.
+    /// Targets the key and the first `value_bytes` of its value.
     pub(super) fn of_head(slot: Slot, key: &[u8], value_bytes: usize) -> Location {
         Location { slot, hash: hash_of(key), bytes: key.len() + value_bytes }
     }
 }
 
-/// A key and its stored value, in one allocation: the comparison of the key brings the value into the processor's cache.
+/// A key and its encoded value in one allocation, so that comparing the key also pulls the value into the CPU
+/// cache.
 #[derive(Debug)]
 pub(super) struct KeyValue {
     bytes: Box<[u8]>,
     key_len: u32,
-    /// Kept so that a table grows without reading keys.
+    /// Stored so that resizing a table need not read the keys.
     key_hash: u32,
 }
 
 impl KeyValue {
     pub(super) fn new(key: &[u8], value: &[u8]) -> KeyValue {
-        // A key fits into a frame, so its length has less than 32 bits.
+        // A key fits in a frame, so its length fits in 32 bits.
         KeyValue { bytes: [key, value].concat().into(), key_len: key.len() as u32, key_hash: hash_of(key) }
     }
 
@@ -64,7 +67,7 @@ impl KeyValue {
         &self.bytes[self.key_len as usize..]
     }
 
-    /// The first bytes of key and value.
+    /// The first `bytes_max` bytes of the key and value.
     fn head(&self, bytes_max: usize) -> &[u8] {
         self.bytes.get(..bytes_max).unwrap_or(&self.bytes)
     }
@@ -73,7 +76,8 @@ impl KeyValue {
         self.key_hash == other.key_hash && self.key() == other.key()
     }
 
-    /// Keeps the allocation if the allocator can: an update has just read that memory, and any other would be cold.
+    /// Replaces the value, reusing the allocation if possible. An update has just read that memory, whereas a
+    /// new allocation would be cold.
     pub(super) fn set_value(&mut self, value: &[u8]) {
         let mut bytes = std::mem::take(&mut self.bytes).into_vec();
         bytes.truncate(self.key_len as usize);
@@ -83,7 +87,7 @@ impl KeyValue {
     }
 }
 
-/// Records, each with a `T`.
+/// A map of records, each with an attached `T`.
 #[derive(Debug)]
 pub(super) struct RecordMap<T> {
     /// No table is empty.
@@ -107,7 +111,7 @@ impl<T> RecordMap<T> {
         self.bytes
     }
 
-    /// Approximate memory of one record in bytes: tables may be half empty.
+    /// The approximate memory of one record in bytes, allowing for tables being half empty.
     pub(super) fn bytes_of(record: &KeyValue) -> u64 {
         (record.bytes.len() + ALLOCATION_OVERHEAD_BYTES + 2 * size_of::<(KeyValue, T)>()) as u64
     }
@@ -116,8 +120,8 @@ impl<T> RecordMap<T> {
         self.slots.get(slot)?.find(widen(hash_of(key)), |(record, _)| record.key() == key)
     }
 
-    /// Brings the records of these keys into the processor's cache. Each step is a loop of independent loads, so that their
-    /// cache misses overlap; a lookup waits for one after the other.
+    /// Prefetches the records of these keys into the CPU cache. Each step is a loop of independent loads, so
+    /// their cache misses overlap; ordinary lookups would take them one at a time.
     pub(super) fn prefetch(&self, keys: &[Location]) {
         if self.is_empty() {
             return;
@@ -135,7 +139,7 @@ impl<T> RecordMap<T> {
         records.into_iter().for_each(touch);
     }
 
-    /// The same for the records of a slot, unless it has more than `records_max`.
+    /// Prefetches all records of a slot, unless it has more than `records_max`.
     pub(super) fn prefetch_slot(&self, slot: Slot, records_max: usize) {
         if self.len_of(slot) <= records_max {
             self.unordered(slot).for_each(|(record, _)| touch(record.head(PREFETCH_BYTES_MAX)));
@@ -147,7 +151,7 @@ impl<T> RecordMap<T> {
         self.slots.get(slot).map_or(0, HashTable::len)
     }
 
-    /// Whether there is a record with the key of `other`.
+    /// Whether the map has a record with the same key as `other`.
     pub(super) fn has_key_of(&self, slot: Slot, other: &KeyValue) -> bool {
         let found = |table: &HashTable<(KeyValue, T)>| {
             table.find(widen(other.key_hash), |(record, _)| record.has_key_of(other)).is_some()
@@ -155,7 +159,8 @@ impl<T> RecordMap<T> {
         self.slots.get(slot).is_some_and(found)
     }
 
-    /// Makes room for further records in a slot, of which there must be some.
+    /// Reserves room in a slot. The caller must then insert at least one record, so that the table is not
+    /// left empty.
     pub(super) fn reserve(&mut self, slot: Slot, additional: usize) {
         self.slots.get_or_insert_default(slot).reserve(additional, |(record, _)| widen(record.key_hash));
     }
@@ -168,7 +173,7 @@ impl<T> RecordMap<T> {
         table.into_iter().map(|(record, _)| record)
     }
 
-    /// Changes the record of a key. Returns whether there is one.
+    /// Modifies a key's record in place. Returns whether the key was found.
     pub(super) fn update(
         &mut self,
         slot: Slot,
@@ -185,7 +190,7 @@ impl<T> RecordMap<T> {
         true
     }
 
-    /// Adds a record, or replaces that of its key.
+    /// Inserts a record, replacing any with the same key.
     pub(super) fn insert(&mut self, slot: Slot, new: KeyValue, extra: T) {
         self.bytes += Self::bytes_of(&new);
         let (table, hash) = (self.slots.get_or_insert_default(slot), widen(new.key_hash));
@@ -208,7 +213,7 @@ impl<T> RecordMap<T> {
         Some(removed)
     }
 
-    /// Removes the records of a slot for which `keep` is false. It is called in no particular order.
+    /// Removes the records of a slot for which `keep` returns false. Visits them in no particular order.
     pub(super) fn retain(&mut self, slot: Slot, mut keep: impl FnMut(&KeyValue, &mut T) -> bool) {
         let Some(table) = self.slots.get_mut(slot) else { return };
         for (removed, _) in table.extract_if(|(record, extra)| !keep(record, extra)) {
@@ -245,19 +250,19 @@ pub(super) fn first_by_key<'a, T>(
     records
 }
 
-/// Reads every line of the processor's cache that these bytes lie in.
+/// Reads every cache line that `bytes` occupies.
 fn touch(bytes: &[u8]) {
     let lines = bytes.iter().step_by(CACHE_LINE_BYTES);
     black_box(lines.chain(bytes.last()).fold(0, |all, byte| all ^ byte));
 }
 
-/// The same for all maps, so that a record moves between them as it is.
+/// All maps share one hasher, so a record can move between them without being rehashed.
 fn hash_of(key: &[u8]) -> u32 {
     static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
     HASHER.hash_one(key) as u32
 }
 
-/// A table uses both the lowest and the highest bits of a hash.
+/// Spreads a hash over 64 bits, because hashbrown uses both the lowest and the highest bits.
 fn widen(hash: u32) -> u64 {
     u64::from(hash) << 32 | u64::from(hash)
 }

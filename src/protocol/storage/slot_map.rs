@@ -1,18 +1,18 @@
-//! A map from slots to values, which finds a slot without a search.
+//! A map keyed by slot, with constant-time lookup.
 
 use std::collections::BTreeSet;
 use std::ops::RangeBounds;
 
 use crate::protocol::ring::slot::{SLOTS, Slot};
 
-/// The position of a slot that has no value.
+/// Marks a slot that has no value.
 const NOWHERE: u16 = u16::MAX;
 
-/// A lookup takes two loads, where a search tree would miss the processor's cache at each level. A pass costs as much as
-/// there are values, unlike one over an array of all slots.
+/// A lookup takes two loads, whereas a search tree would miss the CPU cache at every level. Unlike with an
+/// array of all slots, iteration visits only the slots that have values.
 #[derive(Clone, Debug)]
 pub(super) struct SlotMap<T> {
-    /// For each slot its position in `values`. Empty until the first insertion.
+    /// Each slot's index in `values`. Empty until the first insertion.
     positions: Vec<u16>,
     values: Vec<(Slot, T)>,
     ordered: BTreeSet<Slot>,
@@ -37,7 +37,7 @@ impl<T: Default> SlotMap<T> {
         let position = self.position(slot).unwrap_or(self.values.len());
         if position == self.values.len() {
             self.positions.resize(usize::from(SLOTS), NOWHERE);
-            // There are fewer values than slots.
+            // There are no more values than slots, so the position fits.
             self.positions[slot.index()] = position as u16;
             self.values.push((slot, T::default()));
             self.ordered.insert(slot);
@@ -55,12 +55,12 @@ impl<T: Default> SlotMap<T> {
         self.ordered.remove(&slot);
     }
 
-    /// In the order of slots. Panics if the range ends before it begins.
+    /// Iterates in slot order. Panics if the range ends before it starts.
     pub(super) fn range(&self, slots: impl RangeBounds<Slot>) -> impl Iterator<Item = (Slot, &T)> {
         self.ordered.range(slots).filter_map(|slot| Some((*slot, self.get(*slot)?)))
     }
 
-    /// Quicker than [`range`](SlotMap::range), in no particular order.
+    /// Iterates in no particular order. Faster than [`range`](SlotMap::range).
     pub(super) fn values(&self) -> impl Iterator<Item = &T> {
         self.values.iter().map(|(_, value)| value)
     }

@@ -1,4 +1,5 @@
-//! The store behind the log: the small trait that keeps sled replaceable, and the form that values have in it.
+//! The store that the memtable is flushed to: a small trait that keeps sled replaceable, and the encoding of
+//! stored values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,22 +18,24 @@ use crate::protocol::ring::slot::Slot;
 
 const VERSION: u8 = 1;
 
-/// The bytes of version and hash.
+/// The size of a value's header: version and hash.
 pub(super) const PREFIX: usize = 17;
 
-/// A record as log and store hold it: version (1 byte), the record's hash (16, little-endian), canonical bytes.
+/// A record as encoded in the log and the store: a version byte, the record's hash (16 bytes, little-endian),
+/// then its canonical bytes.
 ///
-/// The hash covers the key too, so it proves that the bytes are whole and that they belong to this key.
+/// The hash also covers the key, so it verifies both that the bytes are intact and that they belong to this
+/// key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredValue(Bytes);
 
-/// A stored value whose checksum is wrong. It is *lost*: neither absent nor to be served.
+/// A stored value is corrupt. The record is *lost*: it must be neither served nor reported as absent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("the stored value is damaged")]
 pub struct Damaged;
 
 impl StoredValue {
-    /// Encodes a record, once, for log and store alike.
+    /// Encodes and checksums a record. The log and the store use the same bytes.
     #[must_use]
     pub fn seal(key: &[u8], record: &Record) -> StoredValue {
         let mut bytes = Vec::new();
@@ -40,13 +43,13 @@ impl StoredValue {
         StoredValue(bytes.into())
     }
 
-    /// The record, if the bytes are whole and belong to `key`.
+    /// Verifies the checksum against `key` and decodes the record.
     pub fn open(&self, key: &[u8]) -> Result<Record, Damaged> {
         self.check(key)?;
         codec::decode(&self.0[PREFIX..]).map_err(|_| Damaged)
     }
 
-    /// The record's hash, if the bytes are whole and belong to `key`.
+    /// Verifies the checksum against `key` and returns the record's hash.
     pub fn check(&self, key: &[u8]) -> Result<RecordHash, Damaged> {
         if self.0.len() < PREFIX || self.0[0] != VERSION {
             return Err(Damaged);
@@ -55,35 +58,34 @@ impl StoredValue {
         if computed == self.hash() { Ok(computed) } else { Err(Damaged) }
     }
 
-    /// The hash that the value claims to have; zero if it is too short for one. For values that were just sealed or
-    /// checked, or that lie under another checksum.
+    /// The hash in the value's header, unverified; zero if the value is too short. Use it only for values
+    /// that were just encoded or verified, or that another checksum covers.
     #[must_use]
     pub fn hash(&self) -> RecordHash {
         claimed_hash(&self.0)
     }
 
-    /// Hash and record from the bytes of a value, without a check: for one that was sealed or checked, and has been in
-    /// memory since, or where a wrong record does no harm.
+    /// Decodes a value without verifying its checksum. Use it only if the value has stayed in memory since it
+    /// was encoded or verified, or where a wrong record is harmless.
     pub(super) fn open_trusted(bytes: &[u8]) -> (RecordHash, Result<Record, Damaged>) {
         let record = bytes.get(PREFIX..).and_then(|bytes| codec::decode(bytes).ok());
         (claimed_hash(bytes), record.ok_or(Damaged))
     }
 
-    /// What the siblings of the record are. A record that cannot be read may have any.
+    /// The kinds of sibling in the record. An unreadable record counts as mixed.
     #[must_use]
     pub fn key_state(&self) -> KeyState {
         let (_, record) = StoredValue::open_trusted(&self.0);
         record.map_or(KeyState::Mixed, |record| record.key_state())
     }
 
-    /// The bytes to store.
     #[must_use]
     pub fn as_bytes(&self) -> &Bytes {
         &self.0
     }
 }
 
-/// Like [`StoredValue::seal`], in place of the contents of a buffer.
+/// Like [`StoredValue::seal`], but overwrites an existing buffer.
 pub(super) fn seal_into(key: &[u8], record: &Record, bytes: &mut Vec<u8>) {
     bytes.clear();
     bytes.reserve_exact(PREFIX + record.encoded_len() as usize);
@@ -111,57 +113,53 @@ impl fmt::Debug for StoredValue {
     }
 }
 
-/// One key's new content: the whole of it, or nothing any more.
+/// A write to the store, which replaces or removes a key's whole value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replacement {
-    /// The slot of the key.
     pub slot: Slot,
-    /// The key.
     pub key: Bytes,
-    /// What is stored from now on; `None` removes the key, also from the key index.
+    /// The new value. `None` removes the key, including from the key index.
     pub value: Option<StoredValue>,
 }
 
 impl Replacement {
-    /// A replacement.
     #[must_use]
     pub fn new(slot: Slot, key: Bytes, value: Option<StoredValue>) -> Replacement {
         Replacement { slot, key, value }
     }
 }
 
-/// The store failed. Whether the failed call had any effect is not known, so the node stops.
+/// The store failed. It is unknown whether the call had any effect, so the node stops.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("the store failed: {0}")]
 pub struct StoreError(pub String);
 
-/// An ordered map from slot and key to stored values, behind the log; and an index of all keys in their own order, over all
-/// slots.
+/// An ordered map from slot and key to stored values, plus an index of all keys in key order across slots.
 ///
 /// # Contract
-/// * `get`, `scan`, `page` and `keys` see every `replace` and `index` that returned, from whichever handle.
-/// * Bytes come back as they were put in. The store need not notice damage; [`StoredValue::check`] does.
-/// * After a crash, each key holds what the last `checkpoint` covered or something that was put in later; `through`
-///   is at least what it was at that checkpoint and at most what was ever handed to `replace`. That is little, and it
-///   is enough: replay *replaces* every key that was touched since, in the order of the log. An entry of the index may
-///   fall back without the record, and the other way round. A key that was replaced since may also hold a damaged
-///   value.
-/// * After any error the store is not used again.
+/// * `get`, `scan`, `page` and `keys` see every completed `replace` and `index`, through any handle.
+/// * Bytes are returned as they were written. The store need not detect corruption; [`StoredValue::check`]
+///   does.
+/// * After a crash, each key holds its value as of the last `checkpoint` or any later one, and a key replaced
+///   since then may also be corrupt. Index entries and records may roll back independently. `through` is at
+///   least its value at that checkpoint, and at most the highest passed to `replace`. This weak guarantee is
+///   enough, because replay *replaces* every key written since the checkpoint, in log order.
+/// * The store is never used again after an error.
 pub trait Store {
-    /// What is stored under a key; `None` if the key is absent.
+    /// Returns a key's value, or `None` if the key is absent.
     fn get(&self, slot: Slot, key: &[u8]) -> Result<Option<StoredValue>, StoreError>;
 
-    /// Replaces the content of each key, one after the other, then records that the log is applied up to `through`.
-    /// Not atomic, and durable only after the next checkpoint.
+    /// Applies each replacement in order, then records that the log has been applied up to `through`. Not
+    /// atomic, and not durable until the next checkpoint.
     fn replace(&mut self, batch: &[Replacement], through: Lsn) -> Result<(), StoreError>;
 
-    /// Writes entries of the key index, which come in the order of the keys. Durable as replacements are.
+    /// Writes key index entries, which must be sorted by key. Not durable until the next checkpoint.
     fn index(&mut self, states: &[(Bytes, KeyState)]) -> Result<(), StoreError>;
 
-    /// The highest `through` that was recorded and survived; zero in a new store.
+    /// The highest recorded `through` that has survived; zero for a new store.
     fn through(&self) -> Result<Lsn, StoreError>;
 
-    /// Calls `visit` for each key in the slots from `first` to `last`, both included, in order of slot and key.
+    /// Calls `visit` for each key in slots `first` to `last` inclusive, ordered by slot and key.
     fn scan(
         &self,
         first: Slot,
@@ -169,7 +167,7 @@ pub trait Store {
         visit: &mut dyn FnMut(Slot, &[u8], &StoredValue),
     ) -> Result<(), StoreError>;
 
-    /// Calls `visit` for each key of one slot behind the key `after`, in order, until `visit` returns false.
+    /// Calls `visit` for each key of one slot after `after`, in order, until it returns false.
     fn page(
         &self,
         slot: Slot,
@@ -177,15 +175,15 @@ pub trait Store {
         visit: &mut dyn FnMut(&[u8], &StoredValue) -> bool,
     ) -> Result<(), StoreError>;
 
-    /// Calls `visit` for each key from `from` on, in the order of keys, until `visit` returns false.
+    /// Calls `visit` for each key in the index starting at `from`, in order, until it returns false.
     fn keys(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], KeyState) -> bool) -> Result<(), StoreError>;
 
-    /// Makes all replacements so far durable.
+    /// Makes all previous writes durable.
     fn checkpoint(&mut self) -> Result<(), StoreError>;
 }
 
-/// Count and sum of the records that a store really holds in the slots from `first` to `last`, both included. A
-/// damaged value is not counted, so that the sum of its slot differs from the expected one.
+/// Computes the actual counts and sums of slots `first` to `last` inclusive. Corrupt values are skipped, so
+/// their slots will not match the expected sums.
 pub fn sums_of(store: &impl Store, first: Slot, last: Slot) -> Result<Sums, StoreError> {
     let mut sums = Sums::default();
     store.scan(first, last, &mut |slot, key, value| {
@@ -196,22 +194,23 @@ pub fn sums_of(store: &impl Store, first: Slot, last: Slot) -> Result<Sums, Stor
     Ok(sums)
 }
 
-/// The store of the simulator: a map in memory that can undo what was not checkpointed.
+/// The simulator's store: an in-memory map that can roll back writes made since the last checkpoint.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryStore {
     live: BTreeMap<(Slot, Bytes), StoredValue>,
     index: BTreeMap<Bytes, KeyState>,
     through: Lsn,
-    /// For each replacement since the last checkpoint, the content before it and `through` before it, oldest first.
+    /// The previous value and previous `through` for each replacement since the last checkpoint, oldest
+    /// first.
     undo: Vec<(Replacement, Lsn)>,
-    /// The same for the index.
+    /// The undo log of the index.
     index_undo: Vec<(Bytes, Option<KeyState>)>,
 }
 
 impl MemoryStore {
-    /// Simulates a power cut. Each key on its own falls back to some content that it has had since the last
-    /// checkpoint, as the contract allows: `keep` decides for each replacement, newest first, whether it survives,
-    /// and at the end whether `through` does.
+    /// Simulates a power cut. As the contract allows, each key independently rolls back to some value it has
+    /// had since the last checkpoint. `keep` decides whether each replacement survives, newest first, and
+    /// finally whether `through` does.
     pub fn crash(&mut self, mut keep: impl FnMut() -> bool) {
         let mut settled = BTreeSet::new();
         let undo = std::mem::take(&mut self.undo);
@@ -232,7 +231,7 @@ impl MemoryStore {
         }
         let mut settled = BTreeSet::new();
         for (key, state) in std::mem::take(&mut self.index_undo).into_iter().rev() {
-            // Not by `keep`, so that the index falls back independently of the records.
+            // Use a hash rather than `keep`, so that the index rolls back independently of the records.
             if settled.contains(&key) || xxh3_64(&key).wrapping_add(checkpointed.0).is_multiple_of(2) {
                 settled.insert(key);
             } else {
@@ -241,7 +240,7 @@ impl MemoryStore {
         }
     }
 
-    /// Flips a bit of the stored value of a key, as a failing disk would. Returns whether the key was there.
+    /// Flips a bit in a key's stored value, as a failing disk would. Returns whether the key exists.
     pub fn damage(&mut self, slot: Slot, key: &[u8]) -> bool {
         let Some(value) = self.live.get_mut(&(slot, Bytes::copy_from_slice(key))) else { return false };
         let mut bytes = value.0.to_vec();

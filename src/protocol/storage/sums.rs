@@ -1,4 +1,4 @@
-//! Count and content hash of the records in each slot, 24 bytes per slot.
+//! Per-slot checksums ("sums"): the number of records and the sum of their hashes, in 24 bytes per slot.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,19 +9,18 @@ use super::slot_map::SlotMap;
 use crate::protocol::causality::RecordHash;
 use crate::protocol::ring::slot::Slot;
 
-/// How many records a slot holds and the sum of their hashes, modulo 2^128.
+/// The number of records in a slot and the sum of their hashes, modulo 2^128.
 ///
-/// A sum and not an exclusive or: two equal hashes must not cancel each other.
+/// It uses addition rather than XOR so that two equal hashes do not cancel out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotSum {
-    /// Records, tombstones included.
+    /// Includes tombstones.
     pub count: u64,
-    /// The sum of their hashes.
     pub sum: u128,
 }
 
 impl SlotSum {
-    /// The sum with one more record.
+    /// Returns the sum with one more record added.
     #[must_use]
     pub fn with(self, hash: RecordHash) -> SlotSum {
         SlotSum { count: self.count.wrapping_add(1), sum: self.sum.wrapping_add(hash.0) }
@@ -30,16 +29,16 @@ impl SlotSum {
 
 /// The sums of all slots.
 ///
-/// They are those of the last checkpoint plus, for each log entry behind it, the new hash minus the old one. They are
-/// never computed from what a replay changes in the store: the store may be ahead of the checkpoint, and a replay
-/// changes nothing there.
+/// They equal the sums in the last checkpoint plus, for each later log entry, the new hash minus the old.
+/// They are never derived from the changes that replay makes to the store, because the store may be ahead of
+/// the checkpoint, in which case replay changes nothing.
 ///
-/// Empty slots are not in the map, so that a pass over all slots costs as much as there are slots with records.
+/// Empty slots are omitted, so iteration visits only slots that have records.
 #[derive(Clone, Default)]
 pub struct Sums(SlotMap<SlotSum>);
 
 impl Sums {
-    /// Applies the change of one record from the hash `old` to `new`; zero stands for no record.
+    /// Accounts for a record's hash changing from `old` to `new`. Zero means no record.
     pub fn change(&mut self, slot: Slot, old: RecordHash, new: RecordHash) {
         let at = self.0.get_or_insert_default(slot);
         at.count = at.count.wrapping_add(u64::from(new.0 != 0)).wrapping_sub(u64::from(old.0 != 0));
@@ -64,29 +63,28 @@ impl Sums {
         self.0.values().fold(0, |count, sum| count.wrapping_add(sum.count))
     }
 
-    /// The sum of one slot.
     #[must_use]
     pub fn get(&self, slot: Slot) -> SlotSum {
         self.0.get(slot).copied().unwrap_or_default()
     }
 
-    /// The slots from `first` to `last`, both included, that are not empty, in order.
+    /// The non-empty slots from `first` to `last` inclusive, in order.
     pub fn within(&self, first: Slot, last: Slot) -> impl Iterator<Item = (Slot, SlotSum)> + '_ {
         self.0.range(first..).take_while(move |(slot, _)| *slot <= last).map(|(slot, sum)| (slot, *sum))
     }
 
-    /// All slots that are not empty, in order.
+    /// All non-empty slots, in order.
     pub fn iter(&self) -> impl Iterator<Item = (Slot, SlotSum)> + '_ {
         self.0.range(..).map(|(slot, sum)| (slot, *sum))
     }
 
-    /// The slots from `first` to `last`, both included.
+    /// A copy restricted to slots `first` to `last` inclusive.
     #[must_use]
     pub fn between(&self, first: Slot, last: Slot) -> Sums {
         self.within(first, last).collect()
     }
 
-    /// The slots that differ between the two, in order.
+    /// The slots whose sums differ from those in `other`, in order.
     #[must_use]
     pub fn differing(&self, other: &Sums) -> Vec<Slot> {
         let slots: BTreeSet<Slot> = self.iter().chain(other.iter()).map(|(slot, _)| slot).collect();

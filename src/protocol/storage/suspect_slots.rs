@@ -1,4 +1,4 @@
-//! Slots whose contents do not match their sums, or hold unreadable records, and the replies to requests about them.
+//! Quarantines slots that do not match their sums or contain corrupt records.
 
 use std::collections::BTreeSet;
 
@@ -8,21 +8,23 @@ use super::store::{Store, StoreError};
 use crate::protocol::causality::{Applied, Refusal};
 use crate::protocol::ring::slot::Slot;
 
-/// The slots whose contents the disk does not trust, from the time damage is found until they are mended.
+/// The slots whose contents are not trusted, from when corruption is found until the corrupt records are
+/// dropped.
 ///
-/// No record of such a slot is served, and none is reported *absent*: a record that is gone without a trace cannot be
-/// told from one that never was. So the whole slot is refused, although its readable records are sound.
+/// No record in such a slot is served or reported *absent*, because a record that has vanished looks just
+/// like one that never existed. The whole slot is refused, even though its readable records are intact.
 #[derive(Clone, Debug, Default)]
 pub struct SuspectSlots {
     slots: BTreeSet<Slot>,
-    /// Found since the last [`report_new`](SuspectSlots::report_new).
+    /// Slots found since the last [`report_new`](SuspectSlots::report_new).
     unreported: Vec<(Slot, DamageKind)>,
-    /// Records that could not be read, since the start.
+    /// The number of corrupt records found since startup.
     damaged: u64,
 }
 
 impl SuspectSlots {
-    /// Adds a slot. Returns whether it is new: each slot is reported once until it is mended.
+    /// Marks a slot as suspect. Returns whether it was newly marked; a slot is reported only once until it is
+    /// cleared.
     pub fn mark(&mut self, slot: Slot, why: DamageKind) -> bool {
         let is_new = self.slots.insert(slot);
         if is_new {
@@ -31,7 +33,8 @@ impl SuspectSlots {
         is_new
     }
 
-    /// Compares the slots of a request with their sums, each slot once per start. Returns how many became suspect.
+    /// Verifies the slots that a request touches, unless already verified since startup. Returns how many
+    /// became suspect.
     pub fn verify<S: Store>(
         &mut self,
         request: &DiskRequest,
@@ -44,7 +47,7 @@ impl SuspectSlots {
         Ok(found)
     }
 
-    /// Compares every slot with its sum, each one once per start. A listing of keys rests on all of them.
+    /// Verifies every slot not yet verified since startup. A key listing depends on all of them.
     pub fn verify_all<S: Store>(&mut self, engine: &mut Engine<S>) -> Result<(), StoreError> {
         let expected: Vec<Slot> = engine.sums().iter().map(|(slot, _)| slot).collect();
         for slot in expected {
@@ -53,7 +56,8 @@ impl SuspectSlots {
         Ok(())
     }
 
-    /// Compares a slot with its sum, once per start. The result has damage only if that has made the slot suspect.
+    /// Verifies a slot, unless already verified since startup. The result reports corruption only if the slot
+    /// was not already suspect.
     pub fn verify_slot<S: Store>(
         &mut self,
         slot: Slot,
@@ -65,31 +69,30 @@ impl SuspectSlots {
         Ok(found)
     }
 
-    /// Counts records that could not be read.
+    /// Adds to the count of corrupt records.
     pub fn count_damaged(&mut self, records: u64) {
         self.damaged += records;
     }
 
-    /// Records that could not be read, since the start.
+    /// The number of corrupt records found since startup.
     #[must_use]
     pub fn damaged(&self) -> u64 {
         self.damaged
     }
 
-    /// Removes a slot whose unreadable records were dropped, and whose sum was set to that of the remaining records.
+    /// Clears a slot once its corrupt records have been dropped and its sum reset.
     pub fn mended(&mut self, slot: Slot) {
         self.slots.remove(&slot);
         self.unreported.retain(|(suspect, _)| *suspect != slot);
     }
 
-    /// The suspect slots.
     #[must_use]
     pub fn slots(&self) -> &BTreeSet<Slot> {
         &self.slots
     }
 
-    /// The reply to a request about one suspect slot, which the engine must not execute; `None` for any other
-    /// request.
+    /// Returns the refusal for a request that touches a suspect slot, which the engine must then not execute.
+    /// Returns `None` for any other request.
     #[must_use]
     pub fn answer(&self, ticket: Ticket, request: &DiskRequest) -> Option<DiskReply> {
         let lsn = Lsn::default();
@@ -107,7 +110,7 @@ impl SuspectSlots {
             DiskRequest::Remove { slot, .. } if self.slots.contains(slot) => {
                 Some(DiskReply::Removed { ticket, lsn, is_gone: false })
             }
-            // A readable record of such a slot may be older than one that the node has acknowledged.
+            // Even a readable record in a suspect slot may be older than one the node has acknowledged.
             DiskRequest::Compare { records } if request.slots().any(|slot| self.slots.contains(&slot)) => {
                 Some(DiskReply::Compared { ticket, lsn, is_equal: smallvec::smallvec![false; records.len()] })
             }
@@ -121,8 +124,8 @@ impl SuspectSlots {
         }
     }
 
-    /// Removes the contents of suspect slots from a reply about several slots, and marks the slots in which the reply
-    /// shows an unreadable record. `asked` is the slot of the request, if it was about one key.
+    /// Strips suspect slots' contents from a multi-slot reply, and marks any slot in which the reply shows a
+    /// corrupt record. `asked` is the request's slot if it was for a single key.
     pub fn check_reply(&mut self, asked: Option<Slot>, reply: &mut DiskReply) {
         let is_lost = match reply {
             DiskReply::Read { stored, .. } => *stored == Stored::Lost,
@@ -159,7 +162,7 @@ impl SuspectSlots {
         }
     }
 
-    /// Appends a reply for the slots that became suspect since the last call.
+    /// Appends replies that report the slots found suspect since the last call.
     pub fn report_new(&mut self, replies: &mut Vec<DiskReply>) {
         if self.unreported.is_empty() {
             return;
@@ -210,7 +213,7 @@ mod tests {
         assert_eq!(suspects.answer(TICKET, &read), None);
         let compare = DiskRequest::Compare { records: [(key.clone(), Default::default())].into() };
         assert_eq!(suspects.answer(TICKET, &compare), None);
-        // A read that finds an unreadable record makes its slot suspect.
+        // A read that finds a corrupt record marks its slot as suspect.
         let mut reply = DiskReply::Read { ticket: TICKET, lsn: Lsn(1), stored: Stored::Lost };
         suspects.check_reply(Some(of_key), &mut reply);
         assert_eq!(suspects.damaged(), 1);

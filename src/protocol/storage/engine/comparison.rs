@@ -1,4 +1,4 @@
-//! Compares the records of a slot with its expected sum, and mends slots with unreadable records.
+//! Verifies a slot's records against its expected sum, and drops corrupt records ("mending").
 
 use std::collections::BTreeMap;
 
@@ -16,25 +16,25 @@ use crate::protocol::causality::RecordHash;
 use crate::protocol::planted::{self, Planted};
 use crate::protocol::ring::slot::Slot;
 
-/// The result of [`Engine::verify`]. It is empty for a slot that was compared before.
+/// The result of [`Engine::verify`]. Empty if the slot had already been verified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Verification {
-    /// What is wrong with the slot.
+    /// The corruption found, if any.
     pub damage: Option<DamageKind>,
-    /// Bytes of the keys and values that the store has in it.
+    /// The total size of the slot's keys and values in the store.
     pub stored_bytes: Option<u64>,
 }
 
-/// What a slot really holds.
+/// The actual contents of a slot.
 #[derive(Default)]
 struct Contents {
-    /// Of the readable records.
+    /// The sum of the readable records.
     sum: SlotSum,
-    /// Of their keys.
+    /// Key filter fingerprints of the readable records.
     fingerprints: Vec<u16>,
-    /// The keys of the other records.
+    /// The keys of the corrupt records.
     damaged: Vec<Bytes>,
-    /// Of all keys and values in the store, also those that the memtable replaces.
+    /// The size of all keys and values in the store, including those superseded by the memtable.
     stored_bytes: u64,
 }
 
@@ -46,12 +46,14 @@ impl Contents {
 }
 
 impl<S: Store> Engine<S> {
-    /// Compares the records of a slot with its sum, once per start and slot. To be called
-    /// before the first reply about the slot: the store may have been opened without some of its keys, which would
-    /// pass for *absent*. A slot that is whole gets its key filter.
+    /// Checks a slot's records against its sum, once per slot after each start, and builds its key filter if
+    /// it is intact.
     ///
-    /// It can be called at any time, also during a feed or while recovered entries are not all in the store yet: what the
-    /// store may lack is in the memtable, and that counts instead of what the store holds.
+    /// Call this before the first reply about the slot. The store may have silently lost keys when it was
+    /// opened, and they would otherwise look *absent*.
+    ///
+    /// It is safe to call at any time, even during a flush or replay: anything the store may be missing is in
+    /// the memtable, which takes precedence.
     pub fn verify(&mut self, slot: Slot) -> Result<Verification, StoreError> {
         if !self.verified.insert(slot) {
             return Ok(Verification::default());
@@ -71,13 +73,13 @@ impl<S: Store> Engine<S> {
         Ok(Verification { damage, stored_bytes: Some(stored_bytes) })
     }
 
-    /// Makes the next [`verify`](Engine::verify) compare the slot again.
+    /// Makes the next [`verify`](Engine::verify) check the slot again.
     pub fn forget_verification(&mut self, slot: Slot) {
         self.verified.remove(slot);
     }
 
-    /// The records of a slot, from the memtable, else from the store. Fills free room in the cache with what it reads, so that
-    /// a node is warm soon after a start.
+    /// Scans a slot, preferring the memtable to the store. Fills spare cache capacity on the way, so that a
+    /// node warms up quickly after a start.
     fn contents(&mut self, slot: Slot) -> Result<Contents, StoreError> {
         let (mut contents, cache_bytes_max) = (Contents::default(), self.cache_bytes_max());
         self.store.scan(slot, slot, &mut |_, key, value| {
@@ -93,7 +95,8 @@ impl<S: Store> Engine<S> {
                 self.cache.insert(slot, KeyValue::new(key, value.as_bytes()));
             }
         })?;
-        // The memtable's values came from requests or from the log, which has checksums of its own.
+        // Memtable values need no check: they came from requests or from the log, which has its own
+        // checksums.
         for (key, hash) in self.memtable.page(slot, None, usize::MAX) {
             if let Some(hash) = hash {
                 contents.add(key, hash);
@@ -102,14 +105,14 @@ impl<S: Store> Engine<S> {
         Ok(contents)
     }
 
-    /// Drops the unreadable records of a slot and sets its sum to that of the others. Returns the position of the
-    /// newest entry, and how many records were dropped.
+    /// Drops a slot's corrupt records and resets its sum to that of the rest. Returns the latest LSN and the
+    /// number of records dropped.
     ///
-    /// A crash may keep the removals and lose the entry that states the sum. The sum then still counts the dropped
-    /// records, so that the slot is found to be damaged again: a half mended slot never passes for a whole one.
+    /// A crash may keep the removals but lose the entry with the new sum. The old sum still counts the
+    /// dropped records, so the slot fails verification again: a half-repaired slot never looks intact.
     pub(super) fn mend(&mut self, slot: Slot) -> Result<(Lsn, u64), StoreError> {
         assert!(!self.is_feeding, "a slot is mended while no feed is under way");
-        // The new sum counts what the store has, and the cache may have records that the store has lost.
+        // The new sum counts what is in the store, and the cache may hold records that the store has lost.
         self.clear_cache();
         self.key_filter.forget_slot(slot);
         let mut stored = BTreeMap::new();
@@ -120,7 +123,7 @@ impl<S: Store> Engine<S> {
         let Contents { sum, damaged, .. } = self.contents(slot)?;
         let dropped = damaged.len() as u64;
         for key in damaged {
-            // An unreadable value was not counted above, whatever hash it claims to have.
+            // A corrupt value was not counted above, whatever hash it claims.
             let old = RecordHash(0);
             let lsn = self.log(&Entry::Removed { slot, key: key.clone(), old });
             self.count_and_keep(slot, &key, None, None, Version { lsn, old });
@@ -132,9 +135,9 @@ impl<S: Store> Engine<S> {
         Ok((self.last, dropped))
     }
 
-    /// The sums that the store itself should have in the slots from `first` to `last`, without the entries that wait
-    /// for it. Meaningful only while no feed is under way and after the replay [is over](Engine::is_replayed): before
-    /// that the store may hold some of those entries.
+    /// The sums that the store alone should have for slots `first` to `last`, excluding unflushed entries.
+    /// Only meaningful when no batch is in flight and replay [has finished](Engine::is_replayed); otherwise
+    /// the store may already hold some of those entries.
     #[must_use]
     pub fn sums_in_store(&self, first: Slot, last: Slot) -> Sums {
         let mut sums = self.sums.between(first, last);

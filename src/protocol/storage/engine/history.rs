@@ -1,4 +1,4 @@
-//! Answers questions about the latest changes.
+//! Serves queries on the change history.
 
 use bytes::Bytes;
 
@@ -11,16 +11,16 @@ use crate::protocol::causality::Record;
 use crate::protocol::planted::{self, Planted};
 use crate::protocol::ring::slot::Slot;
 
-/// A snapshot ends after this many bytes of records.
+/// A snapshot stops after this many bytes of records.
 const SNAPSHOT_BYTES_MAX: u64 = 4 << 20;
 
 impl<S: Store> Engine<S> {
-    /// Sets the memory for the history of changes, in bytes.
+    /// Sets the memory budget of the change history.
     pub fn set_history_bytes(&mut self, bytes: u64) {
         self.history.set_bytes_max(bytes);
     }
 
-    /// The history has every change behind this position.
+    /// The history has every change after this LSN.
     #[must_use]
     pub fn history_floor(&self) -> Lsn {
         self.history.floor()

@@ -1,4 +1,4 @@
-//! Lists keys: those of one slot with the hashes of their records, or those of all slots in the order of the keys.
+//! Lists keys, either of one slot with their record hashes, or of all slots in key order.
 
 use std::collections::BTreeMap;
 
@@ -12,17 +12,18 @@ use crate::protocol::causality::{KeyState, RecordHash};
 use crate::protocol::planted::{self, Planted};
 use crate::protocol::ring::slot::Slot;
 
-/// A page of a slot ends after this many bytes of records: the store reads records together with their keys.
+/// A slot page stops after this many bytes of records, because listing keys makes the store read their
+/// records too.
 const SLOT_PAGE_BYTES_MAX: usize = 1 << 20;
 
-/// A page of the key index ends after this many bytes of keys.
+/// A page of the key index stops after this many bytes of keys.
 const KEY_PAGE_BYTES_MAX: usize = 256 << 10;
 
-/// The first keys of the store, and the last one of them if there are more.
+/// A page read from the store, and its last key if more may follow.
 type StoredPage<T> = (BTreeMap<Bytes, T>, Option<Bytes>);
 
 impl<S: Store> Engine<S> {
-    /// The next keys of a slot.
+    /// Returns the next page of a slot's keys.
     pub(super) fn page(
         &self,
         slot: Slot,
@@ -46,7 +47,7 @@ impl<S: Store> Engine<S> {
         Ok(Page { entries, next })
     }
 
-    /// The first keys of a range, whatever their slots are, and the newest position that the page rests on.
+    /// Returns the first keys of a range across all slots, and the latest LSN that the page depends on.
     pub(super) fn key_page(&self, range: &KeyRange, keys_max: usize) -> Result<(Lsn, KeyPage), StoreError> {
         let is_within = |key: &[u8]| range.to.as_ref().is_none_or(|to| key < &to[..]);
         let (mut found, mut until): StoredPage<KeyState> = (BTreeMap::new(), None);
@@ -79,7 +80,7 @@ impl<S: Store> Engine<S> {
         Ok((newest, KeyPage { keys, through }))
     }
 
-    /// The wrong state that a planted bug lists for this key.
+    /// The wrong state that a planted bug reports for this key.
     #[cfg(test)]
     fn planted_state(&self, key: &Bytes) -> Option<KeyState> {
         use crate::protocol::causality::Record;
@@ -98,8 +99,8 @@ impl<S: Store> Engine<S> {
     }
 }
 
-/// Lays changes that wait for the store over a page of it. Returns the keys, and the last key that the page covers if
-/// there are more.
+/// Overlays unflushed changes on a page from the store. Returns the merged keys and, if more may follow, the
+/// last key that the page covers.
 fn lay_over<'a, T>(
     (mut found, stored_until): StoredPage<T>,
     mut waiting: impl Iterator<Item = (&'a [u8], Option<T>)>,
@@ -114,7 +115,7 @@ fn lay_over<'a, T>(
             None => found.remove(&key),
         };
     }
-    // Behind the smaller of the two last keys, only one of the sources was read.
+    // The page must end at the smaller of the two last keys, because only one source was read beyond it.
     let until = match (stored_until, waiting_until.filter(|_| waiting.next().is_some())) {
         (Some(stored), Some(waiting)) => Some(stored.min(waiting)),
         (stored, waiting) => stored.or(waiting),

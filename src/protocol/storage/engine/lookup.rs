@@ -1,4 +1,5 @@
-//! Finds the newest record of a key: in the memtable, else in the cache, else in the store, unless the key filter excludes it.
+//! Looks up a key's latest record in the memtable, then the cache, then the store. The key filter can rule
+//! out a store read.
 
 use std::hint::black_box;
 
@@ -12,9 +13,9 @@ use super::Engine;
 use crate::protocol::causality::{Record, RecordHash};
 use crate::protocol::ring::slot::Slot;
 
-/// The newest record of a key.
+/// A key's latest record.
 pub(super) struct Current {
-    /// The log entry that wrote it; zero if the store has it.
+    /// The log entry that wrote it; zero if it has been flushed.
     pub(super) lsn: Lsn,
     pub(super) hash: RecordHash,
     pub(super) stored: Stored,
@@ -35,36 +36,37 @@ impl Current {
     }
 }
 
-/// What a lookup will probably find. It decides where to look first, since each place costs misses of the processor's cache.
+/// What a lookup is likely to find. This sets the lookup order, because every structure consulted costs CPU
+/// cache misses.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Expectation {
-    /// Memtable and cache come before the key filter.
+    /// Check the memtable and the cache before the key filter.
     Present,
-    /// The key filter comes first.
+    /// Check the key filter first.
     MayBeNew,
 }
 
 impl Expectation {
-    /// Of a comparison with this hash.
+    /// The expectation when comparing a key's record with `hash`.
     pub(super) fn of(hash: RecordHash) -> Expectation {
         if hash == RecordHash::ABSENT { Expectation::MayBeNew } else { Expectation::Present }
     }
 }
 
 impl<S: Store> Engine<S> {
-    /// Sets the memory for memtable and cache together, in bytes. A new engine has no cache.
+    /// Sets the memory budget shared by the memtable and the cache. A new engine has no cache.
     pub fn set_memory(&mut self, bytes: u64) {
         self.memory_bytes = bytes;
         self.cache.shrink_to(self.cache_bytes_max());
     }
 
-    /// Approximate memory of the cache in bytes.
+    /// The approximate size of the cache in bytes.
     #[must_use]
     pub fn cached_bytes(&self) -> u64 {
         self.cache.bytes()
     }
 
-    /// Empties the cache, so that reads see what the store really has.
+    /// Empties the cache, so that reads see what is actually in the store.
     pub fn clear_cache(&mut self) {
         self.cache = RecordCache::default();
     }
@@ -73,15 +75,17 @@ impl<S: Store> Engine<S> {
         self.memory_bytes.saturating_sub(self.memtable.bytes())
     }
 
-    /// Brings what these requests will look up into the processor's cache (group prefetching: Chen, Ailamaki, Gibbons and Mowry,
-    /// *Improving Hash Join Performance through Prefetching*, 2004). Changes nothing.
+    /// Prefetches the data that these requests will look up into the CPU cache. Changes no state.
+    ///
+    /// This is group prefetching; see Chen, Ailamaki, Gibbons and Mowry, *Improving Hash Join Performance
+    /// through Prefetching* (2004).
     pub fn prefetch<'a>(&self, requests: impl Iterator<Item = &'a DiskRequest>) {
         let mut requests = requests.peekable();
         if requests.peek().is_none() {
             return;
         }
         let mut present = Vec::with_capacity(requests.size_hint().1.unwrap_or_default());
-        // Keys that may be new, each with whether the request writes it.
+        // Keys that may be new, each with a flag for whether the request writes it.
         let mut maybe_new = Vec::new();
         for request in requests {
             match request {
@@ -124,7 +128,8 @@ impl<S: Store> Engine<S> {
         self.memtable.prefetch_new(&new);
     }
 
-    /// The newest record of a key, durable or not, for observers. It passes the cache by, and does not act on damage.
+    /// Returns a key's latest record, durable or not, for inspection. Bypasses the cache and does not react
+    /// to corruption.
     pub fn peek(&self, slot: Slot, key: &Bytes) -> Result<Option<StoredValue>, StoreError> {
         match self.memtable.get(slot, key) {
             Some((_, value)) => Ok(value.map(|value| Bytes::copy_from_slice(value).into())),
@@ -132,7 +137,8 @@ impl<S: Store> Engine<S> {
         }
     }
 
-    /// Adds nothing to the cache: for a record that is about to change, or that a repair passes over.
+    /// Looks up a record without caching it. Use this for a record that is about to change or that a repair
+    /// only scans.
     pub(super) fn current(&self, slot: Slot, key: &Bytes) -> Result<Current, StoreError> {
         match self.in_memory(slot, key, Expectation::MayBeNew) {
             Some(current) => Ok(current),
@@ -140,7 +146,7 @@ impl<S: Store> Engine<S> {
         }
     }
 
-    /// Like [`current`](Engine::current), and caches a record of the store.
+    /// Like [`current`](Engine::current), but caches a record read from the store.
     pub(super) fn read(&mut self, slot: Slot, key: &Bytes) -> Result<Current, StoreError> {
         if let Some(current) = self.in_memory(slot, key, Expectation::Present) {
             return Ok(current);
@@ -154,7 +160,8 @@ impl<S: Store> Engine<S> {
         Ok(current)
     }
 
-    /// Like [`read`](Engine::read), for the hash; `None` if the record is unreadable. One that is in memory is not decoded.
+    /// Like [`read`](Engine::read), but returns only the hash, or `None` if the record is corrupt. Does not
+    /// decode a record that is already in memory.
     pub(super) fn read_hash(
         &mut self,
         slot: Slot,
@@ -193,12 +200,13 @@ impl<S: Store> Engine<S> {
         Some(Current::new(lsn, value.map(StoredValue::open_trusted)))
     }
 
-    /// The entry that the key's state rests on, and its stored value unless it is absent. `None` if only the store can tell.
+    /// Returns the LSN that the key's state depends on, and its encoded value unless it is absent. Returns
+    /// `None` if the store has to be read.
     fn value_in_memory(&self, slot: Slot, key: &[u8], expected: Expectation) -> Option<(Lsn, Option<&[u8]>)> {
         let in_tables =
             || self.memtable.get(slot, key).or_else(|| Some((Lsn(0), Some(self.cache.get(slot, key)?))));
         let excluded = || self.key_filter.excludes(slot, key).then_some((Lsn(0), None));
-        // A crash could still undo a removal, of which only the memtable has the position.
+        // An unsynced removal could still be undone by a crash, and only the memtable knows its LSN.
         if expected == Expectation::Present || self.last_removal > self.synced {
             in_tables().or_else(excluded)
         } else {

@@ -173,8 +173,8 @@ fn feed_holds_synced_entries_only() {
     update(&mut engine, b"k", put(2, Some(b"w")));
     engine.synced(group.through(), &mut Vec::new());
     let fed = engine.take_feed(100).unwrap();
-    // The log may forget entry 1 once the store is fed that far, so that its record must go in although a newer one
-    // is waiting.
+    // The log may discard entry 1 once the store is flushed that far, so its record must be written even
+    // though a newer one is pending.
     assert_eq!((fed.through, fed.batch.len()), (Lsn(1), 1));
     assert_eq!(fed.batch[0].value, Some(StoredValue::seal(b"k", &record(1, b"v"))));
     fed.write_to(engine.store_mut()).unwrap();
@@ -188,7 +188,7 @@ fn entries_that_a_later_one_replaces_count_until_they_are_synced() {
     for number in 1..=20 {
         update(&mut engine, b"k", put(number, Some(b"v")));
     }
-    // The log writes all twenty, although the store will get only the last one.
+    // All twenty are logged, although only the last will reach the store.
     let waiting = engine.unsynced_bytes();
     let group = engine.take_group().unwrap();
     assert!(waiting > 20 * 20 && engine.unsynced_bytes() == waiting, "{waiting}");
@@ -249,7 +249,7 @@ fn mend(engine: &mut Engine<MemoryStore>) -> (Lsn, u64) {
     }
 }
 
-/// Whether the records of the slot in the store match its sum.
+/// Whether the slot's records in the store match its sum.
 fn is_right(engine: &Engine<MemoryStore>) -> bool {
     sums_of(engine.store(), slot(1), slot(1)).unwrap() == engine.sums_in_store(slot(1), slot(1))
 }
@@ -289,7 +289,7 @@ fn mending_corrects_sum_of_slot_with_missing_record() {
     let (first, through) = (Bytes::from_static(b"a"), engine.fed_through());
     let gone = Replacement::new(slot(1), first, None);
     engine.store_mut().replace(&[gone], through).unwrap();
-    // An entry of the same key waits for the store, and follows on a record that is no longer there.
+    // Unflushed entries for the same key build on a record that the store has lost.
     update(&mut engine, b"a", put(3, Some(b"x")));
     update(&mut engine, b"a", put(4, Some(b"y")));
     assert!(!is_right(&engine));
@@ -301,7 +301,8 @@ fn mending_corrects_sum_of_slot_with_missing_record() {
     assert!(matches!(read(&mut engine, b"a").1, Stored::Present(_)));
 }
 
-/// The log is cut behind each of its entries: the recovered slot either matches its sum, or is found to be damaged.
+/// Truncates the log after each entry in turn. The recovered slot must either match its sum or be detected as
+/// corrupt.
 #[test]
 fn crash_during_mending_leaves_sum_mismatch() {
     let mut engine = fresh();
@@ -318,7 +319,7 @@ fn crash_during_mending_leaves_sum_mismatch() {
         write(&mut engine, &mut entries);
     }
     feed(&mut engine);
-    // So that the log cannot repair the store.
+    // Checkpoint, so that replay cannot repair the store.
     engine.checkpoint(engine.fed_through());
     write(&mut engine, &mut entries);
     for key in [b"b", b"c"] {
@@ -328,7 +329,7 @@ fn crash_during_mending_leaves_sum_mismatch() {
     let before = entries.len();
     assert_eq!(mend(&mut engine).1, 2);
     update(&mut engine, b"a", put(9, Some(b"w")));
-    // Each entry in a group of its own, so that the log can end behind any.
+    // Truncate the scan entry by entry, as if each entry were in its own group.
     let mut scanner = Scanner::new(LOG);
     write(&mut engine, &mut entries);
     scanner.segment(1, &entries.concat()).unwrap();
@@ -358,7 +359,7 @@ fn crash_during_mending_leaves_sum_mismatch() {
             assert_eq!(again.sums().get(slot(1)), sums);
         }
     }
-    // Nothing of the mending, one removal, both; then the sum, then the write behind it.
+    // Corrupt with zero, one or both removals; intact with the new sum, and with the write after it.
     assert_eq!((doubtful, whole), (3, 2));
 }
 

@@ -1,4 +1,4 @@
-//! Drops the entries of a scanned log that a replay does not need, so that a long log takes little memory.
+//! Drops scanned entries that replay does not need, so that a long log can be recovered in little memory.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +7,9 @@ use crate::protocol::causality::RecordHash;
 use crate::protocol::storage::op::Lsn;
 
 impl Scanner {
-    /// Drops the entries of records that the store has, and those that a later entry of the same key replaces. The later
-    /// entry takes over the `old` hash, so that the sums come out the same. The first entry stays: it shows where the log
-    /// begins.
+    /// Drops entries that are already in the store or are superseded by a later entry for the same key. The
+    /// later entry inherits the `old` hash, so the sums are unaffected. The first entry is always kept, to
+    /// show where the log starts.
     pub fn coalesce(&mut self) {
         let low_water = self.scan.checkpoint().1.low_water;
         let mut kept: Vec<(Lsn, Entry)> = Vec::new();
@@ -28,7 +28,7 @@ impl Scanner {
                     }
                     *index = kept.len();
                 }
-                // These state sums, so a change before them must not be counted behind them.
+                // These entries hold absolute sums, so changes must not be coalesced across them.
                 Entry::Checkpoint(_) | Entry::Mended { .. } => newest.clear(),
                 Entry::Meta(_) => {}
             }
@@ -40,8 +40,9 @@ impl Scanner {
     }
 }
 
-/// If `later` replaces the record that `earlier` wrote, lets it replace the one with the hash `before` instead. It does not
-/// if the store lost that record in between; then both entries stay, and the sums show the loss.
+/// If `later` replaces the record that `earlier` wrote, sets its `old` hash to `before` and returns true. If
+/// the store lost that record in between, the hashes do not match; both entries are then kept, and the sums
+/// reveal the loss.
 fn absorb(later: &mut Entry, earlier: &Entry, before: RecordHash) -> bool {
     let written = if let Entry::Put { value, .. } = earlier { value.hash() } else { RecordHash(0) };
     match later {

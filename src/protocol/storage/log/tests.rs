@@ -30,7 +30,7 @@ fn entries() -> Vec<Entry> {
     ]
 }
 
-/// Groups of the given sizes from `first`, as a segment of the log.
+/// Builds a segment with groups of the given sizes, starting at LSN `first`.
 fn written(generation: u64, mut first: u64, sizes: &[usize]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for size in sizes {
@@ -53,7 +53,7 @@ fn scan(segments: &[(u64, &[u8])]) -> Result<Scan, Untrusted> {
     Ok(scanner.finish())
 }
 
-/// Rewritten with `STARLING_BLESS=1 cargo test`, reviewed as a diff.
+/// Regenerate the golden file with `STARLING_BLESS=1 cargo test` and review the diff.
 #[test]
 fn bytes_of_a_group_are_the_pinned_ones() {
     let mut group = Group::new(Lsn(41));
@@ -96,7 +96,7 @@ fn torn_tail_is_cut_at_every_offset() {
             let mut bytes = whole[..at].to_vec();
             bytes.extend(rest);
             let found = scan(&[(1, &bytes)]).unwrap();
-            // The padding behind the body is no part of the group.
+            // The padding after the body is not part of the group.
             let end = if found.end == Lsn(5) { whole.len() - 7..whole.len() } else { first..whole.len() };
             assert!(end.contains(&at), "cut at {at} gave {:?}", found.end);
         }
@@ -124,7 +124,7 @@ fn stale_bytes_of_recycled_segment_are_ignored() {
     assert_eq!(another_log.segment(7, &recycled), Ok(false));
 }
 
-/// Planted bug 30, "log cut at a bad entry in the middle", fails here.
+/// Catches planted bug 30, which truncates the log at a bad entry in the middle.
 #[test]
 fn flipped_bit_makes_log_untrusted_unless_in_last_group() {
     let bytes = written(1, 1, &[2, 1, 2]);
@@ -134,7 +134,7 @@ fn flipped_bit_makes_log_untrusted_unless_in_last_group() {
         bad[at] ^= 4;
         match scan(&[(1, &bad)]) {
             Ok(found) if at >= last => assert!([Lsn(3), Lsn(5)].contains(&found.end)),
-            // Padding carries nothing.
+            // A flipped bit in the padding is harmless.
             Ok(found) => assert_eq!((found.end, bytes[at]), (Lsn(5), 0)),
             Err(error) => {
                 assert!(at < last);

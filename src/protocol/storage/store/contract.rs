@@ -6,7 +6,7 @@ use crate::protocol::config::Limits;
 use crate::protocol::id::Actor;
 use crate::protocol::time::{Timestamp, WallTime};
 
-/// A blind put of `value` with a dot of its own.
+/// A blind put of `value` with a unique dot.
 pub(crate) fn put(number: u64, value: Option<&[u8]>) -> Change {
     Change::Put(Put {
         context: Default::default(),
@@ -29,7 +29,6 @@ pub(crate) fn record(number: u64, value: &[u8]) -> Record {
     }
 }
 
-/// The slot with this number.
 pub(crate) fn slot(number: u16) -> Slot {
     Slot::new(number).unwrap()
 }
@@ -54,7 +53,8 @@ fn listing(store: &impl Store, first: u16, last: u16) -> Vec<(u16, Vec<u8>)> {
     seen
 }
 
-/// Every clause of the contract that does not need a crash. `open` gives a new, empty store each time.
+/// Checks every clause of the contract that does not need a crash. `open` must return a new, empty store each
+/// time.
 pub(crate) fn check<S: Store>(open: impl Fn() -> S) {
     what_is_put_in_comes_back(open());
     slots_do_not_run_into_each_other(open());
@@ -83,7 +83,7 @@ fn keys_are_indexed_over_all_slots(mut store: impl Store) {
     let first = [(b"a".to_vec(), values), (b"b".to_vec(), gone), (b"c".to_vec(), values)];
     assert_eq!(listed(&store, b""), first, "a page ends when it was enough");
     assert_eq!(listed(&store, b"b\0"), [(b"c".to_vec(), values), (b"\xff".to_vec(), values)]);
-    // Of all replacements, only removals write the index.
+    // `replace` touches the index only for removals.
     store.replace(&[lacks(9, b"a"), holds(4, b"b", 5), lacks(0, b"\xff")], Lsn(7)).unwrap();
     assert_eq!(listed(&store, b""), [(b"b".to_vec(), gone), (b"c".to_vec(), values)]);
     store.index(&[entry(b"b", values)]).unwrap();

@@ -1,15 +1,15 @@
-//! Random requests, feeds, checkpoints and crashes: after each step the engine holds what a simple model of its log
-//! holds.
+//! Runs random requests, flushes, checkpoints and crashes, checking the engine against a simple model of its
+//! log.
 
 use std::panic::catch_unwind;
 
 use super::super::super::op::KeyRange;
 use super::*;
 
-/// Enough for all records of a run. Each start has a random part of it.
+/// Enough for all records of a run. Each restart gets a random fraction of it.
 const MEMORY_BYTES_MAX: u64 = 8_000;
 
-/// The model: every post-state that was ever logged.
+/// The model: every state that was ever logged.
 #[derive(Default)]
 struct Model {
     records: Vec<(Lsn, Slot, Bytes, Option<Record>)>,
@@ -49,16 +49,16 @@ impl Model {
     }
 }
 
-/// An engine with its disk: segments in memory, a group that is being written, crashes.
+/// An engine on an in-memory disk that can crash.
 struct World {
     engine: Engine<MemoryStore>,
     model: Model,
     keys: Vec<(Slot, Bytes)>,
     segments: Vec<(u64, Vec<u8>, Lsn)>,
-    /// The group that is being written, and its offset in the last segment.
+    /// The last LSN of the group being written, and its offset in the last segment.
     writing: Option<(Lsn, usize)>,
     feeding: Option<Feed>,
-    /// Position of a checkpoint's entry and its low-water mark, until the entry is synced.
+    /// The LSN and low-water mark of a checkpoint entry that is not synced yet.
     checkpoint: Option<(Lsn, Lsn)>,
     rng: Rng,
     number: u64,
@@ -122,7 +122,7 @@ impl World {
         assert!(*lsn == rests_on || *lsn == Lsn(0) && rests_on <= self.engine.synced_through());
     }
 
-    /// A put with a context, a blind put, a delete, or the record of another replica.
+    /// Generates a put with a context, a blind put, a delete, or a merge from another replica.
     fn change(&mut self, key: usize) -> Change {
         self.number += 1;
         let (slot, name) = &self.keys[key];
@@ -211,7 +211,7 @@ impl World {
         }
     }
 
-    /// Half of a feed is put into the store, followed by another step.
+    /// Writes only part of a flush batch, so that other steps run while it is in flight.
     fn feed_partly(&mut self) {
         if self.feeding.is_none() {
             self.feeding = self.engine.take_feed(5);
@@ -281,8 +281,8 @@ impl World {
         assert_eq!(*self.engine.meta(), self.model.meta());
     }
 
-    /// Pages of any size show every key once, in order, and their hashes add up to the sum of the slot, by which
-    /// owners compare it.
+    /// Checks that pages of any size list every key once and in order, and that their hashes add up to the
+    /// slot's sum, which replicas compare.
     fn list(&mut self, slot: Slot) {
         let (mut listed, mut after) = (Vec::new(), None);
         loop {
@@ -303,7 +303,8 @@ impl World {
         assert_eq!(sum, self.engine.sums().get(slot));
     }
 
-    /// Pages of any size show every key of all slots once, in order, with the state of its newest record.
+    /// Checks that pages of any size list every key of all slots once and in order, with the state of its
+    /// latest record.
     fn list_keys(&mut self) {
         let (mut listed, mut from) = (Vec::new(), Bytes::new());
         loop {
@@ -376,8 +377,8 @@ fn run(seed: u64) {
     world.drain();
 }
 
-/// Synced entries survive with their state and the right sums; an unsynced group is there as a whole or not at all;
-/// reaped records do not come back.
+/// Synced entries survive with the right state and sums, an unsynced group survives entirely or not at all,
+/// and collected records stay gone.
 #[test]
 fn synced_entries_survive_every_crash() {
     (0..400).for_each(run);
