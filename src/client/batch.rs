@@ -1,17 +1,16 @@
-//! Runs many requests at once, and not too many.
+//! Runs requests with bounded concurrency.
 
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// The most requests in flight. It keeps all nodes of a small cluster busy, and bounds the values in memory.
+/// Enough to keep every node of a small cluster busy, while bounding the number of values held in memory.
 const IN_FLIGHT_MAX: usize = 64;
 
-/// The requests of a batch, and their results.
 struct Batch<I, R: IntoFuture> {
-    /// Those that have not begun.
+    /// Requests not started yet.
     requests: I,
-    /// Those in flight, each with its place in `results`.
+    /// Running requests, each with its index in `results`.
     in_flight: Vec<(usize, Pin<Box<R::IntoFuture>>)>,
     results: Vec<Option<R::Output>>,
 }
@@ -25,7 +24,7 @@ pub(super) async fn run<R: IntoFuture>(requests: impl IntoIterator<Item = R>) ->
 }
 
 impl<I: Iterator<Item = R>, R: IntoFuture> Batch<I, R> {
-    /// Begins and continues requests. Ready when all have their results.
+    /// Starts new requests and polls the running ones. Ready once all have finished.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         loop {
             while self.in_flight.len() < IN_FLIGHT_MAX

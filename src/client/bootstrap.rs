@@ -1,4 +1,4 @@
-//! Finds the cluster: asks the seed nodes for the topology until one answers.
+//! Cluster discovery: asks the seed nodes for the topology until one responds.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
@@ -12,15 +12,15 @@ use super::error::{ConnectError, SeedError};
 use crate::protocol::wire::client::{Answer, AnswerFrame, ClientFrame, Request, Topology};
 use crate::transport::{Endpoint, Link, Protocol};
 
-/// The next seed is tried after this time if the previous ones have not answered (as in RFC 8305, *Happy Eyeballs*):
-/// long enough not to ask every seed each time, short enough not to wait for a dead one.
+/// The delay before the next seed is tried (as in RFC 8305, *Happy Eyeballs*). Long enough that we do not
+/// contact every seed each time, short enough that a dead seed costs little.
 const NEXT_SEED_AFTER: Duration = Duration::from_millis(150);
 
-/// The limit for looking up host names. A resolver waits 5 s for a name server that is down before it asks the next
-/// one.
+/// The timeout for resolving host names. It allows for failover: a resolver waits 5 s for a dead name server
+/// before it tries the next one.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// A node that answered, with the link to it, which can be used for further requests.
+/// A node that responded. Its link can be reused for further requests.
 #[derive(Debug)]
 pub(super) struct ContactedNode {
     pub(super) link: Link,
@@ -29,13 +29,13 @@ pub(super) struct ContactedNode {
     pub(super) answered: Instant,
 }
 
-/// The current addresses of `names`, each a `HOST:PORT`. Names that cannot be resolved are left out. Empty after
-/// [`LOOK_UP_TIMEOUT`].
+/// Resolves `names`, each a `HOST:PORT`, skipping those that do not resolve. Returns no addresses if that
+/// takes longer than [`LOOK_UP_TIMEOUT`].
 pub(super) async fn look_up(names: Vec<String>) -> Vec<SocketAddr> {
     if names.is_empty() {
         return Vec::new();
     }
-    // The system's resolver blocks, and would stop the threads that serve connections.
+    // The system resolver blocks, which would stall the threads that serve connections.
     let looked_up = async_std::task::spawn_blocking(move || {
         names.iter().filter_map(|name| name.to_socket_addrs().ok()).flatten().collect()
     });
@@ -46,8 +46,7 @@ pub(super) async fn look_up(names: Vec<String>) -> Vec<SocketAddr> {
     futures_lite::future::or(looked_up, timed_out).await
 }
 
-/// Asks the seeds for the topology, each one [`NEXT_SEED_AFTER`] later than the previous one, and returns the first
-/// answer.
+/// Asks the seeds for the topology, staggered by [`NEXT_SEED_AFTER`], and returns the first response.
 pub(super) async fn find(
     endpoint: &Endpoint,
     seeds: &[SocketAddr],
@@ -87,7 +86,7 @@ pub(super) async fn find(
     Err(ConnectError::NoNode(seeds.iter().zip(problems).map(error).collect()))
 }
 
-/// The index of a seed, and its answer or what went wrong.
+/// A seed's index, with its response or error.
 type SeedResult = (usize, Result<ContactedNode, String>);
 
 async fn try_seed(
@@ -97,7 +96,7 @@ async fn try_seed(
     until: Instant,
     results: Sender<SeedResult>,
 ) {
-    // Without this limit, a seed that never answers would keep its link open for ever.
+    // Without this timeout, a seed that never responds would keep its link open for ever.
     let timed_out = async {
         Timer::at(until).await;
         Err("it accepted the connection and never answered".to_owned())

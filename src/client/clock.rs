@@ -1,19 +1,18 @@
-//! Clocks: the monotonic clock of this machine, and the wall clock of the nodes as the client knows it.
+//! The local monotonic clock, and the client's estimate of the cluster's wall clock.
 
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use crate::protocol::time::WallTime;
 
-/// The current time of this machine's monotonic clock. The client never reads the machine's wall clock, which may be
-/// wrong.
+/// Reads the local monotonic clock. The client never reads the local wall clock, which may be wrong.
 #[expect(clippy::disallowed_methods, reason = "the only place where the client reads a clock")]
 pub(super) fn now() -> Instant {
     Instant::now()
 }
 
-/// For how long the machine was suspended since this program first asked. The monotonic clock stands still meanwhile, and the
-/// time since the start of the system does not. Zero where the system does not tell.
+/// How long the machine has been suspended since the first call, or zero if the system does not report it.
+/// Derived from the uptime, which keeps running during a suspend while the monotonic clock stops.
 pub(super) fn asleep() -> Duration {
     static FIRST: OnceLock<(Instant, Duration)> = OnceLock::new();
     let text = std::fs::read_to_string("/proc/uptime").unwrap_or_default();
@@ -21,31 +20,32 @@ pub(super) fn asleep() -> Duration {
     let uptime = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()).unwrap_or_default();
     let (at, first) = FIRST.get_or_init(|| (now(), uptime));
     let asleep = uptime.saturating_sub(*first).saturating_sub(now().saturating_duration_since(*at));
-    // The time since the start of the system has two decimal places.
+    // `/proc/uptime` has only two decimal places.
     if asleep < Duration::from_millis(50) { Duration::ZERO } else { asleep }
 }
 
-/// Estimates the wall clock of the nodes. Operation ids carry this time, so a client with a wrong clock works as well
-/// as any other.
+/// An estimate of the nodes' wall clock. Operation ids carry this time, so a wrong clock on the client does
+/// no harm.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NodeTime {
-    /// What the node reported.
+    /// The wall-clock time that a node reported.
     reported: WallTime,
-    /// When it was reported, on this machine's monotonic clock.
+    /// The same moment on the local monotonic clock.
     at: Instant,
     /// [`asleep`] at that time.
     asleep: Duration,
 }
 
 impl NodeTime {
-    /// A node reported `reported` in an answer to a question that was asked at `asked` and answered at `answered`.
-    /// The node read its clock somewhere in between; taking the middle is wrong by half a round trip at most.
+    /// Builds an estimate from a request sent at `asked` whose response, carrying `reported`, arrived at
+    /// `answered`. The node read its clock somewhere in between, so the midpoint is off by at most half a
+    /// round trip.
     pub(super) fn from_answer(reported: WallTime, asked: Instant, answered: Instant) -> NodeTime {
         let at = asked + answered.saturating_duration_since(asked) / 2;
         NodeTime { reported, at, asleep: asleep() }
     }
 
-    /// By how much [`at`](NodeTime::at) is late because this machine was suspended since.
+    /// How far [`at`](NodeTime::at) lags because this machine has been suspended since the estimate was made.
     pub(super) fn lag(self) -> Duration {
         asleep().saturating_sub(self.asleep)
     }
@@ -56,7 +56,8 @@ impl NodeTime {
     }
 }
 
-/// The milliseconds from `now` to `deadline`, rounded up, so that the last fraction is not lost; 0 if it has passed.
+/// Milliseconds from `now` until `deadline`, or 0 if it has passed. Rounds up, so that the last fraction of a
+/// millisecond is not lost.
 pub(super) fn remaining_ms(now: Instant, deadline: Instant) -> u32 {
     let remaining = deadline.saturating_duration_since(now) + Duration::from_micros(999);
     u32::try_from(remaining.as_millis()).unwrap_or(u32::MAX)

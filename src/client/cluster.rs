@@ -1,9 +1,9 @@
-//! The state that all clones of a client share: the view of the cluster, and the connections to its nodes.
+//! State shared by all clones of a client: the cluster view and the connections to the nodes.
 //!
 //! ```text
-//! operation ────── send ─────▶ Cluster ── send ──▶ Connection       one per node, opened on demand and kept
+//! operation ────── send ─────▶ Cluster ── send ──▶ Connection       one per node, opened on demand and reused
 //!                                 ▲
-//! topology_refresh ── refresh ────┘ every 10 s and when something seems to have changed; redials lost nodes
+//! topology_refresh ── refresh ────┘ every 10 s, and when a change is suspected; also reconnects to nodes
 //! ```
 
 use std::collections::BTreeMap;
@@ -31,32 +31,31 @@ use crate::transport::{BindError, Endpoint, EndpointOptions, Identity, Link, Pro
 /// A node whose dial has taken longer than this counts as [`Reachability::Doubtful`].
 const DIAL_DOUBTFUL_AFTER: Duration = Duration::from_millis(100);
 
-/// The pause before a node that could not be reached is dialled again; doubles with each failure up to
-/// [`REDIAL_PAUSE_MAX`].
+/// The delay before redialling an unreachable node. Doubles with each failure, up to [`REDIAL_PAUSE_MAX`].
 const REDIAL_PAUSE_MIN: Duration = Duration::from_millis(100);
 
 const REDIAL_PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// A connection that was not used for this long is closed, so that a client does not hold a thousand connections to a
-/// large cluster because it once sent a request to every node.
+/// Connections that have been idle for this long are closed. Otherwise a client that once sent a request to
+/// every node of a large cluster would hold a thousand connections.
 const UNUSED_MAX: Duration = Duration::from_secs(120);
 
 /// The state that all clones of a client share.
 pub(super) struct Cluster {
     pub(super) options: ConnectOptions,
-    /// The node that `options.via` named when the client was connected. Used while the topology has no node of that
-    /// name.
+    /// The node that `options.via` resolved to at connect time. The fallback while the topology has no node
+    /// with that name.
     pub(super) initial_via: Option<NodeId>,
     pub(super) read_throttle: Throttle,
-    /// Apart from that of reads, which go on while disks refuse writes.
+    /// Separate from the read throttle, because reads keep working while disks reject writes.
     pub(super) write_throttle: Throttle,
     endpoint: Endpoint,
-    /// Nodes as `HOST:PORT`, to be looked up when no known node answers.
+    /// `HOST:PORT` names to resolve when no known node responds.
     host_names: Mutex<Vec<String>>,
     state: Mutex<State>,
     rng: Mutex<Rng>,
     read_latencies: Mutex<ReadLatencies>,
-    /// Whether the topology should be refreshed soon. Keeps the request while the refresh task is busy.
+    /// Whether a topology refresh is wanted. Latches a request made while the refresh task is busy.
     refresh_requested: AtomicBool,
     /// Wakes the refresh task.
     refresh_event: Event,
@@ -66,9 +65,8 @@ struct State {
     view: Arc<ClusterView>,
     /// Nodes that this client has dialled.
     nodes: BTreeMap<NodeId, Node>,
-    /// Whether the client was closed.
     closed: bool,
-    /// Rises whenever the client gets other credentials.
+    /// Incremented whenever the credentials change.
     credentials_version: u64,
 }
 
@@ -81,11 +79,12 @@ struct Node {
     refusals: Refusals,
     /// The refresh task dials the node again at this time.
     redial_at: Option<Instant>,
-    /// Where the node answered before. Tried before the addresses that it advertises.
+    /// The address that last worked. Tried before the node's advertised addresses.
     last_address: Option<SocketAddr>,
-    /// Counts the node's connections, so that the late end of an old one is not taken for the end of the current one.
+    /// Numbers the connections to this node, so that an old one closing late is not mistaken for the current
+    /// one closing.
     generation: u64,
-    /// The [version](State::credentials_version) with which the last connection was dialled.
+    /// The [credentials version](State::credentials_version) that the latest connection was dialled with.
     credentials_version: u64,
 }
 
@@ -95,10 +94,10 @@ enum NodeConnection {
     None,
     Dialling {
         since: Instant,
-        /// Attempts to be sent when the dial has succeeded.
+        /// Attempts to send once the dial succeeds.
         waiting: Vec<Attempt>,
-        /// The stale connection that this dial replaces. It stays open until the dial has ended, because requests on
-        /// it may still be answered.
+        /// The stale connection that this dial replaces. It stays open until the dial finishes, because its
+        /// requests may still get responses.
         replaces: Option<Arc<Connection>>,
     },
     Open(Arc<Connection>),
@@ -110,7 +109,7 @@ impl Cluster {
         let limits =
             EndpointOptions { handshake_timeout: options.deadlines.dial, ..EndpointOptions::dialling_only() };
         let bind = |ip| Endpoint::bind(SocketAddr::new(ip, 0), &options.credentials, limits.clone());
-        // The IPv6 wildcard serves both families. Some machines have no IPv6 at all.
+        // The IPv6 wildcard serves both address families, but some machines have no IPv6.
         bind(IpAddr::V6(Ipv6Addr::UNSPECIFIED)).or_else(|_| bind(IpAddr::V4(Ipv4Addr::UNSPECIFIED)))
     }
 
@@ -135,13 +134,12 @@ impl Cluster {
         }
     }
 
-    /// The current view of the cluster.
     pub(super) fn view(&self) -> Arc<ClusterView> {
         Arc::clone(&self.state().view)
     }
 
-    /// Replaces the view by a newer one. Fails if it is of another cluster: the address of a node may have been given
-    /// to a node of a different one.
+    /// Installs a newer view. Fails if the view describes a different cluster, which can happen when a node's
+    /// address is reassigned.
     pub(super) fn replace_view(&self, view: ClusterView) -> Result<(), Problem> {
         let mut state = self.state();
         let (current, new) = (state.view.topology().cluster, view.topology().cluster);
@@ -153,12 +151,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Calls `draw` with the client's random number generator.
     pub(super) fn with_rng<T>(&self, draw: impl FnOnce(&mut Rng) -> T) -> T {
         draw(&mut lock(&self.rng))
     }
 
-    /// Calls `access` with the latency estimates of reads.
     pub(super) fn with_read_latencies<T>(&self, access: impl FnOnce(&mut ReadLatencies) -> T) -> T {
         access(&mut lock(&self.read_latencies))
     }
@@ -169,18 +165,19 @@ impl Cluster {
         self.refresh_event.notify(usize::MAX);
     }
 
-    /// For the refresh task: wakes at the next [`request_refresh`](Cluster::request_refresh).
+    /// Returns a listener that wakes the refresh task on the next
+    /// [`request_refresh`](Cluster::request_refresh).
     pub(super) fn refresh_listener(&self) -> EventListener {
         self.refresh_event.listen()
     }
 
-    /// For the refresh task: whether a refresh was requested since the last call.
+    /// Whether a refresh has been requested since the last call.
     pub(super) fn take_refresh_request(&self) -> bool {
         self.refresh_requested.swap(false, Ordering::SeqCst)
     }
 
-    /// The nodes that may take a request for `key`, or any request if it is `None`. `attempted` has the node of each
-    /// earlier attempt of the operation.
+    /// The nodes that could serve a request for `key`, or a request without a key if it is `None`.
+    /// `attempted` lists the target of each earlier attempt of the operation.
     pub(super) fn candidates(&self, key: Option<&[u8]>, attempted: &[NodeId], now: Instant) -> Candidates {
         let state = self.state();
         let owners = key.map(|key| state.view.owners(key)).unwrap_or_default();
@@ -201,8 +198,8 @@ impl Cluster {
                 attempts: attempted.iter().filter(|other| **other == node).count() as u32,
             }
         };
-        // Checking all members for each request would be slow in a large cluster. The owners are enough while one of
-        // them has good reachability and no attempt.
+        // Ranking every member on each request would be slow in a large cluster. The replicas suffice as long
+        // as one of them is reachable and untried.
         let from_owners: Candidates = owners.iter().copied().map(candidate).collect();
         if from_owners.iter().any(|owner| owner.reachability == Reachability::Good && owner.attempts == 0) {
             return from_owners;
@@ -210,14 +207,14 @@ impl Cluster {
         state.view.topology().members.iter().map(|member| candidate(member.entry.id)).collect()
     }
 
-    /// A node has refused a request that another one may serve.
+    /// Records that `node` rejected a request that another node may be able to serve.
     pub(super) fn record_refusal(&self, node: NodeId) {
         if let Some(entry) = self.state().nodes.get_mut(&node) {
             entry.refusals.add(clock::now());
         }
     }
 
-    /// Sends an attempt to a node, over the open connection or over a new one. The reply goes to `attempt.replies`.
+    /// Sends an attempt to a node, dialling it first if necessary. The reply goes to `attempt.replies`.
     pub(super) fn send(self: &Arc<Cluster>, node: NodeId, attempt: Attempt, now: Instant) {
         let mut state = self.state();
         if state.closed {
@@ -235,7 +232,7 @@ impl Cluster {
             current @ (NodeConnection::Open(_) | NodeConnection::None) => {
                 let replaces = match std::mem::take(current) {
                     NodeConnection::Open(stale) => {
-                        // So the end of the stale connection does not count as a failure.
+                        // Closing the stale connection must not count as a failure.
                         entry.generation += 1;
                         Some(stale)
                     }
@@ -260,7 +257,8 @@ impl Cluster {
         }
     }
 
-    /// Dials lost nodes whose pause is over, and closes unused connections. Returns when the next dial is due.
+    /// Redials disconnected nodes whose backoff has elapsed, and closes idle connections. Returns the time of
+    /// the next redial.
     pub(super) fn redial_and_close_unused(self: &Arc<Cluster>) -> Option<Instant> {
         let now = clock::now();
         let mut due = Vec::new();
@@ -284,8 +282,8 @@ impl Cluster {
         next
     }
 
-    /// Dials every connected node anew. Requests use the old connection until the new one is there, and for good if the dial
-    /// fails.
+    /// Redials every connected node with the current credentials. Requests use the old connection until the
+    /// new one is up, or indefinitely if the dial fails.
     pub(super) fn renew_connections(self: &Arc<Cluster>) {
         let mut state = self.state();
         state.credentials_version += 1;
@@ -305,8 +303,8 @@ impl Cluster {
         *lock(&self.host_names) = names;
     }
 
-    /// Finds the cluster when no known node answers: tries the seeds and, in parallel, the addresses to which the host
-    /// names resolve now, so that a slow name server does not delay the seeds.
+    /// Rediscovers the cluster when no known node responds. Tries the seeds and the freshly resolved host
+    /// names in parallel, so that a slow name server does not delay the seeds.
     pub(super) async fn contact_any_node(&self) -> Option<ContactedNode> {
         let cluster = self.view().topology().cluster;
         let host_names = lock(&self.host_names).clone();
@@ -316,7 +314,7 @@ impl Cluster {
                 Some(names) => bootstrap::look_up(names).await,
             };
             let found = bootstrap::find(&self.endpoint, &addresses, self.options.deadlines.connect).await;
-            // The address may belong to a node of another cluster now.
+            // The address may now belong to a node of another cluster.
             let is_same_cluster =
                 |found: &ContactedNode| cluster.is_none() || found.topology.cluster == cluster;
             found.ok().filter(is_same_cluster).ok_or(())
@@ -329,7 +327,7 @@ impl Cluster {
         &self.endpoint
     }
 
-    /// Dials a node, and sends or fails the attempts that wait for the connection.
+    /// Dials a node, then sends or fails the attempts that were queued for it.
     async fn dial(self: Arc<Cluster>, node: NodeId) {
         let credentials_version = self.state().credentials_version;
         match self.connect(node).await {
@@ -340,8 +338,8 @@ impl Cluster {
         }
     }
 
-    /// Connects to the first address of a node that answers under its name, trying the next one every
-    /// [`NEXT_ADDRESS_AFTER`].
+    /// Connects to the first of a node's addresses that presents its certificate name, trying another address
+    /// every [`NEXT_ADDRESS_AFTER`].
     async fn connect(&self, node: NodeId) -> Result<Link, Problem> {
         let (view, mut addresses) = {
             let state = self.state();
@@ -369,8 +367,9 @@ impl Cluster {
         })
     }
 
-    /// Makes the link the connection to the node, unless that has one with newer credentials, and sends the attempts that waited.
-    /// [`connection_lost`](Cluster::connection_lost) is called when it ends.
+    /// Installs `link` as the connection to `node` and sends the queued attempts, unless the node already has
+    /// a connection with newer credentials. [`connection_lost`](Cluster::connection_lost) is called when the
+    /// connection closes.
     fn use_link(self: &Arc<Cluster>, node: NodeId, link: Link, credentials_version: u64) {
         let mut state = self.state();
         if state.closed {
@@ -387,7 +386,8 @@ impl Cluster {
         entry.last_address = Some(link.remote_address());
         (entry.failures, entry.redial_at) = (0, None);
         let (cluster, generation): (Weak<Cluster>, _) = (Arc::downgrade(self), entry.generation);
-        // Under the lock, so that its end finds it in the entry.
+        // Start it under the lock, so that the close callback cannot run before the connection is in the
+        // entry.
         let connection = Connection::start(link, move || {
             if let Some(cluster) = cluster.upgrade() {
                 cluster.connection_lost(node, generation);
@@ -401,12 +401,12 @@ impl Cluster {
         }
     }
 
-    /// Records a failed dial, and returns the attempts that waited for it.
+    /// Records a failed dial and returns the attempts that were queued for it.
     fn dial_failed(&self, node: NodeId) -> Vec<Attempt> {
         let mut state = self.state();
         let entry = state.nodes.entry(node).or_default();
         if matches!(entry.connection, NodeConnection::Open(_)) {
-            // Another dial was quicker.
+            // Another dial won the race.
             return Vec::new();
         }
         entry.record_failure();
@@ -416,7 +416,8 @@ impl Cluster {
         waiting
     }
 
-    /// Records that a connection has ended. Ignored unless `generation` is that of the node's current connection.
+    /// Records that a connection has closed. Ignored unless `generation` identifies the node's current
+    /// connection.
     fn connection_lost(&self, node: NodeId, generation: u64) {
         let mut state = self.state();
         if state.closed {
@@ -434,7 +435,7 @@ impl Cluster {
         self.request_refresh();
     }
 
-    /// Also uses the link over which the topology was received for requests, unless the node has a connection already.
+    /// Reuses the link that delivered the topology for requests, unless the node already has a connection.
     pub(super) fn add_link(self: &Arc<Cluster>, node: NodeId, link: Link) {
         if self.state().connection(node).is_none() {
             // Its credentials may be outdated by now.
@@ -463,7 +464,6 @@ impl Cluster {
         self.request_refresh();
     }
 
-    /// Whether [`close`](Cluster::close) was called.
     pub(super) fn is_closed(&self) -> bool {
         self.state().closed
     }
@@ -487,13 +487,13 @@ impl State {
         }
     }
 
-    /// For a node whose connection, if it has one, is not silent.
+    /// Assumes that the node's connection, if it has one, is not silent.
     fn reachability(&self, node: NodeId, now: Instant) -> Reachability {
         let reported_reachability =
             if self.view.is_reachable(node) { Reachability::Good } else { Reachability::Doubtful };
         let Some(entry) = self.nodes.get(&node) else { return reported_reachability };
         match &entry.connection {
-            // An open connection proves more than the reachability that another node has reported.
+            // An open connection is better evidence than another node's report.
             NodeConnection::Open(_) => Reachability::Good,
             _ if entry.failures > 0 => Reachability::Down,
             NodeConnection::Dialling { since, .. } if now - *since > DIAL_DOUBTFUL_AFTER => {
@@ -515,8 +515,8 @@ impl NodeConnection {
         }
     }
 
-    /// Ends a dial, successful or not: closes the connection that it replaces, and returns the attempts that waited
-    /// for it. A connection that still works answers its requests first.
+    /// Retires this state after a dial, successful or not, and returns the queued attempts. A stale
+    /// connection is closed at once; a working one is drained first.
     fn end_dial(self) -> Vec<Attempt> {
         match self {
             NodeConnection::Dialling { waiting, replaces, .. } => {
@@ -533,7 +533,7 @@ impl NodeConnection {
 }
 
 impl Node {
-    /// Whether there is neither a connection nor a dial.
+    /// Whether the node is neither connected nor being dialled.
     fn is_disconnected(&self) -> bool {
         matches!(self.connection, NodeConnection::None)
     }
@@ -543,7 +543,7 @@ impl Node {
         if now.checked_sub(UNUSED_MAX).is_some_and(|long_ago| connection.is_unused_since(long_ago)) {
             connection.close();
             self.connection = NodeConnection::None;
-            // So the end of this connection does not count as a failure, and the node is not redialled.
+            // This close must not count as a failure or trigger a redial.
             self.generation += 1;
         }
     }
@@ -564,8 +564,8 @@ fn is_node_named(link: &Link, wanted: &str) -> bool {
     matches!(link.identity(), Identity::Node { name, .. } if name == wanted)
 }
 
-/// Locks a mutex, poisoned or not: no code here panics with a lock held, and the state is consistent after each
-/// statement.
+/// Locks a mutex, ignoring poisoning: nothing here panics while holding a lock, and the state is consistent
+/// after every statement.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,4 @@
-//! The client's view of the cluster: members, ring and node time, from the topology that one node sent.
+//! The client's view of the cluster: members, ring and node time, derived from one node's topology response.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -14,7 +14,7 @@ use crate::protocol::ring::slot::Slot;
 use crate::protocol::time::WallTime;
 use crate::protocol::wire::client::{Health, MemberView, Topology};
 
-/// One node's answer about the topology, and the ring computed from it. Immutable: a newer answer makes a new view.
+/// A topology response and the ring computed from it. Immutable: each refresh creates a new view.
 #[derive(Debug)]
 pub(super) struct ClusterView {
     topology: Topology,
@@ -22,13 +22,14 @@ pub(super) struct ClusterView {
     ring_members: Vec<RingMember>,
     ring: Arc<Ring>,
     time: NodeTime,
-    /// Whether the node that sent the topology reaches less than half of the ring's members.
+    /// Whether the node that sent the topology can reach fewer than half of the ring's members.
     source_is_isolated: bool,
 }
 
 impl ClusterView {
-    /// The view from an answer that was asked for at `asked` and arrived at `answered`. Reuses the ring of `previous`
-    /// if the ring's members are the same: placing the slots of a thousand nodes takes a quarter of a second.
+    /// Builds a view from a topology requested at `asked` and received at `answered`. Reuses the ring of
+    /// `previous` if the members are unchanged, because placing the slots of a thousand nodes takes a quarter
+    /// of a second.
     pub(super) fn new(
         topology: Topology,
         asked: Instant,
@@ -51,12 +52,11 @@ impl ClusterView {
         ClusterView { ring_members, ring, time, source_is_isolated, topology }
     }
 
-    /// The node's answer.
     pub(super) fn topology(&self) -> &Topology {
         &self.topology
     }
 
-    /// The owners of a key, in the order of the ring; empty while the cluster is not founded.
+    /// A key's replicas in ring order. Empty until the cluster has bootstrapped.
     pub(super) fn owners(&self, key: &[u8]) -> &[NodeId] {
         self.ring.owners(Slot::of_key(key))
     }
@@ -66,18 +66,17 @@ impl ClusterView {
         self.time.at(moment)
     }
 
-    /// By how much that is late because this machine was suspended.
+    /// How far `time_at` lags because this machine has been suspended.
     pub(super) fn time_lag(&self) -> Duration {
         self.time.lag()
     }
 
-    /// The member with this id.
     pub(super) fn member(&self, node: NodeId) -> Option<&MemberView> {
         self.topology.members.iter().find(|member| member.entry.id == node)
     }
 
-    /// The node with this name. Two members have the same name after a machine was set up anew; then the healthier
-    /// one counts, and of equally healthy ones the one that was started last.
+    /// Looks up a node by name. After a machine is reinstalled, two members share a name; the healthier one
+    /// wins, then the one started last.
     pub(super) fn node_named(&self, name: &Name) -> Option<NodeId> {
         let same_name = self.topology.members.iter().filter(|member| member.entry.name == *name);
         let best = same_name.min_by_key(|member| {
@@ -86,7 +85,7 @@ impl ClusterView {
         best.map(|member| member.entry.id)
     }
 
-    /// The name of a node, or its id if it is no member.
+    /// A node's name, or its id if it is not a member.
     pub(super) fn name_of(&self, node: NodeId) -> String {
         self.member(node).map_or_else(|| node.to_string(), |member| member.entry.name.to_string())
     }
@@ -96,8 +95,8 @@ impl ClusterView {
         self.member(node).map_or(&[], |member| &member.entry.addresses)
     }
 
-    /// Whether the other nodes can reach `node`, as far as the topology says. If the node that sent the topology
-    /// cannot reach most members, it is isolated itself: then all nodes but that one count as reachable.
+    /// Whether the topology reports `node` as reachable. If the node that sent the topology cannot reach most
+    /// members, we assume that it is the isolated one and treat every other node as reachable.
     pub(super) fn is_reachable(&self, node: NodeId) -> bool {
         let is_source = node == self.topology.node;
         if self.source_is_isolated {
@@ -111,7 +110,8 @@ fn is_alive(member: &MemberView) -> bool {
     member.reachable && member.health == Health::Alive
 }
 
-/// The ring of these members. The clients of one process share the latest: a lab has one or two for each node.
+/// Returns the ring for these members. The most recent ring is shared by all clients in the process, since a
+/// lab runs one or two clients per node.
 fn shared_ring(members: &[RingMember], replicas: Replicas) -> Arc<Ring> {
     static LATEST: Mutex<Weak<Ring>> = Mutex::new(Weak::new());
     let latest = || LATEST.lock().unwrap_or_else(PoisonError::into_inner);

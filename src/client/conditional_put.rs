@@ -1,4 +1,4 @@
-//! Writes on a condition: compare-and-set.
+//! Conditional writes (compare-and-set).
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
@@ -12,33 +12,34 @@ use super::receipt::Receipt;
 use crate::protocol::causality::Condition;
 use crate::protocol::wire::client::{ReadAnswer, Written};
 
-/// A put or a delete on a [`Condition`], to be awaited after its options are set. See
-/// [`Client::put_if`](super::Client::put_if) and [`Client::delete_if`](super::Client::delete_if).
+/// A put or delete guarded by a [`Condition`]. Set any options, then await it.
+///
+/// Created by [`Client::put_if`](super::Client::put_if) and [`Client::delete_if`](super::Client::delete_if).
 #[derive(Clone)]
 #[must_use = "a write does nothing until it is awaited"]
 pub struct ConditionalPut(Put);
 
-/// What became of a write on a condition.
+/// The result of a conditional write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decided {
-    /// The condition held, and the write was done.
+    /// The condition held and the write was committed.
     Done(Receipt),
     /// The condition did not hold. Nothing was changed.
     NotDone(Found),
 }
 
-/// What a key has whose condition did not hold.
+/// The state of a key at the time a condition on it failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// The value; empty if the key is absent. There can be several if they were written before the first write on a
-    /// condition.
+    /// The current value; empty if the key is absent. There can be several if they were written concurrently
+    /// before the key's first conditional write.
     pub values: Vec<Bytes>,
     /// The version of the newest value, for [`Condition::Version`].
     pub version: Option<u64>,
 }
 
 impl Decided {
-    /// Whether the write was done.
+    /// Returns whether the write was committed.
     #[must_use]
     pub fn is_done(&self) -> bool {
         matches!(self, Decided::Done(_))
@@ -50,27 +51,28 @@ impl ConditionalPut {
         ConditionalPut(put.on_condition(condition))
     }
 
-    /// Lets the value expire; see [`Put::ttl`]. From then on the key counts as absent.
+    /// Sets the value's time to live; see [`Put::ttl`]. Once the value expires, the key counts as absent.
     pub fn ttl(self, ttl: Duration) -> ConditionalPut {
         ConditionalPut(self.0.ttl(ttl))
     }
 
-    /// The time limit for all attempts together; see [`Put::deadline`].
+    /// Sets the time limit, including retries; see [`Put::deadline`].
     pub fn deadline(self, deadline: Duration) -> ConditionalPut {
         ConditionalPut(self.0.deadline(deadline))
     }
 
-    /// The most attempts; see [`Put::attempts`].
+    /// Sets the maximum number of attempts; see [`Put::attempts`].
     pub fn attempts(self, max: u32) -> ConditionalPut {
         ConditionalPut(self.0.attempts(max))
     }
 
-    /// How long to wait for missing owners; see [`Put::wait_for_owners`].
+    /// Sets how long to wait for unavailable replicas; see [`Put::wait_for_owners`].
     pub fn wait_for_owners(self, at_most: Duration) -> ConditionalPut {
         ConditionalPut(self.0.wait_for_owners(at_most))
     }
 
-    /// The result in the form in which nodes answer, for programs that pass answers on; see [`Put::answer`].
+    /// Runs the write and returns the result as a protocol response, for proxies and gateways; see
+    /// [`Put::answer`].
     pub async fn answer(self) -> Written {
         self.0.answer().await
     }

@@ -1,4 +1,5 @@
-//! One connection to one node. Requests are numbered and pipelined; answers arrive in any order (Request Pipeline).
+//! A connection to one node. Requests are numbered and pipelined, and responses can arrive in any order
+//! (Request Pipeline).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,51 +17,53 @@ use crate::protocol::wire::envelope::ProtocolVersion;
 use crate::protocol::wire::frame::CLIENT_REQUEST_BYTES_MAX;
 use crate::transport::link::{CloseCode, Link, LinkError, LinkReceiver, LinkSender, PushError};
 
-/// An upper bound for the bytes of a request besides its key, value and context.
+/// An upper bound on the size of a request, excluding its key, value and context.
 const REQUEST_OVERHEAD_BYTES: usize = 256;
 
-/// A connection is silent when a request has waited this long and no answer to any request arrived since.
+/// A connection is *silent* once a request has waited this long without any response arriving on the
+/// connection.
 const SILENT_AFTER: Duration = Duration::from_millis(300);
 
-/// A connection is no longer called silent after this time, so that it is tried again: perhaps all requests that it
-/// had to answer were given up by their callers.
+/// A connection stops counting as silent after this long, so that it gets tried again. Its callers may have
+/// abandoned all of its requests.
 const SILENCE_FORGIVEN_AFTER: Duration = Duration::from_secs(3);
 
-/// A connection is stale when a request was sent this long ago and no datagram has arrived since, not even an
-/// acknowledgement. It is replaced by a new one: the node may have lost the state of the connection, for example in a
-/// restart, and QUIC would repeat its probes at ever longer intervals.
+/// A connection is *stale* if no datagram, not even an acknowledgement, has arrived for this long after a
+/// request was sent. We replace it: the node may have lost the connection state, for example in a restart,
+/// and QUIC would only keep probing at ever longer intervals.
 const STALE_AFTER: Duration = Duration::from_secs(1);
 
-/// A batch attracts further requests up to this size in bytes; beyond it, spreading the load gains more.
+/// An unsent batch attracts more requests until it reaches this size. Beyond that, spreading the load pays
+/// off more.
 const BATCH_BYTES_MAX: usize = 32 << 10;
 
-/// A connection is prompt while none of its requests has waited this long.
+/// A connection is *prompt* while none of its requests has waited this long.
 const PROMPT_WITHIN: Duration = Duration::from_millis(20);
 
-/// A node that has declined a direct read gets none for this long. Most reasons last, and each try costs a round trip.
+/// How long to stop sending direct reads to a node that declined one. Most causes persist, and each try costs
+/// a round trip.
 const DIRECT_READ_PAUSE: Duration = Duration::from_millis(200);
 
-/// One connection to one node.
 pub(super) struct Connection {
     sender: LinkSender,
     state: Mutex<State>,
 }
 
 struct State {
-    /// The number of the next request.
+    /// The next request number.
     next: u64,
-    /// Requests without an answer so far, by number.
+    /// Requests awaiting a response, by number.
     pending: BTreeMap<u64, PendingRequest>,
-    /// Why the connection ended, once it has.
+    /// Why the connection closed; `None` while it is open.
     ended: Option<Problem>,
-    /// When the first request was sent after which no answer arrived.
+    /// Since when requests have been waiting without any response arriving.
     unanswered_since: Option<Instant>,
-    /// When a request was sent after which no datagram is known to have arrived, and the count of datagrams received
-    /// by then.
+    /// The send time of a request that no datagram is known to have followed, and the number of datagrams
+    /// received by then.
     unacknowledged_since: Option<(Instant, u64)>,
     /// When the last request was sent, or the connection was opened.
     used_at: Instant,
-    /// Whether the connection is closed as soon as no request is pending.
+    /// Whether to close the connection as soon as no request is pending.
     is_draining: bool,
     /// When the node last declined a direct read.
     declined_at: Option<Instant>,
@@ -69,15 +72,15 @@ struct State {
 /// How busy a connection is.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ConnectionLoad {
-    /// The number of requests without an answer.
+    /// The number of requests awaiting a response.
     pub(super) pending: usize,
-    /// Whether some requests are about to be sent, so that another one would share their datagrams.
+    /// Whether requests are queued for sending, so that another one would share their datagrams.
     pub(super) has_open_batch: bool,
-    /// Whether it has pending requests, all younger than [`PROMPT_WITHIN`].
+    /// Whether there are pending requests and all are younger than [`PROMPT_WITHIN`].
     pub(super) is_prompt: bool,
-    /// Whether requests have waited for more than [`SILENT_AFTER`] without any answer.
+    /// Whether requests have waited longer than [`SILENT_AFTER`] without any response.
     pub(super) is_silent: bool,
-    /// Whether the link can carry direct reads, and the node has not just declined one.
+    /// Whether the protocol version supports direct reads and the node has not declined one recently.
     pub(super) takes_direct_reads: bool,
 }
 
@@ -94,14 +97,13 @@ impl PendingRequest {
     }
 }
 
-/// One attempt of an operation, to be sent.
+/// One attempt of an operation, ready to send.
 #[derive(Clone)]
 pub(super) struct Attempt {
-    /// Its number within its operation, from 1.
+    /// The attempt's number within its operation, starting at 1.
     pub(super) number: u32,
     pub(super) request: Request,
     pub(super) deadline: Instant,
-    /// Where the reply goes.
     pub(super) replies: Arc<ReplySender>,
 }
 
@@ -113,8 +115,8 @@ impl Attempt {
 }
 
 impl Connection {
-    /// Takes over a link and starts a task that reads from it, on async-std's threads. `on_end` runs once, after the
-    /// connection has ended.
+    /// Takes ownership of a link and spawns an async-std task that reads from it. `on_end` runs once, after
+    /// the connection closes.
     pub(super) fn start(link: Link, on_end: impl FnOnce() + Send + 'static) -> Arc<Connection> {
         let state = State {
             next: 1,
@@ -131,7 +133,8 @@ impl Connection {
         async_std::task::spawn(async move {
             let problem = reader.read(link.receiver).await;
             let pending = reader.end(&problem);
-            // Before the replies: an operation that retries at once must not get this connection again.
+            // Call this before replying, so that an operation that retries immediately cannot pick this
+            // connection again.
             on_end();
             for request in pending.into_values() {
                 request.reply(Reply::Lost(problem.clone()));
@@ -140,8 +143,8 @@ impl Connection {
         connection
     }
 
-    /// Sends a request. The reply goes to `attempt.replies`, at once if the request cannot be sent. Returns the attempt if
-    /// another connection has [replaced](Connection::drain) this one.
+    /// Sends a request. The reply goes to `attempt.replies`, immediately if the request cannot be sent. Hands
+    /// the attempt back if this connection has been [replaced](Connection::drain).
     #[must_use]
     pub(super) fn send(self: &Arc<Connection>, attempt: Attempt, now: Instant) -> Option<Attempt> {
         let deadline_ms = clock::remaining_ms(now, attempt.deadline);
@@ -150,7 +153,7 @@ impl Connection {
             return None;
         }
         if self.sender.version() < ClientFrame::since(&attempt.request) {
-            // What the node itself would answer, if it could read the request.
+            // Reply as the node would if it could decode the request.
             let reply = Reply::Answer(Answer::Refused(unsupported()));
             attempt.replies.send(AttemptReply { attempt: attempt.number, reply });
             return None;
@@ -184,14 +187,15 @@ impl Connection {
             self.forget(id);
             return None;
         }
-        // The node gets an earlier deadline, so that its answer about a timeout still arrives in time.
+        // Give the node a shorter deadline, so that its timeout response still reaches us in time.
         let frame = ClientFrame {
             id,
             deadline_ms: deadline_ms - (deadline_ms / 8).min(250),
             request: attempt.request,
         };
         if let Err(error) = self.sender.push(|out| frame.encode(self.sender.version(), out)) {
-            // Whoever removes the pending request replies to it: this function, or the reader if it ended first.
+            // Whichever side removes the pending request replies to it: this function, or the reader task if
+            // it exited first.
             let request = self.state().pending.remove(&id);
             if let Some(request) = request {
                 request.reply(Reply::NotSent(push_problem(error)));
@@ -200,14 +204,15 @@ impl Connection {
         None
     }
 
-    /// Forgets a request: its answer will be ignored.
+    /// Abandons a request. Its response will be ignored.
     pub(super) fn forget(&self, id: u64) {
         let mut state = self.state();
         state.pending.remove(&id);
         self.close_if_drained(&state);
     }
 
-    /// Takes no more requests, and closes the connection once its requests are answered or forgotten.
+    /// Stops accepting requests, and closes the connection once the pending ones have completed or been
+    /// abandoned.
     pub(super) fn drain(&self) {
         let mut state = self.state();
         state.is_draining = true;
@@ -220,7 +225,7 @@ impl Connection {
         }
     }
 
-    /// What the choice of a node depends on.
+    /// The load figures that routing uses to choose a node.
     pub(super) fn load(&self, now: Instant) -> ConnectionLoad {
         let has_open_batch = (1..BATCH_BYTES_MAX).contains(&self.sender.queued_bytes());
         let mut state = self.state();
@@ -239,7 +244,8 @@ impl Connection {
         }
     }
 
-    /// Whether the node seems not to receive what is sent: see [`STALE_AFTER`]. Call it before a request is sent.
+    /// Whether the node appears not to be receiving our datagrams; see [`STALE_AFTER`]. Call this before
+    /// sending a request.
     pub(super) fn is_stale(&self, now: Instant) -> bool {
         let mut state = self.state();
         let Some((_, before)) = state.unacknowledged_since.filter(|(since, _)| now - *since >= STALE_AFTER)
@@ -248,7 +254,7 @@ impl Connection {
         };
         let received = self.sender.datagrams_received();
         if received != before {
-            // The node was there after the request, though it has not answered: measure anew from now.
+            // The node has not responded, but it has sent something since the request. Restart the clock.
             state.unacknowledged_since = Some((now, received));
         }
         received == before
@@ -260,12 +266,11 @@ impl Connection {
         state.pending.is_empty() && state.used_at < moment
     }
 
-    /// Closes the connection.
     pub(super) fn close(&self) {
         self.sender.close(CloseCode::DONE, "the client is done");
     }
 
-    /// Reads answers until the link ends, and returns why it ended.
+    /// Reads responses until the link closes, and returns the reason.
     async fn read(&self, mut receiver: LinkReceiver) -> Problem {
         let mut payloads = Vec::new();
         loop {
@@ -273,7 +278,7 @@ impl Connection {
                 return link_problem(&self.sender, &error);
             }
             if let Err(error) = self.dispatch(&mut payloads) {
-                // Later answers cannot be trusted either, so the link is closed. The node may be dialled again.
+                // Later responses cannot be trusted either, so close the link. The node can be redialled.
                 self.sender.close(CloseCode::VIOLATION, "an answer does not decode");
                 let from = self.sender.remote_address();
                 return Problem::new(Code::Connection, format!("{from} answered with garbage: {error}"));
@@ -281,7 +286,7 @@ impl Connection {
         }
     }
 
-    /// Hands answers to the operations that wait for them.
+    /// Delivers responses to the operations waiting for them.
     fn dispatch(&self, payloads: &mut Vec<Bytes>) -> Result<(), codec::DecodeError> {
         let mut answered = Vec::with_capacity(payloads.len());
         let mut decode_error = None;
@@ -315,8 +320,7 @@ impl Connection {
         decode_error.map_or(Ok(()), Err)
     }
 
-    /// Marks the connection as ended, so that nothing more is sent, and returns the requests that remain without an
-    /// answer.
+    /// Marks the connection as closed, so that nothing more is sent, and returns the requests still pending.
     fn end(&self, problem: &Problem) -> BTreeMap<u64, PendingRequest> {
         let mut state = self.state();
         state.ended = Some(problem.clone());
@@ -335,7 +339,7 @@ impl fmt::Debug for Connection {
     }
 }
 
-/// Why a request is not sent at all: its deadline has passed, or it is so long that the node would close the
+/// Rejects a request locally if its deadline has passed, or if it is so large that the node would close the
 /// connection.
 fn reason_not_to_send(request: &Request, deadline_ms: u32) -> Option<Problem> {
     if deadline_ms == 0 {
@@ -353,7 +357,7 @@ fn reason_not_to_send(request: &Request, deadline_ms: u32) -> Option<Problem> {
         Request::ReadLocal(ask) => (ask.key.len(), 0, 0),
         Request::PollChanges(ask) => (ask.prefix.len(), 0, 0),
         Request::ListKeys(ask) => (ask.range.from.len() + ask.range.to.as_ref().map_or(0, Bytes::len), 0, 0),
-        // Its link refuses one that is too long.
+        // The link rejects an oversized insert.
         Request::Insert(_)
         | Request::Topology
         | Request::Status

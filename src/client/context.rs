@@ -9,30 +9,32 @@ use thiserror::Error;
 use crate::protocol::causality::ContextToken;
 use crate::protocol::codec;
 
-/// The causal context of one key: the writes that a client has seen. The next write of the key sends it back, and
-/// replaces exactly those writes (Version Vector).
+/// The causal context of one key: the set of writes that a client has seen (Version Vector). A write that
+/// carries a context replaces exactly those writes.
 ///
-/// A context contains its key, and the functions that take a context take the key from it, so a context cannot be
-/// used for another key by mistake. A key that was never written has an empty context.
+/// A context includes its key, and the functions that accept a context take the key from it, so you cannot
+/// apply it to another key by mistake. A key that has never been written has an empty context.
 ///
-/// A write with a context states "I have seen these values, and this one replaces them". So pass a context on
-/// together with the values of its reading, never alone.
+/// Writing with a context says "I have seen these values, and this one replaces them". If you pass a context
+/// on to other code, always pass the values that were read along with it.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Context {
     key: Bytes,
     token: Option<ContextToken>,
 }
 
-/// The bytes are no context that was made by [`Context::to_bytes`]. Nothing was changed.
+/// The bytes were not produced by [`Context::to_bytes`].
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("these bytes are no context that `Context::to_bytes` made: {0}")]
 pub struct BadContext(codec::DecodeError);
 
 impl Context {
-    /// Combines a key with the token that a node returned for it. No token means that nothing was seen.
+    /// Builds a context from a key and the token that a node returned for it. `None` means that nothing was
+    /// seen.
     ///
-    /// For programs that store keys and tokens separately, like the command line. If the token is of another key, the
-    /// node refuses the write with `context_of_another_key` and changes nothing.
+    /// This is for programs that store keys and tokens separately, as the command line does. If the token
+    /// belongs to a different key, the node rejects the write with `context_of_another_key` and changes
+    /// nothing.
     #[must_use]
     pub fn from_token(key: impl AsRef<[u8]>, token: Option<ContextToken>) -> Context {
         Context { key: Bytes::copy_from_slice(key.as_ref()), token }
@@ -42,34 +44,34 @@ impl Context {
         Context { key, token }
     }
 
-    /// The key.
+    /// Returns the key that this context belongs to.
     #[must_use]
     pub fn key(&self) -> &Bytes {
         &self.key
     }
 
-    /// The opaque token from the nodes; `None` if nothing was seen.
+    /// Returns the opaque token issued by the cluster, or `None` if nothing was seen.
     #[must_use]
     pub fn token(&self) -> Option<&ContextToken> {
         self.token.as_ref()
     }
 
-    /// Whether the context is empty: the nodes had neither a value nor a deletion of the key.
+    /// Returns whether the context is empty, meaning that the read found neither a value nor a tombstone.
     #[must_use]
     pub fn has_seen_nothing(&self) -> bool {
         self.token.is_none()
     }
 
-    /// Encodes the context, key included, to store it.
+    /// Serialises the context, including its key, for storage.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         codec::encode(self)
     }
 
-    /// Decodes what [`to_bytes`](Context::to_bytes) encoded.
+    /// Parses the output of [`to_bytes`](Context::to_bytes).
     ///
-    /// Damage within the token is found by the node that receives the next write. It refuses the write and changes
-    /// nothing.
+    /// Corruption inside the token is not detected here. The node that receives a write with such a token
+    /// rejects it and changes nothing.
     pub fn from_bytes(bytes: &[u8]) -> Result<Context, BadContext> {
         codec::decode(bytes).map_err(BadContext)
     }

@@ -16,7 +16,7 @@ use crate::protocol::wire::client::{Code, Level, Problem};
 /// Keys per listing request.
 const PAGE_KEYS: u64 = 1_000;
 
-/// A prefix deletion, to be awaited after its options are set. See [`Client::delete_prefix`].
+/// A prefix deletion. Set any options, then await it. Created by [`Client::delete_prefix`].
 #[derive(Clone, Debug)]
 #[must_use = "a deletion does nothing until it is awaited"]
 pub struct DeletePrefix {
@@ -107,17 +107,19 @@ impl DeletePrefix {
         DeletePrefix { limit: keys.max(1), ..self }
     }
 
-    /// How many replicas must have each delete on disk. Default: a majority. Listing the keys always needs a majority.
+    /// Sets how many replicas must have each delete on disk. Default: a majority. Listing the keys always
+    /// needs a majority.
     pub fn w(self, w: Level) -> DeletePrefix {
         DeletePrefix { w, ..self }
     }
 
-    /// The time limit of each request, not of the whole deletion. Default: [`Deadlines::request`](super::Deadlines::request).
+    /// Sets the time limit for each request, not for the whole deletion. Default:
+    /// [`Deadlines::request`](super::Deadlines::request).
     pub fn deadline(self, deadline: Duration) -> DeletePrefix {
         DeletePrefix { deadline, ..self }
     }
 
-    /// How long each request waits for unreachable replicas. Default: until its deadline.
+    /// Sets how long each request waits for unreachable replicas. Default: until its deadline.
     pub fn wait_for_owners(self, at_most: Duration) -> DeletePrefix {
         DeletePrefix { wait_for_owners: at_most, ..self }
     }
@@ -162,7 +164,7 @@ impl DeletePrefix {
         keys: Vec<Bytes>,
         done: &mut PrefixDeletion,
     ) -> Result<(), DeletePrefixError> {
-        // After a failure no further deletes start, since each of them could wait for its whole deadline.
+        // Start no more deletes after a failure, since each could wait out its whole deadline.
         let has_failed = &AtomicBool::new(false);
         let deletes = keys.into_iter().map(|key| async move {
             if has_failed.load(Ordering::Relaxed) {
@@ -196,7 +198,8 @@ impl DeletePrefix {
         if reading.may_be_held_lease() {
             return Ok(KeyOutcome::Lease);
         }
-        // Without the context of the read: a counter or register that has changed since would refuse that.
+        // Do not pass the read's context: a counter or register that has changed since would reject the
+        // delete.
         let delete = self.client.delete(&key).w(self.w);
         delete.deadline(self.deadline).wait_for_owners(self.wait_for_owners).await?;
         Ok(KeyOutcome::Deleted)

@@ -1,4 +1,5 @@
-//! Sends the requests of a [direct read](crate::protocol::replication::direct_read), and awaits their answers.
+//! The client side of a [direct read](crate::protocol::replication::direct_read): sends the requests and
+//! collects the responses.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,29 +17,29 @@ use crate::protocol::replication::direct_read::agreed;
 use crate::protocol::ring::entry::Name;
 use crate::protocol::wire::client::{DirectRead, Level, ReadAnswer, Request};
 
-/// The owners that a read asks. The first one sends the values.
+/// The replicas that a direct read queries. The first returns the values; the others return only a hash.
 pub(super) type Owners = SmallVec<[NodeId; 3]>;
 
-/// The requests of one read.
+/// The in-flight requests of one direct read.
 pub(super) struct DirectRequests {
     owners: Owners,
     replies: ReplyReceiver,
 }
 
-/// How a direct read stands.
 pub(super) enum DirectResult {
-    /// The owners have the same record.
+    /// The replicas have the same record.
     Agreed(ReadAnswer),
-    /// They differ, or one has declined or lost its connection.
+    /// The replicas disagree, or one of them declined or lost its connection.
     Failed,
-    /// Some have not answered yet.
+    /// Some replicas have not responded yet.
     Pending,
 }
 
-/// The least busy majority of the key's owners; `None` if the read is better left to a coordinator.
+/// Picks the least busy majority of the key's replicas. Returns `None` if the read is better left to a
+/// coordinator.
 pub(super) fn choose_owners(cluster: &Cluster, key: &[u8], r: Level, now: Instant) -> Option<Owners> {
     let (reads, writes) = (cluster.read_throttle.running(), cluster.write_throttle.running());
-    // Among mostly writes, reads go where those go: see `Preference::Together`.
+    // In a write-heavy workload, reads follow the writes; see `Preference::Together`.
     if writes > reads {
         return None;
     }
@@ -49,7 +50,7 @@ pub(super) fn choose_owners(cluster: &Cluster, key: &[u8], r: Level, now: Instan
         return None;
     }
     candidates.retain(|owner| owner.reachability == Reachability::Good);
-    // Coordinated reads dial the owner before long. Direct ones would never use it.
+    // A coordinated read will soon dial the unconnected replica, whereas direct reads would never use it.
     if candidates.iter().any(|owner| !owner.is_connected) {
         return None;
     }
@@ -81,7 +82,7 @@ impl DirectRequests {
         DirectRequests { owners, replies }
     }
 
-    /// Waits for all answers, but not beyond `until`.
+    /// Waits for all responses, or until `until`.
     pub(super) async fn result(&self, now: Instant, until: Instant) -> DirectResult {
         let Some(replies) = self.replies.all(self.owners.len(), now, until).await else {
             return DirectResult::Pending;
@@ -93,12 +94,12 @@ impl DirectRequests {
         agreed(answers).map_or(DirectResult::Failed, DirectResult::Agreed)
     }
 
-    /// The owner that was asked for the values.
+    /// The replica that was asked for the values.
     pub(super) fn first_owner(&self) -> NodeId {
         self.owners[0]
     }
 
-    /// The owners that have not answered yet.
+    /// The replicas that have not responded yet.
     pub(super) fn slow_owners(&self) -> Owners {
         let numbered = self.owners.iter().zip(1..);
         numbered.filter(|(_, number)| !self.replies.has_arrived(*number)).map(|(owner, _)| *owner).collect()
@@ -106,7 +107,8 @@ impl DirectRequests {
 }
 
 impl Client {
-    /// One direct read from the nodes of these names, whatever they own. `None` unless they agree.
+    /// Performs one direct read from the named nodes, whether or not they are replicas of the key. Returns
+    /// `None` unless they agree.
     #[cfg_attr(
         not(feature = "cli"),
         expect(dead_code, reason = "only scenarios in the lab choose the nodes")

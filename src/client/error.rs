@@ -1,4 +1,4 @@
-//! The errors of the client, one type per kind of operation. Every variant says whether the store may have changed.
+//! Client errors, one type per kind of operation. Every variant says whether the store may have changed.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -23,13 +23,13 @@ pub enum ConnectError {
     /// The client's UDP socket could not be opened.
     #[error("the client's own socket could not be opened: {0}")]
     Socket(#[from] BindError),
-    /// The system provided no random numbers, which make operation ids unique.
+    /// The operating system could not supply the random numbers that make operation ids unique.
     #[error("the system gave no random numbers: {0}")]
     Randomness(String),
-    /// No seed answered.
+    /// None of the seeds could be used. Holds the error for each.
     #[error("no node could be reached\n{}", SeedErrorList(.0))]
     NoNode(Vec<SeedError>),
-    /// The cluster has no node of the name in [`ConnectOptions::via`](super::ConnectOptions::via).
+    /// The cluster has no node with the name given in [`ConnectOptions::via`](super::ConnectOptions::via).
     #[error("there is no node {wanted} in the cluster: it has {}", NameList(.known))]
     NoSuchNode {
         /// The name in `via`.
@@ -43,58 +43,58 @@ pub enum ConnectError {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{address}: {said}")]
 pub struct SeedError {
-    /// The seed.
+    /// The seed's address.
     pub address: SocketAddr,
-    /// Its refusal, or the error of the connection, or that it did not answer.
+    /// What went wrong: the seed's rejection message, a connection error or a timeout.
     pub said: String,
 }
 
-/// A failed read. Reads change nothing.
+/// A failed read. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ReadError {
-    /// Too few owners of the key answered before the deadline.
+    /// Too few of the key's replicas responded before the deadline. A later retry may succeed.
     #[error("the key cannot be read now: {0}")]
     Unavailable(Problem),
-    /// The request itself is invalid or not allowed. It would fail again.
+    /// The request is invalid or not permitted. Retrying will not help.
     #[error("the read was refused: {0}")]
     Refused(Problem),
 }
 
-/// A put or a delete that is not known to be committed.
+/// A write that is not known to be committed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum WriteError {
-    /// Nothing was changed and nothing will be: every attempt was refused before any node had logged it, or was never
-    /// sent.
+    /// The write had no effect and never will: every attempt was either rejected before any node logged it,
+    /// or never sent.
     #[error("nothing was written: {problem}")]
     NotApplied {
-        /// The reason.
+        /// Why the write was not applied.
         problem: Problem,
     },
-    /// Some replica may hold the write. It may become visible, now or later, or never.
+    /// The outcome is unknown. Some replica may have the write, so it may become visible now, later or never.
     ///
-    /// To find out, read the key: the write is there if its value or its dot is. To make sure, write again with the
-    /// context of a new reading. A blind put that is repeated may leave the value twice.
+    /// To check, read the key and look for the write's value or dot. To be sure that the value is stored,
+    /// write it again with the context of a fresh read. Repeating a blind put may store the value twice.
     #[error("{0}")]
     Unknown(Box<UnknownOutcome>),
 }
 
-/// What is known of a write whose outcome is unknown.
+/// Details of a write whose outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnknownOutcome {
-    /// How the last attempt ended. Earlier attempts may have written more.
+    /// The error from the last attempt. Earlier attempts may have got further.
     pub problem: Problem,
-    /// The write's dot, if a node reported it.
+    /// The write's dot (its unique id), if a node reported one.
     pub dot: Option<Dot>,
-    /// The owners that are known to have it on disk. They are not known to be as many as were asked for.
+    /// The replicas known to have the write on disk. They are not known to form the requested quorum.
     pub acks: Vec<NodeId>,
-    /// The number of attempts.
+    /// The number of attempts made.
     pub attempts: u32,
 }
 
-/// An update that did not end with its result as the only value of the key.
+/// An update that did not leave its result as the key's only value.
 ///
-/// **Not every one of these errors says that the change failed.** Ask [`committed`](UpdateError::committed) before
-/// you repeat an update, or name the case in a `match`:
+/// **Not all of these errors mean that the change failed.** Check [`committed`](UpdateError::committed)
+/// before retrying an update, or handle that case in a `match`:
 ///
 /// ```no_run
 /// use starling::client::{Bytes, Client, CommittedWithConflict, UpdateError};
@@ -114,21 +114,21 @@ pub enum UpdateError {
     /// The key could not be read. Nothing was changed.
     #[error(transparent)]
     Read(ReadError),
-    /// The first write failed. The [`WriteError`] says whether it may have changed something.
+    /// The first write failed. The [`WriteError`] says whether it may still have taken effect.
     #[error(transparent)]
     Write(WriteError),
-    /// The change **is committed**: do not repeat the update. There were concurrent writes, and their values stand
-    /// beside it; the next update of the key merges them.
+    /// The change **is committed**, so do not retry the update. Values from concurrent writes remain as
+    /// siblings, and the next update of the key merges them.
     ///
-    /// [`CommittedWithConflict`](super::CommittedWithConflict) is the same variant under a name that says so.
+    /// [`CommittedWithConflict`](super::CommittedWithConflict) is a more explicit name for this variant.
     #[error("the change is committed, and is not to be repeated; concurrent values remain beside it: {}", .0.reason)]
     Unmerged(Box<Unmerged>),
 }
 
-/// An update that is committed, but has not merged all concurrent values.
+/// Details of an update that was committed but left concurrent values unmerged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unmerged {
-    /// The receipt of the last committed write of this update.
+    /// The receipt for the update's last committed write.
     pub receipt: Receipt,
     /// Why the other values were not merged.
     pub reason: UnmergedReason,
@@ -140,10 +140,10 @@ pub enum UnmergedReason {
     /// Concurrent writes arrived faster than this update could merge them. The field is the number of rounds.
     #[error("others kept writing through {0} rounds")]
     Contention(u32),
-    /// The concurrent values could not be read.
+    /// Reading the concurrent values failed.
     #[error("they could not be read ({})", .0.problem())]
     Read(ReadError),
-    /// The write of the merged value failed or has an unknown outcome.
+    /// Writing the merged value failed, or its outcome is unknown.
     #[error("{} ({})", merged_value_state(.0), .0.problem())]
     Write(WriteError),
 }
@@ -151,33 +151,33 @@ pub enum UnmergedReason {
 /// A failed query about the cluster. Queries change nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum AskError {
-    /// No node answered.
+    /// No node responded.
     #[error("no answer: {0}")]
     Unavailable(Problem),
-    /// The node refused the query.
+    /// The node rejected the query.
     #[error("the question was refused: {0}")]
     Refused(Problem),
-    /// There is no node of this name.
+    /// The cluster has no node with this name.
     #[error("there is no node {0} in the cluster")]
     NoSuchNode(Name),
 }
 
-/// An administrative request that is not known to be executed.
+/// An administrative request that is not known to have been executed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum AdminError {
-    /// Nothing was changed.
+    /// The request was not executed. Nothing was changed.
     #[error("nothing was changed: {0}")]
     NotDone(Problem),
-    /// The node may have executed it.
+    /// The node may or may not have executed the request.
     #[error("it is not known whether it was done: {0}")]
     Unknown(Problem),
-    /// There is no node of this name. Nothing was changed.
+    /// The cluster has no node with this name. Nothing was changed.
     #[error("there is no node {0} in the cluster")]
     NoSuchNode(Name),
 }
 
 impl ReadError {
-    /// What the nodes said.
+    /// Returns the underlying error code and message.
     #[must_use]
     pub fn problem(&self) -> &Problem {
         let (ReadError::Unavailable(problem) | ReadError::Refused(problem)) = self;
@@ -194,7 +194,7 @@ impl ReadError {
 }
 
 impl WriteError {
-    /// What the nodes said.
+    /// Returns the underlying error code and message.
     #[must_use]
     pub fn problem(&self) -> &Problem {
         match self {
@@ -219,7 +219,8 @@ impl fmt::Display for UnknownOutcome {
 }
 
 impl UpdateError {
-    /// The receipt of the change, if it **is committed** all the same: then do not repeat the update.
+    /// Returns the receipt if the change **is committed** despite the error. In that case, do not retry the
+    /// update.
     #[must_use]
     pub fn committed(&self) -> Option<&Receipt> {
         match self {
@@ -230,7 +231,7 @@ impl UpdateError {
 }
 
 impl fmt::Debug for UpdateError {
-    /// `main` and `unwrap` print errors in this form, so a committed change must not look like a failed one here
+    /// `main` and `unwrap` print errors with `Debug`, so a committed change must not look like a failure here
     /// either.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,4 +1,4 @@
-//! Reads: from the owners directly or through a coordinator, and hedged when they are slow.
+//! Reads, either direct from the replicas or through a coordinator. Slow reads are hedged.
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
@@ -20,7 +20,7 @@ use super::throttle::Throttle;
 use crate::protocol::id::NodeId;
 use crate::protocol::wire::client::{Answer, Code, Level, Problem, Read, ReadAnswer, Request};
 
-/// A read to be awaited, after its options are set. See [`Client::get`](super::Client::get).
+/// A read request. Set any options, then await it. Created by [`Client::get`](super::Client::get).
 #[derive(Clone)]
 #[must_use = "a get does nothing until it is awaited"]
 pub struct Get {
@@ -35,44 +35,50 @@ impl Get {
         Get { cluster, key, options }
     }
 
-    /// How many owners must reply. Default: a majority.
+    /// Sets the consistency level: how many replicas must reply. Default: a majority.
     pub fn r(mut self, level: Level) -> Get {
         self.options.r = level;
         self
     }
 
-    /// Makes reads atomic: what is returned is on a majority of the owners before the read ends, so no later majority
-    /// read returns an older state. Costs a write to the owners that do not have it yet.
+    /// Makes the read atomic: the result is stored on a majority of the replicas before it is returned, so no
+    /// later majority read can return an older state. This costs a write to each replica that does not have
+    /// it yet.
     pub fn atomic(mut self) -> Get {
         self.options.atomic = true;
         self
     }
 
-    /// Always lets a node coordinate the read, so that it shows whether that node reaches the owners.
+    /// Always sends the read through a coordinator, for example to test whether that node can reach the
+    /// replicas.
     ///
-    /// By default a client that has done some thirty reads begins to read *directly*: it asks a majority of the owners
-    /// itself, and a coordinator only if they differ or are slow. That saves a round trip and promises the same. Atomic reads,
-    /// and those of other levels, always have a coordinator.
+    /// By default, a client switches to *direct reads* after about thirty reads: it queries a majority of the
+    /// replicas itself, and falls back to a coordinator only if they disagree or are slow. This saves a round
+    /// trip and gives the same guarantees. Atomic reads, and reads at other consistency levels, always use a
+    /// coordinator.
     pub fn coordinated(mut self) -> Get {
         self.options.coordinated = true;
         self
     }
 
-    /// The time limit for all attempts together. Default: [`Deadlines::request`](super::Deadlines::request).
+    /// Sets the time limit, including retries. Default: [`Deadlines::request`](super::Deadlines::request).
     pub fn deadline(mut self, deadline: Duration) -> Get {
         self.options.common.deadline = deadline;
         self
     }
 
-    /// The most attempts, hedges included. Default: as many as fit before the deadline.
+    /// Sets the maximum number of attempts, including hedged requests. Default: as many as fit before the
+    /// deadline.
     pub fn attempts(mut self, max: u32) -> Get {
         self.options.common.attempts = max;
         self
     }
 
-    /// How long to keep trying after a node answered that too few owners of the key can serve it: they cannot be
-    /// reached, or their disks are full. Default: until the deadline, because they may come back. A short time suits
-    /// interactive programs: the error names the missing owners.
+    /// Sets how long to keep retrying after a node reports that too few of the key's replicas are available,
+    /// for example because they are unreachable.
+    ///
+    /// Default: until the deadline, since the replicas may come back. Interactive programs may prefer a short
+    /// wait; the error names the missing replicas.
     pub fn wait_for_owners(mut self, at_most: Duration) -> Get {
         self.options.common.wait_for_owners = at_most;
         self
@@ -90,8 +96,8 @@ impl Get {
         Ok(Reading::new(self.key, answer, node))
     }
 
-    /// Sends the requests of a direct read, if this can be one. It needs a second attempt to fall back on, and an estimate
-    /// of when to make it.
+    /// Starts a direct read if this request qualifies. That requires a spare attempt for the fallback, and a
+    /// latency estimate to decide when to use it.
     fn start_directly(&self, started: Instant) -> Option<DirectAttempt> {
         let Get { cluster, key, options } = self;
         let may_hedge = cluster.options.hedge && cluster.options.via.is_none() && options.common.attempts > 1;
@@ -102,7 +108,7 @@ impl Get {
             latencies.direct.hedge_after().or_else(|| latencies.coordinated.hedge_after())
         })?;
         let (now, deadline) = (clock::now(), started + options.common.deadline);
-        // A coordinator gets at least half of the time.
+        // Leave at least half of the time for the coordinator.
         let hedge_at = now + hedge_within_limits(hedge_after, cluster).min((deadline - now) / 2);
         let owners = direct_read::choose_owners(cluster, key, options.r, now)?;
         Some(DirectAttempt {
@@ -112,7 +118,8 @@ impl Get {
         })
     }
 
-    /// Awaits a direct read. Asks a coordinator if it fails, and beside it if it is slow.
+    /// Waits for a direct read. Falls back to a coordinator if the read fails, and races one against it if it
+    /// is slow.
     async fn finish_directly(&self, started: Instant, direct: DirectAttempt) -> ReadResult {
         let DirectAttempt { requests, began, hedge_at } = &direct;
         let succeed = |answer| {
@@ -135,9 +142,9 @@ impl Get {
             has_ended = true;
             future::pending().await
         };
-        // Boxed, or every read would be as large as this rare case.
+        // Boxed, so that this rare case does not inflate the future of every read.
         let first = Box::pin(future::or(late, self.ask_coordinator(started, options, &slow_owners))).await;
-        // The attempts are used up, but the owners may still answer.
+        // We are out of attempts, but the replicas may still respond.
         if matches!(first, Err(ReadError::Unavailable(_)))
             && !has_ended
             && options.wait_for_owners >= options.deadline
@@ -166,14 +173,14 @@ impl Get {
     }
 }
 
-/// The answer, and the node that sent the values.
+/// The response, and the node that sent the values.
 type ReadResult = Result<(ReadAnswer, NodeId), ReadError>;
 
-/// A direct read that is under way.
+/// A direct read in flight.
 struct DirectAttempt {
     requests: DirectRequests,
     began: Instant,
-    /// When a coordinator is asked, too.
+    /// When to send a hedged request to a coordinator.
     hedge_at: Instant,
 }
 
@@ -223,7 +230,7 @@ impl Operation for ReadOperation<'_> {
         }
     }
 
-    /// The first attempt is hedged when it is slower than is usual, unless all reads go through one node.
+    /// Hedges the first attempt once it is slower than usual, unless all requests are pinned to one node.
     fn patience(&self, attempt: u32) -> Duration {
         let may_hedge = attempt == 1 && self.cluster.options.hedge && self.via.is_none();
         let estimate = || self.cluster.with_read_latencies(|latencies| latencies.coordinated.hedge_after());

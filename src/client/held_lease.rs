@@ -3,10 +3,11 @@
 use super::reading::Reading;
 
 impl Reading {
-    /// Whether the key may be a held lease: its only value expires, and ends in a space and a nonce of 16 hex digits.
+    /// Whether the key may be a held lease: it has a single, expiring value that ends in a space and a nonce
+    /// of 16 hex digits.
     ///
-    /// That is all that marks the leases of 0.2.0 clients. Data of the same shape counts too, because releasing a lease would
-    /// let two holders run.
+    /// Leases written by 0.2.0 clients have no other marker. Ordinary data of the same shape matches too,
+    /// which is the safer mistake: releasing a lease would let two holders run.
     pub(crate) fn may_be_held_lease(&self) -> bool {
         self.expires().is_some() && matches!(self.values(), [value] if before_nonce(value).is_some())
     }

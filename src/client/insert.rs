@@ -1,4 +1,4 @@
-//! [Bulk inserts](crate::protocol::wire::insert), with which `starling import` writes new keys.
+//! [Bulk inserts](crate::protocol::wire::insert), which `starling import` uses for new keys.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +17,15 @@ use crate::protocol::id::NodeId;
 use crate::protocol::wire::client::{Answer, Code, Level, Request};
 use crate::protocol::wire::insert::{Insert, Insertion};
 
-/// Shorter than that of other requests: what is late is only written in another way.
+/// Shorter than the usual deadline, since a timeout only means falling back to individual puts.
 const DEADLINE: Duration = Duration::from_secs(2);
 
 impl Client {
-    /// Writes those of these distinct keys that have no record yet, with one request to each of a few owners. Returns the
-    /// outcomes in the order of the entries, which have to fit into one request, and the operation for a put that
-    /// [repeats](super::Put::repeating) one.
+    /// Bulk insert. Skips keys that already have a record, and sends one request to each of a few replicas.
+    /// The keys must be distinct, and `entries` must fit in one request.
+    ///
+    /// Returns one outcome per entry, in order, and the operation id with which a put can
+    /// [retry](super::Put::repeating) an entry.
     pub(crate) async fn insert(&self, entries: &[(Bytes, Bytes)], w: Level) -> (Vec<Insertion>, OperationId) {
         let nonce = self.cluster.with_rng(|rng| rng.bits());
         let operation = OperationId { started: self.cluster.view().time_at(clock::now()), nonce };
@@ -41,7 +43,8 @@ impl Client {
     }
 }
 
-/// Few nodes, each with the places of entries that it owns: the best owner of the first key gets all that it owns, and so on.
+/// Greedily groups the entries' indices by replica: the best replica of the first key gets every entry that
+/// it stores, and so on.
 fn group_by_owner(cluster: &Cluster, entries: &[(Bytes, Bytes)]) -> Vec<(NodeId, Vec<usize>)> {
     let (view, via) = (cluster.view(), cluster.via());
     let mut groups: Vec<(NodeId, Vec<usize>)> = Vec::new();
@@ -60,7 +63,8 @@ fn group_by_owner(cluster: &Cluster, entries: &[(Bytes, Bytes)]) -> Vec<(NodeId,
     groups
 }
 
-/// Makes one attempt that may have an effect. It waits for an overloaded node, to which single puts would be more work.
+/// Sends the insert, with at most one attempt that can take effect. Backs off and resends if the node is
+/// overloaded, because individual puts would load it even more.
 async fn run(cluster: &Arc<Cluster>, node: NodeId, insert: Insert) -> Vec<Insertion> {
     let (count, until, mut refusals) = (insert.entries.len(), clock::now() + DEADLINE, 0);
     let options = CommonOptions { deadline: DEADLINE, attempts: 1, wait_for_owners: Duration::MAX };

@@ -1,4 +1,4 @@
-//! Queries about the cluster, and administration of its nodes.
+//! Cluster queries and node administration.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,8 +18,8 @@ use crate::protocol::wire::client::{
 };
 
 impl Client {
-    /// Which replica holds which sibling of a key, and what keeps a deletion from being reaped. Takes a certificate
-    /// of any role.
+    /// Reports which replica holds which sibling of a key, and what is blocking garbage collection of its
+    /// tombstone. Any client role may call this.
     pub async fn explain(&self, key: impl AsRef<[u8]>) -> Result<Explanation, AskError> {
         let key = bytes_of(key);
         let extract = |answer| match answer {
@@ -30,8 +30,8 @@ impl Client {
         self.ask(target, Request::Explain { key: key.clone() }, extract).await
     }
 
-    /// The members and the ring as one node sees them: the node of
-    /// [`ConnectOptions::via`](super::ConnectOptions::via), or else any node.
+    /// Fetches one node's view of the members and the ring. Asks the
+    /// [`ConnectOptions::via`](super::ConnectOptions::via) node if that is set, and any node otherwise.
     pub async fn topology(&self) -> Result<Topology, AskError> {
         let target = self.cluster.via().map_or(Target::Any, Target::Node);
         let query = GetTopology::new(&self.cluster);
@@ -39,7 +39,7 @@ impl Client {
         result.map(|success| success.value).map_err(AskError::new)
     }
 
-    /// The members and the ring as the node of this name sees them.
+    /// Fetches the named node's view of the members and the ring.
     pub async fn topology_of(&self, node: &Name) -> Result<Topology, AskError> {
         let target = Target::Node(self.node(node).await.ok_or_else(|| AskError::NoSuchNode(node.clone()))?);
         let query = GetTopology::new(&self.cluster);
@@ -47,8 +47,10 @@ impl Client {
         result.map(|success| success.value).map_err(AskError::new)
     }
 
-    /// The version of the program that each node runs, as far as the node that [`topology`](Client::topology) asks
-    /// knows it. Nodes of version 0.1.0 do not tell theirs; if that node is one of them, this fails.
+    /// Fetches the Starling version that each node runs, as known to the node that
+    /// [`topology`](Client::topology) would ask.
+    ///
+    /// Nodes running 0.1.0 do not report their version, and the call fails if it reaches one of them.
     pub async fn program_versions(&self) -> Result<BTreeMap<NodeId, String>, AskError> {
         let extract = |answer| match answer {
             Answer::Programs(programs) => Some(programs),
@@ -59,8 +61,8 @@ impl Client {
         Ok(programs.nodes.into_iter().map(|node| (node.node, node.program.version)).collect())
     }
 
-    /// The versioned ring as the node of this name knows it, or any node. If that node leads ring changes, it takes up what
-    /// the request wants changed.
+    /// Fetches the versioned ring from the named node, or from any node. If that node leads ring changes, it
+    /// also starts the change that `request` asks for.
     #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only commands change the ring"))]
     pub(crate) async fn ring(
         &self,
@@ -80,7 +82,7 @@ impl Client {
         self.ask(target, Request::Ring(request), extract).await
     }
 
-    /// What the node of this name alone holds of a key. Asks once.
+    /// Fetches the named node's local record of a key, without consulting other replicas. Does not retry.
     #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only the lab shows it"))]
     pub(crate) async fn local_record(&self, node: &Name, key: &[u8]) -> Result<LocalRecord, AskError> {
         let target = Target::Node(self.node(node).await.ok_or_else(|| AskError::NoSuchNode(node.clone()))?);
@@ -98,7 +100,7 @@ impl Client {
         result.map(|success| success.value).map_err(AskError::new)
     }
 
-    /// One poll of a watch, and the node that answered it.
+    /// Polls once for a watch. Returns the page and the node that sent it.
     pub(crate) async fn poll_changes(&self, ask: PollChanges) -> Result<(ChangePage, NodeId), ReadError> {
         let extract = |answer| match answer {
             Answer::Changes(page) => Some(page),
@@ -110,7 +112,7 @@ impl Client {
         result.map(|success| (success.value, success.node)).map_err(ReadError::new)
     }
 
-    /// The status of the node of this name.
+    /// Fetches the named node's status.
     pub async fn status(&self, node: &Name) -> Result<Status, AskError> {
         let target = Target::Node(self.node(node).await.ok_or_else(|| AskError::NoSuchNode(node.clone()))?);
         let extract = |answer| match answer {
@@ -120,7 +122,7 @@ impl Client {
         self.ask(target, Request::Status, extract).await
     }
 
-    /// The settings of the node of this name.
+    /// Fetches the named node's settings.
     #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only commands show them"))]
     pub(crate) async fn settings(&self, node: &Name) -> Result<NodeSettings, AskError> {
         let target = Target::Node(self.node(node).await.ok_or_else(|| AskError::NoSuchNode(node.clone()))?);
@@ -131,9 +133,9 @@ impl Client {
         self.ask(target, Request::Settings, extract).await
     }
 
-    /// Sends an administrative request to the node of this name. Takes a certificate of the admin role.
+    /// Sends an administrative request to the named node. Requires a certificate with the admin role.
     ///
-    /// The request is sent once. If the answer is lost, the error is [`AdminError::Unknown`].
+    /// The request is never retried. If the response is lost, the error is [`AdminError::Unknown`].
     pub async fn admin(&self, node: &Name, request: AdminRequest) -> Result<AdminAnswer, AdminError> {
         let target = Target::Node(self.node(node).await.ok_or_else(|| AdminError::NoSuchNode(node.clone()))?);
         let extract = |answer| match answer {
@@ -165,7 +167,7 @@ impl Client {
         self.cluster.options.deadlines.patience
     }
 
-    /// The node of this name. Refreshes the topology if no member has it.
+    /// Looks up a node by name, refreshing the topology if the name is unknown.
     pub(super) async fn node(&self, name: &Name) -> Option<NodeId> {
         let known = self.cluster.view().node_named(name);
         if known.is_none() {
@@ -183,8 +185,8 @@ impl Cluster {
     }
 }
 
-/// A request that changes nothing in the store, with a function that takes the result out of an answer of the right
-/// kind.
+/// A request that leaves the stored data unchanged, with a function that extracts the result from the
+/// expected response type.
 struct Query<P> {
     request: Request,
     extract: P,

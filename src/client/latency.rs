@@ -1,39 +1,40 @@
-//! Estimates the 95th percentile of read latencies, and from it when a read is hedged.
+//! Tracks the 95th percentile of read latency to decide when to hedge a read.
 
 use std::time::{Duration, Instant};
 
-/// The number of samples that the estimate covers.
+/// The size of the sample window.
 const SAMPLES_MAX: usize = 256;
 
 /// The estimate is recomputed after this many samples: sorting on every read would cost too much.
 const SAMPLES_PER_ESTIMATE: usize = 32;
 
-/// Reads that begin within this time give one sample. They travel in one batch, and a few batches would fill the window.
+/// Reads that start within this interval yield a single sample. They travel in one batch, and a few batches
+/// would otherwise fill the window.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(1);
 
-/// One estimate for each kind of read, since one takes twice as many hops as the other.
+/// Separate estimates, since a coordinated read takes twice as many hops as a direct one.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadLatencies {
     pub(super) coordinated: ReadLatency,
     pub(super) direct: ReadLatency,
 }
 
-/// Hedging cuts off the tail of latencies (*The Tail at Scale*, Dean and Barroso, 2013). When all reads get slower, the estimate
-/// rises with them, so hedging does not add load to an overloaded cluster for long.
+/// Hedging cuts tail latency (*The Tail at Scale*, Dean and Barroso, 2013). When all reads slow down, the
+/// estimate rises with them, so hedging does not add load to an overloaded cluster for long.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadLatency {
     /// A ring buffer, in microseconds.
     samples: Vec<u32>,
     next: usize,
-    /// When the read of the latest sample began.
+    /// When the most recently sampled read started.
     sampled: Option<Instant>,
     p95: Option<Duration>,
 }
 
 impl ReadLatency {
-    /// Adds the latency of one read. Until there is an estimate, every read counts.
+    /// Records the latency of one read. Every read is sampled until there is a first estimate.
     pub(super) fn record(&mut self, began: Instant, latency: Duration) {
-        // A slow read ends after others that began later.
+        // Compare in both directions: a slow read finishes after reads that started later.
         let is_near = |other: Instant| began.max(other) - began.min(other) < SAMPLE_INTERVAL;
         if self.p95.is_some() && self.sampled.is_some_and(is_near) {
             return;
@@ -54,8 +55,8 @@ impl ReadLatency {
         }
     }
 
-    /// Twice the percentile; `None` before the first [`SAMPLES_PER_ESTIMATE`] reads. At the percentile itself, one read in twenty
-    /// would be repeated, and most of them just before their answers arrive.
+    /// Twice the 95th percentile, or `None` before the first [`SAMPLES_PER_ESTIMATE`] reads. Hedging at the
+    /// percentile itself would duplicate one read in twenty, mostly just before its response arrives.
     pub(super) fn hedge_after(&self) -> Option<Duration> {
         self.p95.map(|p95| p95 * 2)
     }

@@ -1,4 +1,4 @@
-//! Leases: a name that one client holds for a limited time (Lease, *Patterns of Distributed Systems*).
+//! Leases: named locks that expire (Lease, *Patterns of Distributed Systems*).
 
 use std::time::{Duration, Instant};
 
@@ -11,16 +11,17 @@ use super::{Client, bytes_of};
 use crate::protocol::causality::Condition;
 use crate::protocol::wire::client::{Code, Problem};
 
-/// How much sooner its holder takes a lease for ended than others do: the clocks of nodes may differ by half a second.
+/// How much earlier than everyone else the holder considers its lease expired. Node clocks may differ by half
+/// a second.
 const MARGIN: Duration = Duration::from_secs(1);
 
-/// The shortest time of a lease, so that there is some left to renew it.
+/// The minimum TTL, which leaves some time to renew the lease.
 const TTL_MIN: Duration = Duration::from_secs(3);
 
-/// A name that this client holds; see [`Client::acquire`].
+/// A lease held by this client. Created by [`Client::acquire`].
 ///
-/// It ends by itself if it is not [renewed](Lease::renew) in time. Dropping it does not end it: use
-/// [`release`](Lease::release).
+/// The lease expires unless it is [renewed](Lease::renew) in time. Dropping this value does not release it;
+/// call [`release`](Lease::release).
 #[derive(Clone, Debug)]
 pub struct Lease {
     client: Client,
@@ -28,19 +29,20 @@ pub struct Lease {
     holder: Bytes,
     ttl: Duration,
     token: u64,
-    /// The version of the newest renewal.
+    /// The version written by the latest renewal.
     version: u64,
-    /// When the newest renewal was asked for; `None` if the lease has ended.
+    /// When the latest renewal was requested; `None` once the lease is lost.
     held_since: Option<Asked>,
 }
 
-/// The time from which a lease counts: before it is asked for.
+/// The start of a lease term, taken before the request is sent.
 #[derive(Clone, Copy, Debug)]
 struct Asked {
     at: Instant,
     /// [`clock::asleep`] at that time.
     asleep: Duration,
-    /// By how much the expiry that the nodes are told is too early.
+    /// How much too early the expiry time sent to the nodes is, because the client's estimate of node time
+    /// lags.
     lag: Duration,
 }
 
@@ -49,7 +51,7 @@ impl Asked {
         Asked { at: clock::now(), asleep: clock::asleep(), lag: client.cluster.view().time_lag() }
     }
 
-    /// How much is left of a lease for `ttl`.
+    /// The time left in a term of length `ttl`.
     fn remaining(&self, ttl: Duration) -> Duration {
         let passed =
             clock::now().saturating_duration_since(self.at) + clock::asleep().saturating_sub(self.asleep);
@@ -60,9 +62,9 @@ impl Asked {
 /// The result of an attempt to acquire a lease.
 #[derive(Clone, Debug)]
 pub enum Acquired {
-    /// This client holds it.
+    /// This client now holds the lease.
     Held(Lease),
-    /// Somebody else holds it; the value is that holder.
+    /// Another client holds the lease. The value starts with that client's `holder` string.
     Taken(Found),
 }
 
@@ -79,7 +81,8 @@ pub(super) async fn acquire(
         return Err(WriteError::NotApplied { problem: Problem::new(Code::BadRequest, message) });
     }
     let asked = Asked::now(client);
-    // Distinguishes this lease from an earlier one of the same holder. Clients of 0.2.0 expect it at the end.
+    // The nonce distinguishes this lease from earlier ones with the same holder. 0.2.0 clients expect it at
+    // the end.
     let nonce = client.cluster.with_rng(|rng| rng.bits());
     let holder =
         Bytes::from([holder, Lease::MARKER.as_bytes(), format!(" {nonce:016x}").as_bytes()].concat());
@@ -100,21 +103,23 @@ impl Lease {
     /// Follows the holder in the stored value, so that backups can tell leases from data.
     pub(crate) const MARKER: &str = " (starling-lease)";
 
-    /// The fencing token: higher than that of every earlier lease of this name. A resource that remembers the highest one
-    /// it has seen can refuse a holder that does not know yet that its lease has ended.
+    /// Returns the fencing token, which is higher than that of any earlier lease with this name. A resource
+    /// that remembers the highest token it has seen can reject a holder that has not yet noticed that its
+    /// lease expired.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.token
     }
 
-    /// How long this client surely holds it, if it is not renewed. A second less than until others can acquire it.
+    /// Returns how long this client is guaranteed to hold the lease without renewing it. This ends one second
+    /// before other clients can acquire it.
     #[must_use]
     pub fn remaining(&self) -> Duration {
         self.held_since.map(|asked| asked.remaining(self.ttl)).unwrap_or_default()
     }
 
-    /// Holds it for the whole time again. Returns false if it has ended. After an error it is still held for
-    /// [`remaining`](Lease::remaining).
+    /// Extends the lease by its full TTL, counted from now. Returns `false` if the lease has been lost. After
+    /// an error, the lease is still held for [`remaining`](Lease::remaining).
     pub async fn renew(&mut self) -> Result<bool, WriteError> {
         let asked = Asked::now(&self.client);
         loop {
@@ -135,7 +140,7 @@ impl Lease {
         }
     }
 
-    /// Ends it, so that others can acquire it at once.
+    /// Releases the lease, so that other clients can acquire it immediately.
     pub async fn release(mut self) -> Result<(), WriteError> {
         loop {
             match self.client.delete_if(&self.name, Condition::Version(self.version)).await? {
@@ -145,7 +150,8 @@ impl Lease {
         }
     }
 
-    /// A renewal of unknown outcome was done after all.
+    /// Adopts the version in `found` if it comes from one of our own renewals whose outcome was unknown.
+    /// Returns whether it does.
     fn adopt(&mut self, found: &Found) -> bool {
         let is_newer = found.version > Some(self.version) && found.values == [self.holder.clone()];
         if is_newer {
@@ -156,9 +162,12 @@ impl Lease {
 }
 
 impl Client {
-    /// Acquires a lease for `ttl`, at least 3 s, unless somebody holds it. The key `name` holds it, with a value that begins with
-    /// `holder`; it is written on conditions, so of several clients one gets it, on the side of a partition with a majority
-    /// of the key's owners.
+    /// Tries to acquire the lease `name` for `ttl`, which must be at least 3 s. Does not wait if another
+    /// client holds it.
+    ///
+    /// The lease is stored under the key `name`, in a value that starts with `holder`. It uses conditional
+    /// writes, so only one of several competing clients gets it, and during a partition only the side with a
+    /// majority of the key's replicas can.
     ///
     /// ```no_run
     /// # use starling::client::{Acquired, Client, WriteError};

@@ -19,10 +19,11 @@ use crate::protocol::storage::op::KeyRange;
 use crate::protocol::wire::client::{Answer, ListKeys, ListedKeys, Request};
 use crate::protocol::wire::keys::KEYS_MAX;
 
-/// How many keys a page has, unless [`List::limit`] sets another number.
+/// The page size unless [`List::limit`] overrides it.
 const LIMIT_DEFAULT: usize = 1_000;
 
-/// A listing to be awaited, after its options are set. See [`Client::list`](super::Client::list).
+/// A request for one page of keys. Set any options, then await it. Created by
+/// [`Client::list`](super::Client::list).
 #[derive(Clone)]
 #[must_use = "a listing does nothing until it is awaited"]
 pub struct List {
@@ -35,10 +36,10 @@ pub struct List {
 /// A page of keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyPage {
-    /// The keys, in the order of their bytes.
+    /// The keys, in byte order.
     pub keys: Vec<Bytes>,
-    /// Where the next page begins, for [`List::after`]; `None` if there are no more keys. It is good for ever: neither
-    /// this client nor the nodes keep anything for it.
+    /// The cursor to pass to [`List::after`] for the next page, or `None` if there are no more keys. It never
+    /// expires: neither the client nor the nodes keep any state for it.
     pub next: Option<Bytes>,
 }
 
@@ -48,7 +49,7 @@ impl List {
         List { cluster, range: KeyRange::of_prefix(prefix), limit: LIMIT_DEFAULT, options }
     }
 
-    /// Leaves out the keys before this one.
+    /// Starts the listing at `first` (inclusive).
     pub fn from(mut self, first: impl AsRef<[u8]>) -> List {
         if first.as_ref() > &self.range.from[..] {
             self.range.from = Bytes::copy_from_slice(first.as_ref());
@@ -56,7 +57,7 @@ impl List {
         self
     }
 
-    /// Leaves out this key and those behind it.
+    /// Ends the listing at `end` (exclusive).
     pub fn to(mut self, end: impl AsRef<[u8]>) -> List {
         if self.range.to.as_ref().is_none_or(|to| end.as_ref() < &to[..]) {
             self.range.to = Some(Bytes::copy_from_slice(end.as_ref()));
@@ -64,25 +65,26 @@ impl List {
         self
     }
 
-    /// Leaves out this key and those before it: the place where an earlier page has [ended](KeyPage::next).
+    /// Starts the listing after `last` (exclusive). Pass [`KeyPage::next`] to get the next page.
     pub fn after(self, last: impl AsRef<[u8]>) -> List {
         self.from(successor(last.as_ref()))
     }
 
-    /// The most keys of the page; at least one. Default: 1,000.
+    /// Sets the maximum number of keys in the page, at least one. Default: 1,000.
     pub fn limit(mut self, keys: usize) -> List {
         self.limit = keys.max(1);
         self
     }
 
-    /// The time limit of the page. If it passes when some keys are known, the page is shorter. Default:
-    /// [`Deadlines::request`](super::Deadlines::request).
+    /// Sets the time limit for the page. If it expires after the listing has made some progress, a shorter
+    /// page is returned. Default: [`Deadlines::request`](super::Deadlines::request).
     pub fn deadline(mut self, deadline: Duration) -> List {
         self.options.deadline = deadline;
         self
     }
 
-    /// How long to keep trying after a node answered that too few owners can be reached. Default: until the deadline.
+    /// Sets how long to keep retrying after a node reports that too few replicas are reachable. Default:
+    /// until the deadline.
     pub fn wait_for_owners(mut self, at_most: Duration) -> List {
         self.options.wait_for_owners = at_most;
         self
@@ -102,7 +104,7 @@ impl List {
                     page.keys.extend(keys);
                     page.next = through;
                 }
-                // The next page begins where this one has come to, even if there was no key so far.
+                // Return the progress so far, even if it found no keys. The next page resumes from there.
                 Err(_) if page.next.is_some() => return Ok(page),
                 Err(error) => return Err(error),
             }
@@ -128,7 +130,7 @@ impl List {
             .value)
     }
 
-    /// The first live keys of the range, and the last key that they cover if there are more.
+    /// Returns the first live keys of the range and, if more remain, the last key that the response covers.
     async fn next_keys(&self, keys_max: u32) -> Result<(Vec<Bytes>, Option<Bytes>), ReadError> {
         let ask = ListKeys { range: self.range.clone(), keys_max };
         let ListedKeys { mut keys, undecided, through } = self.request(ask).await?;
@@ -138,7 +140,7 @@ impl List {
         let read = |key: Bytes| {
             let get = Get::new(Arc::clone(&self.cluster), key.clone()).coordinated();
             let get = get.deadline(self.options.deadline).wait_for_owners(self.options.wait_for_owners);
-            // The values are dropped at once: there may be many large ones.
+            // Drop the values right away: there may be many large ones.
             async move { get.await.map(|reading| reading.is_absent().then_some(key)) }
         };
         let results = batch::run(undecided.into_iter().map(read)).await;
@@ -183,7 +185,7 @@ impl Operation for Query {
     }
 }
 
-/// The first key behind this one.
+/// The smallest key greater than `key`.
 fn successor(key: &[u8]) -> Vec<u8> {
     [key, b"\0"].concat()
 }

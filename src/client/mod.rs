@@ -1,32 +1,33 @@
-//! The client library: reads and writes keys from any program.
+//! The Starling client library.
 //!
-//! Start at [`Client`]. For everyday writes use [`Client::update`]: it reads the current values, calls a function
-//! that makes one value of them, and writes that value with the [`Context`] of the read, so it replaces nothing that
-//! was not read.
+//! Start with [`Client`]. For most writes, use [`Client::update`]. It reads the key's current values, passes
+//! them to your closure, and writes the result back with the causal [`Context`] of the read, so it never
+//! overwrites a value that you have not seen.
 //!
-//! All functions return plain futures that work on any async runtime. Background work runs on threads of async-std's.
+//! The futures work on any async runtime. Background tasks run on async-std's threads.
 //!
-//! A program needs no other module of this crate: every type that the functions here take or return is re-exported.
+//! This is the only module that an application needs: it re-exports every type that its functions take or
+//! return. In identifiers, an *owner* is a replica: one of the nodes that store a key.
 //!
-//! | for | types |
+//! | purpose | types |
 //! | --- | --- |
 //! | connecting | [`Client`], [`ConnectOptions`], [`Deadlines`], [`Credentials`]; [`Authority`] for development |
 //! | reading | [`Get`], [`Reading`], [`Level`]; [`List`], [`KeyPage`] |
 //! | watching | [`Watch`], [`Changes`], [`WatchEvent`], [`Cursor`] |
 //! | writing | [`Updated`], [`Edit`], [`Put`], [`Receipt`], [`Context`] |
 //! | deleting a prefix | [`DeletePrefix`], [`PrefixDeletion`], [`DeletePrefixError`] |
-//! | writing on a condition | [`Condition`], [`ConditionalPut`], [`Decided`], [`Found`] |
+//! | conditional writes (CAS) | [`Condition`], [`ConditionalPut`], [`Decided`], [`Found`] |
 //! | leases | [`Acquired`], [`Lease`] |
 //! | errors | [`ConnectError`], [`ReadError`], [`WriteError`], [`UpdateError`], [`Problem`] |
-//! | the cluster | [`Topology`], [`MemberView`], [`Status`], [`Explanation`], [`AdminRequest`] |
+//! | inspecting the cluster | [`Topology`], [`MemberView`], [`Status`], [`Explanation`], [`AdminRequest`] |
 //!
 //! ```text
-//! Client ─▶ Get, Put, update ─▶ operation: attempts, retries, hedging, the outcome over all attempts
+//! Client ─▶ Get, Put, update ─▶ operation: attempts, retries, hedging, the overall outcome
 //!                                   │
 //!                                   ▼
 //!                                Cluster ─▶ Connection ═══ QUIC ═══ node        one per node, requests are pipelined
 //!                                   ▲
-//!                 topology_refresh: members, ring, lost nodes
+//!                 topology_refresh: members, ring, reconnects
 //! ```
 
 mod batch;
@@ -71,8 +72,9 @@ use crate::protocol::rng::Rng;
 pub use conditional_put::{ConditionalPut, Decided, Found};
 pub use context::{BadContext, Context};
 pub use delete_prefix::{DeletePrefix, DeletePrefixError, PrefixDeletion};
-/// The variant of [`UpdateError`] that is no failure: the change **is committed**, and the key has concurrent values
-/// beside it. To repeat the update would apply the change twice. This is another name of [`UpdateError::Unmerged`].
+/// An alias of [`UpdateError::Unmerged`], the one [`UpdateError`] variant that is not a failure. The change
+/// **is committed**, but the key still has concurrent values. Do not retry the update: that would apply the
+/// change twice.
 pub use error::UpdateError::Unmerged as CommittedWithConflict;
 pub use error::{
     AdminError, AskError, ConnectError, ReadError, SeedError, UnknownOutcome, Unmerged, UnmergedReason,
@@ -123,8 +125,10 @@ use update::Round;
 #[deprecated(note = "renamed to `UnknownOutcome`")]
 pub type Unsettled = UnknownOutcome;
 
-/// A client of one cluster. Cheap to clone: the clones share connections and the view of the cluster, and any number
-/// of requests may run at once. Dropping the future of a write does not undo it: it may still take effect.
+/// A client for one cluster.
+///
+/// Cloning is cheap: clones share their connections and their view of the cluster, and any number of requests
+/// can run concurrently. Dropping a write's future does not cancel the write, which may still take effect.
 ///
 /// ```no_run
 /// use starling::client::{Client, CommittedWithConflict, ConnectOptions, Credentials};
@@ -162,10 +166,10 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to the cluster through any of the seeds, gets its topology and computes the ring.
+    /// Connects to the cluster through any one of the seeds and fetches its topology.
     ///
-    /// The seeds are tried in parallel, each one 150 ms after the previous one. If none answers, the error lists the
-    /// problem of each seed.
+    /// The seeds are tried concurrently, with their starts staggered by 150 ms. If none responds, the error
+    /// lists what went wrong with each.
     pub async fn connect(options: ConnectOptions) -> Result<Client, ConnectError> {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).map_err(|error| ConnectError::Randomness(error.to_string()))?;
@@ -190,8 +194,8 @@ impl Client {
         Ok(Client { cluster })
     }
 
-    /// Sets host names of nodes, each a `HOST:PORT`, in place of those that were set before. They are looked up
-    /// whenever no known node answers, so the client finds a cluster again even if all its addresses have changed.
+    /// Sets the nodes' host names, each as `HOST:PORT`, replacing any set earlier. The client resolves them
+    /// whenever no known node responds, so it can find the cluster again even if every address has changed.
     ///
     /// ```no_run
     /// # async fn run(client: starling::client::Client) {
@@ -202,15 +206,18 @@ impl Client {
         self.cluster.use_names(names.into_iter().collect());
     }
 
-    /// Uses another certificate, or trusts other authorities. Open connections are replaced in the background, and answer the
-    /// requests that they have. One stays in use if its node does not accept the new credentials.
+    /// Switches to a new certificate or a new set of trusted CAs.
+    ///
+    /// Open connections are replaced in the background, and their in-flight requests still complete. If a
+    /// node rejects the new credentials, the old connection to it stays in use.
     pub fn use_credentials(&self, credentials: &Credentials) -> Result<(), BindError> {
         self.cluster.endpoint().set_credentials(credentials)?;
         self.cluster.renew_connections();
         Ok(())
     }
 
-    /// Reads a key: every concurrent value, and the [`Context`] that a write needs to replace them.
+    /// Reads a key. The result holds all of its concurrent values, and the [`Context`] that a write needs to
+    /// replace them.
     ///
     /// ```no_run
     /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -229,11 +236,11 @@ impl Client {
         Get::new(Arc::clone(&self.cluster), bytes_of(key))
     }
 
-    /// Lists the keys that begin with `prefix`, in the order of their bytes; an empty prefix lists all. A page has 1,000 keys
-    /// unless [`List::limit`] is set.
+    /// Lists the keys that start with `prefix`, in byte order. An empty prefix matches every key. A page
+    /// holds up to 1,000 keys unless you set [`List::limit`].
     ///
-    /// Every key that exists during the whole listing is listed once, also while nodes fail, join and leave. One that is
-    /// written or deleted meanwhile may be listed or not.
+    /// A key that exists for the whole duration of the listing appears exactly once, even while nodes fail,
+    /// join or leave. A key that is written or deleted during the listing may or may not appear.
     ///
     /// ```no_run
     /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -252,8 +259,10 @@ impl Client {
         List::new(Arc::clone(&self.cluster), prefix.as_ref())
     }
 
-    /// Reports the changes of the keys that begin with `prefix`, from the moment at which the result is there: each at least
-    /// once, and those of one key in causal order, also while nodes fail, join and leave. `docs/watch.md` has the limits.
+    /// Watches the keys that start with `prefix`, from the moment the returned future resolves.
+    ///
+    /// Changes are delivered at least once, and in causal order for each key, even while nodes fail, join or
+    /// leave. See `docs/watch.md` for the limits.
     ///
     /// ```no_run
     /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -273,23 +282,23 @@ impl Client {
         Watch::new(self.clone(), bytes_of(prefix))
     }
 
-    /// The normal way to write: reads a key, calls `change` with all its current values (none, if the key is absent),
-    /// and writes the result with the context of the read, so it replaces exactly the values that `change` was given.
+    /// Reads a key, modifies it and writes it back. This is the usual way to write.
     ///
-    /// If another client writes the key at the same time, both values are kept. Then the update reads, changes and
-    /// writes again, five times at most, and `change` finds **its own earlier result** among the values. So it must be
-    /// idempotent, as adding to a set is. If it cannot be, like appending to a list, use
-    /// [`update_merging`](Client::update_merging). To count, use [`increment`](Client::increment).
+    /// `change` receives all of the key's current values (an empty slice if the key is absent). Its result is
+    /// written with the context of the read, so it replaces exactly those values. `change` can return
+    /// anything that converts into an [`Edit`]: a value, or an `Option` in which `None` deletes the key.
     ///
-    /// `change` returns anything that converts into an [`Edit`]: a value, or an `Option` of one, where `None`
-    /// deletes.
+    /// If another client writes the key concurrently, both values are kept and the update runs another round,
+    /// up to five in all. In those rounds `change` finds **its own earlier result** among the values, so it
+    /// must be idempotent, like adding to a set. For a change that is not, such as appending to a list, use
+    /// [`update_merging`](Client::update_merging). For counters, use [`increment`](Client::increment).
     ///
     /// # Errors
     ///
-    /// An error may still mean that the change **is committed**: [`CommittedWithConflict`] says that concurrent
-    /// values could not be merged, because new ones kept arriving or the key could not be reached any more. To repeat
-    /// such an update would apply the change twice; the next update of the key merges. See [`UpdateError`] for all
-    /// variants.
+    /// An error does not always mean that the change failed. [`CommittedWithConflict`] means that it **is
+    /// committed** but the concurrent values could not be merged, because new ones kept arriving or the key
+    /// became unavailable. Do not retry such an update, or the change is applied twice; the next update of
+    /// the key merges the values. See [`UpdateError`] for the other variants.
     #[must_use = "an error may say that the change is committed: see `UpdateError::committed`"]
     pub async fn update<E: Into<Edit>>(
         &self,
@@ -300,9 +309,11 @@ impl Client {
         update::run(Arc::clone(&self.cluster), bytes_of(key), true, change).await
     }
 
-    /// Like [`update`](Client::update), with separate functions for merging and changing: `merge` makes one value of
-    /// several (it is called only if there are several, once per round), `change` is applied to the result, exactly
-    /// once.
+    /// Like [`update`](Client::update), but with separate closures for merging and changing, so the change
+    /// need not be idempotent.
+    ///
+    /// `merge` combines concurrent values into one. It is called once in each round that finds more than one
+    /// value. `change` is applied to the merged value exactly once.
     ///
     /// ```no_run
     /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -325,7 +336,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As for [`update`](Client::update): an error may still mean that the change is committed.
+    /// As with [`update`](Client::update), the change may be committed even though an error is returned.
     #[must_use = "an error may say that the change is committed: see `UpdateError::committed`"]
     pub async fn update_merging<M: Into<Bytes>, E: Into<Edit>>(
         &self,
@@ -348,7 +359,8 @@ impl Client {
         update::run(Arc::clone(&self.cluster), bytes_of(key), false, rounds).await
     }
 
-    /// Writes a value that replaces the values of a reading. The context of the reading identifies them and the key.
+    /// Writes a value that replaces the values returned by an earlier read. `seen`, the context of that read,
+    /// identifies both the key and the values to replace.
     ///
     /// ```no_run
     /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -363,38 +375,43 @@ impl Client {
         Put::new(Arc::clone(&self.cluster), seen.key().clone(), Some(value.into()), token)
     }
 
-    /// Writes a value without reading first. It replaces nothing: current values stay beside it, and readers get all
-    /// of them. Right for keys that are written once; for all others use [`update`](Client::update).
+    /// Writes a value without reading the key first.
+    ///
+    /// A blind put replaces nothing: existing values remain as siblings, and reads return all of them. Use it
+    /// for keys that are written only once, and [`update`](Client::update) for everything else.
     pub fn put_blind(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Put {
         Put::new(Arc::clone(&self.cluster), bytes_of(key), Some(value.into()), None)
     }
 
-    /// Deletes a key: the coordinating node reads it and deletes the values that it read. A value that is written
-    /// concurrently stays.
+    /// Deletes a key. The coordinator reads the key and deletes the values it finds, so a concurrent write
+    /// survives.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Put {
         Put::new(Arc::clone(&self.cluster), bytes_of(key), None, None)
     }
 
-    /// Deletes the values of a reading. Values that were written since then stay. If the key had never been written,
-    /// there is nothing to delete, and the result is [`NotApplied`](WriteError::NotApplied).
+    /// Deletes the values returned by an earlier read, and keeps any written since. If the key had never been
+    /// written, there is nothing to delete and the call fails with [`NotApplied`](WriteError::NotApplied).
     pub fn delete_with(&self, seen: &Context) -> Put {
         Put::new(Arc::clone(&self.cluster), seen.key().clone(), None, seen.token().cloned())
             .requiring_context()
     }
 
-    /// Adds to a number; a negative one subtracts. Nothing that is added is lost, however many clients add at the same time,
-    /// also on both sides of a partition, and nothing is added twice. A key without a value counts from 0, and reads return
-    /// the sum as text.
+    /// Adds `number`, which may be negative, to a counter. An absent key counts as 0, and reads return the
+    /// total as text.
     ///
-    /// All attempts go to the node that took the first one, which recognizes them. If it restarts before it has answered,
-    /// the result is [`Unknown`](WriteError::Unknown): the number may have been added or not.
+    /// No increment is lost or counted twice, however many clients increment concurrently, even on both sides
+    /// of a partition.
     ///
-    /// Increments use a [sloppy](Put::sloppy) quorum by default: hints on other nodes count towards the majority, so reads
-    /// and backups can miss a committed increment until its hints are delivered. [`Put::strict`] counts only replicas, and so
-    /// does `w(Level::All)`.
+    /// Retries go to the node that received the first attempt, which deduplicates them. If that node restarts
+    /// before it replies, the result is [`Unknown`](WriteError::Unknown): the increment may or may not have
+    /// been applied.
     ///
-    /// To set a counter back, subtract what you have read. A delete, or a put with the context of a reading, ends the
-    /// counter together with what others add meanwhile. A put without a context is refused.
+    /// Increments use a [sloppy](Put::sloppy) quorum by default: hints on other nodes count towards the
+    /// majority, so reads and backups can miss a committed increment until its hints are delivered.
+    /// [`Put::strict`] counts only replicas, and so does `w(Level::All)`.
+    ///
+    /// To reset a counter, subtract the value you read. A delete, or a put with the context of a read,
+    /// discards the counter along with any concurrent increments. A put without a context is rejected.
     ///
     /// ```no_run
     /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -409,8 +426,10 @@ impl Client {
         Put::adding(Arc::clone(&self.cluster), bytes_of(key), number)
     }
 
-    /// Puts a value if a condition holds of the key (compare-and-set). Writes on conditions happen one after the other, on
-    /// whatever sides of a partition their clients are; only the side with a majority of the owners can do them.
+    /// Writes a value only if `condition` holds (compare-and-set, CAS).
+    ///
+    /// Conditional writes to a key are linearizable. During a partition, they succeed only on the side that
+    /// has a majority of the key's replicas.
     ///
     /// ```no_run
     /// # use starling::client::{Client, Condition, Decided, WriteError};
@@ -423,8 +442,8 @@ impl Client {
     /// # }
     /// ```
     ///
-    /// From then on majority reads of the key are linearizable. Other writes change it only if nobody else has done so since
-    /// their client read it.
+    /// After the first conditional write, majority reads of the key are linearizable too, and a plain write
+    /// succeeds only if the key has not changed since the client read it.
     pub fn put_if(
         &self,
         key: impl AsRef<[u8]>,
@@ -435,14 +454,16 @@ impl Client {
         ConditionalPut::new(put, condition)
     }
 
-    /// Deletes a key if a condition holds of it; see [`put_if`](Client::put_if).
+    /// Deletes a key only if `condition` holds. See [`put_if`](Client::put_if).
     pub fn delete_if(&self, key: impl AsRef<[u8]>, condition: Condition) -> ConditionalPut {
         let delete = Put::new(Arc::clone(&self.cluster), bytes_of(key), None, None);
         ConditionalPut::new(delete, condition)
     }
 
-    /// Runs many requests at once, up to 64 at a time, and returns the result of each, in the order of the requests. Each
-    /// goes to an owner of its key. They are independent: one may fail while the others take effect.
+    /// Runs many requests concurrently, up to 64 at a time, and returns their results in request order.
+    ///
+    /// Each request is routed to a replica of its own key. A batch is not atomic: some requests may fail
+    /// while others take effect.
     ///
     /// ```no_run
     /// # async fn run(client: starling::client::Client) {
@@ -460,26 +481,28 @@ impl Client {
         batch::run(requests).await
     }
 
-    /// The members of the cluster as this client knows them, without a request.
+    /// Returns the cluster's members from the client's cached topology. Sends no request.
     #[must_use]
     pub fn members(&self) -> Vec<MemberView> {
         self.cluster.view().topology().members.clone()
     }
 
-    /// The owners of a key as this client computes them, in the order of the ring, without a request.
+    /// Returns a key's replicas in ring order, computed from the cached topology. Sends no request.
     #[must_use]
     pub fn owners(&self, key: impl AsRef<[u8]>) -> Vec<NodeId> {
         self.cluster.view().owners(key.as_ref()).to_vec()
     }
 
-    /// The name of a node, if this client knows it.
+    /// Returns a node's name, if the node is in the cached topology.
     #[must_use]
     pub fn name_of(&self, node: NodeId) -> Option<Name> {
         self.cluster.view().member(node).map(|member| member.entry.name.clone())
     }
 
-    /// Closes all connections. Running requests end with what is known of them; later ones fail. Dropping the last
-    /// clone of a client does the same, without waiting until the nodes have been told.
+    /// Closes all connections. In-flight requests finish with whatever is known of their outcome, and later
+    /// requests fail.
+    ///
+    /// Dropping the last clone of a client does the same, but does not wait for the nodes to be notified.
     pub async fn close(&self) {
         self.cluster.close();
         self.cluster.endpoint().close("the client is done").await;

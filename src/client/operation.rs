@@ -1,18 +1,19 @@
-//! Runs one operation: sends attempts until one succeeds, a problem is final, or the deadline passes.
+//! The retry loop. Sends attempts until one succeeds, an error is not retryable, or the deadline passes.
 //!
 //! ```text
-//!        ┌──────── retryable problem: back off, choose another node ─────┐
-//!        ▼                                                               │
-//! begin ─┴─▶ attempt n ──▶ wait ──▶ success ──▶ the answer               │
-//!        ▲                  │ │──▶ failure ──▶ final problem ──▶ the outcome over all attempts
-//!        └── no answer for `patience` ◀┘        deadline ─────▶
+//!        ┌───────── retryable error: back off, choose another node ─────────┐
+//!        ▼                                                                  │
+//! start ─┴─▶ attempt n ──▶ wait ──▶ success ──▶ the response                │
+//!        ▲                  │ └───▶ failure ────────────────────────────────┤
+//!        └── no response ◀──┘                                               ▼
+//!            within `patience`               final error or deadline: the overall outcome
 //! ```
 //!
-//! An attempt without an answer is not given up: the next one is sent in parallel, and the first answer counts.
-//! Hedged reads work the same way.
+//! A slow attempt is not abandoned: the next one is sent in parallel, and the first success wins. Hedged
+//! reads use the same mechanism.
 //!
-//! When a node answers that too few owners can serve the key, the operation tries other nodes for at most
-//! [`CommonOptions::wait_for_owners`], which may be shorter than the deadline.
+//! When a node reports that too few replicas are available for the key, the operation keeps trying other
+//! nodes for at most [`CommonOptions::wait_for_owners`], which may be shorter than the deadline.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -31,79 +32,80 @@ use super::throttle::{Permit, Throttle};
 use crate::protocol::id::NodeId;
 use crate::protocol::wire::client::{Answer, Code, Problem, Request};
 
-/// A kind of operation: the requests it sends and what their answers mean.
+/// A kind of operation: the requests it sends and how it interprets their responses.
 pub(super) trait Operation {
     /// The result of a successful operation.
     type Output;
 
-    /// The request of an attempt. Attempts count from 1; if the operation [stays](Operation::stays_with_node) with a node,
-    /// only those that may have an effect do.
+    /// Builds the request for an attempt. Attempts are numbered from 1. If the operation is
+    /// [pinned](Operation::stays_with_node) to a node, only attempts that may have taken effect are counted.
     fn request(&self, attempt: u32) -> Request;
 
-    /// Tells from an answer whether the attempt succeeded.
+    /// Decides from the response whether the attempt succeeded.
     fn interpret(&mut self, answer: Answer) -> Interpretation<Self::Output>;
 
-    /// How long to wait for an answer to this attempt before the next attempt is sent in parallel.
+    /// How long to wait for this attempt's response before sending the next attempt in parallel.
     fn patience(&self, attempt: u32) -> Duration;
 
-    /// Whether the operation writes. When too few owners are available, an operation that writes waits up to one
-    /// `patience` longer for the answer to an attempt that was sent, since its outcome would otherwise be unknown.
+    /// Whether the operation writes. When too few replicas are available, a write waits up to one extra
+    /// `patience` for the response to an attempt already sent, because its outcome would otherwise be
+    /// unknown.
     fn is_write(&self) -> bool {
         false
     }
 
-    /// What limits how many such operations are under way. Nothing by default: questions about the cluster are needed most
-    /// when it is overloaded.
+    /// The throttle that limits how many of these operations are in flight. None by default: cluster queries
+    /// are needed most when the cluster is overloaded.
     fn throttle<'a>(&self, _cluster: &'a Cluster) -> Option<&'a Throttle> {
         None
     }
 
-    /// Whether only the node that may have executed an attempt can tell a further one from another operation.
+    /// Whether retries must go to the node that may have executed an earlier attempt, because only that node
+    /// can deduplicate them.
     fn stays_with_node(&self) -> bool {
         false
     }
 
-    /// Whether its bytes cost a coordinator more than its share of a sync does.
+    /// Whether the payload costs the coordinator more than the operation's share of a log sync.
     fn is_large(&self) -> bool {
         false
     }
 
-    /// Whether operations of one key disturb each other unless one node runs them all.
+    /// Whether operations on the same key contend with each other unless one node coordinates them all.
     fn prefers_first_owner(&self) -> bool {
         false
     }
 
-    /// Nodes that have not answered something that was asked before the first attempt. Others are tried first.
+    /// Nodes that have yet to respond to a request sent before the first attempt, such as a direct read.
+    /// Other nodes are tried first.
     fn slow_nodes(&self) -> &[NodeId] {
         &[]
     }
 }
 
-/// What an answer means for its operation.
+/// What a response means for its operation.
 pub(super) enum Interpretation<T> {
-    /// The operation succeeded.
     Success(T),
-    /// The attempt failed, with this outcome for the store, for this reason.
+    /// The attempt failed. Holds its effect on the store and the reason.
     Failure(AttemptOutcome, Problem),
 }
 
 impl<T> Interpretation<T> {
-    /// For an answer of another kind than the request asks for. That is a fault of the node, so the outcome of the
-    /// attempt is unknown.
+    /// The response has the wrong type for the request. The node is faulty, so the attempt's outcome is
+    /// unknown.
     pub(super) fn wrong_kind() -> Interpretation<T> {
         let text = "the node answered another question than the one that was asked";
         Interpretation::Failure(AttemptOutcome::Unknown, Problem::new(Code::Connection, text))
     }
 }
 
-/// The nodes that may take the requests of an operation.
+/// Which nodes may receive an operation's requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Target<'a> {
-    /// An owner of the key if possible, otherwise any node, which forwards the request.
+    /// A replica of the key if possible; otherwise any node, which forwards the request.
     Key(&'a [u8]),
     /// This node and no other.
     Node(NodeId),
-    /// Any node.
     Any,
 }
 
@@ -111,30 +113,30 @@ pub(super) enum Target<'a> {
 #[derive(Debug)]
 pub(super) struct Success<T> {
     pub(super) value: T,
-    /// The node that answered.
+    /// The node that responded.
     pub(super) node: NodeId,
-    /// The number of the attempt, from 1.
+    /// The attempt's number, starting at 1.
     pub(super) attempt: u32,
-    /// When that attempt began.
+    /// When the attempt started.
     pub(super) began: Instant,
-    /// The time from the start of that attempt to its answer.
+    /// The time from the start of the attempt to its response.
     pub(super) latency: Duration,
 }
 
-/// What is known of an operation without a successful attempt.
+/// The result of an operation in which no attempt succeeded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Failure {
     pub(super) outcome: OperationOutcome,
-    /// The last problem that a node reported, or else the last problem of a connection, or else a timeout.
+    /// The last error that a node reported, or else the last connection error, or else a timeout.
     pub(super) problem: Problem,
-    /// Why the outcome of some attempt is unknown, if one is.
+    /// If some attempt has an unknown outcome, the reason.
     pub(super) unknown_because: Option<Problem>,
-    /// How many attempts were begun.
+    /// The number of attempts started.
     pub(super) attempts: u32,
 }
 
 impl Failure {
-    /// The [throttle](super::throttle) has refused the operation.
+    /// The failure for an operation that the [throttle](super::throttle) rejected.
     fn throttled() -> Failure {
         let text = "the cluster is slower than this client's requests come; send fewer at once, or give them a longer deadline";
         let problem = Problem::new(Code::Overloaded, text);
@@ -142,7 +144,7 @@ impl Failure {
     }
 }
 
-/// Runs an operation to its end. No attempt begins at or after `last_start`.
+/// Runs an operation to completion. No attempt starts at or after `last_start`.
 pub(super) async fn run<O: Operation>(
     cluster: &Arc<Cluster>,
     target: Target<'_>,
@@ -161,12 +163,13 @@ pub(super) async fn run<O: Operation>(
     Ok(success)
 }
 
-/// Waits until the throttle lets an operation begin that has `time` for all its attempts.
+/// Waits for the throttle to admit an operation whose time limit is `time`.
 pub(super) async fn admit(throttle: &Throttle, now: Instant, time: Duration) -> Result<Permit<'_>, Failure> {
     throttle.admit(now, time).await.ok_or_else(Failure::throttled)
 }
 
-/// Like [`run`], for an operation that is [admitted](admit) already. Its deadline counts from `started`.
+/// Like [`run`], for an operation that has already been [admitted](admit). The deadline counts from
+/// `started`.
 pub(super) async fn run_admitted<O: Operation>(
     cluster: &Arc<Cluster>,
     target: Target<'_>,
@@ -190,7 +193,7 @@ pub(super) async fn run_admitted<O: Operation>(
     };
     let attempts_max = options.attempts.max(1);
     let mut failures = 0;
-    // When the next attempt begins; `None` if there will be no further one.
+    // When the next attempt starts; `None` if there will be no more.
     let mut next_at = Some(started);
     loop {
         let now = clock::now();
@@ -236,9 +239,10 @@ pub(super) async fn run_admitted<O: Operation>(
         }
         match problem.code {
             _ if !retry::is_retryable(problem.code) => next_at = None,
-            // The late failure of an earlier attempt does not change when the next one begins.
+            // A late failure of an earlier attempt does not reschedule the next one.
             _ if attempt != run.attempts.count() => {}
-            // A broken connection says nothing about other nodes, so the next one is tried at once, twice at most.
+            // A broken connection says nothing about other nodes, so try the next one immediately, at most
+            // twice.
             Code::Connection if failures <= 2 && !matches!(run.target, Target::Node(_)) => {
                 next_at = next_at.map(|_| clock::now());
             }
@@ -260,7 +264,7 @@ pub(super) async fn run_admitted<O: Operation>(
         if outcome == AttemptOutcome::Unknown {
             run.unknown_because = Some(problem.clone());
         }
-        // "Too few owners" from a node is more helpful than that a further node cannot be reached.
+        // A node's "too few replicas" error is more useful than a later failure to reach some other node.
         if is_from_node || !run.lacks_owners {
             run.problem = Some(problem);
         }
@@ -279,11 +283,12 @@ struct Run<'a> {
     sent: SmallVec<[(NodeId, Instant); 1]>,
     /// See [`Failure::problem`].
     problem: Option<Problem>,
-    /// The problem of the last attempt whose outcome is unknown.
+    /// The error from the last attempt with an unknown outcome.
     unknown_because: Option<Problem>,
-    /// Whether too few owners can serve the key, according to the last node that answered.
+    /// Whether the last node to respond reported that too few replicas are available.
     lacks_owners: bool,
-    /// When to stop waiting for owners, if that is before the deadline. Set only while `lacks_owners` is.
+    /// When to stop waiting for replicas, if that is before the deadline. Only set while `lacks_owners` is
+    /// true.
     wait_for_owners_until: Option<Instant>,
 }
 
@@ -314,7 +319,8 @@ impl Run<'_> {
         number
     }
 
-    /// Takes back the attempts that still wait for a connection. Returns those that may have an effect.
+    /// Withdraws the attempts that are still waiting for a connection. Returns the attempts that may have
+    /// taken effect.
     fn withdraw_unsent(&mut self) -> Vec<u32> {
         for attempt in self.attempts.pending() {
             if self.replies.withdraw(attempt) {
@@ -333,7 +339,7 @@ impl Run<'_> {
         let running = self.cluster.read_throttle.running() + writes;
         let preference = match () {
             () if operation.prefers_first_owner() => Preference::First,
-            // Reads, too: answers that arrive together bring further writes together.
+            // This applies to reads too: responses that arrive together trigger the next writes together.
             () if writes > 0 && !operation.is_large() => Preference::Together { running },
             () => Preference::LeastBusy { running },
         };
@@ -347,12 +353,13 @@ impl Run<'_> {
         self.cluster.candidates(key, &attempted, now)
     }
 
-    /// Whether the time to wait for owners is over, and every owner with good reachability has been tried: one of them
-    /// might reach the other owners although the nodes that answered do not.
+    /// Whether `wait_for_owners` has elapsed and every reachable replica has been tried. An untried replica
+    /// might reach its peers even though the nodes that responded cannot.
     fn gave_up_on_owners<O: Operation>(&self, operation: &O, now: Instant) -> bool {
         let Some(until) = self.wait_for_owners_until.filter(|until| now >= *until) else { return false };
-        // A node that received the write may still execute it, or will soon answer that it lacks owners, too. So wait
-        // for its answer, for `patience` at most. Attempts that wait for a connection are given up.
+        // A node that received the write may still execute it, or may soon report missing replicas too, so
+        // wait up to `patience` for its response. Attempts that are still waiting for a connection are
+        // abandoned.
         let awaits_sent_write =
             operation.is_write() && self.attempts.any_pending_of(&self.replies.sent_attempts());
         if awaits_sent_write && now < until + operation.patience(1) {
@@ -372,7 +379,8 @@ impl Run<'_> {
     }
 
     fn failed(mut self, deadline: Duration, slow_nodes: &[NodeId]) -> Failure {
-        // Attempts that still wait for a connection were not sent, and cannot be sent once `replies` is closed.
+        // Attempts that are still waiting for a connection were never sent, and cannot be once `replies` is
+        // closed.
         let sent = self.replies.close();
         for number in (1..=self.attempts.count()).filter(|number| !sent.contains(number)) {
             self.attempts.record(number, AttemptOutcome::NotSent);

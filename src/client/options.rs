@@ -1,4 +1,4 @@
-//! The options of a client and of its requests.
+//! Connection and request options.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,25 +7,28 @@ use crate::protocol::ring::entry::Name;
 use crate::protocol::wire::client::Level;
 use crate::transport::certificate::Credentials;
 
-/// The options of [`Client::connect`](super::Client::connect).
+/// Options for [`Client::connect`](super::Client::connect).
 #[derive(Clone, Debug)]
 pub struct ConnectOptions {
-    /// Addresses of some nodes. One that answers is enough: the client learns the addresses of the others from it.
+    /// Addresses of some of the nodes. One reachable seed is enough: the client discovers the other nodes
+    /// through it.
     pub seeds: Vec<SocketAddr>,
-    /// The certificate and key of this program, and the certificate of the authority that it trusts.
+    /// The client's certificate and private key, and the CA certificate that it trusts.
     pub credentials: Credentials,
-    /// Time limits.
+    /// Timeouts and intervals.
     pub deadlines: Deadlines,
-    /// Sends every request to the node of this name, owner of the key or not. To inspect what one node sees; for
-    /// other uses it only adds a hop and a point of failure.
+    /// Sends every request to the named node, whether or not it is a replica of the key. Use this to inspect
+    /// what one node sees; otherwise it only adds a hop and a single point of failure.
     pub via: Option<Name>,
-    /// Whether a read that is slower than most is also sent to another owner. Default true. Without it no read is
-    /// [direct](super::Get::coordinated), since that waits for the slowest of several owners.
+    /// Whether to hedge: send an unusually slow read to a second replica as well. Default: true.
+    ///
+    /// Turning this off also disables [direct reads](super::Get::coordinated), which have to wait for the
+    /// slowest of several replicas.
     pub hedge: bool,
 }
 
 impl ConnectOptions {
-    /// These seeds and credentials, and the defaults for everything else.
+    /// Creates options with the given seeds and credentials, and defaults for everything else.
     #[must_use]
     pub fn new(seeds: impl Into<Vec<SocketAddr>>, credentials: Credentials) -> ConnectOptions {
         ConnectOptions {
@@ -45,21 +48,21 @@ impl ConnectOptions {
     }
 }
 
-/// The time limits and intervals of a client.
+/// A client's timeouts and intervals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deadlines {
-    /// For a request with all its attempts, unless the request sets its own. Default 5 s.
+    /// The time limit for a request, including retries, unless the request sets its own. Default: 5 s.
     pub request: Duration,
-    /// For connecting to one node. Default 2 s.
+    /// The time limit for connecting to one node. Default: 2 s.
     pub dial: Duration,
-    /// For [`Client::connect`](super::Client::connect) as a whole. Default 5 s.
+    /// The time limit for [`Client::connect`](super::Client::connect) as a whole. Default: 5 s.
     pub connect: Duration,
-    /// How long to wait for the answer to an attempt before the next one is sent through another node. The first one
-    /// may still answer. Default 1.5 s.
+    /// How long to wait for a response before retrying through another node. The first attempt stays in
+    /// flight and may still succeed. Default: 1.5 s.
     pub patience: Duration,
-    /// How often the topology is refreshed while nothing seems to change. Default 10 s.
+    /// How often to refresh the topology when there is no sign of a change. Default: 10 s.
     pub refresh: Duration,
-    /// The least time after which a read is hedged, however fast the cluster is. Default 2 ms.
+    /// The minimum delay before a read is hedged, however fast the cluster is. Default: 2 ms.
     pub hedge_min: Duration,
 }
 
@@ -76,33 +79,31 @@ impl Default for Deadlines {
     }
 }
 
-/// The options of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ReadOptions {
     pub(super) r: Level,
     pub(super) atomic: bool,
-    /// Whether it is never a direct read.
+    /// Whether direct reads are disabled.
     pub(super) coordinated: bool,
     pub(super) common: CommonOptions,
 }
 
-/// The options of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct WriteOptions {
     pub(super) w: Level,
-    /// Whether hints count towards `w`; `None` unless the caller has chosen.
+    /// Whether hints count towards `w`; `None` selects the default for the kind of write.
     pub(super) sloppy: Option<bool>,
     pub(super) common: CommonOptions,
 }
 
-/// The options of every request.
+/// Options that every request has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct CommonOptions {
-    /// For all attempts together.
+    /// The time limit, including retries.
     pub(super) deadline: Duration,
-    /// The most attempts, hedges included.
+    /// The maximum number of attempts, including hedged requests.
     pub(super) attempts: u32,
-    /// How long to keep trying after a node answered that too few owners can serve the key.
+    /// How long to keep retrying after a node reports that too few of the key's replicas are available.
     pub(super) wait_for_owners: Duration,
 }
 

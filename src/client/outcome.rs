@@ -1,27 +1,26 @@
-//! Derives the outcome of an operation from the outcomes of all of its attempts.
+//! Derives an operation's outcome from the outcomes of its attempts.
 //!
-//! Example: one attempt times out, and the next one, through another node, is refused. The first node may still
-//! commit the write, so the outcome of the operation is unknown. An operation is *not applied* only if every single
-//! attempt ended with an explicit "nothing was changed" or was never sent.
+//! For example, one attempt times out and the next, through another node, is rejected. The first node may
+//! still commit the write, so the overall outcome is unknown. An operation is *not applied* only if every
+//! attempt was either explicitly rejected or never sent.
 
 use smallvec::SmallVec;
 
-/// What is known of one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AttemptOutcome {
-    /// Begun, and not answered so far.
+    /// Started, with no response yet.
     Pending,
-    /// It never left this process: no connection could be opened for it.
+    /// The request never left this process, for example because no connection could be opened.
     NotSent,
-    /// The node answered that nothing was changed and nothing will be.
+    /// The node reported that nothing was changed and nothing will be.
     NotApplied,
-    /// The node answered that it does not know, or the connection broke, or the answer was of the wrong kind.
+    /// The node reported an unknown outcome, the connection broke, or the response had the wrong type.
     Unknown,
-    /// The node answered that the write is on as many disks as were asked for.
+    /// The node reported that the write is durable on the requested number of nodes.
     Committed,
 }
 
-/// What is known of an operation, over all of its attempts.
+/// The outcome of an operation across all of its attempts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OperationOutcome {
     Committed,
@@ -29,33 +28,33 @@ pub(super) enum OperationOutcome {
     NotApplied,
 }
 
-/// The outcomes of all attempts of one operation, in the order in which they were begun. Attempts count from 1.
+/// The outcomes of one operation's attempts, in the order they started. Attempts are numbered from 1.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Attempts(SmallVec<[AttemptOutcome; 8]>);
 
 impl Attempts {
-    /// Begins the next attempt and returns its number.
+    /// Registers the next attempt and returns its number.
     pub(super) fn begin(&mut self) -> u32 {
         self.0.push(AttemptOutcome::Pending);
         self.count()
     }
 
-    /// The number of attempts begun.
+    /// The number of attempts started.
     pub(super) fn count(&self) -> u32 {
         self.0.len() as u32
     }
 
-    /// Whether some attempt may still be answered.
+    /// Whether any attempt is still awaiting a response.
     pub(super) fn any_pending(&self) -> bool {
         self.0.contains(&AttemptOutcome::Pending)
     }
 
-    /// The attempts that may still be answered.
+    /// The attempts still awaiting a response.
     pub(super) fn pending(&self) -> Vec<u32> {
         self.all(|outcome| outcome == AttemptOutcome::Pending)
     }
 
-    /// The attempts that may have an effect.
+    /// The attempts that may have taken effect, or may yet.
     pub(super) fn in_doubt(&self) -> Vec<u32> {
         self.all(|outcome| !matches!(outcome, AttemptOutcome::NotSent | AttemptOutcome::NotApplied))
     }
@@ -64,7 +63,7 @@ impl Attempts {
         (1..).zip(&self.0).filter(|(_, outcome)| is_wanted(**outcome)).map(|(number, _)| number).collect()
     }
 
-    /// Whether one of `attempts` may still be answered.
+    /// Whether any of `attempts` is still awaiting a response.
     pub(super) fn any_pending_of(&self, attempts: &[u32]) -> bool {
         attempts.iter().any(|attempt| self.0.get(*attempt as usize - 1) == Some(&AttemptOutcome::Pending))
     }
@@ -77,7 +76,7 @@ impl Attempts {
         }
     }
 
-    /// The outcome of the operation if no further answer arrives.
+    /// The operation's outcome if no more responses arrive.
     pub(super) fn outcome(&self) -> OperationOutcome {
         if self.0.contains(&AttemptOutcome::Committed) {
             return OperationOutcome::Committed;
@@ -107,8 +106,8 @@ mod tests {
         attempts.outcome()
     }
 
-    /// Whether the write can be in the store after these attempts: every state (`true`: it is there) that is
-    /// consistent with their outcomes.
+    /// Every store state that is consistent with these outcomes, where `true` means that the write is
+    /// present.
     fn possible_states(attempt_outcomes: &[AttemptOutcome]) -> Vec<bool> {
         let states_after = |outcome: &AttemptOutcome| match outcome {
             Committed => vec![true],

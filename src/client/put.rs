@@ -1,4 +1,4 @@
-//! Writes: puts, deletes and additions, stored by a quorum. All attempts of a write carry the same operation id.
+//! Quorum writes: puts, deletes and increments. All attempts of a write carry the same operation id.
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
@@ -22,21 +22,22 @@ use crate::protocol::id::NodeId;
 use crate::protocol::time::WallTime;
 use crate::protocol::wire::client::{Answer, Code, Level, Outcome, Problem, Request, Write, Written};
 
-/// The pause before a write on a condition begins anew.
+/// The delay before a write that was rejected as expired is retried as a new operation.
 const BEGIN_ANEW_AFTER: Duration = Duration::from_millis(50);
 
-/// A write of a longer value [is large](Operation::is_large).
+/// Writes with a longer value count as [large](Operation::is_large).
 const SMALL_VALUE_BYTES_MAX: usize = 4 << 10;
 
-/// A put, a delete or an addition to be awaited, after its options are set. See
-/// [`Client::put_with`](super::Client::put_with), [`Client::put_blind`](super::Client::put_blind),
+/// A put, delete or increment. Set any options, then await it.
+///
+/// Created by [`Client::put_with`](super::Client::put_with), [`Client::put_blind`](super::Client::put_blind),
 /// [`Client::delete`](super::Client::delete), [`Client::delete_with`](super::Client::delete_with) and
 /// [`Client::increment`](super::Client::increment).
 ///
-/// A write takes effect once, however often it is retried: all attempts carry one operation id, by which the replicas
-/// recognize repetitions (Idempotent Receiver). This holds for the newest 64 operations of a key and for a minute,
-/// after which the client makes no further attempt. Additions are recognized by the one node that gets all attempts, until
-/// it restarts.
+/// A write takes effect at most once, however often the client retries it: all attempts carry the same
+/// operation id, which the replicas use to deduplicate them (Idempotent Receiver). Replicas remember a key's
+/// last 64 operations for one minute, and the client makes no attempts after that minute. Increments are
+/// deduplicated by the single node that receives all their attempts, as long as it does not restart.
 #[derive(Clone)]
 #[must_use = "a write does nothing until it is awaited"]
 pub struct Put {
@@ -46,10 +47,11 @@ pub struct Put {
     adds: Option<i64>,
     context: Option<ContextToken>,
     condition: Option<Condition>,
-    /// Refuse the write if there is no context: nodes take a delete without one for "delete every current value".
+    /// Fail the write if it has no context. Nodes treat a delete without a context as "delete every current
+    /// value".
     requires_context: bool,
     expiry: Option<Expiry>,
-    /// The operation whose first attempt was made in another way.
+    /// The id of the bulk insert that this write retries.
     repeats: Option<OperationId>,
     options: WriteOptions,
 }
@@ -57,13 +59,13 @@ pub struct Put {
 /// When the value of a put expires.
 #[derive(Clone, Copy)]
 enum Expiry {
-    /// So long after the start of the write.
+    /// Relative to the start of the write.
     After(Duration),
     At(SystemTime),
 }
 
 impl Expiry {
-    /// How long after the start of the write that is.
+    /// The expiry as a duration from `started`.
     fn ttl(self, started: WallTime) -> Duration {
         match self {
             Expiry::After(ttl) => ttl,
@@ -98,43 +100,46 @@ impl Put {
         }
     }
 
-    /// An increment.
+    /// Creates an increment.
     pub(super) fn adding(cluster: Arc<Cluster>, key: Bytes, number: i64) -> Put {
         Put { adds: Some(number), ..Put::new(cluster, key, None, None) }
     }
 
-    /// Makes the write a further attempt of a bulk insert of the same value. If that was applied, the context has no effect.
+    /// Turns the write into a retry of a bulk insert of the same value. If the insert was applied, the
+    /// context has no effect.
     #[cfg(feature = "cli")]
     pub(crate) fn repeating(self, operation: OperationId) -> Put {
         Put { repeats: Some(operation), ..self }
     }
 
-    /// Makes the write depend on this.
+    /// Sets the write's precondition.
     pub(super) fn on_condition(self, condition: Condition) -> Put {
         Put { condition: Some(condition), ..self }
     }
 
-    /// How many replicas must have the write on disk. Default: a majority.
+    /// Sets the consistency level: how many replicas must have the write on disk. Default: a majority.
     ///
-    /// [`Level::All`], or a count of at least the number of replicas, is a [strict](Put::strict) quorum for every kind of
-    /// write, unless you call [`sloppy`](Put::sloppy).
+    /// [`Level::All`], or a count of at least the number of replicas, implies a [strict](Put::strict) quorum
+    /// for every kind of write, unless you call [`sloppy`](Put::sloppy).
     pub fn w(mut self, level: Level) -> Put {
         self.options.w = level;
         self
     }
 
-    /// Lets the value expire after this time, counted from the start of the write: from then on no reader is shown it, and
-    /// its space is freed. Every write of a key decides anew; an [`update`](super::Client::update) writes a value that
-    /// stays.
+    /// Sets the value's time to live, counted from the start of the write. Once the value expires, reads no
+    /// longer return it and its space is eventually reclaimed.
     ///
-    /// Readers may differ by as much as the clocks of the nodes do.
+    /// The TTL belongs to this value, not to the key: later writes do not inherit it, and
+    /// [`update`](super::Client::update) writes a value that never expires.
+    ///
+    /// Readers may disagree about the exact moment of expiry by as much as the clock skew between nodes.
     pub fn ttl(mut self, ttl: Duration) -> Put {
         self.expiry = Some(Expiry::After(ttl));
         self
     }
 
-    /// Like [`ttl`](Put::ttl), with the moment at which the value expires. One in the past writes a value that nobody is
-    /// shown.
+    /// Like [`ttl`](Put::ttl), but takes an absolute time. A time in the past writes a value that has already
+    /// expired.
     pub fn expires_at(mut self, moment: SystemTime) -> Put {
         self.expiry = Some(Expiry::At(moment));
         self
@@ -154,33 +159,36 @@ impl Put {
         self
     }
 
-    /// The time limit for all attempts together. Default: [`Deadlines::request`](super::Deadlines::request).
+    /// Sets the time limit, including retries. Default: [`Deadlines::request`](super::Deadlines::request).
     pub fn deadline(mut self, deadline: Duration) -> Put {
         self.options.common.deadline = deadline;
         self
     }
 
-    /// The most attempts. Default: as many as fit before the deadline.
+    /// Sets the maximum number of attempts. Default: as many as fit before the deadline.
     pub fn attempts(mut self, max: u32) -> Put {
         self.options.common.attempts = max;
         self
     }
 
-    /// How long to keep trying after a node answered that too few owners of the key can serve it: they cannot be
-    /// reached, or their disks are full. Default: until the deadline, because they may come back. A short time suits
-    /// interactive programs: the error names the missing owners.
+    /// Sets how long to keep retrying after a node reports that too few of the key's replicas are available,
+    /// because they are unreachable or their disks are full.
+    ///
+    /// Default: until the deadline, since the replicas may come back. Interactive programs may prefer a short
+    /// wait; the error names the missing replicas.
     pub fn wait_for_owners(mut self, at_most: Duration) -> Put {
         self.options.common.wait_for_owners = at_most;
         self
     }
 
-    /// Runs the write and returns its result in the form in which nodes answer, for programs that pass answers on.
-    /// The result covers all attempts. If the outcome is unknown, the problem says why, which may differ from how the
-    /// last attempt ended.
+    /// Runs the write and returns the result as a protocol response, for proxies and gateways.
+    ///
+    /// The result covers all attempts. If the outcome is unknown, `problem` gives the reason, which may
+    /// differ from the error of the last attempt.
     pub async fn answer(self) -> Written {
         let context = self.context.clone();
-        // A put that names neither is refused because the key is written on conditions. The problem says so; the value that is
-        // in its way would not.
+        // A put with neither a context nor a condition is rejected because the key is a register. The error
+        // message explains that, whereas returning the conflicting value would not.
         let is_told = context.is_some() || self.condition.is_some();
         match self.run_attempts().await {
             Ok((_, success)) => success.value,
@@ -202,7 +210,7 @@ impl Put {
         }
     }
 
-    /// Makes the write fail without a request if it has no context.
+    /// Makes the write fail locally if it has no context.
     pub(super) fn requiring_context(mut self) -> Put {
         self.requires_context = true;
         self
@@ -220,7 +228,7 @@ impl Put {
         }
     }
 
-    /// Runs a write on a condition, or one that may meet a register.
+    /// Runs a conditional write, or a plain write whose key may turn out to be a register.
     pub(crate) async fn decide(self) -> Result<Decided, WriteError> {
         match self.run_attempts().await {
             Ok((key, mut success)) => Ok(match success.value.found.take() {
@@ -234,10 +242,10 @@ impl Put {
         }
     }
 
-    /// Runs all attempts. Returns the key together with the successful answer.
+    /// Runs the write and returns the key with the successful response.
     ///
-    /// A write of a register that could not be told from a late copy of itself, because the key changes so often, was not
-    /// done. It begins anew as another operation.
+    /// If a register changes so often that it cannot tell a write from a late duplicate, it rejects the write
+    /// as expired. Nothing was applied, so the write is retried under a new operation id.
     async fn run_attempts(mut self) -> Result<(Bytes, Success<Written>), FailedWrite> {
         let until = clock::now() + self.options.common.deadline;
         loop {
@@ -250,7 +258,7 @@ impl Put {
                 return result;
             }
             self.repeats = None;
-            // The time that operations carry may be late.
+            // Our estimate of node time, which operation ids carry, may be lagging.
             self.cluster.request_refresh();
             Timer::after(BEGIN_ANEW_AFTER).await;
         }
@@ -321,11 +329,11 @@ fn asks_for_all_replicas(w: Level, cluster: &Cluster) -> bool {
     }
 }
 
-/// A write without a successful attempt.
+/// A write in which no attempt succeeded.
 struct FailedWrite {
     failure: Failure,
     reported: ReportedCopies,
-    /// The answer that says what the key has instead, if the condition of the write did not hold.
+    /// If the write's condition failed, the response that carries the key's current state.
     found: Option<Written>,
 }
 
@@ -346,8 +354,8 @@ impl FailedWrite {
     }
 }
 
-/// The copies of the written record that nodes reported with attempts of unknown outcome. An attempt that was not
-/// applied left none.
+/// The copies of the record that nodes reported for attempts with an unknown outcome. An attempt that was not
+/// applied leaves no copies.
 #[derive(Default)]
 struct ReportedCopies {
     dot: Option<Dot>,
@@ -376,7 +384,7 @@ struct WriteOperation<'a> {
 impl Operation for WriteOperation<'_> {
     type Output = Written;
 
-    /// None for conditional writes: the renewal of a lease must not wait behind other writes.
+    /// Conditional writes are not throttled: a lease renewal must not queue behind other writes.
     fn throttle<'a>(&self, cluster: &'a Cluster) -> Option<&'a Throttle> {
         self.write.condition.is_none().then_some(&cluster.write_throttle)
     }
@@ -390,7 +398,8 @@ impl Operation for WriteOperation<'_> {
             Answer::Written(written) => {
                 let names_nothing = written.dot.is_none() && written.found.is_none();
                 let outcome = match written.outcome {
-                    // A write on a condition is decided for what it has written, or for what the key has instead.
+                    // A decided conditional write must carry either the dot it wrote or the key's current
+                    // state.
                     Outcome::Committed if self.write.condition.is_some() && names_nothing => {
                         return Interpretation::wrong_kind();
                     }

@@ -12,11 +12,12 @@ use crate::protocol::id::NodeId;
 use crate::protocol::time::WallTime;
 use crate::protocol::wire::client::{self, Problem};
 
-/// The result of a read: every current value of the key, and the context that a write needs to replace them.
+/// The result of a read: the key's current values, and the context that a write needs to replace them.
 ///
-/// There is more than one value after concurrent writes, for example on both sides of a partition. The store keeps
-/// them all until a client writes one value *with the context of a reading that contained them*: only the application
-/// can tell how to merge them. [`latest`](Reading::latest) is for applications to which it does not matter.
+/// Concurrent writes, for example on both sides of a partition, leave a key with several values (*siblings*).
+/// Only the application knows how to merge them, so the store keeps them all until a client writes a value
+/// *with the context of a read that returned them*. If any one of them will do, use
+/// [`latest`](Reading::latest).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reading {
     context: Context,
@@ -29,25 +30,27 @@ pub struct Reading {
     others_expire: Vec<Option<WallTime>>,
 }
 
-/// The answer of the nodes to a read, for programs that pass answers on. Its fields are those of the first release, since
-/// programs may build one; what nodes tell each other has more.
+/// The protocol response to a read, for proxies and gateways.
+///
+/// Programs can construct this type, so it keeps the fields it had in the first release. The message on the
+/// wire has more.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadAnswer {
-    /// Whether enough owners replied. If not, the rest of the answer is empty.
+    /// Whether enough replicas replied. If not, the response carries no data.
     pub available: bool,
     /// The concurrent values, oldest dot first. Siblings with equal bytes appear once.
     pub values: Vec<Sibling>,
-    /// Whether the key was deleted, not merely absent.
+    /// Whether the key has a tombstone, as opposed to having no record at all.
     pub deleted: bool,
-    /// For the next write of this key; `None` if no replica knows of it.
+    /// The context for the next write of this key; `None` if no replica has a record of the key.
     pub context: Option<ContextToken>,
-    /// The owners whose replies were merged.
+    /// The replicas whose replies were merged.
     pub replies: Vec<NodeId>,
-    /// Why it is not available.
+    /// The reason, if `available` is false.
     pub problem: Option<Problem>,
 }
 
-/// A key has several concurrent values where one was expected; the field says how many. Nothing was changed.
+/// A key has several concurrent values where one was expected. The field is the number of values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("the key has {0} concurrent values; merge them with `update`, or choose with `latest`")]
 pub struct Conflict(pub usize);
@@ -67,19 +70,19 @@ impl Reading {
         }
     }
 
-    /// The key.
+    /// Returns the key that was read.
     #[must_use]
     pub fn key(&self) -> &Bytes {
         self.context.key()
     }
 
-    /// The concurrent values, oldest write first. Empty if the key is absent.
+    /// Returns the concurrent values, oldest first. Empty if the key is absent.
     #[must_use]
     pub fn values(&self) -> &[Bytes] {
         &self.values
     }
 
-    /// The value; `None` if the key is absent; an error if there are several.
+    /// Returns the key's only value, or `None` if the key is absent. Fails if there are several values.
     pub fn single(&self) -> Result<Option<&Bytes>, Conflict> {
         match self.values.as_slice() {
             [] => Ok(None),
@@ -88,50 +91,52 @@ impl Reading {
         }
     }
 
-    /// The value with the newest timestamp; `None` if the key is absent.
+    /// Returns the value with the newest timestamp (last write wins), or `None` if the key is absent or the
+    /// newest write is a delete.
     ///
-    /// The timestamps come from the clocks of the nodes that coordinated the writes, which may differ by half a
-    /// second. Of two concurrent writes this is an arbitrary one, but the same for every reader.
+    /// Timestamps come from the clocks of the coordinating nodes, which may differ by half a second. The
+    /// choice between two concurrent writes is therefore arbitrary, but every reader makes the same one.
     #[must_use]
     pub fn latest(&self) -> Option<&Bytes> {
         let newest = self.siblings.iter().max_by_key(|sibling| (sibling.dot.at, sibling.dot.actor))?;
         newest.value.as_ref()
     }
 
-    /// The values with the dots of their writes, and deletions that are concurrent to them. Several writes of equal
-    /// values are one value here, with the dot of the first of them.
+    /// Returns the values with the dots of their writes, along with any concurrent deletes. Equal values
+    /// appear once, with the dot of the first write.
     #[must_use]
     pub fn siblings(&self) -> &[Sibling] {
         &self.siblings
     }
 
-    /// Whether the key has no value.
+    /// Returns whether the key has no value.
     #[must_use]
     pub fn is_absent(&self) -> bool {
         self.values.is_empty()
     }
 
-    /// Whether the key has no value because it was deleted. Tombstones are removed after a while, so `false` does not
-    /// mean that the key was never deleted.
+    /// Returns whether the key has no value because it was deleted. Tombstones are eventually
+    /// garbage-collected, so `false` does not mean that the key was never deleted.
     #[must_use]
     pub fn is_deleted(&self) -> bool {
         self.deleted
     }
 
-    /// The version of the newest value, for [`Condition::Version`](super::Condition::Version): later writes have higher ones.
+    /// Returns the version of the newest value, for use with
+    /// [`Condition::Version`](super::Condition::Version). Later writes have higher versions.
     #[must_use]
     pub fn version(&self) -> Option<u64> {
         self.siblings.last().map(|newest| newest.dot.at.0)
     }
 
-    /// When the [latest](Reading::latest) value expires; `None` if it stays, or there is none. See
-    /// [`Put::ttl`](super::Put::ttl).
+    /// Returns when the [latest](Reading::latest) value expires, or `None` if it has no TTL or there is no
+    /// value. See [`Put::ttl`](super::Put::ttl).
     #[must_use]
     pub fn expires(&self) -> Option<SystemTime> {
         SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(self.expires?.0))
     }
 
-    /// When each of the values expires.
+    /// The expiry time of each value.
     #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only backups need it"))]
     pub(crate) fn expiries(&self) -> impl Iterator<Item = Option<WallTime>> {
         let others =
@@ -139,25 +144,26 @@ impl Reading {
         others.chain([self.expires]).take(self.values.len())
     }
 
-    /// The context for the write that replaces these values.
+    /// Returns the context to pass to a write that replaces these values.
     #[must_use]
     pub fn context(&self) -> &Context {
         &self.context
     }
 
-    /// Like [`context`](Reading::context), without a copy.
+    /// Like [`context`](Reading::context), but consumes the reading to avoid a clone.
     #[must_use]
     pub fn into_context(self) -> Context {
         self.context
     }
 
-    /// The owners whose replies were merged.
+    /// Returns the replicas whose replies were merged.
     #[must_use]
     pub fn replies(&self) -> &[NodeId] {
         &self.replies
     }
 
-    /// The node that coordinated the read; of a [direct](super::Get::coordinated) one, the owner that sent the values.
+    /// Returns the node that coordinated the read or, for a [direct read](super::Get::coordinated), the
+    /// replica that sent the values.
     #[must_use]
     pub fn coordinator(&self) -> NodeId {
         self.coordinator

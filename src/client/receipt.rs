@@ -7,30 +7,32 @@ use crate::protocol::causality::Dot;
 use crate::protocol::id::NodeId;
 use crate::protocol::wire::client::Written;
 
-/// The result of a committed write: it is on the disks of as many owners as were asked for.
+/// The result of a committed write: one that is on disk on as many nodes as its consistency level requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Receipt {
-    /// The context for the next write of the key. It covers what this write was based on, and this write itself only
-    /// if no concurrent value stands beside it: a writer cannot replace a value that it has not read.
+    /// The context for the next write of the key. It covers the context that this write carried. It also
+    /// covers the write itself, but only if there are no concurrent values: a writer must not replace a value
+    /// that it has not read.
     pub context: Context,
-    /// The dot of the write, if it is known.
+    /// The write's dot (its unique id), if known.
     pub dot: Option<Dot>,
-    /// How many values the key had after the write, as seen by the coordinator: the written one and concurrent ones.
-    /// Equal values count once. 0 if it is not known. If there are several, read the key to merge them.
+    /// The number of values that the key had after the write, as seen by the coordinator, or 0 if unknown.
+    /// Includes the written value, and counts equal values once. If there is more than one, read the key and
+    /// merge them.
     pub siblings: u32,
-    /// The owners that have it on disk.
+    /// The replicas that have the write on disk.
     pub acks: Vec<NodeId>,
-    /// The nodes that keep a hint of it.
+    /// The nodes that hold the write as a hint for an unreachable replica.
     pub hinted: Vec<NodeId>,
     /// The node that coordinated the write.
     pub coordinator: NodeId,
-    /// The number of the attempt that succeeded, from 1.
+    /// The number of the attempt that succeeded, starting at 1.
     pub attempt: u32,
 }
 
 impl Receipt {
-    /// The version of the written value, if it is known. Of a key that is written on conditions, later writes have higher
-    /// versions, so it can serve as a fencing token.
+    /// Returns the version of the written value, if known. On a CAS key, later writes always have higher
+    /// versions, so this can serve as a fencing token.
     #[must_use]
     pub fn version(&self) -> Option<u64> {
         self.dot.map(|dot| dot.at.0)

@@ -1,4 +1,4 @@
-//! The channel on which the replies to all attempts of one operation arrive.
+//! The channel that carries the replies to all attempts of one operation.
 //!
 //! ```text
 //! operation ──attempt 1──▶ connection A ─┐
@@ -7,9 +7,9 @@
 //! ReplyReceiver ◀──── AttemptReply ── ReplySender
 //! ```
 //!
-//! An operation may have several attempts in flight on several connections: a hedged read, or a write whose first
-//! coordinator does not answer. The first reply that arrives is processed first. A late reply to an earlier attempt
-//! still counts.
+//! An operation can have several attempts in flight on different connections, as with a hedged read or a
+//! write whose first coordinator does not respond. Replies are processed in arrival order, and a late reply
+//! to an earlier attempt still counts.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -27,9 +27,9 @@ use crate::protocol::wire::client::{Answer, Problem};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "nearly every reply is an answer")]
 pub(super) enum Reply {
-    /// The node answered.
+    /// The node responded.
     Answer(Answer),
-    /// The request was sent, and the connection broke before an answer came: the node may have executed it or not.
+    /// The connection broke after the request was sent. The node may or may not have executed it.
     Lost(Problem),
     /// The request never left this process.
     NotSent(Problem),
@@ -38,12 +38,12 @@ pub(super) enum Reply {
 /// The reply to one attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct AttemptReply {
-    /// The number of the attempt within its operation, from 1.
+    /// The attempt's number within its operation, starting at 1.
     pub(super) attempt: u32,
     pub(super) reply: Reply,
 }
 
-/// Most operations have one attempt, and most direct reads ask two owners.
+/// Sized for the common cases: most operations make one attempt, and most direct reads query two replicas.
 pub(super) type Replies = SmallVec<[AttemptReply; 2]>;
 
 /// The sending end, which connections hold.
@@ -52,14 +52,14 @@ pub(super) struct ReplySender(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The oldest first.
+    /// Oldest first.
     arrived: Replies,
-    /// Is woken when `awaited` replies are there.
+    /// Woken once `awaited` replies have arrived.
     waker: Option<Waker>,
     awaited: usize,
     /// Requests that were sent or are about to be. Their connections forget them when the operation ends.
     sent: SmallVec<[SentRequest; 2]>,
-    /// Attempts that must not be sent any more.
+    /// Attempts that must no longer be sent.
     withdrawn: Vec<u32>,
     /// The operation ended or its future was dropped.
     closed: bool,
@@ -75,11 +75,11 @@ struct SentRequest {
 
 impl ReplySender {
     fn state(&self) -> MutexGuard<'_, State> {
-        // The state is consistent after every statement below, so a panic elsewhere does not spoil it.
+        // The state is consistent after every statement below, so poisoning can be ignored.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the operation still waits for replies. If not, its requests need not be sent.
+    /// Whether the operation is still waiting for replies. If not, there is no need to send its requests.
     pub(super) fn is_open(&self) -> bool {
         !self.state().closed
     }
@@ -98,8 +98,9 @@ impl ReplySender {
         }
     }
 
-    /// Records that an attempt is about to be sent over `connection` as request number `request`. Returns false if
-    /// the operation has ended or the attempt was withdrawn: then the caller must not send it.
+    /// Records that an attempt is about to be sent over `connection` as request number `request`. Returns
+    /// false if the operation has ended or the attempt was withdrawn, in which case the caller must not send
+    /// it.
     pub(super) fn register_request(&self, connection: Arc<Connection>, request: u64, attempt: u32) -> bool {
         let mut state = self.state();
         let is_wanted = !state.closed && !state.withdrawn.contains(&attempt);
@@ -120,17 +121,16 @@ impl ReplyReceiver {
         ReplyReceiver(Arc::default())
     }
 
-    /// The sending end.
     pub(super) fn sender(&self) -> &Arc<ReplySender> {
         &self.0
     }
 
-    /// The next reply, or `None` at `until`.
+    /// Waits for the next reply. Returns `None` if `until` passes first.
     pub(super) async fn next(&self, now: Instant, until: Instant) -> Option<AttemptReply> {
         self.wait_for(1, now, until, |arrived| arrived.remove(0)).await
     }
 
-    /// All replies as soon as there are `count`, or `None` at `until`.
+    /// Waits for `count` replies and returns all that have arrived. Returns `None` if `until` passes first.
     pub(super) async fn all(&self, count: usize, now: Instant, until: Instant) -> Option<Replies> {
         self.wait_for(count, now, until, std::mem::take).await
     }
@@ -158,17 +158,17 @@ impl ReplyReceiver {
         .await
     }
 
-    /// Whether the reply to this attempt waits to be taken.
+    /// Whether this attempt's reply has arrived and not been consumed yet.
     pub(super) fn has_arrived(&self, attempt: u32) -> bool {
         self.0.state().arrived.iter().any(|reply| reply.attempt == attempt)
     }
 
-    /// The attempts that were sent so far. Others may still wait for a connection.
+    /// The attempts sent so far. Others may still be waiting for a connection.
     pub(super) fn sent_attempts(&self) -> Vec<u32> {
         self.0.state().sent.iter().map(|sent| sent.attempt).collect()
     }
 
-    /// Makes sure that an attempt is not sent. Returns false if it was sent already.
+    /// Prevents an attempt from being sent. Returns false if it has already been sent.
     pub(super) fn withdraw(&self, attempt: u32) -> bool {
         let mut state = self.0.state();
         let is_sent = state.sent.iter().any(|sent| sent.attempt == attempt);
@@ -178,7 +178,7 @@ impl ReplyReceiver {
         !is_sent
     }
 
-    /// Ends the operation and returns the attempts that were sent. No further attempt is sent from now on.
+    /// Ends the operation, so that no more attempts are sent, and returns those that were.
     pub(super) fn close(self) -> Vec<u32> {
         self.close_and_forget_requests().into_vec()
     }

@@ -1,4 +1,4 @@
-//! Which problems are worth another attempt, and how long to wait before it.
+//! Retry policy: which errors are retryable, and how long to back off.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// The longest wait before any retry.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// Whether the same request may succeed later or through another node. With all other codes it would fail again.
+/// Whether the same request might succeed later or through another node.
 pub(super) fn is_retryable(code: Code) -> bool {
     match code {
         Code::Unavailable
@@ -35,14 +35,14 @@ pub(super) fn is_retryable(code: Code) -> bool {
     }
 }
 
-/// Whether too few owners of the key can serve it: they cannot be reached, their disks are full, or their records are
-/// damaged.
+/// Whether the code means that too few of the key's replicas are available: they are unreachable, their disks
+/// are full, or their records are corrupt.
 pub(super) fn lacks_owners(code: Code) -> bool {
     matches!(code, Code::Unavailable | Code::DiskFull | Code::RecordLost)
 }
 
-/// The wait before the `n`-th retry (from 1): doubles from 10 ms to 500 ms, less a random part of up to a half, so
-/// that clients that were refused together do not retry together.
+/// The delay before retry `n`, counted from 1. Doubles from 10 ms to 500 ms, minus up to half as jitter, so
+/// that clients that were rejected together do not retry together.
 pub(super) fn backoff(n: u32, rng: &mut Rng) -> Duration {
     let doubled = BACKOFF_MIN.saturating_mul(1 << n.saturating_sub(1).min(16)).min(BACKOFF_MAX);
     let micros = doubled.as_micros() as u64;

@@ -10,7 +10,7 @@ use crate::protocol::rng::Rng;
 /// How well this client can reach a node, best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reachability {
-    /// Connected and answering, or not tried so far.
+    /// Connected and responding, or not tried yet.
     Good,
     /// Connected but silent for a while, or reported as unreachable by the node that sent the topology.
     Doubtful,
@@ -18,33 +18,33 @@ pub(super) enum Reachability {
     Down,
 }
 
-/// A node that might take a request.
+/// A node that could serve a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Candidate {
     pub(super) node: NodeId,
-    /// Whether it owns the key. Other nodes forward the request to an owner, which costs a hop.
+    /// Whether the node is a replica of the key. Other nodes have to forward the request, which costs a hop.
     pub(super) is_owner: bool,
     pub(super) reachability: Reachability,
-    /// Whether there is a connection to it.
     pub(super) is_connected: bool,
-    /// Whether other requests are about to be sent to it.
+    /// Whether other requests are queued for sending to the node.
     pub(super) has_open_batch: bool,
-    /// Whether it has requests of this client, and none of them for long.
+    /// Whether the node has pending requests from this client, all of them recent.
     pub(super) is_prompt: bool,
-    /// Whether it is connected, and likely to answer a direct read.
+    /// Whether the node is connected and likely to accept a direct read.
     pub(super) takes_direct_reads: bool,
-    /// How many requests of this client it has not answered yet.
+    /// The number of this client's requests that the node has not responded to yet.
     pub(super) pending: usize,
-    /// How many it has [just refused](Refusals).
+    /// The number of requests that the node has [recently rejected](Refusals).
     pub(super) refused: usize,
-    /// How many attempts of this operation went to it.
+    /// The number of this operation's attempts that went to the node.
     pub(super) attempts: u32,
 }
 
-/// The nodes that might take a request: usually the owners of its key.
+/// The nodes that could serve a request: usually the replicas of its key.
 pub(super) type Candidates = SmallVec<[Candidate; 3]>;
 
-/// The latest refusals of a node. They count like pending requests, or the node that refuses quickest would seem the least busy.
+/// A node's recent rejections. They count as pending requests; otherwise the node that rejects fastest would
+/// look the least busy.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Refusals {
     count: usize,
@@ -52,7 +52,7 @@ pub(super) struct Refusals {
 }
 
 impl Refusals {
-    /// They are forgotten when there was none for this long.
+    /// The count resets after this long without a rejection.
     const FORGOTTEN_AFTER: Duration = Duration::from_millis(200);
 
     pub(super) fn add(&mut self, now: Instant) {
@@ -64,30 +64,31 @@ impl Refusals {
     }
 }
 
-/// A node that is no owner is chosen only after every owner had this many attempts: it can only forward the request
-/// to the same owners, which helps if it reaches them and this client does not.
+/// A non-replica is chosen only after every replica has had this many attempts. All it can do is forward the
+/// request to the same replicas, which helps only if it can reach them and this client cannot.
 const NON_OWNER_HANDICAP: u32 = 3;
 
-/// A node that is [`Down`](Reachability::Down) is chosen only after all others had this many attempts.
+/// A node that is [`Down`](Reachability::Down) is chosen only after all others have had this many attempts.
 const DOWN_HANDICAP: u32 = 6;
 
-/// A batch attracts this many requests in any case: smaller ones cost more than they gain by running in parallel.
+/// A batch may always grow to this many requests. Smaller batches cost more than their parallelism gains.
 const BATCH_REQUESTS_MIN: usize = 8;
 
-/// A prompt owner attracts requests until it has this many, under [`Preference::Together`].
+/// Under [`Preference::Together`], a prompt replica attracts requests until it has this many pending.
 const TOGETHER_MAX: usize = 64;
 
-/// Which one of equally good owners gets a request.
+/// How to choose between equally good replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Preference {
-    /// The first one, since operations of one key disturb each other unless one node runs them all.
+    /// The first replica, for operations that contend on a key unless one node coordinates them all.
     First,
-    /// One with the fewest pending requests. But requests that are made together follow the first of them: they share datagrams and
-    /// wake-ups on every hop. That ends at half of the client's `running` operations. A single batch would keep one process busy
-    /// at a time, while all others wait.
+    /// The replica with the fewest pending requests, except that requests issued together follow the first
+    /// one, to share datagrams and wake-ups on every hop. A batch is capped at half of the client's `running`
+    /// operations: with a single batch, only one process would be busy at a time while the others wait.
     LeastBusy { running: usize },
-    /// One that has other requests of this client and answers promptly; otherwise as above. Writes through one coordinator stay
-    /// together, and share the syncs of all owners. Through several they fall into ever smaller groups.
+    /// A replica that already has requests from this client and is responding promptly; otherwise as
+    /// `LeastBusy`. Writes through one coordinator stay batched and share group commits on all replicas.
+    /// Spread over several coordinators, they split into ever smaller groups.
     Together { running: usize },
 }
 
@@ -109,9 +110,9 @@ impl Preference {
     }
 }
 
-/// The node for the next attempt. The order is: fewest attempts (plus handicaps), then best reachability, then the preference, then
-/// chance. Among nodes that are no owners those with a connection come first, so that a client does not end up with a connection to
-/// every node of a large cluster.
+/// Picks the node for the next attempt: fewest attempts (plus handicaps) first, then best reachability, then
+/// `preference`, with ties broken at random. Among non-replicas, connected nodes come first, so that a client
+/// does not end up connected to every node of a large cluster.
 pub(super) fn choose(candidates: &[Candidate], preference: Preference, rng: &mut Rng) -> Option<NodeId> {
     let rank = |candidate: &Candidate| {
         let non_owner = if candidate.is_owner { 0 } else { NON_OWNER_HANDICAP };
@@ -155,7 +156,7 @@ mod tests {
         }
     }
 
-    /// All nodes that 200 choices among `candidates` hit.
+    /// Every node that is picked at least once in 200 choices.
     fn chosen(candidates: &[Candidate]) -> BTreeSet<u64> {
         let mut rng = Rng::from_number(3);
         (0..200)

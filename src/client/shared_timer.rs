@@ -1,5 +1,5 @@
-//! Timers that many operations share. Each timer of the reactor costs a wake-up of its thread and several system calls,
-//! and nearly all deadlines of operations are never reached.
+//! Timers shared between operations. Each reactor timer costs a thread wake-up and several system calls, and
+//! almost no operation ever reaches its deadline.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -13,16 +13,16 @@ use event_listener::{Event, EventListener};
 
 use super::clock;
 
-/// Deadlines within one such interval share a timer until it begins.
+/// Deadlines that fall in the same interval of this length share a timer until the interval starts.
 const DEADLINE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Deadlines that are nearer than that, such as those of hedges, share a timer at the next multiple of this.
+/// Closer deadlines, such as those for hedging, are rounded up to a multiple of this and share that timer.
 const TICK: Duration = Duration::from_millis(1);
 
-/// A shared timer of a deadline fires after this time at the latest, which bounds their number.
+/// A shared deadline timer fires within this time, which bounds the number of timers.
 const SHARED_MAX: Duration = Duration::from_secs(5);
 
-/// Waits until `deadline`, or up to [`TICK`] longer. It is cheap if it is dropped before.
+/// Sleeps until `deadline`, or up to [`TICK`] longer. Cheap if the future is dropped early.
 pub(super) async fn deadline(now: Instant, deadline: Instant) {
     let soon = round_down(deadline.min(now + SHARED_MAX), DEADLINE_INTERVAL);
     if soon > now {
@@ -33,19 +33,19 @@ pub(super) async fn deadline(now: Instant, deadline: Instant) {
     }
 }
 
-/// Waits for more than half of `span`, and for `span` at most.
+/// Sleeps for between half of `span` and all of it.
 pub(super) async fn pause(span: Duration) {
     at(round_down(clock::now() + span, span / 2)).await;
 }
 
-/// Waits until `moment`, with one timer for all who wait for the same one.
+/// Sleeps until `moment`. All tasks that wait for the same instant share one timer.
 pub(crate) async fn at(moment: Instant) {
     if let Some(listener) = listen(moment) {
         listener.await;
     }
 }
 
-/// `None` if the moment has passed.
+/// Returns `None` if `moment` has passed.
 fn listen(moment: Instant) -> Option<EventListener> {
     if moment <= clock::now() {
         return None;
@@ -61,13 +61,13 @@ fn listen(moment: Instant) -> Option<EventListener> {
     }
 }
 
-/// The timers that have not fired. Each stays until then, even if nobody waits any more.
+/// Pending timers. Each stays here until it fires, even if it has no waiters left.
 fn timers() -> MutexGuard<'static, BTreeMap<Instant, (Timer, Event)>> {
     static TIMERS: Mutex<BTreeMap<Instant, (Timer, Event)>> = Mutex::new(BTreeMap::new());
     TIMERS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Wakes all who wait for this moment.
+/// Wakes every task that is waiting for this instant.
 struct Expiry(Instant);
 
 impl Wake for Expiry {

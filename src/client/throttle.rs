@@ -1,8 +1,9 @@
-//! Limits the operations that a client has under way while the cluster is overloaded.
+//! Limits a client's in-flight operations while the cluster is overloaded.
 //!
-//! A refused request costs a node some time, too, so retries alone would take the time that it needs for the others. The limit
-//! falls by a share when nodes refuse and rises in small steps with successes (AIMD). Operations beyond it wait in the order
-//! in which they came; when they are many and the first has waited long, further ones are refused.
+//! Even rejecting a request costs a node time, so unchecked retries would crowd out useful work. The limit
+//! follows AIMD: it shrinks by a fraction when nodes reject requests, and grows in small steps as requests
+//! succeed. Operations over the limit wait in a FIFO queue. Once that queue is both long and slow, new
+//! operations are rejected.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -14,21 +15,24 @@ use futures_lite::future;
 
 use super::{clock, shared_timer};
 
-/// The limit of an idle client, which keeps a large burst from flooding the nodes before their first answer.
+/// The limit for an idle client. Keeps a large burst from flooding the nodes before the first response
+/// arrives.
 const LIMIT_INITIAL: usize = 1_024;
 
 const LIMIT_MIN: usize = 64;
 
-/// This many operations may always wait, so that a batch or a pool of workers outlasts a short stall.
+/// The queue may always grow to this length, so that a batch or a worker pool can ride out a short stall.
 const QUEUE_MIN: usize = 1_024;
 
-/// The limit rises by one after this many successes; beyond the initial one only while operations wait.
+/// The limit grows by one after this many successes. It exceeds the initial limit only while operations are
+/// queued.
 const SUCCESSES_PER_STEP: u32 = 64;
 
-/// The limit falls at most once in this time: the refusals of one burst arrive together.
+/// The limit shrinks at most once per interval, because the rejections of one burst arrive together.
 const DECREASE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A refusal takes up to this long, so that a caller who tries again in a loop leaves the thread to other tasks.
+/// A rejection is delayed by up to this long, so that a caller that retries in a tight loop yields to other
+/// tasks.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(10);
 
 /// See the [module](self).
@@ -43,11 +47,12 @@ struct State {
     successes: u32,
     decreased_at: Option<Instant>,
     last_number: u64,
-    /// By number: since when the operation waits, and what wakes it. Empty while fewer than `limit` are running.
+    /// Queued operations by number, with the time each was queued and its waker. Empty while fewer than
+    /// `limit` are running.
     waiting: BTreeMap<u64, (Instant, Waker)>,
 }
 
-/// The place of one operation, among the waiting or the running ones, until it is dropped.
+/// An operation's place in the queue or among the running operations. Released on drop.
 #[derive(Debug)]
 pub(super) struct Permit<'a> {
     throttle: &'a Throttle,
@@ -68,8 +73,8 @@ impl Throttle {
         }))
     }
 
-    /// Waits until an operation may begin that has `time` for all its attempts. `None` if many others have waited for a tenth of
-    /// that time already, or when too little of it is left for an attempt.
+    /// Waits to admit an operation whose time limit is `time`. Returns `None` if the queue is long and its
+    /// head has already waited a tenth of `time`, or once too little time is left for an attempt.
     pub(super) async fn admit(&self, now: Instant, time: Duration) -> Option<Permit<'_>> {
         let Some((permit, is_running)) = self.enter(now, time / 10) else {
             shared_timer::pause(REFUSAL_PAUSE.min(time)).await;
@@ -91,7 +96,7 @@ impl Throttle {
         future::or(admitted, too_late).await.then_some(permit)
     }
 
-    /// A place, and whether it is among the running operations.
+    /// Takes a permit, and returns whether the operation may run now or was queued.
     fn enter(&self, now: Instant, wait_max: Duration) -> Option<(Permit<'_>, bool)> {
         let mut state = self.state();
         if state.waiting.len() >= QUEUE_MIN
@@ -114,7 +119,7 @@ impl Throttle {
         self.state().running
     }
 
-    /// Nodes have refused an operation as overloaded.
+    /// Shrinks the limit after nodes have rejected an operation as overloaded.
     pub(super) fn on_overload(&self) {
         let (mut state, now) = (self.state(), clock::now());
         if state.decreased_at.is_none_or(|at| now >= at + DECREASE_INTERVAL) {
@@ -130,7 +135,7 @@ impl Throttle {
 }
 
 impl Permit<'_> {
-    /// Ends an operation that has succeeded.
+    /// Releases the permit and counts a success.
     pub(super) fn succeed(mut self) {
         self.has_succeeded = true;
     }
@@ -170,7 +175,7 @@ mod tests {
 
     const TIME: Duration = Duration::from_secs(600);
 
-    /// Takes all places that are free.
+    /// Takes every free permit.
     fn fill(throttle: &Throttle) -> Vec<Permit<'_>> {
         std::iter::from_fn(|| block_on(poll_once(throttle.admit(clock::now(), TIME)))?).collect()
     }

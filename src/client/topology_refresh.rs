@@ -1,4 +1,4 @@
-//! The background task of a client: refreshes the topology and redials lost nodes.
+//! The client's background task: refreshes the topology and reconnects to nodes.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -13,11 +13,11 @@ use super::options::CommonOptions;
 use super::outcome::AttemptOutcome;
 use crate::protocol::wire::client::{Answer, Problem, Request, Topology};
 
-/// The least time between two refreshes, however many are requested.
+/// The minimum interval between refreshes, however many are requested.
 const REFRESH_PAUSE: Duration = Duration::from_millis(100);
 
-/// Refreshes the topology every `interval` and whenever [`Cluster::request_refresh`] was called, and redials lost
-/// nodes. Ends when the client is closed or its last clone is dropped; both wake it.
+/// Refreshes the topology every `interval` and on each [`Cluster::request_refresh`], and redials disconnected
+/// nodes. Exits when the client is closed or its last clone is dropped; both wake the task.
 pub(super) async fn run(cluster: Weak<Cluster>, interval: Duration) {
     let mut refresh_at = clock::now() + interval;
     loop {
@@ -27,7 +27,7 @@ pub(super) async fn run(cluster: Weak<Cluster>, interval: Duration) {
         let redial_at = strong.redial_and_close_unused();
         let now = clock::now();
         if strong.take_refresh_request() || now >= refresh_at {
-            // If it fails, the old view stays until the next refresh.
+            // On failure, keep the old view until the next refresh.
             let _ = refresh(&strong).await;
             refresh_at = clock::now() + interval;
             continue;
@@ -40,7 +40,8 @@ pub(super) async fn run(cluster: Weak<Cluster>, interval: Duration) {
     }
 }
 
-/// Gets the topology from any known node, or from the seeds if no known node answers, and replaces the client's view.
+/// Fetches the topology from any known node, or from the seeds if none responds, and replaces the client's
+/// view.
 pub(super) async fn refresh(cluster: &Arc<Cluster>) -> Result<(), Problem> {
     let deadlines = &cluster.options.deadlines;
     let common = CommonOptions { deadline: deadlines.dial * 2, attempts: 4, ..CommonOptions::new(deadlines) };
@@ -68,7 +69,7 @@ async fn replace_view(
     answered: Instant,
 ) -> Result<(), Problem> {
     let previous = cluster.view();
-    // Placing the slots of a large cluster would block the threads that serve connections.
+    // Computing the ring of a large cluster would block the threads that serve connections.
     let compute = move || ClusterView::new(topology, asked, answered, Some(&previous));
     cluster.replace_view(async_std::task::spawn_blocking(compute).await)
 }

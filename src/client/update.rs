@@ -6,7 +6,7 @@
 //!      └────────────────────────── merge ◀──────────────────────────────────────────────┘ ROUNDS_MAX writes
 //! ```
 //!
-//! A key that is written on conditions takes the write only if nobody has changed it since the read.
+//! If the key is a register, the write succeeds only if the key has not changed since the read.
 
 use std::sync::Arc;
 
@@ -23,13 +23,15 @@ use super::reading::Reading;
 use super::receipt::Receipt;
 use crate::protocol::wire::client::{Code, Problem};
 
-/// The most writes of one update. If concurrent values remain after that, merging them is left to the next update.
+/// The maximum number of writes in one update. Any siblings that remain are left for the next update to
+/// merge.
 const ROUNDS_MAX: u32 = 5;
 
-/// The change that an update makes to a key. Values convert into it, and `Option`s too: `None` deletes.
+/// The change that an update makes to a key. Values convert into an `Edit`, and so do `Option`s, where `None`
+/// deletes the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Edit {
-    /// Replace all values that were read by this one.
+    /// Replace all the values that were read with this one.
     Put(Bytes),
     /// Delete the key.
     Delete,
@@ -55,24 +57,26 @@ impl<V: Into<Bytes>> From<Option<V>> for Edit {
     }
 }
 
-/// The result of an update that left one value, or none. An update that is committed beside concurrent values ends
-/// with the error [`CommittedWithConflict`](super::CommittedWithConflict).
+/// The result of a successful update. An update that is committed but leaves concurrent values returns the
+/// error [`CommittedWithConflict`](super::CommittedWithConflict) instead.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Updated {
-    /// The result is committed and is the key's only value, as far as the coordinator of the write can see.
+    /// The change is committed and, as far as the write's coordinator can see, has no concurrent values.
     Written(Receipt),
-    /// Nothing was written: the change was [`Edit::Keep`], or [`Edit::Delete`] of a key that has never been written.
+    /// Nothing was written: the change was [`Edit::Keep`], or [`Edit::Delete`] on a key that has never been
+    /// written.
     Kept(Reading),
 }
 
-/// The values that one round of an update changes.
+/// The input to one round of an update.
 pub(super) struct Round<'a> {
     pub(super) values: &'a [Bytes],
-    /// Whether this is the first round. In later rounds this update's own result is among the values.
+    /// Whether this is the first round. In later rounds, the values include this update's own result.
     pub(super) is_first: bool,
 }
 
-/// Runs an update. If `change_can_repeat`, it is asked again when nothing was written, because the key had changed.
+/// Runs an update. If `change_can_repeat` is set, `change` is called again when a register rejects the write
+/// because it has changed since the read.
 pub(super) async fn run(
     cluster: Arc<Cluster>,
     key: Bytes,
@@ -93,7 +97,7 @@ pub(super) async fn run(
         Put::new(Arc::clone(&cluster), key.clone(), value, token).options(write_options).decide()
     };
 
-    // The receipt of the last write of this update that was committed.
+    // The receipt for this update's last committed write.
     let mut written: Option<Receipt> = None;
     let mut writes = 0;
     while writes < ROUNDS_MAX {
@@ -122,7 +126,7 @@ pub(super) async fn run(
                 written = Some(receipt);
                 writes += 1;
             }
-            // The key is written on conditions, and somebody else was faster: changes what the key has now.
+            // The key is a register and another writer got there first. Retry against its new value.
             Ok(Decided::NotDone(_)) if change_can_repeat && clock::now() < until => {}
             Ok(Decided::NotDone(_)) => {
                 let message = "somebody else has changed the key since it was read; update it again";

@@ -1,4 +1,4 @@
-//! Watches: a stream of the changes of keys.
+//! Watches: streams of changes to keys.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -21,13 +21,13 @@ use crate::protocol::replication::watch::WatchState;
 use crate::protocol::wire::changes::Checkpoint;
 use crate::protocol::wire::client::{Level, ListKeys, ReadAnswer};
 
-/// The pause between two polls: after a change, and when none has come for long.
+/// The delay between polls: the minimum, used after a change, and the maximum, reached when idle.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(200));
 
-/// Without changes, the cursor is reported this often. It moves on with the writes of other keys.
+/// How often an idle watch reports its cursor, which still advances as other keys are written.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The most keys that are read at a time, and about how many bytes.
+/// Limits for one batch of reads: the number of keys, and the approximate number of bytes.
 const READ_BATCH: (usize, usize) = (64, 1 << 20);
 
 /// The deadline of a background listing, during which no changes are delivered.
@@ -36,7 +36,7 @@ const SCAN_DEADLINE: Duration = Duration::from_secs(1);
 /// The pause after a background listing has failed.
 const SCAN_BACKOFF: Duration = Duration::from_secs(5);
 
-/// A watch to be awaited, after its options are set. See [`Client::watch`].
+/// A request to start a watch. Set any options, then await it. Created by [`Client::watch`].
 #[derive(Clone, Debug)]
 #[must_use = "a watch does nothing until it is awaited"]
 pub struct Watch {
@@ -46,23 +46,27 @@ pub struct Watch {
     with_existing: bool,
 }
 
-/// What a watch reports.
+/// An event reported by a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchEvent {
-    /// A key after a change. It has no values if it was deleted or has expired.
+    /// The state of a key after a change. The reading has no values if the key was deleted or has expired.
     Changed(Reading),
-    /// A watch that begins [after](Watch::after) this cursor misses nothing that was not reported before this event.
+    /// A safe point to resume from. A watch started [after](Watch::after) this cursor delivers every change
+    /// that was not delivered before this event.
     Checkpoint(Cursor),
-    /// Every key that exists is reported before the next checkpoint: forget all others. Comes first if
-    /// [`Watch::with_existing`] is set, and whenever the nodes have forgotten changes that the watch has not read.
+    /// The watch is resynchronising. Every existing key is reported before the next checkpoint, so discard
+    /// any key that is not.
+    ///
+    /// This is the first event if [`Watch::with_existing`] is set. It also occurs whenever the nodes have
+    /// discarded history that the watch has not read yet.
     Reset,
 }
 
-/// A position in the changes of a cluster. Store it as text, by `to_string` and `parse`.
+/// A position in the cluster's change history. To store it, convert it with `to_string` and `parse`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cursor(Checkpoint);
 
-/// The text is no [`Cursor`].
+/// The text is not a valid [`Cursor`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("the cursor is damaged: pass it on exactly as a watch reported it")]
 pub struct BadCursor;
@@ -88,12 +92,13 @@ impl Watch {
         Watch { client, prefix, after: None, with_existing: false }
     }
 
-    /// Resumes an earlier watch, of any client. The last changes before the cursor may be reported again.
+    /// Resumes from the cursor of an earlier watch, which may have run on another client. The last changes
+    /// before the cursor may be delivered again.
     pub fn after(self, cursor: Cursor) -> Watch {
         Watch { after: Some(cursor), ..self }
     }
 
-    /// Reports all keys that exist first, unless the watch resumes.
+    /// Starts by reporting every existing key. Ignored when resuming from a cursor.
     pub fn with_existing(self) -> Watch {
         Watch { with_existing: true, ..self }
     }
@@ -130,12 +135,12 @@ impl IntoFuture for Watch {
     }
 }
 
-/// The events of a watch: a [`Stream`] without an end. After an error it goes on where it was.
+/// The events of a watch, as an endless [`Stream`]. After an error, it continues where it left off.
 #[must_use = "a watch reads changes only while its events are awaited"]
 pub struct Changes(stream::Boxed<Result<WatchEvent, ReadError>>);
 
 impl Changes {
-    /// Waits for the next event. Dropping the future loses none.
+    /// Waits for the next event. Cancel-safe: dropping the future loses no events.
     pub async fn next_event(&mut self) -> Result<WatchEvent, ReadError> {
         self.0.next().await.expect("the stream has no end")
     }
@@ -160,7 +165,7 @@ struct Watcher {
     client: Client,
     state: WatchState,
     events: VecDeque<WatchEvent>,
-    /// How many keys are read next.
+    /// The number of keys in the next batch of reads.
     read_batch: usize,
     /// When the first read after the last poll began.
     reading_since: Option<Instant>,
@@ -169,7 +174,7 @@ struct Watcher {
     /// No background listing runs before this time.
     scan_at: Instant,
     checkpoint_at: Instant,
-    /// Before the next poll; zero while the watch is behind.
+    /// The delay before the next poll; zero while the watch is catching up.
     pause: Duration,
 }
 
@@ -192,7 +197,8 @@ impl Watcher {
         }
     }
 
-    /// Sends the next requests. Long runs of reads are interrupted by polls, so that they do not outlast the history.
+    /// Sends the next requests. Polls are interleaved with long runs of reads, so that the cursor does not
+    /// fall out of the retained history.
     async fn step(&mut self) -> Result<(), ReadError> {
         let now = clock::now();
         let listing = self.state.listing().filter(|_| self.state.is_resetting() || self.scan_at <= now);
