@@ -1,4 +1,4 @@
-//! The JSON that both the command line and HTTP produce.
+//! JSON output shared by the command line and the HTTP API.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -8,7 +8,6 @@ use serde::Serialize;
 use crate::client::{Name, Problem, Reading, Status, WatchEvent};
 use crate::text::{self, Text};
 
-/// An error in JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct ErrorJson {
     pub(crate) code: &'static str,
@@ -21,9 +20,9 @@ impl From<&Problem> for ErrorJson {
     }
 }
 
-/// Serializes an object to one line of JSON.
+/// Serialises an object as a single line of JSON.
 pub(crate) fn to_line(object: &impl Serialize) -> String {
-    // Serializing fails only for maps whose keys are no strings. There are none here.
+    // Serialisation fails only for maps with non-string keys, and we have none.
     serde_json::to_string(object).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"))
 }
 
@@ -52,12 +51,12 @@ impl ReadingJson {
     }
 }
 
-/// When the newest value expires, in milliseconds since 1970.
+/// When the newest value expires, in milliseconds since the Unix epoch.
 pub(crate) fn expires_at_ms(reading: &Reading) -> Option<u64> {
     u64::try_from(reading.expires()?.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_millis()).ok()
 }
 
-/// An event of a watch.
+/// A watch event.
 #[derive(Serialize)]
 #[serde(tag = "event", rename_all = "lowercase")]
 pub(crate) enum EventJson {
@@ -76,7 +75,7 @@ impl EventJson {
     }
 }
 
-/// The status of a node, or why it did not answer.
+/// A node's status, or the error that prevented fetching it.
 #[derive(Serialize)]
 pub(crate) struct StatusJson<'a> {
     node: &'a str,

@@ -1,18 +1,17 @@
-//! Starling is a leaderless, replicated key-value store in the manner of Amazon's Dynamo. This crate holds the
-//! `starling` program and the library that programs read and write keys with: [`client`]. The README shows how to
-//! start a cluster.
+//! Starling is a leaderless, replicated key-value store modelled on Amazon's Dynamo. This crate contains the
+//! `starling` binary and the [`client`] library. See the README for how to start a cluster.
 //!
-//! # Use it from a program
+//! # Using the client library
 //!
-//! The package is called `starling-kv`, its library `starling`. The feature `client` leaves out the server, the lab
-//! and the command line:
+//! The package is named `starling-kv` and its library `starling`. Enable only the `client` feature to leave
+//! out the server, the lab and the command line:
 //!
 //! ```toml
 //! [dependencies]
 //! starling-kv = { version = "0.1", default-features = false, features = ["client"] }
 //! ```
 //!
-//! The client works on any async runtime; this program uses async-std's `block_on`:
+//! The client works on any async runtime. This example uses async-std's `block_on`:
 //!
 #![cfg_attr(feature = "client", doc = "```no_run")]
 #![cfg_attr(not(feature = "client"), doc = "```ignore")]
@@ -35,21 +34,22 @@
 //! }
 //! ```
 //!
-//! [`client`] re-exports every type that its functions take or return. The other modules are public for the tests and
-//! benchmarks of this repository; they are hidden here, and their interfaces change without notice.
+//! [`client`] re-exports every type that its functions take or return. The other modules are public only for
+//! this repository's tests and benchmarks. They are hidden from the documentation and change without notice.
 //!
-//! # Work on Starling itself
+//! # Working on Starling
 //!
 //! ```text
-//! server ──▶ protocol ◀── sim        sockets and disks; rules without I/O; a simulated network, disk and clock
-//! client ──▶ protocol::{wire, ring}  the library for programs
-//! http   ──▶ {client, server}        the HTTP interface of a node
+//! server ──▶ protocol ◀── sim        real sockets and disks; I/O-free logic; simulated network, disk and clock
+//! client ──▶ protocol::{wire, ring}  the client library
+//! http   ──▶ {client, server}        a node's HTTP API
 //! cli    ──▶ {client, http, lab, sim, server}
 //! ```
 //!
-//! * `protocol` holds the rules of the store: causality, the ring, replication, gossip, repair. It has no clock,
-//!   socket, disk, thread, hash-map order or random source of its own: they come in as arguments.
-//! * `server` runs a `protocol::node::Node` over QUIC, a write-ahead log and sled.
+//! * `protocol` holds the core logic: causality, the ring, replication, gossip and repair. It is
+//!   deterministic. It uses no clocks, sockets, disks, threads or hash-map order, and receives time and
+//!   randomness as arguments.
+//! * `server` runs a `protocol::node::Node` on top of QUIC, a write-ahead log and sled.
 //! * `sim` runs whole clusters of the same `Node` in virtual time.
 //!
 //! Start reading at `protocol::node::Node`.
@@ -57,8 +57,8 @@
 #[doc(hidden)]
 #[allow(rustdoc::private_intra_doc_links, reason = "read with --document-private-items")]
 pub mod check;
-// `.clippy.toml` bans clocks and hash maps, which would make `protocol` and `sim` unrepeatable. The modules that do
-// real I/O may use them.
+// `.clippy.toml` bans clocks and hash maps, which would make `protocol` and `sim` non-deterministic. Modules
+// that do real I/O are exempt.
 #[cfg(feature = "cli")]
 #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "does real I/O")]
 #[doc(hidden)]
@@ -100,7 +100,7 @@ pub mod transport;
 #[allow(rustdoc::private_intra_doc_links, reason = "read with --document-private-items")]
 pub mod units;
 
-/// The allocator of the program, which makes the simulator faster in tests.
+/// Unit tests use the binary's allocator, which makes the simulator faster.
 #[cfg(all(test, feature = "cli"))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

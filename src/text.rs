@@ -1,4 +1,5 @@
-//! The parts of a request as text, for the command line and for HTTP. Bytes are UTF-8 as it is, or else base64.
+//! Text forms of keys, values and request options, shared by the command line and the HTTP API. Bytes are
+//! written as UTF-8 where possible, and as base64 otherwise.
 
 use std::time::Duration;
 
@@ -16,9 +17,8 @@ use crate::units::{self, Bare};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, deny_unknown_fields)]
 pub(crate) enum Text {
-    /// UTF-8.
     Plain(String),
-    /// Any bytes.
+    /// Arbitrary bytes.
     Encoded {
         /// RFC 4648, section 4, with padding.
         base64: String,
@@ -26,7 +26,7 @@ pub(crate) enum Text {
 }
 
 impl Text {
-    /// Bytes for output; `always_base64` is the flag `--base64`.
+    /// Encodes bytes for output. `always_base64` is the `--base64` flag.
     pub(crate) fn of(bytes: &[u8], always_base64: bool) -> Text {
         match std::str::from_utf8(bytes) {
             Ok(text) if !always_base64 => Text::Plain(text.to_owned()),
@@ -34,7 +34,6 @@ impl Text {
         }
     }
 
-    /// Decodes the bytes.
     pub(crate) fn into_bytes(self) -> Result<Bytes, String> {
         match self {
             Text::Plain(text) => Ok(text.into()),
@@ -43,7 +42,7 @@ impl Text {
     }
 }
 
-/// Parses the bytes of a word: its UTF-8, or base64 with the flag `--base64`.
+/// Converts an argument to bytes: verbatim, or decoded from base64 if `--base64` is set.
 pub(crate) fn parse_bytes(word: &str, base64: bool) -> Result<Bytes, String> {
     if base64 { decode_base64(word) } else { Ok(Bytes::copy_from_slice(word.as_bytes())) }
 }
@@ -70,8 +69,8 @@ fn decode(text: &str) -> Result<Vec<u8>, DecodeError> {
     if is_for_urls { FOR_URLS.decode(digits) } else { PLAIN.decode(digits) }
 }
 
-/// Bytes on one line of a terminal: text with its control characters escaped, or `base64:...`. Text that needs no
-/// quotes gets none.
+/// Formats bytes for one line of terminal output: as text with control characters escaped, or as
+/// `base64:...`. Text is quoted only when necessary.
 pub(crate) fn shown(bytes: &[u8], base64: bool) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) if !base64 => {
@@ -82,7 +81,8 @@ pub(crate) fn shown(bytes: &[u8], base64: bool) -> String {
     }
 }
 
-/// Bytes as a word that a command reads back, with the flag `--base64` or without; `None` if they need the flag.
+/// Formats bytes as a shell word that a command would parse back to the same bytes. Returns `None` if they
+/// need `--base64` and `base64` is not set.
 pub(crate) fn word(bytes: &[u8], base64: bool) -> Option<String> {
     if base64 {
         return Some(STANDARD.encode(bytes));
@@ -91,12 +91,12 @@ pub(crate) fn word(bytes: &[u8], base64: bool) -> Option<String> {
     Some(shell_words::quote(text).into_owned())
 }
 
-/// A context as text: base64 for URLs and file names (RFC 4648, section 5), without padding.
+/// Encodes a context as unpadded URL-safe base64 (RFC 4648, section 5).
 pub(crate) fn context_text(context: &ContextToken) -> String {
     URL_SAFE_NO_PAD.encode(context.as_bytes())
 }
 
-/// Parses the text of [`context_text`]. Only the nodes can tell whether a context is genuine.
+/// Parses the output of [`context_text`]. Only the nodes can verify that a context is authentic.
 pub(crate) fn parse_context(text: &str) -> Result<ContextToken, String> {
     match decode(text) {
         Ok(bytes) => Ok(ContextToken::from(Bytes::from(bytes))),
@@ -106,7 +106,7 @@ pub(crate) fn parse_context(text: &str) -> Result<ContextToken, String> {
     }
 }
 
-/// Parses a number of owners: `one`, `majority`, `all` or a number from 1 to 255.
+/// Parses a consistency level: `one`, `majority`, `all`, or a replica count from 1 to 255.
 pub(crate) fn parse_level(text: &str) -> Result<Level, String> {
     match text.to_lowercase().as_str() {
         "one" => Ok(Level::One),
@@ -121,12 +121,13 @@ pub(crate) fn parse_level(text: &str) -> Result<Level, String> {
     }
 }
 
-/// Parses a number that is to be added.
+/// Parses the amount of an increment.
 pub(crate) fn parse_number(text: &str) -> Result<i64, String> {
     text.trim().parse().map_err(|_| format!("{text:?} is no whole number from -2^63 to 2^63 - 1"))
 }
 
-/// Parses the time after which a value expires. A unit is required, since other stores count seconds here.
+/// Parses a TTL. The unit is required, because users of other stores would expect a bare number to mean
+/// seconds.
 pub(crate) fn parse_ttl(text: &str) -> Result<Duration, String> {
     let ttl = units::span(text, Bare::Refused)?;
     if ttl.is_zero() {

@@ -1,4 +1,5 @@
-//! Parses durations, sizes and shares as people write them, for prompts, flags, scenarios and configuration files.
+//! Parses human-readable durations, sizes and percentages for prompts, flags, scenarios and configuration
+//! files.
 //!
 //! ```text
 //! span    250ms   0.5s   1m30s   2h   "50 ms"
@@ -6,15 +7,16 @@
 //! share   5%      0.5%   "5 %"
 //! ```
 //!
-//! Case does not matter. Numbers are read as exact decimals, so the result is the same on every machine.
+//! Units are case-insensitive. Numbers are parsed as exact decimals, so the result is the same on every
+//! machine.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// What a number without a unit means as a duration.
+/// How to interpret a duration that has no unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bare {
-    /// It is refused: a unit is required.
+    /// Reject it: a unit is required.
     Refused,
     /// Milliseconds.
     Millis,
@@ -22,21 +24,22 @@ pub enum Bare {
     Seconds,
 }
 
-/// The kind of a quantity, which decides the possible units.
+/// The kind of a quantity, which determines the valid units.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A duration; the base unit is a nanosecond.
     Span,
     /// A size; the base unit is a byte.
     Size,
-    /// A share; the base unit is a percent.
+    /// A percentage; the base unit is one percent.
     Share,
 }
 
-/// The longest duration: a little more than a year.
+/// The longest accepted duration: a little over a year.
 const SPAN_MAX: Duration = Duration::from_secs(370 * 24 * 3_600);
 
-/// The most digits before and after the decimal point. With them every product below fits into 128 bits.
+/// The maximum number of digits on either side of the decimal point. Keeps every product below within 128
+/// bits.
 const DIGITS_MAX: usize = 12;
 
 impl Kind {
@@ -90,7 +93,7 @@ impl Decimal {
     }
 }
 
-/// Splits a text into the number at its beginning, the unit of that number, and the rest.
+/// Splits `text` into its leading number, that number's unit, and the rest.
 fn first_part(text: &str) -> (&str, &str, &str) {
     let is_digit = |c: char| c.is_ascii_digit() || c == '.';
     let (number, rest) = text.split_at(text.find(|c| !is_digit(c)).unwrap_or(text.len()));
@@ -100,7 +103,7 @@ fn first_part(text: &str) -> (&str, &str, &str) {
     (number, unit, rest.trim_start())
 }
 
-/// Whether a text is a number without a unit.
+/// Whether `text` is a number without a unit.
 fn is_bare(text: &str) -> bool {
     Decimal::of(text.trim()).is_some()
 }
@@ -136,7 +139,7 @@ pub fn span(text: &str, bare: Bare) -> Result<Duration, String> {
     Ok(Duration::from_nanos(u64::try_from(nanos).map_err(|_| wrong())?))
 }
 
-/// A note that a unit was assumed; `None` if the duration had one.
+/// Returns a note telling the user which unit was assumed, or `None` if the duration had one.
 #[must_use]
 pub fn assumed(text: &str, bare: Bare) -> Option<String> {
     let text = text.trim();
@@ -160,7 +163,7 @@ pub fn size(text: &str) -> Result<u64, String> {
     u64::try_from(Decimal::of(number).ok_or_else(wrong)?.times(factor)).map_err(|_| wrong())
 }
 
-/// Parses a share and returns it in parts per thousand. A number without a unit is in percent.
+/// Parses a percentage and returns it in parts per thousand. The `%` is optional.
 ///
 /// # Errors
 /// A message that says what is wrong and what to write instead.
@@ -177,7 +180,7 @@ pub fn per_mille(text: &str) -> Result<u16, String> {
     }
 }
 
-/// Parses a duration in whole seconds within these bounds. A number without a unit is in seconds.
+/// Returns a parser for a whole number of seconds within `bounds`. A number without a unit is in seconds.
 pub fn seconds_within(bounds: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, String> + Clone {
     move |text| {
         let span = span(text, Bare::Seconds)?;
@@ -187,7 +190,7 @@ pub fn seconds_within(bounds: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u6
     }
 }
 
-/// Parses a size within these bounds.
+/// Returns a parser for a size within `bounds`.
 pub fn size_within(bounds: RangeInclusive<u32>) -> impl Fn(&str) -> Result<u32, String> + Clone {
     move |text| {
         let size = u32::try_from(size(text)?).ok().filter(|size| bounds.contains(size));
@@ -195,8 +198,8 @@ pub fn size_within(bounds: RangeInclusive<u32>) -> impl Fn(&str) -> Result<u32, 
     }
 }
 
-/// Takes the quantity at the beginning of `words`, which may be one word (`50ms`) or two (`50 ms`). Returns it with
-/// the remaining words; `None` if there are none.
+/// Takes the quantity at the start of `words`, written as one word (`50ms`) or two (`50 ms`), and returns it
+/// with the remaining words. Returns `None` if `words` is empty.
 #[must_use]
 pub fn take(kind: Kind, words: &[String]) -> Option<(String, &[String])> {
     match words {

@@ -1,4 +1,4 @@
-//! Who sends a request, and whether they may.
+//! Authentication and authorisation of HTTP requests.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
@@ -14,10 +14,11 @@ use crate::transport::latch::Latch;
 use crate::transport::validity::Lifetime;
 use crate::transport::{Identity, Role};
 
-/// A token that was issued a moment ago may not be loaded yet. So an unknown one is looked up again after this time.
+/// How long to wait before looking up an unknown token a second time. A token that was just issued may not be
+/// loaded yet.
 const NEW_TOKEN_WAIT: Duration = Duration::from_millis(750);
 
-/// How requests arrive.
+/// The transport underneath HTTP.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Carrier {
     Tcp,
@@ -27,14 +28,14 @@ pub(super) enum Carrier {
 
 type Callback = Box<dyn FnOnce() + Send>;
 
-/// The client's side of a connection.
+/// The client at the other end of a connection.
 pub(super) struct Peer {
     pub(super) carrier: Carrier,
     certificate: Option<PeerCertificate>,
-    /// Called the first time that the client presents valid credentials.
+    /// Called the first time the client presents valid credentials.
     on_authenticated: Mutex<Option<Callback>>,
     verified: Mutex<Verified>,
-    /// Set when the connection should close after its requests in flight.
+    /// Set when the connection should close once its in-flight requests finish.
     pub(super) closing: Latch,
 }
 
@@ -91,7 +92,7 @@ impl Peer {
     }
 }
 
-/// The sender of one request. A token counts before a certificate.
+/// The sender of one request. A token takes precedence over a certificate.
 pub(super) struct Caller {
     peer: Arc<Peer>,
     token: Option<String>,
@@ -109,7 +110,7 @@ impl Caller {
         Ok(Caller { peer: Arc::clone(peer), token })
     }
 
-    /// Checks the role under the present tokens and authorities.
+    /// Checks that the caller has the `needed` role under the current tokens and CAs.
     pub(super) async fn authorize(&self, needed: Role, gateway: &Gateway) -> Result<(), HttpError> {
         let mut role = self.role(&gateway.config());
         if role.is_err() && self.token.as_ref().is_some_and(|token| token.starts_with(tokens::PREFIX)) {
@@ -141,8 +142,9 @@ impl Caller {
     }
 }
 
-/// The origin of the web page that sent the request, if one did. Other pages are refused, since a browser adds the user's
-/// client certificate to their requests, too.
+/// Returns the request's `Origin`, if it has one. Origins other than the node's own and those in
+/// `http.origins` are rejected, because a browser attaches the user's client certificate to requests from any
+/// page.
 pub(super) fn check_origin(
     request: &Request,
     peer: &Peer,

@@ -1,4 +1,4 @@
-//! Errors as statuses and JSON.
+//! Maps errors to HTTP status codes and JSON bodies.
 
 use hyper::StatusCode;
 use serde::Serialize;
@@ -7,7 +7,7 @@ use super::message::{Response, json, set_header};
 use crate::client::{Code, Problem, ReadError, WriteError};
 use crate::json::ErrorJson;
 
-/// A request that failed. Nothing was changed, unless the status is 504.
+/// A failed request. Nothing was changed, unless the status is 504.
 #[derive(Debug, Serialize)]
 pub(super) struct HttpError {
     #[serde(skip)]
@@ -24,7 +24,7 @@ impl HttpError {
         Problem::new(Code::BadRequest, message).into()
     }
 
-    /// The node has as many of these as it takes.
+    /// The node has reached its limit of `max` for `what`.
     pub(super) fn too_many(what: &str, max: usize) -> HttpError {
         Problem::new(
             Code::Overloaded,

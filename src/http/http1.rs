@@ -27,10 +27,11 @@ use crate::transport::admission::{Admission, Slot};
 use crate::transport::certificate::PeerCertificate;
 use crate::transport::tls;
 
-/// When authenticated clients hold every slot: how many more connections get one response, and how long each may take.
+/// When authenticated clients hold every connection slot: the number of extra connections that get a single
+/// response, and the time limit for each.
 const OVERFLOW: (usize, Duration) = (32, Duration::from_secs(2));
 
-/// A TCP address of the node.
+/// A listening TCP socket.
 pub(super) struct Listener {
     socket: Async<TcpListener>,
     has_tls: bool,
@@ -41,7 +42,7 @@ pub(super) struct Listener {
 struct Connection {
     gateway: Arc<Gateway>,
     slot: Arc<Slot>,
-    /// Whether it is beyond the limit.
+    /// Whether the connection is over the limit.
     is_overflow: bool,
 }
 
@@ -64,7 +65,7 @@ impl Listener {
                 gateway.draining.wait().await;
                 None
             };
-            // The backlog comes first: closing the socket would reset the connections in it.
+            // Empty the backlog first: closing the socket would reset the connections in it.
             let Some(accepted) = future::or(async { Some(self.socket.accept().await) }, draining).await
             else {
                 return;
@@ -84,14 +85,14 @@ impl Listener {
                     drop(open);
                 });
             }
-            // The node runs on this thread, too.
+            // Yield, because the node runs on this thread too.
             future::yield_now().await;
         }
     }
 }
 
 impl Connection {
-    /// Completes when the connection must close at once.
+    /// Completes when the connection must close immediately.
     async fn aborted(&self) -> Option<()> {
         if self.is_overflow {
             let _ = timeout(OVERFLOW.1, self.slot.evicted()).await;
@@ -101,10 +102,10 @@ impl Connection {
         None
     }
 
-    /// Serves the connection until it closes. `None` after an error, which concerns this client only.
+    /// Serves the connection until it closes. Returns `None` on an error, which affects only this client.
     async fn open(&self, stream: Async<TcpStream>, has_tls: bool) -> Option<()> {
         stream.get_ref().set_nodelay(true).ok()?;
-        // Also ends a connection whose client stops reading: see tcp(7).
+        // This also drops a connection whose client has stopped reading; see tcp(7).
         let _ = SockRef::from(stream.get_ref()).set_tcp_user_timeout(Some(BODY_TIMEOUT));
         if !has_tls {
             return self.serve(stream, Carrier::Tcp, None).await;
@@ -128,7 +129,8 @@ impl Connection {
         http.keep_alive(!self.is_overflow);
         let service = service_fn(|request| self.respond(&peer, request));
         let mut connection = pin!(http.serve_connection(FuturesIo::new(stream), service));
-        // A busy client gets `Connection: close` with its next response, so that none of its requests meets a closed socket.
+        // A busy client gets `Connection: close` with its next response, so that none of its requests hits a
+        // closed socket.
         let closing = async {
             self.gateway.closing(&peer).await;
             Timer::after(CLOSE_GRACE).await;

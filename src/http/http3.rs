@@ -1,4 +1,4 @@
-//! HTTP/3 on the node's own port.
+//! HTTP/3, served on the node's QUIC port.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,17 +25,19 @@ use crate::transport::http3::Http3Connection;
 use crate::transport::http3::connection::Connection;
 use crate::transport::http3::streams::ReadBudget;
 
-/// The budget of a stream. Above the limit of a head, so that one which is somewhat too long gets its status.
+/// A stream's read budget. Larger than the header limit, so that slightly oversized headers still get an
+/// error status.
 const BUDGET_BYTES: usize = 2 * HEAD_BYTES_MAX;
 
-/// Empty DATA frames in a row that a body may have.
+/// The maximum number of consecutive empty DATA frames in a body.
 const EMPTY_FRAMES_MAX: usize = 8;
 
-/// The unread body of a request that pauses for this long is stopped. When a refusal overtakes its upload, curl may neither
-/// send the rest nor end the stream, and hands over the response only once the stream is closed.
+/// Stop discarding an unread request body once it stalls for this long. When an error response overtakes its
+/// upload, curl may neither send the rest nor finish the stream, yet it reports the response only after the
+/// stream has closed.
 const SKIP_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Serves the connections that the node's endpoint passes on.
+/// Serves the connections that the node's endpoint hands over.
 pub(super) async fn accept(gateway: Arc<Gateway>, connections: Receiver<Http3Connection>) {
     let admission = Admission::default();
     while let Ok(connection) = connections.recv().await {
@@ -66,7 +68,7 @@ pub(super) async fn accept(gateway: Arc<Gateway>, connections: Receiver<Http3Con
     }
 }
 
-/// Serves a connection until it closes. `None` after an error, which concerns this client only.
+/// Serves a connection until it closes. Returns `None` on an error, which affects only this client.
 async fn serve(gateway: Arc<Gateway>, connection: &Http3Connection, peer: Arc<Peer>) -> Option<()> {
     let (quic, budgets) = Connection::new(connection, BUDGET_BYTES);
     let mut builder = h3::server::builder();
@@ -80,7 +82,7 @@ async fn serve(gateway: Arc<Gateway>, connection: &Http3Connection, peer: Arc<Pe
         };
         let next = async { Some(timeout(IDLE_TIMEOUT / 2, connection.accept()).await) };
         let Some(next) = future::or(closing, next).await else { break };
-        // Idle at two checks in a row.
+        // Close the connection if it is idle at two consecutive checks.
         let Ok(accepted) = next else {
             if std::mem::replace(&mut was_idle, running.is_idle()) {
                 return Some(());
@@ -117,7 +119,7 @@ async fn answer(
     let response = routes::respond(&gateway, &peer, &mut request, false).await;
     let (sent, ()) = future::zip(send(&mut sending, response), request.skip_body(SKIP_PAUSE_MAX)).await;
     if sent.is_none() {
-        // A stream that is only dropped would end like a complete response.
+        // Simply dropping the stream would make the response look complete.
         sending.stop_stream(Code::H3_REQUEST_CANCELLED);
     }
     sent
@@ -128,7 +130,8 @@ type Receiving<S> = (RequestStream<S, Bytes>, ReadBudget);
 async fn next_chunk<S: RecvStream>(
     (mut stream, budget): Receiving<S>,
 ) -> Result<Option<(Bytes, Receiving<S>)>, String> {
-    // h3 reports an empty DATA frame like the end of the body, so only the end of the stream counts.
+    // h3 reports an empty DATA frame the same way as the end of the body, so trust only the end of the
+    // stream.
     for _ in 0..EMPTY_FRAMES_MAX {
         let chunk = stream.recv_data().await.map_err(|error| error.to_string())?;
         if let Some(chunk) = chunk.map(|mut chunk| chunk.copy_to_bytes(chunk.remaining())) {

@@ -21,17 +21,17 @@ use crate::json::{ReadingJson, expires_at_ms};
 use crate::text::{self, Text};
 use crate::units::{self, Bare};
 
-/// Without a deadline of its own, a request waits this long for owners that cannot be reached.
+/// How long a request without an explicit deadline waits for unreachable replicas.
 const WAIT_FOR_OWNERS: Duration = Duration::from_secs(1);
 
 const CONTEXT_HEADER: &str = "starling-context";
 
-/// A request that the node has room for.
+/// A key-value request that has been admitted under the concurrency limit.
 pub(super) struct KeyRequest<'a> {
     client: Client,
     key: Bytes,
     query: &'a Query,
-    /// What the client has asked for.
+    /// The deadline that the client asked for, if any.
     deadline: Option<Duration>,
     started: Instant,
     _permit: Permit,
@@ -64,13 +64,13 @@ impl Siblings {
 
 /// What a write replaces.
 enum Basis {
-    /// The values that the key has now.
+    /// The key's current values.
     Current,
     /// The values that this context covers.
     Context(Option<ContextToken>),
-    /// The value, if this holds.
+    /// The current value, provided that the condition holds.
     Condition(Condition),
-    /// The value, if there is one.
+    /// The current value, provided that there is one (`If-Match: *`).
     Present,
 }
 
@@ -160,7 +160,7 @@ impl KeyRequest<'_> {
         Ok(with_metadata(response, &reading))
     }
 
-    /// Returns JSON of one shape, whether the key has no value, one, or several.
+    /// Returns the same JSON shape whether the key has zero, one or several values.
     pub(super) async fn get_entry(self) -> Result<Response, HttpError> {
         let reading = self.reading().await?;
         let mut entry = serde_json::json!(ReadingJson::of(&reading, false));
@@ -174,7 +174,7 @@ impl KeyRequest<'_> {
         KeyRequest { started: Instant::now(), ..self }.write(request, Some(value)).await
     }
 
-    /// Puts a value, or deletes.
+    /// Puts `value`, or deletes the key if it is `None`.
     pub(super) async fn write(
         self,
         request: &mut Request,
@@ -195,7 +195,7 @@ impl KeyRequest<'_> {
             Basis::Current if is_majority && value.is_none() => {
                 return self.commit(self.client.delete(&self.key)).await;
             }
-            // The read must not need more owners than the write.
+            // The read must not need more replicas than the write.
             Basis::Current => self.read().r(if is_sloppy { Level::One } else { w }).await?.into_context(),
         };
         let put = match value {
@@ -223,7 +223,7 @@ impl KeyRequest<'_> {
         })
     }
 
-    /// Without a condition, any value has to be there.
+    /// Runs a conditional write. A `condition` of `None` requires only that the key has a value.
     async fn write_if(
         &self,
         condition: Option<Condition>,
@@ -295,7 +295,8 @@ impl KeyRequest<'_> {
     }
 }
 
-/// The context of a key of which nothing was seen. A write without the header would replace what came meanwhile.
+/// The header value for an empty context. Omitting the header instead would make the write replace any values
+/// written since the read.
 const NO_CONTEXT: &str = "none";
 
 fn context_text(context: &Context) -> String {
@@ -314,8 +315,8 @@ fn not_found() -> HttpError {
     HttpError::new(StatusCode::NOT_FOUND, "not_found", "the key has no value")
 }
 
-/// The request was checked, so what a node calls bad about a conditional write is the state of the key: a counter, or
-/// concurrent values.
+/// Maps `BadRequest` from a conditional write to 409. We have already validated the request, so the node must
+/// be objecting to the key's state: it is a counter or has concurrent values.
 fn conflict_if_bad(error: WriteError) -> HttpError {
     match error {
         WriteError::NotApplied { problem } if problem.code == Code::BadRequest => {

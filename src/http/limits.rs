@@ -1,58 +1,59 @@
-//! Limits on what HTTP clients can make a node hold.
+//! Limits on the resources that HTTP clients can consume.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// Request line and header fields together: room for the longest key, escaped, and a context.
+/// The request line and headers together. Leaves room for the longest key, percent-encoded, plus a context.
 pub(super) const HEAD_BYTES_MAX: usize = 48 << 10;
 
-/// For a handshake, and for the head of a request in HTTP/3.
+/// The timeout for a handshake, and for receiving request headers over HTTP/3.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// For the body of a request, and for a client that does not read its response.
+/// The timeout for receiving a request body, and for a client that does not read its response.
 pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A connection on which no request has arrived for this long is closed.
+/// A connection is closed after this long without a request.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a stopping node waits for HTTP requests in flight. Longer than the default deadline of a request.
+/// How long a stopping node waits for in-flight HTTP requests. Longer than the default request deadline.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// How long a connection stays open after the node has decided to close it, for a request that is already on its way.
+/// How long a connection stays open after the node decides to close it, in case a request is already on its
+/// way.
 pub(super) const CLOSE_GRACE: Duration = Duration::from_millis(250);
 
 /// The longest deadline that a request may ask for.
 pub(super) const DEADLINE_MAX: Duration = Duration::from_secs(60);
 
-/// Requests for keys that are under way, each with a value at most.
+/// Key-value requests in flight. Each buffers at most one value.
 pub(super) const REQUESTS_MAX: usize = 1_024;
 
-/// Open watches. Fewer than connections by default, so that they leave room for other requests.
+/// Open watches. Lower than the default connection limit, to leave room for other requests.
 pub(super) const WATCHES_MAX: usize = 256;
 
 /// Keys in one page of a listing.
 pub(super) const LISTED_KEYS_MAX: usize = 10_000;
 
-/// Requests under way on one connection of HTTP/3; RFC 9114, 6.1, recommends no fewer.
+/// In-flight requests per HTTP/3 connection. RFC 9114, 6.1, recommends at least this many.
 pub(super) const STREAMS_MAX: u32 = 100;
 
 /// Anonymous HTTP/3 connections, and the requests in flight on each. The limit is low because QUIC buffers up to 4 MiB per
 /// connection.
 pub(super) const ANONYMOUS_MAX: (usize, u32) = (128, 8);
 
-/// Connections of HTTP/3 that wait to be served.
+/// HTTP/3 connections waiting to be served.
 pub(super) const BACKLOG_MAX: usize = 512;
 
-/// Counts things that are open.
+/// A non-blocking counting semaphore.
 #[derive(Default)]
 pub(super) struct Limiter(Arc<AtomicUsize>);
 
-/// Counts until it is dropped.
+/// Released on drop.
 pub(super) struct Permit(Arc<AtomicUsize>);
 
 impl Limiter {
-    /// `None` if `max` permits are out.
+    /// Returns `None` if `max` permits are already held.
     pub(super) fn take(&self, max: usize) -> Option<Permit> {
         let raise = |count| (count < max).then_some(count + 1);
         self.0

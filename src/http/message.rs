@@ -1,4 +1,4 @@
-//! Requests and responses, whatever version of HTTP carries them.
+//! Requests and responses, independent of the HTTP version.
 
 use std::time::Duration;
 
@@ -15,33 +15,29 @@ use super::limits::BODY_TIMEOUT;
 use crate::client::{Code, Problem};
 use crate::json::to_line;
 
-/// The type of text.
 pub(super) const TEXT: &str = "text/plain; charset=utf-8";
 
-/// The type of JSON.
 pub(super) const JSON: &str = "application/json";
 
-/// The body of a refused request is skipped up to this size.
+/// How much of a rejected request's body is read and discarded.
 const SKIPPED_BYTES_MAX: usize = 16 << 20;
 
-/// A request whose body is not read yet.
+/// A request whose body has not been read yet.
 pub(super) struct Request {
     pub(super) head: Parts,
     /// An error says why the body is incomplete.
     pub(super) body: Boxed<Result<Bytes, String>>,
 }
 
-/// A response.
 pub(super) type Response = hyper::Response<Body>;
 
-/// The body of a response.
 pub(super) enum Body {
     Whole(Bytes),
     Stream(Boxed<Bytes>),
 }
 
 impl Request {
-    /// A header field that may occur once.
+    /// Returns a header that must not appear more than once.
     pub(super) fn header(&self, name: &str) -> Result<Option<&str>, HttpError> {
         let mut values = self.head.headers.get_all(name).iter();
         match (values.next().map(HeaderValue::to_str), values.next()) {
@@ -86,8 +82,8 @@ impl Request {
         })
     }
 
-    /// Reads what is left of the body, until it ends or pauses. A client that is cut off while it sends may report a reset, and not
-    /// the response.
+    /// Discards the rest of the body, until it ends or stalls. A client that is cut off while still sending
+    /// may report a connection reset instead of our response.
     pub(super) async fn skip_body(mut self, pause_max: Duration) {
         let skip = async {
             let mut skipped = 0;
@@ -101,7 +97,6 @@ impl Request {
     }
 }
 
-/// A response with this content.
 pub(super) fn response(
     status: StatusCode,
     content_type: &'static str,
@@ -113,12 +108,12 @@ pub(super) fn response(
     response
 }
 
-/// A response of one line of JSON.
+/// Builds a response whose body is one line of JSON.
 pub(super) fn json(status: StatusCode, content: &impl Serialize) -> Response {
     response(status, JSON, to_line(content) + "\n")
 }
 
-/// Sets a header field, if there is a value.
+/// Sets a header, unless `value` is `None`.
 pub(super) fn set_header(response: &mut Response, name: &'static str, value: Option<impl ToString>) {
     if let Some(Ok(value)) = value.map(|value| HeaderValue::try_from(value.to_string())) {
         response.headers_mut().insert(name, value);

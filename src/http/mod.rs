@@ -1,12 +1,13 @@
-//! The HTTP interface of a node.
+//! A node's HTTP API.
 //!
 //! ```text
 //! http3 (the node's UDP port) ─┐                      ┌─▶ keys, watch ──▶ client library ══ loopback ══ this node
 //!                              ├─▶ routes ─▶ access ──┤
-//! http1 (TCP, perhaps TLS) ────┘                      └─▶ monitoring ───▶ NodeHandle
+//! http1 (TCP, optional TLS) ───┘                      └─▶ monitoring ───▶ NodeHandle
 //! ```
 //!
-//! Requests for keys go through the client library, so they get its retries, operation ids and outcomes.
+//! Key-value requests go through the client library, so they inherit its retries, operation ids and outcome
+//! reporting.
 
 mod access;
 mod error;
@@ -42,21 +43,21 @@ use crate::transport::latch::Latch;
 const OPENING: &str = "the node is opening its data";
 const STOPPING: &str = "the node is stopping";
 
-/// What the interface works with. All of it may change while the node runs.
+/// The gateway's settings and dependencies. They can be replaced while the node runs.
 pub(crate) struct GatewayConfig {
     pub(crate) http: HttpConfig,
     pub(crate) credentials: Credentials,
     pub(crate) tokens: Tokens,
     pub(crate) value_bytes_max: usize,
-    /// `None` while the node opens its data.
+    /// `None` while the node is still opening its data.
     pub(crate) node: Option<NodeHandle>,
 }
 
-/// Answers HTTP requests for the node of this process.
+/// Serves HTTP requests for this process's node.
 pub(crate) struct Gateway {
     name: Name,
     config: Mutex<Arc<GatewayConfig>>,
-    /// Connected by the first request that needs it.
+    /// Connected lazily, by the first request that needs it.
     client: async_std::sync::Mutex<Option<Client>>,
     requests: Limiter,
     watches: Limiter,
@@ -65,14 +66,14 @@ pub(crate) struct Gateway {
     /// Set when the node begins to stop.
     draining: Latch,
     responses: ResponseCounts,
-    /// The addresses of HTTP/1.1.
+    /// The URLs of the HTTP/1.1 listeners.
     pub(crate) urls: Vec<String>,
-    /// Takes the connections of HTTP/3 clients, if they are served.
+    /// Where the endpoint sends HTTP/3 connections; `None` if HTTP/3 is disabled.
     pub(crate) http3: Option<Sender<Http3Connection>>,
 }
 
 impl Gateway {
-    /// Opens the TCP addresses, and serves until the process ends.
+    /// Binds the TCP listeners and serves in the background until the process exits.
     pub(crate) fn start(name: Name, config: GatewayConfig) -> Result<Arc<Gateway>, String> {
         let addresses = [(config.http.listen, false), (config.http.listen_tls, true)].into_iter();
         let listeners =
@@ -99,7 +100,7 @@ impl Gateway {
         Ok(gateway)
     }
 
-    /// Applies to all further requests, also on connections that are open.
+    /// Applies `config` to all later requests, including those on open connections.
     pub(crate) fn reconfigure(self: &Arc<Gateway>, config: GatewayConfig) {
         *self.lock() = Arc::new(config);
         let gateway = Arc::clone(self);

@@ -1,4 +1,4 @@
-//! Health, readiness, status and metrics. None of them waits for another node.
+//! The health, readiness, status and metrics endpoints. None of them waits for another node.
 
 use hyper::StatusCode;
 use prometheus::core::Collector;
@@ -11,14 +11,14 @@ use super::message::{Response, json, response};
 use super::{Gateway, OPENING, not_ready};
 use crate::json::StatusJson;
 
-/// Counts responses by version of HTTP and status.
+/// Counts responses by HTTP version and status.
 pub(super) struct ResponseCounts(IntCounterVec);
 
 impl ResponseCounts {
     pub(super) fn new() -> ResponseCounts {
         let about = Opts::new("starling_http_responses_total", "Responses to HTTP requests.");
         let counts = IntCounterVec::new(about, &["protocol", "code"]).expect("the names are valid");
-        // The encoder refuses a metric without a series.
+        // The encoder rejects a metric that has no series.
         counts.with_label_values(&["http/1.1", "200"]).reset();
         ResponseCounts(counts)
     }
@@ -29,7 +29,8 @@ impl ResponseCounts {
     }
 }
 
-/// That it is answered shows that the node's executor runs. A node whose disk has failed ends by itself.
+/// Liveness: any response shows that the node's executor is running. A node whose disk has failed exits by
+/// itself.
 pub(super) fn health() -> Response {
     json(StatusCode::OK, &json!({"alive": true}))
 }

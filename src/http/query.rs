@@ -1,4 +1,4 @@
-//! The parameters of a request. Their values are bytes, since keys are.
+//! Query string parsing. Values are bytes, because keys can be binary.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,11 @@ use percent_encoding::percent_decode_str;
 
 use super::error::HttpError;
 
-/// The parameters of one request.
 #[derive(Debug)]
 pub(super) struct Query(BTreeMap<&'static str, Bytes>);
 
 impl Query {
-    /// Refuses unknown parameters: a misspelt `ttl` would store a value for ever.
+    /// Rejects unknown parameters: ignoring a misspelt `ttl` would store a value for ever.
     pub(super) fn parse(text: &str, known: &[&'static str]) -> Result<Query, HttpError> {
         let mut values = BTreeMap::new();
         for pair in text.split('&').filter(|pair| !pair.is_empty()) {
@@ -48,7 +47,7 @@ impl Query {
         Ok(self.boolean(name)?.unwrap_or(false))
     }
 
-    /// A boolean parameter, if it is given. The name alone means true.
+    /// An optional boolean parameter. The name alone means true.
     pub(super) fn boolean(&self, name: &str) -> Result<Option<bool>, HttpError> {
         let parse = |text: &str| match text.to_ascii_lowercase().as_str() {
             "" | "true" | "1" | "yes" => Ok(true),

@@ -1,4 +1,4 @@
-//! Which request goes where, and the header fields of every response.
+//! Request routing, and the headers common to all responses.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::transport::Role;
 
 const OPENAPI: &str = include_str!("openapi.json");
 
-/// The header fields that web pages of other origins may send, and those that they may read.
+/// The headers that cross-origin pages may send, and the headers that they may read.
 const CORS_HEADERS: (&str, &str) = (
     "authorization, content-type, if-match, if-none-match, last-event-id, starling-context",
     "etag, retry-after, starling-context, starling-expires-at-ms, starling-siblings",
@@ -95,7 +95,7 @@ const ROUTES: &[Route] = {
 };
 
 impl Route {
-    /// If the route has this path: the key in it, still escaped.
+    /// If `path` matches this route, returns the key in it, still percent-encoded.
     fn key_in<'a>(&self, path: &'a str) -> Option<&'a str> {
         match self.path.strip_suffix("{key}") {
             Some(start) => path.strip_prefix(start),
@@ -104,7 +104,7 @@ impl Route {
     }
 }
 
-/// Answers a request. `is_overflow` says that its connection is beyond `http.connections_max`.
+/// Handles a request. `is_overflow` means that its connection is over the `http.connections_max` limit.
 pub(super) async fn respond(
     gateway: &Arc<Gateway>,
     peer: &Arc<Peer>,
@@ -121,7 +121,7 @@ pub(super) async fn respond(
     let length = if let Body::Whole(content) = response.body() { Some(content.len()) } else { None };
     set_header(&mut response, "content-length", length);
     set_header(&mut response, "cache-control", Some("no-store"));
-    // A value is never taken for a page or a script.
+    // Browsers must never interpret a stored value as HTML or script.
     set_header(&mut response, "x-content-type-options", Some("nosniff"));
     set_header(&mut response, "access-control-expose-headers", origin.as_ref().map(|_| CORS_HEADERS.1));
     set_header(&mut response, "access-control-allow-origin", origin);
@@ -147,7 +147,7 @@ async fn dispatch(
     else {
         return Ok(without_route(method, path));
     };
-    // Probes are still answered: a node must not be restarted for having many clients.
+    // Keep serving health probes: a node must not be restarted just because it has many clients.
     if is_overflow && path.starts_with("/v1/") {
         let error = HttpError::too_many("connections", gateway.config().http.connections_max);
         return if route.action == Action::Watch { Ok(watch::retry_later(&error, None)) } else { Err(error) };
@@ -189,7 +189,7 @@ async fn dispatch(
     }
 }
 
-/// Answers an unknown path, an unknown method, or the question of a browser about what it may send.
+/// Handles an unknown path, an unsupported method, or a CORS preflight request.
 fn without_route(method: &Method, path: &str) -> Response {
     let methods = ROUTES.iter().filter(|route| route.key_in(path).is_some()).map(|route| route.method);
     let methods = Vec::from_iter(methods).join(", ");

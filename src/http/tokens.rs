@@ -1,4 +1,5 @@
-//! Bearer tokens. Their file has a line `NAME ROLE SHA256` for each, so it does not reveal them.
+//! Bearer tokens. The token file has one `NAME ROLE SHA256` line per token, so it does not reveal the tokens
+//! themselves.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -7,15 +8,15 @@ use ring::digest::{SHA256, digest};
 
 use crate::transport::Role;
 
-/// Makes tokens recognisable, for example to scanners of leaked secrets.
+/// Makes tokens recognisable, for example to secret scanners.
 pub(super) const PREFIX: &str = "starling_";
 
-/// The tokens that a node accepts: name and role by hash.
+/// The tokens that a node accepts: a map from token hash to name and role.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tokens(BTreeMap<String, (String, Role)>);
 
 impl Tokens {
-    /// Reads a file. Errors show none of its contents.
+    /// Loads a token file. Errors never quote its contents.
     pub(crate) fn load(path: &Path) -> Result<Tokens, String> {
         let parsed = std::fs::read_to_string(path)
             .map_err(|error| error.to_string())
@@ -45,7 +46,7 @@ impl Tokens {
         Ok(Tokens(tokens))
     }
 
-    /// The role of a token. The time that this takes depends on its hash alone.
+    /// Looks up a token's role. The lookup time depends only on the token's hash.
     pub(super) fn role_of(&self, token: &str) -> Option<Role> {
         self.0.get(&sha256(token)).filter(|_| !token.is_empty()).map(|(_, role)| *role)
     }
@@ -55,19 +56,19 @@ impl Tokens {
         self.0.values()
     }
 
-    /// Tells sets of tokens apart.
+    /// A short hash that identifies this set of tokens.
     pub(crate) fn fingerprint(&self) -> String {
         let all: String = self.0.iter().map(|(hash, (_, role))| format!("{hash}{role}")).collect();
         if all.is_empty() { "none".to_owned() } else { sha256(&all)[..8].to_owned() }
     }
 }
 
-/// The words of a line of the file, without its comment.
+/// Splits a line of the token file into words, dropping any comment.
 pub(crate) fn words(line: &str) -> Vec<&str> {
     line.trim_start_matches('\u{feff}').split_whitespace().take_while(|word| !word.starts_with('#')).collect()
 }
 
-/// A new token, and its line for the file.
+/// Generates a token, and returns it with its line for the token file.
 pub(crate) fn generate(name: &str, role: Role) -> Result<(String, String), getrandom::Error> {
     let mut secret = [0; 24];
     getrandom::fill(&mut secret)?;
@@ -95,7 +96,7 @@ mod tests {
     #[test]
     fn file_is_read_as_editors_save_it_and_errors_reveal_nothing() {
         let (token, line) = generate("app", Role::Writer).unwrap();
-        // Of `printf abc | sha256sum`.
+        // The output of `printf abc | sha256sum`.
         let abc = "BA7816BF8F01CFEA414140DE5DAE2223B00361A396177A9CB410FF61F20015AD";
         let text = format!("\u{feff}# tokens\r\n\r\n{line}own\tReader  {abc} # by hand");
         let tokens = Tokens::parse(&text).unwrap();

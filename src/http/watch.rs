@@ -1,4 +1,5 @@
-//! A watch as server-sent events. The id of an event is its cursor, so a browser resumes by itself.
+//! Watches as server-sent events. Checkpoint events carry the cursor as their id, so a browser resumes
+//! automatically.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use super::{Gateway, STOPPING, not_ready};
 use crate::client::{BadCursor, Changes, Cursor, Role, Watch, WatchEvent};
 use crate::json::{EventJson, to_line};
 
-/// After this much silence a comment is sent, so that proxies keep the connection.
+/// A comment is sent after this much silence, so that proxies keep the connection open.
 const KEEP_ALIVE: Duration = Duration::from_secs(6);
 
 /// How long clients should wait before they reconnect.

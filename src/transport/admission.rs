@@ -1,8 +1,9 @@
 //! Connection limits that anonymous clients cannot use to lock others out.
 //!
-//! Every client is anonymous during its handshake, and one with a bearer token stays so until its first request. A full listener
-//! therefore cannot simply refuse newcomers. It evicts an anonymous connection instead: the oldest one of the source address that
-//! holds the most. A newcomer is refused only when every slot belongs to an authenticated client.
+//! Every client is anonymous during its handshake, and a client with a bearer token stays anonymous until its
+//! first request. A full listener therefore cannot simply refuse newcomers. Instead it evicts the oldest
+//! anonymous connection from the source address that has the most. A newcomer is refused only when every
+//! connection slot belongs to an authenticated client.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -23,7 +24,7 @@ struct State {
     anonymous: BTreeMap<IpAddr, BTreeMap<u64, Latch>>,
 }
 
-/// The place of one connection, which is freed on drop.
+/// One connection's place under the limit (unrelated to ring slots). Freed on drop.
 pub(crate) struct Slot {
     admission: Admission,
     source: IpAddr,
@@ -48,7 +49,6 @@ impl Admission {
         Some(Arc::new(Slot { admission: self.clone(), source, id, evicted }))
     }
 
-    /// The number of anonymous connections.
     pub(crate) fn anonymous_count(&self) -> usize {
         self.lock().anonymous_count()
     }

@@ -1,8 +1,9 @@
-//! The certificate authority: issues the certificates by which nodes and clients authenticate each other.
+//! The certificate authority (CA), which issues the certificates that nodes and clients use to authenticate
+//! each other.
 //!
-//! A production cluster has one authority. Its key stays away from the nodes, and each node and client gets the
-//! certificate that was issued to it. For use on one machine there is the *development authority*: it lies in the
-//! user's configuration directory, and the first process that needs it creates it.
+//! A production cluster has one CA. Its key is kept away from the nodes, and each node and client receives
+//! only its own certificate. For single-machine use there is a *development CA*, which lives in the user's
+//! configuration directory and is created by the first process that needs it.
 
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
@@ -24,60 +25,61 @@ use super::identity::{Identity, IdentityError, NODE_SERVER_NAME, Role};
 use super::pem::Pem;
 use super::validity::{self, Validity};
 
-/// Environment variable that names the directory for the development authority, in place of `starling` in the user's
-/// configuration directory. Tests and labs set it.
+/// The environment variable that overrides the [configuration directory](config_directory), and with it the
+/// location of the development CA. Tests and labs set it.
 pub const CONFIG_DIR_VARIABLE: &str = "STARLING_CONFIG_DIR";
 
-/// Lifetime of an authority in days (ten years). When an authority expires, all certificates that it issued become
-/// invalid, and every node and client needs a new one.
+/// A CA's lifetime in days (ten years). When a CA expires, so does every certificate that it issued, and
+/// every node and client needs a new one.
 pub const AUTHORITY_DAYS: i64 = 3_650;
 
-/// Default lifetime of an issued certificate in days; see [`Authority::issuing_for_days`]. No certificate outlives its
-/// authority. Certificates of the development authority are issued anew at every start of a process.
+/// The default lifetime of an issued certificate in days; see [`Authority::issuing_for_days`]. No certificate
+/// outlives its CA. With the development CA, each process gets a fresh certificate when it starts.
 pub const ISSUED_DAYS: i64 = 730;
 
-/// The validity of a certificate begins this long before it was issued, for machines whose clocks run behind.
+/// Certificates are backdated by this much, for machines whose clocks are behind.
 const CLOCK_SKEW: Duration = Duration::DAY;
 
 const CERTIFICATE_FILE: &str = "ca.pem";
 const KEY_FILE: &str = "ca.key";
 
-/// Signs certificates. Holds a private key: keep it away from the nodes.
+/// A certificate authority (CA) that issues node and client certificates. It holds the CA's private key, so
+/// keep it away from the nodes.
 pub struct Authority {
     certificate: String,
     key: String,
     issuer: Issuer<'static, KeyPair>,
     validity: Validity,
     issued_days: i64,
-    /// Names and addresses for the certificates of nodes.
+    /// Extra host names and IP addresses for node certificates.
     hosts: Vec<String>,
 }
 
-/// An authority could not be created, found or used. No certificate was issued.
+/// A CA could not be created, loaded or used. No certificate was issued.
 #[derive(Debug, Error)]
 pub enum AuthorityError {
     /// A file or directory could not be read or written.
     #[error("{action} {}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On what.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The directory has files, but they are no usable authority.
+    /// The directory's files do not form a usable CA.
     #[error("the authority in {} is of no use: {problem}", dir.display())]
     Damaged {
-        /// The directory of the authority.
+        /// The CA's directory.
         dir: PathBuf,
-        /// What is wrong and what to do.
+        /// What is wrong and how to fix it.
         problem: String,
     },
-    /// A name cannot be used.
+    /// A cluster, node or client name is invalid.
     #[error(transparent)]
     Name(#[from] IdentityError),
-    /// The user has no home directory, so there is no place for a development authority.
+    /// The user has no home directory in which to keep a development CA.
     #[error(
         "no home directory is known, so there is no place for a development authority: set {CONFIG_DIR_VARIABLE}"
     )]
@@ -85,17 +87,17 @@ pub enum AuthorityError {
     /// The certificate could not be generated.
     #[error("a certificate could not be made: {0}")]
     Generation(#[from] rcgen::Error),
-    /// The system gave no random bytes.
+    /// The operating system could not supply random bytes.
     #[error("the system gave no random bytes: {0}")]
     Randomness(getrandom::Error),
 }
 
-/// A newly issued certificate and its key, as PEM texts.
+/// A newly issued certificate and its key, PEM-encoded.
 #[derive(Clone)]
 pub struct Issued {
-    /// The authority's certificate.
+    /// The CA certificate.
     pub ca: String,
-    /// The certificate.
+    /// The issued certificate.
     pub chain: String,
     /// The private key (PKCS #8).
     pub key: String,
@@ -104,20 +106,19 @@ pub struct Issued {
 /// The paths of the three files that [`Issued::save`] writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CredentialPaths {
-    /// The authority's certificate, `ca.pem`.
+    /// The CA certificate, `ca.pem`.
     pub ca: PathBuf,
     /// The certificate, `NAME.pem`.
     pub certificate: PathBuf,
-    /// The private key, `NAME.key`, readable by its owner alone.
+    /// The private key, `NAME.key`, readable only by its owner.
     pub key: PathBuf,
 }
 
 impl Authority {
-    /// Creates a new authority. `name` is only shown to people; two authorities with the same name are still different
-    /// ones.
+    /// Creates a new CA. `name` is only for display: two CAs with the same name are still distinct.
     pub fn create(name: &str) -> Result<Authority, AuthorityError> {
         let mut params = params(&format!("{name} {:016x}", random_number()?), AUTHORITY_DAYS);
-        // The authority signs nodes and clients only, so no intermediate authorities are allowed.
+        // The CA signs only nodes and clients, so forbid intermediate CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate()?;
@@ -133,8 +134,8 @@ impl Authority {
         })
     }
 
-    /// Loads the authority that [`save`](Authority::save) wrote to `dir`. Fails if it is not valid at the present
-    /// time.
+    /// Loads the CA that [`save`](Authority::save) wrote to `dir`. Fails if it has expired or is not valid
+    /// yet.
     pub fn load(dir: &Path) -> Result<Authority, AuthorityError> {
         let unusable = |problem: String| AuthorityError::Damaged { dir: dir.to_owned(), problem };
         let damaged = |problem: String| {
@@ -179,8 +180,8 @@ impl Authority {
         })
     }
 
-    /// Writes the authority to the new directory `dir`, atomically and durably. Fails if `dir` exists and is not
-    /// empty: an authority is never overwritten.
+    /// Writes the CA to the new directory `dir`, atomically and durably. Fails if `dir` exists and is not
+    /// empty, so a CA is never overwritten.
     pub fn save(&self, dir: &Path) -> Result<(), AuthorityError> {
         let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
         fs::DirBuilder::new()
@@ -191,13 +192,13 @@ impl Authority {
         let name = dir.file_name().unwrap_or_default().to_string_lossy();
         let draft = parent.join(format!(".{name}.{:016x}", random_number()?));
         let saved = self.write_draft(&draft).and_then(|()| {
-            // Renaming a directory replaces an empty one and fails on any other, so that only one of several processes
-            // succeeds.
+            // A rename replaces an empty directory but fails on any other, so only one of several racing
+            // processes succeeds.
             fs::rename(&draft, dir).map_err(|source| io_error("creating the authority", dir, source))?;
             sync_dir(parent)
         });
         if saved.is_err() {
-            // The first error is reported; an error of this cleanup would hide it.
+            // Ignore cleanup errors, which would hide the original one.
             let _ = fs::remove_dir_all(&draft);
         }
         saved
@@ -210,8 +211,8 @@ impl Authority {
         sync_dir(dir)
     }
 
-    /// Loads the authority in `dir`, or creates one there. Safe to call from several processes at once: all of them
-    /// get the same authority.
+    /// Loads the CA in `dir`, creating it if necessary. Safe to call from several processes at once: they all
+    /// get the same CA.
     pub fn load_or_create(dir: &Path) -> Result<Authority, AuthorityError> {
         match Authority::load(dir) {
             Err(AuthorityError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
@@ -221,8 +222,8 @@ impl Authority {
         }
     }
 
-    /// Creates an authority in `dir`, where none was found. If another process has created one since, loads that; if
-    /// files are missing there, loading reports it.
+    /// Creates a CA in `dir` after `load` found none. If another process has created one in the meantime,
+    /// loads that instead. If files are missing from it, `load` reports the error.
     fn create_or_load(dir: &Path) -> Result<Authority, AuthorityError> {
         if !is_absent_or_empty(dir) {
             return Authority::load(dir);
@@ -232,42 +233,44 @@ impl Authority {
                 tracing::info!(dir = %dir.display(), "made a development authority");
                 Authority::load(dir)
             }
-            // Either another process created the authority first, or loading reports what is wrong with the one in
-            // `dir`.
+            // Another process may have created the CA first. If not, report the error from `save`.
             Err(error) => Authority::load(dir).map_err(|_| error),
         }
     }
 
-    /// The development authority of this user, created on first use. See [`development_directory`].
+    /// Loads the current user's development CA, creating it on first use. See [`development_directory`].
     pub fn load_or_create_development() -> Result<Authority, AuthorityError> {
         Authority::load_or_create(&development_directory()?)
     }
 
-    /// Sets the lifetime of certificates issued from now on to `days` days. No certificate outlives the authority.
+    /// Sets the lifetime, in days, of certificates issued from now on. No certificate outlives the CA.
     #[must_use]
     pub fn issuing_for_days(self, days: i64) -> Authority {
         Authority { issued_days: days, ..self }
     }
 
-    /// Makes the certificates of nodes valid for these host names and IP addresses, too, which HTTP clients check.
+    /// Adds these host names and IP addresses to node certificates issued from now on. HTTP clients check
+    /// them.
     #[must_use]
     pub fn issuing_for_hosts(self, hosts: Vec<String>) -> Authority {
         Authority { hosts, ..self }
     }
 
-    /// The authority's own certificate as PEM, for everybody who is to trust it.
+    /// Returns the CA certificate as PEM, to distribute to everyone who should trust it.
     #[must_use]
     pub fn certificate_pem(&self) -> &str {
         &self.certificate
     }
 
-    /// Issues a certificate to a node. It is valid for both sides of a handshake, since nodes dial each other.
+    /// Issues a node certificate. It is valid for both server and client authentication, since nodes dial
+    /// each other.
     pub fn issue_node(&self, cluster_name: &str, node_name: &str) -> Result<Issued, AuthorityError> {
         let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         self.issue(&Identity::node(cluster_name, node_name)?, usages)
     }
 
-    /// Issues a certificate to a client. It is valid for the dialling side only; TLS rejects it on the accepting side.
+    /// Issues a client certificate. It is valid only for client authentication, so TLS rejects it as a server
+    /// certificate.
     pub fn issue_client(&self, name: &str, role: Role) -> Result<Issued, AuthorityError> {
         self.issue(&Identity::client(role, name)?, vec![ExtendedKeyUsagePurpose::ClientAuth])
     }
@@ -277,7 +280,7 @@ impl Authority {
         identity: &Identity,
         usages: Vec<ExtendedKeyUsagePurpose>,
     ) -> Result<Issued, AuthorityError> {
-        // A common name holds 64 bytes, and so does a name. The identity itself is in the URI.
+        // A common name holds 64 bytes, which is also our limit for names. The full identity goes in the URI.
         let mut params = params(identity.name(), self.issued_days);
         let end = OffsetDateTime::from_unix_timestamp(self.validity.end).map_err(|_| rcgen::Error::Time)?;
         params.not_after = params.not_after.min(end);
@@ -303,13 +306,13 @@ impl fmt::Debug for Authority {
 }
 
 impl Issued {
-    /// Converts the PEM texts into credentials.
+    /// Parses the PEM strings into credentials.
     pub fn credentials(&self) -> Result<Credentials, CredentialsError> {
         Credentials::from_pem(&self.ca, &self.chain, &self.key)
     }
 
-    /// Writes `ca.pem`, `NAME.pem` and `NAME.key` (mode 0600) to `dir`, which is created if it does not exist.
-    /// Existing certificates and keys are never overwritten; `ca.pem` may already exist if it is the same.
+    /// Writes `ca.pem`, `NAME.pem` and `NAME.key` (mode 0600) to `dir`, creating the directory if necessary.
+    /// Never overwrites a file; an existing `ca.pem` is accepted if it holds the same certificate.
     pub fn save(&self, dir: &Path, name: &str) -> Result<CredentialPaths, AuthorityError> {
         fs::DirBuilder::new()
             .recursive(true)
@@ -331,13 +334,13 @@ impl Issued {
     }
 }
 
-/// The directory of the development authority: `authority` in the [configuration directory](config_directory).
+/// The development CA's directory: `authority` in the [configuration directory](config_directory).
 pub fn development_directory() -> Result<PathBuf, AuthorityError> {
     Ok(config_directory()?.join("authority"))
 }
 
-/// The configuration directory of this user: `$STARLING_CONFIG_DIR`, or else `starling` in `$XDG_CONFIG_HOME` or
-/// `~/.config`.
+/// The current user's configuration directory: `$STARLING_CONFIG_DIR`, or else `starling` in
+/// `$XDG_CONFIG_HOME` or `~/.config`.
 pub fn config_directory() -> Result<PathBuf, AuthorityError> {
     match std::env::var_os(CONFIG_DIR_VARIABLE) {
         Some(dir) if !dir.is_empty() => Ok(PathBuf::from(dir)),

@@ -1,8 +1,8 @@
-//! Credentials: a certificate, its private key, and the authority that both sides trust.
+//! Credentials: a certificate, its private key, and the CA that both sides trust.
 //!
 //! Credentials are loaded from three PEM files ([`Credentials::load`]) or issued by an
-//! [`Authority`](super::authority::Authority). All problems with them are detected here, and reported with the file
-//! and the remedy. Later they would show only as a handshake that fails on both sides without a reason.
+//! [`Authority`](super::authority::Authority). We validate them up front, so that errors can name the file
+//! and the fix. Otherwise a mistake would surface only as an unexplained handshake failure on both sides.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -21,8 +21,10 @@ use super::trust::{Authorities, Untrusted};
 use super::validity::{self, Lifetime};
 use super::{key_file, tls};
 
-/// What one side presents in a handshake, and which authorities it trusts. Always valid: the key belongs to the
-/// certificate, the authority signed it, it is valid at the time of loading, and it names an identity.
+/// A certificate and private key to present in TLS handshakes, and the CAs to trust.
+///
+/// Credentials are validated on construction: the key matches the certificate, and the certificate is signed
+/// by a trusted CA, is valid at that time, and names a Starling identity.
 pub struct Credentials {
     pub(super) authorities: Authorities,
     pub(super) chain: Vec<CertificateDer<'static>>,
@@ -31,11 +33,11 @@ pub struct Credentials {
     lifetime: Lifetime,
 }
 
-/// The certificate, with its chain, whose key the other side of a connection has proved to hold.
+/// The certificate chain with which the other side of a connection authenticated.
 #[derive(Clone, Debug)]
 pub struct PeerCertificate(pub(crate) Vec<CertificateDer<'static>>);
 
-/// Credentials cannot be used. Nothing was changed.
+/// Credentials could not be loaded or are invalid.
 #[derive(Debug, Error)]
 pub enum CredentialsError {
     /// A file could not be read.
@@ -45,45 +47,45 @@ pub enum CredentialsError {
         role: FileRole,
         /// The path that was tried.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The content is not of the expected kind.
+    /// The contents are not a usable certificate or key.
     #[error("{role} {origin} is of no use: {problem}")]
     Unusable {
         /// Which of the three parts.
         role: FileRole,
-        /// The file, or where else the text came from.
+        /// The file name, or a note that the text was given in memory.
         origin: String,
-        /// What is wrong and what to do.
+        /// What is wrong and how to fix it.
         problem: String,
     },
-    /// The key does not belong to the certificate.
+    /// The private key does not match the certificate.
     #[error(
         "the key {key} does not belong to the certificate {chain}: give the two files that were issued together"
     )]
     KeyMismatch {
-        /// The file of the certificate.
+        /// The certificate file.
         chain: String,
-        /// The file of the key.
+        /// The key file.
         key: String,
     },
-    /// The certificate cannot be trusted under this authority.
+    /// The certificate does not verify against this CA.
     #[error("the certificate {chain} cannot be trusted under the authority {ca}: {problem}")]
     NotTrusted {
-        /// The file of the certificate.
+        /// The certificate file.
         chain: String,
-        /// The file of the authority.
+        /// The CA file.
         ca: String,
-        /// What is wrong and what to do.
+        /// What is wrong and how to fix it.
         problem: String,
     },
-    /// The certificate does not say who its holder is.
+    /// The certificate has no valid Starling identity.
     #[error("the certificate {chain}: {source}")]
     Identity {
-        /// The file of the certificate.
+        /// The certificate file.
         chain: String,
-        /// What is wrong.
+        /// What is wrong with the identity.
         source: IdentityError,
     },
 }
@@ -91,11 +93,11 @@ pub enum CredentialsError {
 /// Which part of the credentials a message is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileRole {
-    /// The authority that both sides trust (`--ca`).
+    /// The certificate of the CA that both sides trust (`--ca`).
     Authority,
-    /// One's own certificate, with the ones that lead to the authority (`--cert`).
+    /// This side's certificate, with any intermediate certificates (`--cert`).
     Certificate,
-    /// One's own private key (`--key`).
+    /// This side's private key (`--key`).
     Key,
 }
 
@@ -150,8 +152,8 @@ impl Source {
 }
 
 impl Credentials {
-    /// Reads the authority, the certificate (with its chain, if any) and the private key from PEM files. A key that
-    /// other users can read is used all the same, with a warning.
+    /// Loads the CA certificate, the certificate (with its chain, if any) and the private key from PEM files.
+    /// Logs a warning, but still succeeds, if other users can read the key.
     pub fn load(ca: &Path, certificate: &Path, key: &Path) -> Result<Credentials, CredentialsError> {
         let credentials = Credentials::check(
             &Source::read(FileRole::Authority, ca)?,
@@ -164,7 +166,7 @@ impl Credentials {
         Ok(credentials)
     }
 
-    /// Like [`load`](Credentials::load), from PEM texts in memory.
+    /// Like [`load`](Credentials::load), but takes PEM strings.
     pub fn from_pem(ca: &str, certificate: &str, key: &str) -> Result<Credentials, CredentialsError> {
         let given =
             |role, text: &str| Source { role, origin: "given in memory".to_owned(), text: text.into() };
@@ -175,20 +177,21 @@ impl Credentials {
         )
     }
 
-    /// Who the holder of these credentials is.
+    /// Returns the identity in the certificate.
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// How long the credentials are valid. After that no new connection succeeds, and nodes refuse a client's requests.
+    /// Returns the validity period. Once it ends, new connections fail and nodes reject the client's
+    /// requests.
     #[must_use]
     pub fn lifetime(&self) -> Lifetime {
         self.lifetime
     }
 
-    /// The identity in a peer's certificate. `None` if these credentials' CAs do not trust it now, or if it belongs to
-    /// a node of another cluster.
+    /// Returns the identity in a peer's certificate, or `None` if these credentials' CAs do not currently
+    /// trust it or it belongs to a node of another cluster.
     #[must_use]
     pub fn identify(&self, peer: &PeerCertificate) -> Option<Identity> {
         let (leaf, intermediates) = peer.0.split_first()?;
@@ -210,7 +213,8 @@ impl Credentials {
             .map_err(|error| tls::explain_certificate_error(&error, "serverAuth"))
     }
 
-    /// How long a peer's certificate stays trusted under these credentials' CAs; `None` if it is not trusted now.
+    /// Returns how long these credentials' CAs will trust a peer's certificate, or `None` if they do not
+    /// trust it now.
     #[must_use]
     pub fn lifetime_of(&self, peer: &PeerCertificate) -> Option<Lifetime> {
         self.identify(peer)?;
@@ -218,13 +222,13 @@ impl Credentials {
         self.authorities.lifetime(leaf, intermediates, UnixTime::now()).ok()
     }
 
-    /// Fingerprints of the trusted authorities.
+    /// Returns the fingerprints of the trusted CAs.
     #[must_use]
     pub fn authority_fingerprints(&self) -> BTreeSet<String> {
         self.authorities.fingerprints()
     }
 
-    /// The name of the authority that issued the certificate.
+    /// Returns the name of the CA that issued the certificate.
     #[must_use]
     pub fn issuer(&self) -> String {
         let parsed = x509_parser::parse_x509_certificate(&self.chain[0]);

@@ -1,11 +1,11 @@
-//! QUIC stateless resets (RFC 9000, 10.3): a restarted node tells its peers that connections to its previous process
-//! are closed.
+//! QUIC stateless resets (RFC 9000, 10.3), with which a restarted node tells its peers that their old
+//! connections are gone.
 //!
-//! A killed process does not close its connections. Its peers go on sending to the same address, where the new process
-//! does not know these connections. QUIC answers such a packet with a *stateless reset*: a datagram that ends in a
-//! token which only the two ends of the connection know. The token is a keyed hash of the connection id, and the key
-//! is kept across restarts, so that the new process can compute the token. Without the reset the peer waits for its
-//! idle timeout, and every request that it sends meanwhile is lost.
+//! A killed process does not close its connections, so its peers keep sending to the same address. The new
+//! process does not know those connections and replies with a *stateless reset*: a datagram that ends in a
+//! token known only to the two ends of the connection. The token is a keyed hash of the connection id, and
+//! the key persists across restarts so that the new process can compute it. Without the reset, a peer would
+//! wait for its idle timeout and lose every request that it sent in the meantime.
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,8 +22,8 @@ const HASH_BYTES: usize = 32;
 /// Key derivation context (BLAKE3): separates the reset key from every other use of the same secret.
 const KEY_CONTEXT: &str = "starling 2026-11 tokens of QUIC stateless resets";
 
-/// The secret from which an endpoint's reset tokens are derived. Whoever knows it can close connections to the
-/// endpoint's previous processes, and nothing else.
+/// The secret from which an endpoint derives its reset tokens. Anyone who knows it can reset the endpoint's
+/// connections, but nothing more.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ResetSecret([u8; ResetSecret::BYTES]);
 
@@ -37,7 +37,7 @@ impl ResetSecret {
         ResetSecret(secret)
     }
 
-    /// Makes a new secret, for an endpoint that is not restarted under the same address.
+    /// Generates a secret for an endpoint that will not be restarted at the same address.
     pub(super) fn random() -> Result<ResetSecret, getrandom::Error> {
         let mut secret = [0; ResetSecret::BYTES];
         getrandom::fill(&mut secret)?;
@@ -51,11 +51,10 @@ impl fmt::Debug for ResetSecret {
     }
 }
 
-/// The key of the hash that makes the reset tokens.
+/// The hash key for reset tokens.
 pub(super) struct ResetKey([u8; HASH_BYTES]);
 
 impl ResetKey {
-    /// Derives the key from a secret.
     pub(super) fn of(secret: &ResetSecret) -> Arc<ResetKey> {
         Arc::new(ResetKey(blake3::derive_key(KEY_CONTEXT, &secret.0)))
     }
@@ -85,16 +84,16 @@ impl HmacKey for ResetKey {
     }
 }
 
-/// Generates connection ids that are purely random. quinn's default generator makes ids that only the same process
-/// recognises, and drops packets with other ids silently: a restarted node would never answer with a reset.
+/// Generates purely random connection ids. quinn's default generator produces ids that only the same process
+/// recognises, and packets with other ids are silently dropped, so a restarted node would never send a reset.
 #[derive(Debug)]
 pub(super) struct RandomConnectionIds;
 
 impl ConnectionIdGenerator for RandomConnectionIds {
     fn generate_cid(&mut self) -> ConnectionId {
         let mut id = [0; CONNECTION_ID_BYTES];
-        // An error is ignored: quinn draws another id when this one is in use, and a system without random numbers has
-        // already failed to set up TLS.
+        // Errors can be ignored: quinn draws another id if this one is in use, and a system without
+        // randomness would already have failed to set up TLS.
         let _ = getrandom::fill(&mut id);
         ConnectionId::new(&id)
     }

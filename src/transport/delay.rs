@@ -1,4 +1,4 @@
-//! The delay line: a queue of datagrams that an injected fault delays, sorted by the time at which they are due.
+//! The delay line: holds back datagrams for fault injection and sends them in order of due time.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -12,10 +12,10 @@ use quinn::udp::{EcnCodepoint, Transmit};
 use super::faults::Faults;
 use super::socket::RawSocket;
 
-/// Bytes that the line holds at most. Further datagrams are dropped and counted, as by a router with a full queue.
+/// The line's capacity. Further datagrams are dropped and counted, like in a router with a full queue.
 const HELD_BYTES_MAX: usize = 32 << 20;
 
-/// Pause before another attempt to send when the kernel's buffer is full.
+/// The delay before retrying a send when the kernel's buffer is full.
 const RETRY_AFTER: Duration = Duration::from_millis(1);
 
 /// Delays datagrams and sends them when they are due. Dropping it discards the datagrams that it holds.
@@ -51,7 +51,7 @@ struct Datagram {
 }
 
 impl DelayLine {
-    /// An empty line that sends through `raw`.
+    /// Starts an empty line that sends through `raw`.
     pub(super) fn start(raw: Arc<RawSocket>, faults: &Arc<Faults>) -> DelayLine {
         let shared = Arc::new(DelayQueue {
             queue: Mutex::default(),
@@ -103,7 +103,7 @@ impl DelayQueue {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends all datagrams that are due at `now`. Returns when to call it again, if datagrams are left.
+    /// Sends all datagrams that are due at `now`. If any remain, returns when to call this again.
     fn send_due(&self, raw: &RawSocket, now: Instant) -> Option<Instant> {
         let mut queue = self.queue();
         while let Some(first) = queue.datagrams.first_entry() {

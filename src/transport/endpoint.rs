@@ -1,17 +1,18 @@
-//! Endpoints: one UDP socket, from which links are dialled and on which they are accepted.
+//! An endpoint is one UDP socket that dials and accepts links.
 //!
 //! ```text
 //! dialler                                            acceptor
-//!   │ ── TLS: certificate, protocol name ─────────────▶ │  authority, validity: by TLS
+//!   │ ── TLS: certificate, protocol name ─────────────▶ │  TLS checks the CA and the validity period
 //!   │ ◀───────────────────── TLS: certificate ───────── │
-//!   │    is it a node, and of my cluster?               │  does the certificate allow the protocol?
+//!   │    is it a node?                                  │  right cluster, and may it use this protocol?
 //!   │ ── opens the stream: greeting, an empty frame ──▶ │
-//!   │ ◀──────────────────── greeting, an empty frame ── │  or the connection closes with a code and a reason
+//!   │ ◀──────────────────── greeting, an empty frame ── │  or closes the connection with a code and a reason
 //! ```
 //!
-//! Every handshake has a deadline and a task of its own, and the numbers of handshakes and links are limited. Above a
-//! number of concurrent handshakes a dialler must first prove that it owns its address (a retry, RFC 9000, 8.1).
-//! Within these limits unauthenticated diallers cost memory and CPU time, and do not affect other links.
+//! Each handshake runs in its own task with a deadline, and both handshakes and links are limited in number.
+//! When many handshakes are in progress, a dialler must first validate its address (a QUIC Retry; RFC 9000,
+//! 8.1). Within these limits, unauthenticated diallers cost memory and CPU time but do not affect other
+//! links.
 
 mod acceptor;
 mod greeting;
@@ -42,80 +43,85 @@ use super::tls::{self, Protocol};
 use super::validity::Lifetime;
 use crate::protocol::wire::envelope::ProtocolVersion;
 
-/// Largest path MTU that is probed for, in bytes. Loopback and jumbo frames allow it, which nearly halves the CPU time
-/// of 1 KiB requests; other paths keep the size that they support. Ten such datagrams, which are sent in one call, fit
-/// into 64 KiB: above that the kernel rejects all of them and the link stalls.
+/// The largest path MTU to probe for, in bytes. Loopback and jumbo frames support it, which nearly halves the
+/// CPU time of 1 KiB requests; other paths settle on whatever they support. Ten datagrams are sent per system
+/// call and must fit in 64 KiB, or the kernel rejects them all and the link stalls.
 const MTU_MAX: u16 = 6_500;
 
-/// The round-trip time assumed before the first measurement. With QUIC's own 333 ms (RFC 9002, 6.2.2) an unanswered
-/// first packet is repeated after one second, which delays every link to a node that was dialled just before it began
-/// to listen. Nodes are usually close to each other; on a longer path the first packets are sent once more than
-/// needed.
+/// The round-trip time assumed before the first measurement. With QUIC's default of 333 ms (RFC 9002, 6.2.2),
+/// a lost first packet is retransmitted only after a second, which delays any link to a node that was dialled
+/// just before it started listening. Nodes are usually close together; on a longer path, the cost is one
+/// needless retransmission.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 
-/// The other side is asked to acknowledge after more than this many packets. With QUIC's own rule, every second packet, a
-/// third of what a busy node sends are bare acknowledgements.
+/// The other side is asked to acknowledge only after more than this many packets. With QUIC's default of
+/// every second packet, a third of the packets that a busy node sends are bare ACKs.
 const ACK_THRESHOLD: u32 = 9;
 
-/// Or after this time, which also bounds how long a small congestion window or a lost packet waits for them.
+/// The longest that an acknowledgement may be delayed. This also bounds the stall caused by a small
+/// congestion window or a lost packet.
 const ACK_DELAY_MAX: Duration = Duration::from_millis(5);
 
-/// Received bytes that one stream buffers until they are read. A link between nodes has two streams, each with its own
-/// window, so that unread bytes of one do not block the other.
+/// How much unread data one stream buffers. A link between nodes has two streams with separate windows, so
+/// that unread data on one does not block the other.
 const RECEIVE_WINDOW_BYTES: u32 = 2 << 20;
 
-/// Sent bytes that one link keeps until the other side has acknowledged them.
+/// How much sent but unacknowledged data one link keeps.
 const SEND_WINDOW_BYTES: u64 = 4 << 20;
 
-/// Bytes that are buffered for incoming connections before they are accepted: for one of them, and for all together.
+/// How much data is buffered for incoming connections before they are accepted: per connection, and in total.
 const INCOMING_BYTES_MAX: (u64, u64) = (64 << 10, 4 << 20);
 
-/// Incoming connections that wait for the accept loop at most. The loop never blocks, so this is ample.
+/// The maximum number of incoming connections waiting for the accept loop. The loop never blocks, so this is
+/// ample.
 const INCOMING_MAX: usize = 1 << 10;
 
-/// Minimum interval between two stateless resets. After a restart all peers of the previous process may send at the
-/// same time. A reset is always smaller than the datagram that it answers, so it amplifies nothing.
+/// The minimum interval between stateless resets. It is short because all peers of the previous process may
+/// send at once after a restart. A reset is always smaller than the datagram that triggered it, so it cannot
+/// be used for amplification.
 const RESET_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
-/// Established links that wait for [`Endpoint::accept`] at most.
+/// The maximum number of established links waiting for [`Endpoint::accept`].
 const BACKLOG_LINKS_MAX: usize = 128;
 
 const NO_PROTOCOL_REASON: &str = "no protocol was agreed on";
 
-/// How long [`Endpoint::close`] waits until the other sides have acknowledged it.
+/// How long [`Endpoint::close`] waits for the other sides to acknowledge the close.
 const CLOSE_WAIT: Duration = Duration::from_secs(2);
 
-/// How long [`Endpoint::close`] first waits for links that are closing, if the endpoint [refuses](Endpoint::refuse)
-/// new ones: until then it can tell diallers the reason.
+/// If the endpoint [refuses](Endpoint::refuse) new links, how long [`Endpoint::close`] first waits for open
+/// ones to finish closing. During that time it can still tell diallers why they are refused.
 const REFUSED_LINKS_WAIT: Duration = Duration::from_millis(500);
 
-/// Options of an endpoint. The default suits a node.
+/// Endpoint options. The defaults suit a node.
 #[derive(Clone, Debug)]
 pub struct EndpointOptions {
-    /// Whether others may dial this endpoint. Requires a node's certificate.
+    /// Whether to accept incoming links. Requires a node certificate.
     pub accepts: bool,
-    /// Time limit for establishing a link. Both sides apply their own.
+    /// The time limit for establishing a link. Each side enforces its own.
     pub handshake_timeout: Duration,
-    /// The dialling side sends a keep-alive packet after this much silence. `None`: never.
+    /// The dialling side sends a keep-alive packet after this much silence. `None` disables keep-alives.
     pub keep_alive_interval: Option<Duration>,
-    /// A link is closed when nothing was received for this long. The smaller value of both sides applies.
+    /// A link is closed when nothing has been received for this long. The smaller of the two sides' values
+    /// applies.
     pub idle_timeout: Duration,
-    /// Accepted links that are open, at most. Further diallers are refused at once.
+    /// The maximum number of open incoming links. Further diallers are refused immediately.
     pub links_max: usize,
-    /// The most incoming handshakes in progress. A further one evicts the oldest of the source address that has the most.
+    /// The maximum number of incoming handshakes in progress. One more evicts the oldest handshake from the
+    /// source address that has the most.
     pub handshakes_max: usize,
-    /// While at least this many handshakes are in progress, a new dialler must first prove that it owns its address.
+    /// While at least this many handshakes are in progress, a new dialler must first validate its address.
     pub handshakes_unproven_max: usize,
-    /// Bytes that one link queues before a push answers *full*; one frame may exceed it.
+    /// How many bytes a link queues before a push fails as *full*. The last frame may overshoot this.
     pub queued_bytes_max: usize,
-    /// The newest protocol version that is offered.
+    /// The newest protocol version to offer.
     pub newest_version: ProtocolVersion,
-    /// Faults to inject into this endpoint's socket. `None`: no fault can be injected.
+    /// Faults to inject into this endpoint's socket. `None` disables fault injection.
     pub faults: Option<Arc<Faults>>,
-    /// The reset secret of the previous process at this address. With it the endpoint tells peers of that process that
-    /// their connections are closed; without it they wait for their idle timeouts.
+    /// The reset secret of the previous process at this address. It lets the endpoint reset connections that
+    /// peers still have to that process; without it, they wait for their idle timeouts.
     pub reset_secret: Option<ResetSecret>,
-    /// Gets the connections of HTTP/3 clients. `None`: the protocol is not offered.
+    /// Where to send HTTP/3 connections. `None` disables HTTP/3.
     pub http3: Option<Sender<Http3Connection>>,
 }
 
@@ -139,7 +145,7 @@ impl Default for EndpointOptions {
 }
 
 impl EndpointOptions {
-    /// Options of an endpoint that only dials, such as a client's.
+    /// Options for an endpoint that only dials, such as a client's.
     #[must_use]
     pub fn dialling_only() -> EndpointOptions {
         EndpointOptions { accepts: false, ..EndpointOptions::default() }
@@ -159,12 +165,13 @@ impl EndpointOptions {
         let unidirectional = if is_for_http3 { http3::UNIDIRECTIONAL_STREAMS } else { 0 };
         let keep_alive = match side {
             LinkSide::Dialler => self.keep_alive_interval,
-            // HTTP clients send none while they wait. The diallers of links send theirs earlier.
+            // HTTP clients send no keep-alives while they wait, so we do. On links, the dialler's keep-alive
+            // fires first.
             LinkSide::Acceptor => is_for_http3.then_some(self.idle_timeout / 2),
         };
         transport
             .max_concurrent_bidi_streams(streams.into())
-            // Links between nodes later allow one stream, for bulk, when the protocol is known.
+            // Links between nodes raise this to one, for the bulk stream, once the protocol is known.
             .max_concurrent_uni_streams(unidirectional.into())
             .stream_receive_window(RECEIVE_WINDOW_BYTES.into())
             .receive_window((2 * RECEIVE_WINDOW_BYTES).into())
@@ -184,8 +191,8 @@ fn quic_millis(timeout: Duration) -> VarInt {
     VarInt::from_u32(u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1))
 }
 
-/// One UDP socket, from which links are dialled and on which they are accepted. Clones share it; when the last clone
-/// is dropped, all its links close.
+/// A UDP socket that dials and accepts links. Clones share the socket, and dropping the last one closes all
+/// links.
 #[derive(Clone)]
 pub struct Endpoint {
     inner: Arc<Inner>,
@@ -202,7 +209,7 @@ struct Inner {
     refusal: Refusal,
 }
 
-/// The credentials in force, and the QUIC settings for dialling with them.
+/// The current credentials, and the QUIC client configurations built from them.
 struct Dialling {
     credentials: Credentials,
     peer: ClientConfig,
@@ -219,7 +226,7 @@ impl Dialling {
     }
 }
 
-/// The reason for which new links are refused; unset while they are accepted.
+/// The reason for refusing new links; unset while they are accepted.
 type Refusal = Arc<OnceLock<String>>;
 
 impl Drop for Inner {
@@ -230,7 +237,8 @@ impl Drop for Inner {
 }
 
 impl Endpoint {
-    /// Opens the UDP socket at `listen` (port 0: the system picks one) and starts to accept, if the options say so.
+    /// Binds the UDP socket to `listen` (port 0 lets the system pick) and starts accepting links if
+    /// `options.accepts` is set.
     pub fn bind(
         listen: SocketAddr,
         credentials: &Credentials,
@@ -298,13 +306,13 @@ impl Endpoint {
         self.dialling().credentials.lifetime()
     }
 
-    /// The credentials in force.
+    /// The current credentials.
     #[must_use]
     pub fn credentials(&self) -> Credentials {
         self.dialling().credentials.clone()
     }
 
-    /// Uses these credentials for all further handshakes. Open links stay.
+    /// Uses these credentials for all future handshakes. Open links are unaffected.
     pub fn set_credentials(&self, credentials: &Credentials) -> Result<(), BindError> {
         let Inner { quinn, options, .. } = &*self.inner;
         let dialling = Dialling::new(credentials, options)?;
@@ -319,10 +327,10 @@ impl Endpoint {
         self.inner.dialling.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Dials the node at `address`. When this returns, the node has accepted the link.
+    /// Dials the node at `address`. On success, the node has accepted the link.
     ///
-    /// UDP cannot tell an address without a node from a lost packet, so [`ConnectError::NobodyAnswers`] takes the
-    /// whole [handshake timeout](EndpointOptions::handshake_timeout).
+    /// Over UDP, an address where nothing listens looks like packet loss, so [`ConnectError::NobodyAnswers`]
+    /// is returned only after the full [handshake timeout](EndpointOptions::handshake_timeout).
     pub async fn connect(&self, address: SocketAddr, protocol: Protocol) -> Result<Link, ConnectError> {
         let config = match protocol {
             Protocol::Peer => self.dialling().peer.clone(),
@@ -382,25 +390,26 @@ impl Endpoint {
         }))
     }
 
-    /// The next incoming link, authenticated and greeted. `None` when the endpoint is closed, or does not accept
-    /// links.
+    /// Waits for the next incoming link, already authenticated and greeted. Returns `None` if the endpoint is
+    /// closed or does not accept links.
     pub async fn accept(&self) -> Option<Link> {
         self.inner.accepted.recv().await.ok()
     }
 
-    /// Refuses all further links: diallers are told `reason`. Open links stay open. Only the first call has an effect.
+    /// Refuses all further links, giving diallers `reason`. Open links stay open. Only the first call has an
+    /// effect.
     ///
-    /// After [`close`](Endpoint::close) QUIC itself refuses diallers, without a reason, as if the endpoint were too
-    /// busy. To tell them the reason, call `refuse` before.
+    /// After [`close`](Endpoint::close), QUIC itself refuses diallers without a reason, as if the endpoint
+    /// were too busy. Call `refuse` first to give them one.
     pub fn refuse(&self, reason: &str) {
         let _ = self.inner.refusal.set(reason.to_owned());
     }
 
-    /// Closes all links with `reason` and accepts no more. Waits until the other sides have acknowledged it, for at
-    /// most 2.5 seconds.
+    /// Closes all links with `reason` and stops accepting. Waits up to 2.5 seconds for the other sides to
+    /// acknowledge.
     pub async fn close(&self, reason: &str) {
         if self.inner.refusal.get().is_some() {
-            // Until the links that were closed one by one have ended, diallers can still be told why they are refused.
+            // While the individually closed links wind down, we can still tell diallers why they are refused.
             let _ = within(REFUSED_LINKS_WAIT, self.inner.quinn.wait_idle()).await;
         }
         self.inner.quinn.close(VarInt::from_u32(CloseCode::DONE.0), reason.as_bytes());

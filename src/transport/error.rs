@@ -1,4 +1,4 @@
-//! Errors of opening an endpoint and of dialling a link. Each message says what to do.
+//! Errors from binding an endpoint and dialling a link. Each message suggests a fix.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,28 +12,28 @@ use super::link::{CloseCode, LinkError, to_link_error};
 use super::tls::{self, Protocol, TlsError};
 use super::validity::Lifetime;
 
-/// First QUIC error code that stands for a TLS alert (RFC 9001, 4.8).
+/// The first QUIC error code that represents a TLS alert (RFC 9001, 4.8).
 const CRYPTO_ERRORS: u64 = 0x100;
 
-/// The socket of an endpoint could not be opened.
+/// A UDP socket could not be opened, or TLS could not be set up on it.
 #[derive(Debug, Error)]
 pub enum BindError {
-    /// Another process uses the port.
+    /// The port is already in use.
     #[error(
         "UDP port {} at {} is in use: stop the process that has it, or listen elsewhere (port 0 lets the system pick)",
         address.port(), address.ip()
     )]
     InUse {
-        /// Where the endpoint was to listen.
+        /// The requested listen address.
         address: SocketAddr,
     },
-    /// The address belongs to no interface of this machine.
+    /// No interface of this machine has the address.
     #[error("{} is no address of this machine: listen on one that is, or on 0.0.0.0 or [::] for all", address.ip())]
     NotHere {
-        /// Where the endpoint was to listen.
+        /// The requested listen address.
         address: SocketAddr,
     },
-    /// Only a node may be dialled.
+    /// Accepting connections requires a node certificate.
     #[error("{identity} cannot accept links: that takes a node's certificate (`starling cert node`)")]
     NotANode {
         /// The identity in the credentials.
@@ -45,9 +45,9 @@ pub enum BindError {
     /// Any other failure.
     #[error("UDP address {address} cannot be opened: {source}")]
     Io {
-        /// Where the endpoint was to listen.
+        /// The requested listen address.
         address: SocketAddr,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
@@ -71,7 +71,7 @@ impl From<TlsError> for BindError {
 /// A link could not be established.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ConnectError {
-    /// No answer, or the answers stopped: there is no node at the address, or the network drops UDP packets.
+    /// The handshake timed out: there is no node at the address, or the network drops UDP packets.
     #[error(
         "nobody answers at {address} (waited {:.1} s): is the node running, and is UDP let through?",
         waited.as_secs_f64()
@@ -87,7 +87,7 @@ pub enum ConnectError {
     TheirCertificate {
         /// The dialled address.
         address: SocketAddr,
-        /// What is wrong and what to do.
+        /// What is wrong and how to fix it.
         problem: String,
     },
     /// The node does not accept this side's certificate.
@@ -95,7 +95,7 @@ pub enum ConnectError {
     OurCertificate {
         /// The dialled address.
         address: SocketAddr,
-        /// What is wrong and what to do.
+        /// What is wrong and how to fix it.
         problem: String,
     },
     /// The certificates are valid, but the other side refused this link.
@@ -108,7 +108,7 @@ pub enum ConnectError {
         /// The reason that the other side gave.
         reason: String,
     },
-    /// The other side has as many links or handshakes as it allows.
+    /// The other side has reached its limit of links or handshakes.
     #[error("{address} has as many connections as it allows: try again later or another node")]
     Busy {
         /// The dialled address.
@@ -125,7 +125,7 @@ pub enum ConnectError {
         /// The requested protocol.
         protocol: Protocol,
     },
-    /// The other side's certificate is trusted, but is not a node's.
+    /// The other side's certificate is trusted, but is not a node certificate.
     #[error("{address} is no Starling node: {found}")]
     NotANode {
         /// The dialled address.
@@ -136,9 +136,9 @@ pub enum ConnectError {
     /// The address cannot be dialled from this endpoint.
     #[error("{address} cannot be dialled from here: {problem}")]
     BadAddress {
-        /// The address that was to be dialled.
+        /// The requested address.
         address: SocketAddr,
-        /// Why not.
+        /// Why it cannot be dialled.
         problem: String,
     },
     /// This endpoint has been closed.
@@ -162,7 +162,8 @@ impl ConnectError {
         }
     }
 
-    /// Converts the end of a connection during the handshake. `own` is the lifetime of this side's credentials.
+    /// Converts a connection error that occurred during the handshake. `own` is the lifetime of the local
+    /// credentials.
     pub(super) fn from_connection(
         address: SocketAddr,
         protocol: Protocol,

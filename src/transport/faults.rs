@@ -1,11 +1,12 @@
-//! Fault injection into the socket of a node: partitions, delay, loss, duplication and reordering of datagrams.
+//! Fault injection in a node's socket: partitions, delay, loss, duplication and reordering of datagrams.
 //!
-//! A node that was started with `--faults` has one table of rules, keyed by the address of the other side and the
-//! direction. The socket consults it for each datagram, below QUIC, so that QUIC reacts as to a bad network. Rules
-//! match socket addresses, so a cut between two nodes does not affect an administrator's connection.
+//! A node started with `--faults` has a table of rules, keyed by remote address and direction. The socket
+//! consults it for each datagram, below QUIC, so QUIC reacts just as it would to a bad network. Rules match
+//! socket addresses, so dropping the link between two nodes (a "cut") does not affect an administrator's
+//! connection.
 //!
-//! [`Fault::fate`] decides what happens to a datagram. It is a pure function of a rule and a seeded generator, and
-//! returns a [`Fate`].
+//! [`Fault::fate`] decides what happens to a datagram. It is a pure function of a rule and a seeded
+//! generator, and returns a [`Fate`].
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,12 +19,12 @@ use thiserror::Error;
 use crate::protocol::rng::Rng;
 pub use crate::protocol::wire::fault::{Direction, Fault, FaultRule, Injected};
 
-/// Range of the extra delay of a reordered datagram: long enough that later datagrams overtake it, short enough that
-/// QUIC does not declare it lost.
+/// The range of the extra delay for a reordered datagram: long enough for later datagrams to overtake it,
+/// short enough that QUIC does not declare it lost.
 const REORDER_HOLD_MILLIS: (u64, u64) = (2, 10);
 
-/// Upper bound of a delay plus its jitter, in milliseconds. A datagram that is delayed beyond QUIC's own timeouts is
-/// the same as a lost one: configure loss instead.
+/// The maximum delay plus jitter, in milliseconds. A datagram delayed beyond QUIC's timeouts is as good as
+/// lost, so configure loss instead.
 pub const DELAY_MILLIS_MAX: u32 = 60_000;
 
 /// A rule is invalid. The table is unchanged.
@@ -35,7 +36,7 @@ pub enum FaultError {
     /// A delay beyond [`DELAY_MILLIS_MAX`].
     #[error("a delay with its jitter is at most {DELAY_MILLIS_MAX} ms")]
     Delay,
-    /// Inbound datagrams can only be cut or lost.
+    /// Inbound datagrams can only be dropped, by a cut or by random loss.
     #[error("inbound datagrams can be cut or lost; delay, duplicate and reorder them where they are sent")]
     InboundOnlyCutOrLoss,
 }
@@ -43,17 +44,17 @@ pub enum FaultError {
 /// What happens to one datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// Dropped by a cut.
+    /// Dropped because the link is cut.
     Cut,
     /// Dropped by random loss.
     Lost,
-    /// Sent after a delay, perhaps twice.
+    /// Sent, possibly delayed or duplicated.
     Delivered {
         /// The delay; zero for none.
         after: Duration,
         /// The delay of the duplicate, if there is one.
         again_after: Option<Duration>,
-        /// Whether `after` includes the extra delay that reorders.
+        /// Whether `after` includes the extra delay for reordering.
         is_reordered: bool,
     },
 }
@@ -138,10 +139,10 @@ impl Injected {
     }
 }
 
-/// The table of fault rules of one node, shared by its socket and its administration.
+/// A node's table of fault rules, shared by its socket and its admin request handler.
 #[derive(Debug)]
 pub struct Faults {
-    /// Whether there is any rule. Without one the socket reads nothing else of this table.
+    /// Whether there are any rules. If not, the socket skips the table.
     is_active: AtomicBool,
     table: Mutex<Table>,
 }
@@ -161,7 +162,7 @@ impl Faults {
         Faults { is_active: AtomicBool::new(false), table: Mutex::new(table) }
     }
 
-    /// Sets the rule for an address and direction, in place of an existing one.
+    /// Sets the rule for an address and direction, replacing any existing one.
     pub fn set(&self, peer: SocketAddr, direction: Direction, fault: Fault) -> Result<(), FaultError> {
         fault.check(direction)?;
         let mut table = self.table();
@@ -170,7 +171,8 @@ impl Faults {
         Ok(())
     }
 
-    /// Removes the rules of both directions for this address. Datagrams that are already being delayed are still sent.
+    /// Removes this address's rules for both directions. Datagrams that are already being delayed are still
+    /// sent.
     pub fn clear(&self, peer: SocketAddr) {
         let mut table = self.table();
         for direction in [Direction::Inbound, Direction::Outbound] {
@@ -210,8 +212,8 @@ impl Faults {
         self.table().fate(peer, Direction::Outbound)
     }
 
-    /// Drops datagrams from `batch`, which holds datagrams of `stride` bytes (the last one may be shorter) from
-    /// `peer`. Moves the remaining ones to the beginning of `batch` and returns their total length in bytes.
+    /// Applies the inbound rules to `batch`, which holds datagrams from `peer` of `stride` bytes each (the
+    /// last may be shorter). Moves the survivors to the front and returns their total length.
     pub(super) fn filter_inbound(&self, peer: SocketAddr, batch: &mut [u8], stride: usize) -> usize {
         let mut table = self.table();
         let (mut kept, mut next) = (0, 0);
@@ -248,8 +250,8 @@ impl Table {
     }
 }
 
-/// Converts IPv4-mapped IPv6 addresses, under which a dual-stack socket reports IPv4 peers, to IPv4: rules use the
-/// latter.
+/// Converts an IPv4-mapped IPv6 address to IPv4. A dual-stack socket reports IPv4 peers in the mapped form,
+/// whereas rules use the plain one.
 fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
@@ -293,7 +295,7 @@ mod tests {
         };
         let fates = fates(fault);
         assert!((280..=320).contains(&share(&fates, |fate| *fate == Fate::Lost)));
-        // Of the seven tenths that are not lost.
+        // These rates apply to the 70% that are not lost.
         let twice = share(&fates, |fate| fate.deliveries().count() == 2);
         assert!((55..=85).contains(&twice), "{twice}");
         let held = share(&fates, |fate| matches!(fate, Fate::Delivered { is_reordered: true, .. }));
@@ -319,7 +321,7 @@ mod tests {
     fn inbound_loss_keeps_remaining_datagrams_whole_and_in_order() {
         let faults = faults();
         faults.set(PEER, Direction::Inbound, Fault { loss_per_mille: 400, ..Fault::default() }).unwrap();
-        // Datagrams of three bytes, the last of two, each filled with its number.
+        // Three-byte datagrams (the last has two), each filled with its sequence number.
         let mut batch: Vec<u8> = (0..200_u8).flat_map(|n| [n; 3]).collect();
         batch.pop();
         let kept = faults.filter_inbound(PEER, &mut batch, 3);

@@ -1,6 +1,6 @@
 //! Identities: the node or client that a certificate was issued to.
 //!
-//! The identity is stored as a URI among the subject's alternative names (RFC 5280, 4.2.1.6):
+//! The identity is stored as a URI in the subject alternative names (RFC 5280, 4.2.1.6):
 //!
 //! ```text
 //! starling://node/<cluster>/<name>      a node of that cluster
@@ -16,24 +16,25 @@ use thiserror::Error;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// The DNS name that every node's certificate has besides its identity. Diallers pass it as the TLS server name. Nodes
-/// are reached by address and identified by the URI, so checking a real host name would prove nothing.
+/// The DNS name that every node certificate carries in addition to its identity. Diallers use it as the TLS
+/// server name. Nodes are reached by address and identified by the URI, so checking a real host name would
+/// prove nothing.
 pub const NODE_SERVER_NAME: &str = "node.starling.internal";
 
-/// Maximum length of the name of a cluster, a node or a client, in bytes.
+/// The maximum length of a cluster, node or client name, in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
 
 const SCHEME: &str = "starling://";
 
-/// The permissions of a client. Each role includes those before it.
+/// A client's permissions. Each role includes those of the roles before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Reads keys, explains them, and reads the state of the cluster.
+    /// May read and explain keys, and inspect the cluster.
     Reader,
-    /// Reads and writes keys.
+    /// May also write keys.
     Writer,
-    /// Also injects faults and changes the cluster.
+    /// May also inject faults and change the cluster.
     Admin,
 }
 
@@ -65,51 +66,51 @@ impl FromStr for Role {
 pub enum Identity {
     /// A node. Only nodes may speak the peer protocol.
     Node {
-        /// The cluster that it belongs to.
+        /// The name of the node's cluster.
         cluster: String,
-        /// Its name, unique within the cluster.
+        /// The node's name, unique within the cluster.
         name: String,
     },
-    /// A program or a person that uses a cluster.
+    /// An application or a person that uses a cluster.
     Client {
-        /// What it may do.
+        /// The client's permissions.
         role: Role,
-        /// Its name, for logs.
+        /// The client's name, used in logs.
         name: String,
     },
 }
 
-/// A certificate or a name yields no identity.
+/// A certificate, name or role does not form a valid identity.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum IdentityError {
-    /// Names go into URIs and file names as they are.
+    /// A name is invalid. The rules are strict because names appear unescaped in URIs and file names.
     #[error(
         "{name:?} cannot be a name: use 1 to {NAME_BYTES_MAX} letters, digits, dots, hyphens or underscores, \
          and a letter or digit first"
     )]
     BadName {
-        /// What was given.
+        /// The rejected name.
         name: String,
     },
-    /// Roles are reader, writer and admin.
+    /// The role is not `reader`, `writer` or `admin`.
     #[error("{role:?} is no role: use reader, writer or admin")]
     UnknownRole {
-        /// What was given.
+        /// The rejected role.
         role: String,
     },
-    /// The bytes are no X.509 certificate.
+    /// The bytes are not an X.509 certificate.
     #[error("the certificate cannot be parsed: {problem}")]
     NotACertificate {
-        /// What the parser says.
+        /// The parser's error message.
         problem: String,
     },
-    /// The certificate was not made for Starling.
+    /// The certificate contains no Starling identity.
     #[error(
         "the certificate names no Starling identity (a {SCHEME} URI among its alternative names); \
          issue one with `starling cert node` or `starling cert client`"
     )]
     Missing,
-    /// The certificate names two identities, so its holder could choose between them.
+    /// The certificate contains more than one identity, which would let its holder choose between them.
     #[error("the certificate names more than one Starling identity")]
     Ambiguous,
     /// The URI has the right scheme, but is malformed.
@@ -121,17 +122,17 @@ pub enum IdentityError {
 }
 
 impl Identity {
-    /// Makes a node's identity. Fails if one of the names is invalid.
+    /// Creates a node identity. Fails if either name is invalid.
     pub fn node(cluster: &str, name: &str) -> Result<Identity, IdentityError> {
         Ok(Identity::Node { cluster: checked(cluster)?, name: checked(name)? })
     }
 
-    /// Makes a client's identity. Fails if the name is invalid.
+    /// Creates a client identity. Fails if the name is invalid.
     pub fn client(role: Role, name: &str) -> Result<Identity, IdentityError> {
         Ok(Identity::Client { role, name: checked(name)? })
     }
 
-    /// The URI that names this identity in a certificate.
+    /// Returns the URI that represents this identity in a certificate.
     #[must_use]
     pub fn uri(&self) -> String {
         match self {
@@ -140,7 +141,7 @@ impl Identity {
         }
     }
 
-    /// Reads the identity from a certificate. Does not check whether the certificate can be trusted; TLS does that.
+    /// Extracts the identity from a certificate. Does not verify the certificate; TLS does that.
     pub fn of_certificate(certificate: &CertificateDer<'_>) -> Result<Identity, IdentityError> {
         let not_a_certificate = |problem: String| IdentityError::NotACertificate { problem };
         let (_, parsed) =
@@ -159,7 +160,7 @@ impl Identity {
         found.ok_or(IdentityError::Missing)
     }
 
-    /// The holder's own name, without cluster or role.
+    /// Returns the node's or client's name, without the cluster or role.
     #[must_use]
     pub fn name(&self) -> &str {
         match self {
@@ -167,8 +168,9 @@ impl Identity {
         }
     }
 
-    /// The holder's role as a client. A node is an admin, since it can read and change all data as a peer. That holds
-    /// only in its own cluster: check [`is_node_of_other_cluster`](Identity::is_node_of_other_cluster) first.
+    /// Returns the holder's role as a client. A node counts as an admin, since it can read and change all
+    /// data as a peer anyway. That is true only within its own cluster, so check
+    /// [`is_node_of_other_cluster`](Identity::is_node_of_other_cluster) first.
     #[must_use]
     pub fn role(&self) -> Role {
         match self {
@@ -177,13 +179,14 @@ impl Identity {
         }
     }
 
-    /// Whether this is a node.
+    /// Returns whether this is a node identity.
     #[must_use]
     pub fn is_node(&self) -> bool {
         matches!(self, Identity::Node { .. })
     }
 
-    /// Whether this and `local` are nodes of different clusters. Such a node has no access, even under the same CA.
+    /// Returns whether `self` and `local` are nodes of different clusters. Such a node gets no access, even
+    /// under the same CA.
     #[must_use]
     pub fn is_node_of_other_cluster(&self, local: &Identity) -> bool {
         matches!((self, local), (Identity::Node { cluster, .. }, Identity::Node { cluster: own, .. }) if cluster != own)

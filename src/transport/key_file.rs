@@ -1,8 +1,8 @@
-//! Checks whether a private key file can be read by accounts that should not have access to it.
+//! Checks whether a private key file is readable by accounts that should not have access to it.
 //!
-//! The file's permission bits alone would give false alarms: a closed directory protects a file whatever its bits are,
-//! and on a file with an access control list (systemd's credentials have one) the group bits are only the upper bound
-//! of the list.
+//! The file's permission bits alone would give false alarms. An inaccessible directory protects a file
+//! whatever its mode, and on a file with an ACL (as systemd credentials have) the group bits are only the ACL
+//! mask.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -10,8 +10,8 @@ use std::path::Path;
 
 /// Whether unintended accounts can read this file. `false` if its metadata cannot be read.
 pub(super) fn is_exposed(path: &Path) -> bool {
-    // Symbolic links are resolved first: the permissions of the directories that really contain the file are what
-    // counts.
+    // Resolve symbolic links first: what matters is the permissions of the directories that really contain
+    // the file.
     let Ok(path) = path.canonicalize() else { return false };
     let Ok(file) = fs::metadata(&path) else { return false };
     let can_enter = |bits: u32| {
@@ -21,9 +21,9 @@ pub(super) fn is_exposed(path: &Path) -> bool {
         || (file.mode() & 0o040 != 0 && is_shared_group(file.uid(), file.gid()) && can_enter(0o011))
 }
 
-/// Whether the file's group may have unintended members. On most systems the group with the same number as the owner
-/// is private to the owner. If root owns a file that a group may read, the administrator has chosen that group: this
-/// is how a service gets a key that it must not change.
+/// Whether the file's group may have unintended members. On most systems, the group with the same id as the
+/// owner is private to that user. If root owns a group-readable file, the administrator chose that group
+/// deliberately: this is how a service gets a key that it must not change.
 fn is_shared_group(owner: u32, group: u32) -> bool {
     owner != 0 && owner != group
 }

@@ -1,17 +1,19 @@
-//! Links: one QUIC connection with one long-lived stream of frames in each direction (Single-Socket Channel).
+//! A link is one QUIC connection with a long-lived stream of frames in each direction (Single-Socket
+//! Channel).
 //!
 //! ```text
-//!  any thread ── push ──────▶ outbox ──▶ writer task ══ QUIC stream ══▶ next_batch ──▶ the one reader
-//!             ── push_bulk ─▶ outbox ──▶ writer task ══ QUIC stream ══▶ next_batch ──▶ another one
+//!  any thread ── push ──────▶ outbox ──▶ writer task ══ QUIC stream ══▶ next_batch ──▶ a single reader
+//!             ── push_bulk ─▶ outbox ──▶ writer task ══ QUIC stream ══▶ next_batch ──▶ a second reader
 //! ```
 //!
-//! Links between nodes have a second stream in each direction for bulk transfers, such as pages of records. Frames of
-//! one stream arrive in order, so a long frame or a lost packet delays all frames behind it; frames of the other
-//! stream are not affected. The bulk stream is opened when there is something to send on it.
+//! Links between nodes have a second stream in each direction for bulk transfers, such as pages of records.
+//! Frames on a stream arrive in order, so a long frame or a lost packet delays everything after it
+//! (head-of-line blocking), but does not affect the other stream. The bulk stream is opened on first use.
 //!
-//! The dialler opens the stream with a greeting, an empty frame; the acceptor answers with another one after it has
-//! checked the dialler's certificate. With TLS 1.3 alone a dialler could send before it knows whether it is accepted.
-//! After the greetings, frames flow independently in both directions; the sender numbers them (Request Pipeline).
+//! The dialler opens the main stream with a greeting, an empty frame, and the acceptor sends one back after
+//! checking the dialler's certificate. With TLS 1.3 alone, a dialler could start sending before it knew
+//! whether it had been accepted. After the greetings, frames flow independently in both directions, and the
+//! sender numbers them (Request Pipeline).
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -37,10 +39,11 @@ pub use super::outbox::PushError;
 /// QUIC stream priority of the bulk stream. The default is 0, so data of the main stream is sent first.
 const BULK_PRIORITY: i32 = -1;
 
-/// Chunks of the stream that one call reads at most. A chunk is the part of the stream that came in one datagram.
+/// The maximum number of chunks read per call. A chunk is the stream data from one datagram.
 const CHUNKS_MAX: usize = 32;
 
-/// Why a link was closed, as a number for programs. Codes below 256 belong to the transport, the others to its users.
+/// A machine-readable reason for closing a link. Codes below 256 are reserved for the transport; the rest are
+/// for the layers above.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CloseCode(pub u32);
 
@@ -55,7 +58,7 @@ impl CloseCode {
     pub const VIOLATION: CloseCode = CloseCode(3);
     /// The link was not opened in time.
     pub const TOO_SLOW: CloseCode = CloseCode(4);
-    /// The limit on the number of links is reached.
+    /// The endpoint has reached its limit of links.
     pub const BUSY: CloseCode = CloseCode(5);
 }
 
@@ -65,17 +68,17 @@ pub enum LinkError {
     /// This side closed the link.
     #[error("this side closed the link: {reason}")]
     ClosedHere {
-        /// The code given.
+        /// The code that we sent.
         code: CloseCode,
-        /// The reason given.
+        /// The reason that we sent.
         reason: String,
     },
     /// The other side closed the link.
     #[error("the other side closed the link: {reason}")]
     ClosedThere {
-        /// The code that came with it.
+        /// The code that we received.
         code: CloseCode,
-        /// The reason that came with it.
+        /// The reason that we received.
         reason: String,
     },
     /// The other side has finished sending. Frames may still flow in the other direction.
@@ -84,10 +87,10 @@ pub enum LinkError {
     /// Nothing was received during the idle timeout: the other side or the network is down.
     #[error("nothing was heard from the other side for too long")]
     TimedOut,
-    /// The other side sent an over-long frame, for which this side closed the link.
+    /// The other side sent an over-long frame, so this side closed the link.
     #[error(transparent)]
     FrameTooLong(#[from] FrameTooLong),
-    /// The other side has closed the link or started anew, and its message about that was lost.
+    /// A stateless reset: the other side restarted, or it closed the link and the close message was lost.
     #[error("the link broke: the other side no longer knows it")]
     Forgotten,
     /// Anything else that ends a connection.
@@ -95,7 +98,7 @@ pub enum LinkError {
     Broken(String),
 }
 
-/// One link. Its sending and receiving halves can be moved apart.
+/// A link. Its sending and receiving halves can be used separately.
 #[derive(Debug)]
 pub struct Link {
     /// The sending half. Cheap to clone; any number of threads may push.
@@ -120,7 +123,7 @@ pub struct LinkReceiver {
     stream: RecvStream,
     reader: FrameReader,
     chunks: [Bytes; CHUNKS_MAX],
-    /// An error that came after complete frames. It is returned after these frames were delivered.
+    /// An error that followed some complete frames. It is returned once those frames have been delivered.
     pending_error: Option<LinkError>,
 }
 
@@ -133,7 +136,7 @@ struct Shared {
     outbox: Outbox,
     /// Frames queued for the bulk stream.
     bulk: Outbox,
-    /// Code and reason with which this side closed the link; quinn does not keep them.
+    /// The code and reason if this side closed the link; quinn does not keep them.
     closed_here: OnceLock<(CloseCode, String)>,
 }
 
@@ -162,7 +165,7 @@ fn payload_bytes_max(protocol: Protocol, side: LinkSide) -> (usize, usize) {
     }
 }
 
-/// The parts of a link, after the greetings.
+/// Everything needed to start a link once the greetings have been exchanged.
 pub(super) struct LinkParts<P> {
     pub(super) connection: quinn::Connection,
     pub(super) streams: (SendStream, RecvStream),
@@ -177,7 +180,7 @@ pub(super) struct LinkParts<P> {
 }
 
 impl Link {
-    /// Creates a link and starts its tasks: the writers, and one that waits for the end of the connection.
+    /// Creates a link and spawns its tasks: the writers, and one that waits for the connection to close.
     pub(super) fn start<P: Send + 'static>(parts: LinkParts<P>) -> Link {
         let (send_max, receive_max) = payload_bytes_max(parts.protocol, parts.side);
         let shared = Arc::new(Shared {
@@ -241,52 +244,51 @@ impl Link {
 }
 
 impl LinkSender {
-    /// Whether the other side's certificate is trusted now under these credentials.
+    /// Whether `credentials` currently trust the other side's certificate.
     #[must_use]
     pub fn is_trusted_by(&self, credentials: &Credentials) -> bool {
         peer_certificate(&self.shared.connection).is_some_and(|peer| credentials.identify(&peer).is_some())
     }
 
-    /// How long the other side's certificate stays trusted under these credentials; `None` if it is not trusted now.
+    /// How long `credentials` will trust the other side's certificate; `None` if they do not trust it now.
     #[must_use]
     pub fn peer_lifetime(&self, credentials: &Credentials) -> Option<Lifetime> {
         credentials.lifetime_of(&peer_certificate(&self.shared.connection)?)
     }
 
-    /// Queues a frame. `encode` appends the payload to the buffer that it gets, and must not change what is already in
-    /// there.
+    /// Queues a frame. `encode` must append the payload to the buffer without touching its existing contents.
     ///
-    /// Never blocks, so it may be called under a lock and from any thread; `encode` itself runs under a lock of the
-    /// link. Frames arrive in the order in which they were pushed. After an error nothing was queued. A queued frame
-    /// may still be lost with the link: only an answer proves that it arrived.
+    /// Never blocks, so it can be called from any thread and while holding a lock. `encode` itself runs under
+    /// the link's lock. Frames arrive in the order they were pushed. On error, nothing is queued. A queued
+    /// frame can still be lost if the link fails; only a response proves that it arrived.
     pub fn push(&self, encode: impl FnOnce(&mut Vec<u8>)) -> Result<(), PushError> {
         self.shared.outbox.push(encode)
     }
 
-    /// Like [`push`](LinkSender::push), on the bulk stream, which has lower priority. Only links between nodes have
-    /// that stream; on other links this fails as on a closed link. Frames that were not sent when the link is finished
-    /// are lost.
+    /// Like [`push`](LinkSender::push), but on the lower-priority bulk stream. Only links between nodes have
+    /// one; on other links this fails as if the link were closed. Frames still unsent when the link is
+    /// finished are lost.
     pub fn push_bulk(&self, encode: impl FnOnce(&mut Vec<u8>)) -> Result<(), PushError> {
         self.shared.bulk.push(encode)
     }
 
-    /// Bytes of queued frames that were not handed to QUIC yet. QUIC holds up to 4 MiB more that the other side has
-    /// not acknowledged.
+    /// The number of queued bytes not yet handed to QUIC. QUIC itself holds up to 4 MiB more of
+    /// unacknowledged data.
     #[must_use]
     pub fn queued_bytes(&self) -> usize {
         self.shared.outbox.queued_bytes()
     }
 
-    /// Accepts no more frames, and waits until the other side's QUIC stack has acknowledged all frames that were
-    /// pushed. The receiving half stays open. Fails if the link ends before that.
+    /// Stops accepting frames, and waits until the other side's QUIC stack has acknowledged every frame
+    /// pushed so far. The receiving half stays open. Fails if the link ends first.
     pub async fn finish(&self) -> Result<(), LinkError> {
         self.shared.outbox.begin_finish();
         self.shared.bulk.begin_finish();
         if self.shared.outbox.ended().await { Ok(()) } else { Err(self.closed().await) }
     }
 
-    /// Closes both directions of the link immediately; unsent frames are lost. `reason` is for people and is sent to
-    /// the other side, truncated to fit into a packet. Only the first call has an effect.
+    /// Closes both directions of the link immediately, discarding unsent frames. The human-readable `reason`
+    /// is sent to the other side, truncated to fit in a packet. Only the first call has an effect.
     pub fn close(&self, code: CloseCode, reason: &str) {
         self.shared.close(code, reason);
     }
@@ -322,14 +324,14 @@ impl LinkSender {
         self.shared.protocol
     }
 
-    /// The version of the protocol that both sides have agreed on.
+    /// The negotiated protocol version.
     #[must_use]
     pub fn version(&self) -> ProtocolVersion {
         self.shared.version
     }
 
-    /// Number of datagrams received from the other side, including pure acknowledgements. It grows while the other
-    /// side is alive, even if that sends no frames.
+    /// The number of datagrams received from the other side, including bare ACKs. It keeps growing while the
+    /// other side is alive, even if no frames arrive.
     #[must_use]
     pub fn datagrams_received(&self) -> u64 {
         self.shared.connection.stats().udp_rx.datagrams
@@ -353,7 +355,7 @@ impl LinkReceiver {
         }
     }
 
-    /// Waits until the other side opens its bulk stream, and returns the receiver for it. To be called once for each
+    /// Waits until the other side opens its bulk stream, and returns the receiver for it. Call this once per
     /// link between nodes. Dropping either receiver closes the link.
     pub fn bulk(&self) -> impl Future<Output = Result<LinkReceiver, LinkError>> + use<> {
         let (shared, payload_bytes_max) = (Arc::clone(&self.shared), self.reader.payload_bytes_max());
@@ -365,11 +367,11 @@ impl LinkReceiver {
         }
     }
 
-    /// Waits for at least one complete frame, then appends the payloads of all complete frames to `out`, in order. One
-    /// call reads what at most 32 datagrams carried. Cancelling the future loses nothing.
+    /// Waits for at least one complete frame, then appends the payloads of all complete frames to `out`, in
+    /// order. Reads up to 32 datagrams' worth of data at a time. Cancel-safe.
     ///
-    /// Payloads are slices of the received buffers; copy a payload to keep it for long. For high throughput, handle a
-    /// batch inline and push its answers together. After an error every further call fails as well.
+    /// Payloads are slices of the receive buffers, so copy any that you keep for long. For high throughput,
+    /// handle a batch inline and push its responses together. After an error, every later call fails too.
     pub async fn next_batch(&mut self, out: &mut Vec<Bytes>) -> Result<(), LinkError> {
         if let Some(error) = &self.pending_error {
             return Err(error.clone());
@@ -415,12 +417,12 @@ impl Drop for LinkReceiver {
 
 impl Shared {
     fn close(&self, code: CloseCode, reason: &str) {
-        // On a connection that has already ended, neither call would have an effect other than storing a wrong reason.
+        // If the connection has already ended, all this would do is record the wrong reason.
         if self.connection.close_reason().is_none() {
             let _ = self.closed_here.set((code, reason.to_owned()));
             self.connection.close(VarInt::from_u32(code.0), reason.as_bytes());
         }
-        // Closed here and not only by the task that awaits the end of the connection: a push right after `close` must
+        // Do not leave this to the task that waits for the connection to end: a push right after `close` must
         // fail.
         self.outbox.close();
         self.bulk.close();

@@ -1,7 +1,7 @@
-//! The outbox of a link: the queue of frames to be written, in one buffer (Request Batch).
+//! A link's outbox: the frames waiting to be written, queued in one buffer (Request Batch).
 //!
-//! Any thread may append without blocking; one writer takes the whole buffer and writes it at once. During the write
-//! the next batch collects, so batches grow with the load, and an idle link adds no delay.
+//! Any thread can append without blocking. A single writer takes the whole buffer and writes it in one go,
+//! while the next batch accumulates. Batches therefore grow with the load, and an idle link adds no delay.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -11,7 +11,7 @@ use thiserror::Error;
 
 use crate::protocol::wire::frame;
 
-/// A buffer that grew beyond this size, in bytes, for one large batch is shrunk to it.
+/// A buffer that one large batch has grown beyond this size is shrunk back to it.
 const BUFFER_KEPT_BYTES_MAX: usize = 1 << 20;
 
 /// A frame was not queued. No part of it was or will be sent.
@@ -23,12 +23,12 @@ pub enum PushError {
     /// The queue is full: the other side, or the network, is slower than the senders.
     #[error("the link's queue is full")]
     Full,
-    /// The frame is longer than the other side accepts; it would close the link.
+    /// The frame exceeds the other side's limit, which would make it close the link.
     #[error("a frame of {bytes} bytes is too long, at most {max} are allowed on this link")]
     TooLong {
         /// The length of the payload.
         bytes: usize,
-        /// What the other side accepts.
+        /// The other side's limit.
         max: usize,
     },
 }
@@ -107,7 +107,8 @@ impl Outbox {
         state.waiting.len() + state.in_write_bytes
     }
 
-    /// Called by the writer only. `buffer` holds the previous batch, which is written, and receives the next one.
+    /// Swaps the previous batch in `buffer`, which has been written, for the next one. Only the writer calls
+    /// this.
     pub(super) fn poll_take(&self, cx: &mut Context<'_>, buffer: &mut Vec<u8>) -> Poll<WriterStep> {
         buffer.clear();
         if buffer.capacity() > BUFFER_KEPT_BYTES_MAX {
@@ -135,12 +136,12 @@ impl Outbox {
         self.advance(Phase::Open, Phase::Finishing);
     }
 
-    /// The other side has acknowledged all frames.
+    /// Records that the other side has acknowledged all frames.
     pub(super) fn set_finished(&self) {
         self.advance(Phase::Finishing, Phase::Finished);
     }
 
-    /// The connection has ended. Queued frames are lost.
+    /// Records that the connection has ended, and discards the queued frames.
     pub(super) fn close(&self) {
         let mut state = self.state();
         state.waiting = Vec::new();
@@ -184,7 +185,7 @@ impl Outbox {
     }
 }
 
-/// Removes what was appended to a buffer unless it is committed, also when the encoder panics: an incomplete frame
+/// Rolls back an append to a buffer unless it is committed, even if the encoder panics. An incomplete frame
 /// would make everything after it unreadable.
 struct AppendGuard<'a> {
     buffer: &'a mut Vec<u8>,

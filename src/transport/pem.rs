@@ -1,11 +1,11 @@
-//! Reads PEM texts (RFC 7468).
+//! A lenient PEM parser (RFC 7468).
 //!
-//! Editors, environment variables and secret stores may add a byte-order mark, quotes or blanks to a PEM text, or
-//! remove its line breaks. Base64 contains none of these characters, so they can be removed safely: each block is
-//! first put into the standard form, and then decoded.
+//! Editors, environment variables and secret stores may add a byte-order mark, quotes or spaces to PEM data,
+//! or strip its line breaks. Base64 contains none of those characters, so we can safely normalise each block
+//! before decoding it.
 //!
-//! **Error messages are fixed texts.** The errors of the PEM libraries quote their input, which may be a private key,
-//! so they are never passed on.
+//! **Error messages are fixed strings.** The PEM libraries' errors quote their input, which may be a private
+//! key, so we never pass them on.
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -14,7 +14,7 @@ const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 const DASHES: &str = "-----";
 
-/// Base64 characters per line in the standard form.
+/// Base64 characters per line in a normalised block.
 const LINE_CHARS: usize = 64;
 
 /// The base64 encoding of [`BEGIN`], without the last characters, which depend on what follows.
@@ -28,15 +28,15 @@ pub(super) struct Pem(Vec<Block>);
 struct Block {
     /// The label after BEGIN, such as `CERTIFICATE`.
     label: String,
-    /// The whole block in the standard form, with lines of 64 characters.
+    /// The whole block, normalised to lines of 64 characters.
     text: String,
 }
 
-/// What is wrong with a text. Never quotes the text itself.
+/// An error message. Never quotes the input.
 pub(super) type Problem = &'static str;
 
 impl Pem {
-    /// Finds the blocks of a text, and ignores everything around them.
+    /// Extracts the PEM blocks and ignores any text around them.
     pub(super) fn read(bytes: &[u8]) -> Result<Pem, Problem> {
         let text = decode_text(bytes);
         let mut blocks = Vec::new();
@@ -62,7 +62,7 @@ impl Pem {
         certificates.map(|block| block.text.as_str()).collect()
     }
 
-    /// All certificates, in their order.
+    /// All certificates, in file order.
     pub(super) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, Problem> {
         let text = self.certificate_text();
         if text.is_empty() {
@@ -121,7 +121,7 @@ impl Block {
     }
 }
 
-/// Whether a text contains a private key, complete or not. Such a text must not appear in messages.
+/// Whether `text` contains all or part of a private key. Such text must never appear in messages.
 pub(crate) fn holds_private_key(text: &str) -> bool {
     text.contains("PRIVATE KEY-----")
 }
@@ -144,7 +144,7 @@ fn decode_text(bytes: &[u8]) -> String {
 fn explain_missing_block(bytes: &[u8], text: &str) -> Problem {
     match bytes {
         [] => "it is empty",
-        // An ASN.1 sequence with a long length: the beginning of every certificate and key in DER.
+        // An ASN.1 SEQUENCE with a long-form length, which is how a DER certificate or key starts.
         [0x30, 0x81 | 0x82, ..] => "it is in binary form (DER): convert it to PEM with `openssl`",
         _ if text.trim_start().starts_with(BEGIN_IN_BASE64) => {
             "it is a PEM text that was encoded once more: decode it with `base64 -d`"

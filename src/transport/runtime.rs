@@ -1,8 +1,8 @@
-//! The runtime for quinn on async-std: tasks, timers, sockets.
+//! quinn's `Runtime` (tasks, timers and sockets), implemented on async-std.
 //!
-//! quinn has its own runtime for async-std. This one is faster in two measured ways: its timer is lazy, and its socket
-//! sends without first checking for writability. It never looks for a current runtime, so a link works in a program on
-//! any other runtime: async-std's tasks bring their own threads.
+//! quinn ships its own async-std runtime, but this one is measurably faster in two ways: its timer is lazy,
+//! and its socket sends without first checking for writability. It never looks up a current runtime, and
+//! async-std spawns its own threads, so links also work in programs that use another runtime.
 
 use std::future::Future;
 use std::io;
@@ -17,11 +17,11 @@ use quinn::{AsyncTimer, AsyncUdpSocket, Runtime};
 
 use super::socket::Socket;
 
-/// Every QUIC endpoint receives datagrams of this size in bytes (RFC 9000, 14).
+/// The datagram size that every QUIC endpoint must support (RFC 9000, 14).
 const QUIC_DATAGRAM_BYTES_MIN: u16 = 1_200;
 
-/// Implements quinn's runtime on async-std. Public for programs and tests that need a bare QUIC endpoint besides
-/// links.
+/// Implements quinn's runtime on async-std. Public for programs and tests that need a raw QUIC endpoint as
+/// well as links.
 #[derive(Debug)]
 pub struct AsyncStd;
 
@@ -69,7 +69,7 @@ impl AsyncTimer for LazyTimer {
             if self.armed.is_none() {
                 self.arm();
             }
-            // Written out since both `Future` and `AsyncTimer` have a `poll`.
+            // Fully qualified, since both `Future` and `AsyncTimer` have a `poll`.
             if Future::poll(Pin::new(&mut self.timer), cx).is_pending() {
                 return Poll::Pending;
             }

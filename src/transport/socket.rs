@@ -1,17 +1,17 @@
-//! The UDP socket under quinn, with fault injection.
+//! The UDP socket underneath quinn, with fault injection.
 //!
 //! ```text
 //!  quinn ── try_send ──▶ [ faults? ] ──▶ sendmsg (GSO: up to ten datagrams in one call)
 //!  quinn ◀─ poll_recv ── [ faults? ] ◀── recvmmsg (GRO: up to 32 batches of datagrams in one call)
 //! ```
 //!
-//! It differs from quinn's own socket for async-std in two measured ways:
+//! It differs from quinn's own async-std socket in two ways, both backed by measurements:
 //!
-//! * **Optimistic sends.** Before each send quinn asks whether the socket is writable. Asking the reactor costs
-//!   several system calls, and the answer is nearly always yes. So this socket answers yes until a send fails with
-//!   *would block*.
-//! * **A receive hint.** When a receive did not fill all buffers, the kernel's queue is empty. So the next receive
-//!   waits for the reactor first, which saves a system call that would return nothing.
+//! * **Optimistic sends.** Before each send, quinn asks whether the socket is writable. Asking the reactor
+//!   costs several system calls, and the answer is nearly always yes, so this socket says yes until a send
+//!   fails with `WouldBlock`.
+//! * **A receive hint.** If a receive does not fill all buffers, the kernel's queue is empty. The next
+//!   receive then waits for the reactor first, saving a system call that would return nothing.
 
 use std::future::Future;
 use std::io::{self, IoSliceMut};
@@ -29,15 +29,16 @@ use socket2::{Domain, Protocol, Type};
 use super::delay::DelayLine;
 use super::faults::Faults;
 
-/// Requested size of the kernel's receive and send buffers, in bytes. With 1 KiB values and 256 concurrent requests
-/// the default of 208 KiB loses packets; 2 MiB lose none.
+/// The requested size of the kernel's receive and send buffers. With 1 KiB values and 256 concurrent
+/// requests, the default of 208 KiB drops packets and 2 MiB does not.
 const BUFFER_BYTES: usize = 2 << 20;
 
-/// Datagrams that quinn sends in one call, at most. Ten datagrams of 6,500 bytes still fit into one UDP payload.
+/// The maximum number of datagrams that quinn sends per call. Ten datagrams of 6,500 bytes still fit in one
+/// UDP payload.
 const SEGMENTS_MAX: usize = 10;
 
-/// Linux joins received UDP datagrams up to this size in bytes (`GRO_LEGACY_MAX_SIZE`). quinn would otherwise make each of
-/// its 32 buffers large enough for 64 of the longest datagrams: 13 MB for an endpoint.
+/// Linux coalesces received UDP datagrams up to this size (`GRO_LEGACY_MAX_SIZE`). Without this cap, quinn
+/// would size each of its 32 buffers for 64 maximum-length datagrams: 13 MB per endpoint.
 const GRO_BYTES_MAX: usize = 64 << 10;
 
 /// After this many consecutive receive errors the socket counts as dead.
@@ -60,7 +61,7 @@ pub(super) fn open(listen: SocketAddr) -> io::Result<UdpSocket> {
             tracing::debug!(%error, "the {name} buffer keeps its size");
         }
     }
-    // Linux reports twice the size that it grants, and limits that size silently.
+    // Linux silently caps the size, and reports twice what it granted.
     let granted = socket.recv_buffer_size()?;
     if granted < BUFFER_BYTES {
         tracing::warn!(
@@ -99,8 +100,8 @@ impl RawSocket {
         Ok(RawSocket { io: Arc::new(Async::new_nonblocking(socket)?), state })
     }
 
-    /// Sends immediately or fails with *would block*. quinn-udp logs and hides all other errors: to QUIC they are lost
-    /// packets.
+    /// Sends immediately or fails with `WouldBlock`. quinn-udp logs and swallows all other errors, which QUIC
+    /// sees as packet loss.
     pub(super) fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         self.state.send((&*self.io).into(), transmit)
     }
@@ -143,8 +144,9 @@ impl Socket {
 }
 
 impl FaultInjector {
-    /// Sends each datagram of `transmit` as its fault rule decides. Never blocks: datagrams that do not fit into the
-    /// kernel's buffer go to the delay line, since on an error quinn would send the whole batch again.
+    /// Applies the fault rule to each datagram of `transmit`. Never blocks: datagrams that do not fit in the
+    /// kernel's buffer go to the delay line, because returning an error would make quinn resend the whole
+    /// batch.
     fn send(&self, raw: &RawSocket, transmit: &Transmit<'_>) {
         let segment = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         for contents in transmit.contents.chunks(segment) {

@@ -10,8 +10,8 @@ use async_io::Timer;
 /// Delay before the next address of the same node is dialled in parallel, as RFC 8305 recommends.
 pub(crate) const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
 
-/// Starts the attempts in order: the next one when an attempt fails, and after `delay` at the latest. Returns the
-/// first success and drops the other attempts. If all fail, returns their errors in the order in which they occurred.
+/// Starts the attempts in order, each one as soon as an earlier one fails or `delay` has passed. Returns the
+/// first success and drops the other attempts. If all fail, returns the errors in the order they occurred.
 pub(crate) async fn first_success<A, T, E>(
     attempts: impl IntoIterator<Item = A>,
     delay: Duration,
@@ -57,7 +57,7 @@ mod tests {
 
     use super::*;
 
-    /// Runs attempts that end immediately with these outcomes; `None` never ends.
+    /// Runs attempts that finish immediately with these outcomes; `None` hangs for ever.
     fn run(outcomes: &[Option<Result<u8, u8>>], delay: Duration) -> Result<u8, Vec<u8>> {
         let attempts = outcomes.iter().map(|outcome| async {
             match outcome {

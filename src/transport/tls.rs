@@ -1,9 +1,9 @@
-//! TLS configuration: version 1.3, certificates on both sides, one ALPN name per kind of link.
+//! TLS configuration: TLS 1.3, mutual authentication, and one ALPN name per kind of link.
 //!
-//! TLS checks that each certificate was signed by the authority and is valid for its side of the handshake. The
-//! identity in the certificate, and whether it may use the requested protocol, is checked by the
-//! [endpoint](super::endpoint) after the handshake, because only then is it known. Early data (0-RTT) is disabled: an
-//! attacker could replay it, and a write must not be repeated.
+//! TLS checks that each certificate was signed by the CA and is valid for its side of the handshake. After
+//! the handshake, the [endpoint](super::endpoint) checks the identity in the certificate and whether it may
+//! use the negotiated protocol. Early data (0-RTT) is disabled because an attacker could replay it, and a
+//! write must not be repeated.
 
 use std::sync::Arc;
 
@@ -38,13 +38,13 @@ impl Protocol {
         }
     }
 
-    /// The name of version 1 on the wire.
+    /// The ALPN name of version 1.
     #[must_use]
     pub fn alpn(self) -> &'static str {
         self.alpn_of(ProtocolVersion::V1)
     }
 
-    /// The name of a version on the wire.
+    /// The ALPN name of `version`.
     #[must_use]
     pub fn alpn_of(self, version: ProtocolVersion) -> &'static str {
         match (self, version) {
@@ -62,7 +62,7 @@ impl Protocol {
             .find(|(protocol, version)| protocol.alpn_of(*version).as_bytes() == name)
     }
 
-    /// The versions up to `newest` as an offer in the handshake, the newest first.
+    /// The ALPN names of all versions up to `newest`, newest first.
     fn offer(self, newest: ProtocolVersion) -> impl Iterator<Item = Vec<u8>> {
         let versions = ProtocolVersion::ALL.into_iter().filter(move |version| *version <= newest);
         versions.map(move |version| self.alpn_of(version).as_bytes().to_vec())
@@ -80,8 +80,8 @@ impl TlsError {
     }
 }
 
-/// The cryptography provider of both sides: ring. It is set explicitly, since a process may have several providers.
-/// AES-128-GCM comes first because it is the cheapest cipher on processors with AES instructions.
+/// The cryptography provider for both sides: ring. Set explicitly, since a process may have several
+/// providers. AES-128-GCM comes first because it is the cheapest cipher on CPUs with AES instructions.
 pub(super) fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {
         cipher_suites: vec![
@@ -93,8 +93,9 @@ pub(super) fn crypto_provider() -> Arc<CryptoProvider> {
     })
 }
 
-/// TLS configuration of the accepting side: offers both protocols. Of the versions that both sides have, the newest is
-/// used. Clients of HTTP/3 need no certificate, so with that protocol the endpoint has to demand one for the others.
+/// The TLS configuration for the accepting side. Offers both protocols and picks the newest common version.
+/// HTTP/3 clients need no certificate, so when HTTP/3 is offered, the endpoint itself must require one for
+/// the other protocols.
 pub(super) fn server(
     credentials: &Credentials,
     newest: ProtocolVersion,
@@ -106,7 +107,7 @@ pub(super) fn server(
     Ok(Arc::new(QuicServerConfig::try_from(config).map_err(TlsError::new)?))
 }
 
-/// TLS configuration for HTTP/1.1 over TCP. Clients may show a certificate.
+/// The TLS configuration for HTTP/1.1 over TCP. Client certificates are optional.
 pub fn https_server(credentials: &Credentials) -> Result<Arc<ServerConfig>, TlsError> {
     let mut config = accepting(credentials, false)?;
     config.alpn_protocols = vec![b"http/1.1".to_vec(), b"http/1.0".to_vec()];
@@ -129,7 +130,7 @@ fn accepting(credentials: &Credentials, requires_certificate: bool) -> Result<Se
     Ok(config)
 }
 
-/// TLS configuration of the dialling side, for one protocol.
+/// The TLS configuration for dialling with one protocol.
 pub(super) fn client(
     credentials: &Credentials,
     protocol: Protocol,
@@ -138,7 +139,7 @@ pub(super) fn client(
     let mut config = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(TlsError::new)?
-        // `Authorities` adds one check to those of rustls: that the authority itself has not expired.
+        // `Authorities` adds one check to those of rustls: that the CA itself has not expired.
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(credentials.authorities.clone()))
         .with_client_auth_cert(credentials.chain.clone(), credentials.key.clone_key())
@@ -163,7 +164,7 @@ pub(super) fn peer_certificate(connection: &quinn::Connection) -> Option<PeerCer
     Some(PeerCertificate(*connection.peer_identity()?.downcast::<Vec<CertificateDer>>().ok()?))
 }
 
-/// The name of the negotiated protocol.
+/// The negotiated ALPN name.
 pub(super) fn alpn(connection: &quinn::Connection) -> Option<Vec<u8>> {
     connection.handshake_data()?.downcast::<HandshakeData>().ok()?.protocol
 }

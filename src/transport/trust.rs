@@ -1,9 +1,9 @@
-//! Verification of certificates against the trusted authorities, including the authorities' own validity periods.
+//! Verifies certificates against the trusted CAs, including the CAs' own validity periods.
 //!
-//! webpki, which verifies certificates for rustls, reduces an authority to a name and a key and ignores the dates of
-//! its certificate (RFC 5280, 6.1, excludes them from path validation). So it would trust an expired authority for
-//! ever. [`Authorities`] trusts each authority only during its own validity period. Nodes and clients use it on both
-//! the accepting and the dialling side.
+//! webpki, which verifies certificates for rustls, reduces a CA to a name and a key and ignores the dates on
+//! its certificate (RFC 5280, 6.1, excludes them from path validation). It would therefore trust an expired
+//! CA for ever. [`Authorities`] trusts each CA only during its validity period. Nodes and clients use it both
+//! when accepting and when dialling.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use super::certificate::FileRole;
 use super::tls::crypto_provider;
 use super::validity::{Lifetime, Validity, seconds, unix_time};
 
-/// The trusted authorities, each with its validity period.
+/// The trusted CAs, each with its validity period.
 #[derive(Clone, Debug)]
 pub(super) struct Authorities {
     /// In the same order as `validities`.
@@ -31,7 +31,7 @@ pub(super) struct Authorities {
     validities: Vec<Validity>,
     subjects: Vec<DistinguishedName>,
     provider: Arc<CryptoProvider>,
-    /// Whether the handshake of a dialler without a certificate fails.
+    /// Whether diallers must present a certificate.
     pub(super) requires_certificate: bool,
 }
 
@@ -39,7 +39,7 @@ pub(super) struct Authorities {
 pub(super) enum Untrusted {
     /// The certificate itself is rejected.
     Certificate(Error),
-    /// The authority that signed the certificate is not valid at this time.
+    /// The CA that signed the certificate has expired or is not valid yet.
     Authority(CertificateError),
 }
 
@@ -53,7 +53,7 @@ impl From<Untrusted> for Error {
 }
 
 impl Authorities {
-    /// Trusts these authorities. The error says which certificate is unusable and why.
+    /// Builds a verifier that trusts these CA certificates. The error says why one of them is unusable.
     pub(super) fn new(certificates: &[CertificateDer<'static>]) -> Result<Authorities, String> {
         let mut roots = RootCertStore::empty();
         let mut validities = Vec::new();
@@ -71,8 +71,8 @@ impl Authorities {
         })
     }
 
-    /// How long a certificate that is trusted now stays trusted: until the first end of a validity period after which
-    /// verification fails. Authorities that are trusted but did not sign the certificate do not shorten it.
+    /// How long a currently trusted certificate stays trusted: until the first expiry date after which
+    /// verification fails. Trusted CAs that did not sign the certificate have no effect on this.
     pub(super) fn lifetime(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -90,8 +90,8 @@ impl Authorities {
         let is_trusted = |time: i64| self.check_dialler(end_entity, intermediates, unix_time(time)).is_ok();
         let end = ends.into_iter().find(|end| !is_trusted(end.saturating_add(1))).unwrap_or(own.end);
 
-        // If no authority with a later end has signed the certificate, the authority limits the lifetime, and a new
-        // certificate would not help.
+        // Unless a CA that expires later has also signed the certificate, the CA is the limit and reissuing
+        // the certificate would not help.
         let outlasting = Authorities {
             roots: self.subset(|at| self.validities[at].end > end),
             validities: self.validities.iter().filter(|validity| validity.end > end).copied().collect(),
@@ -104,19 +104,20 @@ impl Authorities {
         Ok(Lifetime { validity: Validity { begin: own.begin, end }, ends_with })
     }
 
-    /// Short hashes of the public keys, to tell authorities apart.
+    /// Short hashes of the public keys, which identify the CAs.
     pub(super) fn fingerprints(&self) -> BTreeSet<String> {
         let keys = self.roots.roots.iter().map(|root| &root.subject_public_key_info);
         keys.map(|key| format!("{:08x}", xxh3_64(key) as u32)).collect()
     }
 
-    /// The authorities with the chosen indices.
+    /// The CAs whose indices satisfy `is_chosen`.
     fn subset(&self, is_chosen: impl Fn(usize) -> bool) -> Arc<RootCertStore> {
         let roots = self.roots.roots.iter().enumerate().filter(|(at, _)| is_chosen(*at));
         Arc::new(RootCertStore { roots: roots.map(|(_, root)| root.clone()).collect() })
     }
 
-    /// Verifies the certificate of a dialling side. Certificates of nodes and of clients are both valid for that.
+    /// Verifies a dialler's certificate as a TLS client certificate. Both node and client certificates
+    /// qualify.
     pub(super) fn check_dialler(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -131,8 +132,8 @@ impl Authorities {
         })
     }
 
-    /// Verifies with the authorities that are valid at `now`. If verification fails only because an authority is not
-    /// valid at that time, the error says so.
+    /// Verifies against the CAs that are valid at `now`. If verification fails only because a CA is outside
+    /// its validity period, the error says so.
     fn check<T>(
         &self,
         now: UnixTime,

@@ -1,7 +1,8 @@
-//! Validity periods of certificates, and the messages about certificates that are not valid now.
+//! Certificate validity periods, and the error messages for certificates that have expired or are not valid
+//! yet.
 //!
-//! An operator who reads "expired" issues a new certificate, which helps only if the clocks are right. So every
-//! message states the times that were compared.
+//! An operator who reads "expired" will issue a new certificate, which helps only if the clocks are right.
+//! Every message therefore states the times that were compared.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use super::certificate::FileRole;
 
 const DAY: i64 = 86_400;
 
-/// The validity period of a certificate, in seconds since 1970. Both ends are included.
+/// A certificate's validity period, in Unix seconds. Both ends are inclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Validity {
     pub(super) begin: i64,
@@ -29,7 +30,7 @@ impl Validity {
         Ok(Validity { begin: validity.not_before.timestamp(), end: validity.not_after.timestamp() })
     }
 
-    /// Checks whether the certificate is valid at this time. Returns the errors of rustls.
+    /// Checks that the certificate is valid at `time`, returning the same errors as rustls.
     pub(super) fn check(self, time: UnixTime) -> Result<(), CertificateError> {
         let now = seconds(time);
         if now < self.begin {
@@ -42,8 +43,8 @@ impl Validity {
     }
 }
 
-/// How long credentials are valid: the validity of the certificate, of all intermediate ones, and of the authority
-/// combined.
+/// The effective validity period of a set of credentials. It ends when the certificate, an intermediate
+/// certificate or the CA expires, whichever comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lifetime {
     pub(super) validity: Validity,
@@ -52,47 +53,47 @@ pub struct Lifetime {
 }
 
 impl Lifetime {
-    /// Whole days until the end, rounded down: 0 on the last day, negative after the end.
+    /// Returns the whole days until expiry, rounded down: 0 on the last day, and negative once expired.
     #[must_use]
     pub fn days_left(&self) -> i64 {
         (self.validity.end - now()).div_euclid(DAY)
     }
 
-    /// The time until the end; zero after it.
+    /// Returns the time until expiry, or zero once expired.
     #[must_use]
     pub fn time_left(&self) -> Duration {
         Duration::from_secs(u64::try_from(self.validity.end - now()).unwrap_or(0))
     }
 
-    /// Whether the credentials should be renewed: 30 days before the end, or in the last third of the whole period if
-    /// that is shorter.
+    /// Returns whether the credentials are due for renewal: in their last 30 days, or in the last third of
+    /// the validity period if that is shorter.
     #[must_use]
     pub fn is_ending(&self) -> bool {
         let Validity { begin, end } = self.validity;
         end - now() < (30 * DAY).min((end - begin) / 3)
     }
 
-    /// The end, as text in UTC.
+    /// Returns the expiry time, formatted in UTC.
     #[must_use]
     pub fn end(&self) -> String {
         format_utc(self.validity.end)
     }
 
-    /// Whether the authority expires first.
+    /// Returns whether the CA is the first to expire.
     #[must_use]
     pub fn ends_with_authority(&self) -> bool {
         self.ends_with == FileRole::Authority
     }
 
-    /// Why these credentials are not valid by this machine's clock; `None` if they are.
+    /// The error message if these credentials have expired by the local clock.
     fn problem(&self) -> Option<String> {
         let (what, remedy) = name_and_remedy(self.ends_with);
         (now() > self.validity.end).then(|| expired_message(what, now(), self.validity.end, remedy))
     }
 
-    /// Explains why this side rejected the other side's certificate because of its dates; `None` if that was not the
-    /// reason. quinn passes on only the text of the error, which contains two times: that of the check, and the limit
-    /// that was violated.
+    /// Explains why this side rejected the other side's certificate because of its dates, or returns `None`
+    /// if that was not the reason. quinn passes on only the error text, which contains two timestamps: the
+    /// time of the check and the bound that was violated.
     pub(super) fn explain_refused_here(&self, reason: &str) -> Option<String> {
         if self.ends_with_authority()
             && let Some(problem) = self.problem()
@@ -125,7 +126,7 @@ impl Lifetime {
 const NEW_CERTIFICATE: &str = "issue a new one with `starling cert`";
 const NEW_AUTHORITY: &str = "make a new authority, and new certificates for all nodes and clients";
 
-/// The name of a part of the credentials in messages, and what to do when it has expired.
+/// What messages call this part of the credentials, and the fix to suggest when it has expired.
 fn name_and_remedy(role: FileRole) -> (&'static str, &'static str) {
     match role {
         FileRole::Authority => ("the authority", NEW_AUTHORITY),
@@ -164,7 +165,7 @@ fn not_valid_yet_message(what: &str, now: i64, begin: i64) -> String {
     )
 }
 
-/// Formats a time in seconds since 1970, in UTC.
+/// Formats a Unix timestamp in UTC.
 pub(crate) fn format_utc(seconds: i64) -> String {
     match OffsetDateTime::from_unix_timestamp(seconds) {
         Ok(at) => format!(
@@ -180,7 +181,7 @@ pub(crate) fn format_utc(seconds: i64) -> String {
     }
 }
 
-/// The current time by the clock that certificates are checked with, in seconds since 1970.
+/// The current Unix time, from the clock that certificates are checked against.
 pub(super) fn now() -> i64 {
     seconds(UnixTime::now())
 }
@@ -189,7 +190,7 @@ pub(super) fn seconds(time: UnixTime) -> i64 {
     i64::try_from(time.as_secs()).unwrap_or(i64::MAX)
 }
 
-/// Times before 1970 are replaced by 1970: no clock shows them.
+/// Clamps times before 1970, which no clock reports.
 pub(super) fn unix_time(seconds: i64) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
 }

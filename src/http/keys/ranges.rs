@@ -1,4 +1,4 @@
-//! Requests for many keys, one page at a time: listings and prefix deletions.
+//! Paginated multi-key requests: listings and prefix deletions.
 
 use bytes::Bytes;
 use hyper::StatusCode;

@@ -1,4 +1,4 @@
-//! Accepts connections: limits, handshakes, and who may speak which protocol.
+//! The accepting side of an endpoint: connection limits, handshakes and protocol authorisation.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -36,7 +36,7 @@ struct Permit(Arc<AtomicUsize>);
 
 impl Permit {
     fn take(count: &Arc<AtomicUsize>, max: usize) -> Option<Permit> {
-        // Above the limit the count is raised too, and lowered again when `permit` is dropped here.
+        // The count is incremented even over the limit; dropping `permit` then undoes that.
         let permit = Permit(Arc::clone(count));
         (count.fetch_add(1, Ordering::Relaxed) < max).then_some(permit)
     }
@@ -55,8 +55,8 @@ impl Acceptor {
             let address = incoming.remote_address();
             let must_validate = self.handshakes.anonymous_count() >= self.options.handshakes_unproven_max;
             if must_validate && incoming.may_retry() && !incoming.remote_address_validated() {
-                // The source address may be forged. Only the owner of the address receives the retry token and can
-                // return it.
+                // The source address may be spoofed. Only its real owner receives the Retry token and can
+                // echo it.
                 if let Err(error) = incoming.retry() {
                     tracing::debug!(%address, %error, "no retry");
                 }
@@ -94,7 +94,7 @@ impl Acceptor {
         if let Some(http3) = &self.options.http3
             && tls::alpn(&connection).as_deref() == Some(http3::ALPN)
         {
-            // It no longer counts as a link, so clients without a certificate cannot use those up.
+            // This releases the link permit, so clients without a certificate cannot exhaust `links_max`.
             return http3
                 .try_send(Http3Connection(connection))
                 .unwrap_or_else(|full| full.into_inner().refuse());

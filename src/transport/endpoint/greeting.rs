@@ -1,4 +1,4 @@
-//! The empty frames with which both sides open a link.
+//! The greeting: an empty frame that each side sends to open a link.
 
 use quinn::{
     Connection, ConnectionError, ReadError, ReadExactError, RecvStream, SendStream, VarInt, WriteError,
@@ -10,7 +10,6 @@ use crate::transport::link::CloseCode;
 /// The first frame in each direction: an empty one.
 const GREETING: [u8; HEADER_BYTES] = [0; HEADER_BYTES];
 
-/// The greetings that open a link failed.
 pub(super) enum GreetingError {
     /// The connection was lost.
     Lost(ConnectionError),

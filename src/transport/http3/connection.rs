@@ -1,4 +1,4 @@
-//! Quinn's connection as h3's server uses it.
+//! Adapts a quinn connection to h3's server traits.
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::task::{Context, Poll, ready};
@@ -14,10 +14,11 @@ use super::streams::{
     Bidirectional, ReadBudget, RecvHalf, SendHalf, connection_error, connection_lost, error_code,
 };
 
-/// A wait for a stream that h3 has begun. It is kept between polls, because its waker would be dropped with it.
+/// A pending open or accept of a stream. It is kept between polls, because dropping it would drop its waker
+/// too.
 type Waiting<S> = Option<Boxed<Result<S, ConnectionError>>>;
 
-/// A connection whose streams have budgets.
+/// A connection whose streams have read budgets.
 pub(crate) struct Connection {
     quic: quinn::Connection,
     budget_bytes: usize,
@@ -28,7 +29,8 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// h3 may read `budget_bytes` ahead on each stream. The receiver gets the budget of each request when it is accepted.
+    /// Lets h3 read up to `budget_bytes` ahead on each stream. The returned receiver yields each request's
+    /// budget as the request is accepted.
     pub(crate) fn new(
         connection: &Http3Connection,
         budget_bytes: usize,
@@ -42,7 +44,7 @@ impl Connection {
     }
 }
 
-/// Goes on waiting for a stream, or begins to.
+/// Polls the pending stream future, creating it with `begin` if there is none.
 fn poll_stream<S, F: Future<Output = Result<S, ConnectionError>> + Send + 'static>(
     waiting: &mut Waiting<S>,
     quic: &quinn::Connection,

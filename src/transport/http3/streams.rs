@@ -1,8 +1,9 @@
-//! Quinn's streams as h3 uses them.
+//! Adapts quinn streams to h3's traits.
 //!
-//! The usual adapter, h3-quinn 0.0.10, cannot stop a stream once a read has been pending, and has no bound on reading ahead.
-//! h3 0.0.8 needs one: it collects every frame but DATA in memory, however long it claims to be, before it checks any limit.
-//! So a client without credentials could fill the node's memory with one endless head.
+//! The usual adapter, h3-quinn 0.0.10, cannot stop a stream once a read has been pending, and does not limit
+//! read-ahead. h3 0.0.8 needs such a limit: it buffers every frame other than DATA in full, whatever length
+//! the frame claims, before it checks any limit. An unauthenticated client could therefore exhaust the node's
+//! memory with one endless HEADERS frame.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -20,13 +21,14 @@ use quinn::{ConnectionError, ReadError, StoppedError, VarInt, WriteError};
 pub(crate) struct ReadBudget(Arc<AtomicIsize>);
 
 impl ReadBudget {
-    /// So many bytes of the body have left h3.
+    /// Returns `bytes` to the budget once that much body data has left h3's buffers.
     pub(crate) fn refund(&self, bytes: usize) {
         self.0.fetch_add(bytes as isize, Ordering::Relaxed);
     }
 }
 
-/// The receiving half of a stream. When its budget is used up, reads do not complete, until a refund or the caller's timeout.
+/// The receiving half of a stream. Once its budget is spent, reads stay pending until a refund or the
+/// caller's timeout.
 pub(crate) struct RecvHalf {
     stream: quinn::RecvStream,
     pub(super) budget: ReadBudget,
@@ -43,7 +45,7 @@ impl quic::RecvStream for RecvHalf {
 
     fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, StreamErrorIncoming>> {
         if self.budget.0.load(Ordering::Relaxed) < 0 {
-            // Needs no waker: the task that reads is the one that refunds.
+            // No waker is needed: the task that reads is also the one that refunds.
             return Poll::Pending;
         }
         // The waker stays with the stream when this future is dropped.
@@ -54,7 +56,7 @@ impl quic::RecvStream for RecvHalf {
     }
 
     fn stop_sending(&mut self, code: u64) {
-        // Fails only if the stream has ended or is stopped already.
+        // Fails only if the stream has already ended or been stopped.
         let _ = self.stream.stop(error_code(code));
     }
 
@@ -64,7 +66,8 @@ impl quic::RecvStream for RecvHalf {
 }
 
 impl Drop for RecvHalf {
-    /// This code tells the client that the response counts (RFC 9114, 4.1). After quinn's own, 0, curl discards it.
+    /// Stops the stream with `H3_NO_ERROR`, which tells the client that the response is still valid (RFC
+    /// 9114, 4.1). With quinn's default code, 0, curl discards the response.
     fn drop(&mut self) {
         quic::RecvStream::stop_sending(self, Code::H3_NO_ERROR.value());
     }
@@ -113,7 +116,7 @@ impl quic::SendStream<Bytes> for SendHalf {
     }
 
     fn reset(&mut self, code: u64) {
-        // Fails only if the stream is closed already.
+        // Fails only if the stream is already closed.
         let _ = self.stream.reset(error_code(code));
     }
 
@@ -122,7 +125,7 @@ impl quic::SendStream<Bytes> for SendHalf {
     }
 }
 
-/// The stream of a request.
+/// A request stream.
 pub(crate) struct Bidirectional(pub(super) SendHalf, pub(super) RecvHalf);
 
 impl quic::RecvStream for Bidirectional {
