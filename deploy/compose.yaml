@@ -1,5 +1,5 @@
-# Three nodes on one machine, for development. They share a development authority, whose key lies in the volume `config`.
-# docs/containers.md has the commands.
+# A local three-node cluster for development. The nodes share a development CA, whose key is in the `config` volume.
+# See docs/containers.md for the commands.
 name: starling
 
 x-node: &node

@@ -1,4 +1,4 @@
-# Three nodes. docs/containers.md says how to make the secret `starling`, and how to add and remove nodes.
+# A three-node cluster. docs/containers.md explains how to create the Secret `starling` and how to scale.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -12,7 +12,7 @@ data:
     ca = "/etc/starling/ca.pem"
 
     [http]
-    # For probes and metrics. It serves keys without TLS, too, so no service names it.
+    # For probes and metrics. This port also serves keys without TLS, so no Service exposes it.
     listen = "0.0.0.0:7480"
     listen_tls = "0.0.0.0:7443"
     tokens = "/etc/starling/tokens"
@@ -20,20 +20,20 @@ data:
     [log]
     format = "json"
 ---
-# DNS names for the seeds of nodes, the command line and the client library.
+# Headless Service: DNS names that nodes, the command line and the client library use as seeds.
 apiVersion: v1
 kind: Service
 metadata:
   name: starling-nodes
 spec:
   clusterIP: None
-  # A node is ready only after it has reached the others.
+  # A node becomes ready only after it has reached the others, so the names must resolve before then.
   publishNotReadyAddresses: true
   selector: { app.kubernetes.io/name: starling }
   ports:
     - { name: quic, port: 7400, protocol: UDP }
 ---
-# For HTTP clients: any node that is ready.
+# Routes HTTP clients to any ready node.
 apiVersion: v1
 kind: Service
 metadata:
@@ -51,7 +51,7 @@ metadata:
 spec:
   serviceName: starling-nodes
   replicas: 3
-  # OrderedReady would deadlock: it starts the second pod only when the first is ready, which takes a majority.
+  # OrderedReady would deadlock: it starts the second pod only when the first is ready, which needs a majority.
   # Under Parallel, a rollout may ignore minReadySeconds and unhealthy pods, so the preStop hook paces it instead.
   podManagementPolicy: Parallel
   minReadySeconds: 10
@@ -106,7 +106,7 @@ spec:
             httpGet: { path: /ready, port: monitoring }
             periodSeconds: 2
             timeoutSeconds: 2
-          # Also answers while the node replays its log, so there is no startup probe.
+          # /health responds even while the node replays its log, so no startup probe is needed.
           livenessProbe:
             httpGet: { path: /health, port: monitoring }
             timeoutSeconds: 5
@@ -126,7 +126,7 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /var/lib/starling }
-            # Without subPath, so that changes reach the running node.
+            # No subPath, so that updates reach the running node.
             - { name: config, mountPath: /etc/starling, readOnly: true }
       volumes:
         - name: config
@@ -142,7 +142,7 @@ spec:
         resources:
           requests: { storage: 20Gi }
 ---
-# Any two nodes share some keys, and those have no majority without both.
+# Any two nodes share some keys, which lose their quorum if both nodes are down.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

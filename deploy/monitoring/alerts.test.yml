@@ -16,7 +16,7 @@ tests:
         alertname: StarlingMemberUnreachable
         exp_alerts: &unreachable
           - exp_labels: { job: starling, severity: warning }
-            exp_annotations: { summary: "A member is missing or unreachable. `starling status` shows which." }
+            exp_annotations: { summary: "A member is missing or unreachable. Run `starling status` to see which one." }
 
   - name: a pod in CrashLoopBackOff runs for one scrape every five minutes
     interval: 15s
@@ -38,9 +38,9 @@ tests:
         alertname: StarlingNodeRestarting
         exp_alerts:
           - exp_labels: { job: starling, node: n1, severity: warning }
-            exp_annotations: { summary: "n1 has restarted at least 3 times in 30 minutes. Read its log." }
+            exp_annotations: { summary: "n1 has restarted at least 3 times in 30 minutes. Check its log." }
 
-  - name: a rolling upgrade fires nothing
+  - name: a rolling upgrade fires no alerts
     interval: 15s
     input_series:
       - { series: 'starling_members_unreachable{job="starling", instance="a"}', values: 0x20 1 1 0 1 1 0 1 1 0x20 }

@@ -6,7 +6,7 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not answer. Read its log."
+          summary: "{{ $labels.instance }} is not responding to scrapes. Check its log."
       # Service discovery drops a deleted pod's `up` series, so only its peers can report it. The average keeps the
       # alert firing while a crash-looping node comes back for a few seconds at a time.
       - alert: StarlingMemberUnreachable
@@ -14,8 +14,8 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "A member is missing or unreachable. `starling status` shows which."
-      # By node name, because a replaced pod has a new `instance` label.
+          summary: "A member is missing or unreachable. Run `starling status` to see which one."
+      # Grouped by node name, because a replaced pod has a new `instance` label.
       - alert: StarlingNodeRestarting
         expr: >-
           resets((min by (job, node) (
@@ -23,25 +23,25 @@ groups:
           ))[30m:15s]) >= 3
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.node }} has restarted at least 3 times in 30 minutes. Read its log."
+          summary: "{{ $labels.node }} has restarted at least 3 times in 30 minutes. Check its log."
       - alert: StarlingNotScraped
         expr: absent(up{job="starling"})
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "No job is named starling. Name it so, or change the name in these rules."
+          summary: "There is no scrape job named starling. Rename your job, or change the name in these rules."
       - alert: StarlingNodeNotReady
         expr: starling_ready == 0
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} is not ready. /ready says why."
+          summary: "{{ $labels.instance }} is not ready. Request /ready for the reason."
       - alert: StarlingQuorumLost
         expr: starling_slots_without_quorum > 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} reaches no majority for {{ $value }} slots. Start the other nodes."
+          summary: "{{ $labels.instance }} has lost quorum for {{ $value }} slots. Bring the other nodes back up."
       - alert: StarlingQuorumFailures
         expr: >-
           sum without (operation) (rate(starling_quorum_failures_total[5m]))
@@ -49,13 +49,13 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} fails over 1 % of its requests for want of owners."
+          summary: "{{ $labels.instance }} is failing more than 1 % of requests because too few replicas reply."
       - alert: StarlingOverloaded
         expr: sum without (operation, result) (rate(starling_requests_total{result="overloaded"}[5m])) > 1
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} refuses requests as overloaded. Add nodes."
+          summary: "{{ $labels.instance }} is overloaded and rejecting requests. Add nodes."
       - alert: StarlingSlowRequests
         expr: >-
           histogram_quantile(0.99, rate(starling_request_duration_seconds_bucket{operation=~"get|put"}[5m]))
@@ -63,13 +63,13 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} takes over 250 ms for 1 % of {{ $labels.operation }} requests."
+          summary: "{{ $labels.instance }} has a p99 latency above 250 ms for {{ $labels.operation }} requests."
       - alert: StarlingRepairStalled
         expr: starling_repair_debt_keys > 0 and delta(starling_repair_debt_keys[15m]) >= 0
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has records to repair, and they do not become fewer."
+          summary: "{{ $labels.instance }} has a repair backlog that is not shrinking."
       - alert: StarlingRingChangeStalled
         expr: >-
           starling_ring_changing == 1
@@ -77,38 +77,38 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} waits in a ring change. `starling status` says for what."
+          summary: "{{ $labels.instance }} is in a stalled ring change. Run `starling status` to see what it is waiting for."
       - alert: StarlingDiskFilling
         expr: predict_linear(starling_disk_free_bytes[1h], 6 * 3600) < starling_disk_free_floor_bytes
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} will refuse writes within six hours. Make room."
+          summary: "{{ $labels.instance }} is on course to fill its disk and reject writes within six hours. Free some space."
       - alert: StarlingDiskFull
         expr: starling_disk_refuses_writes == 1
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} refuses writes. Make room."
+          summary: "{{ $labels.instance }} is rejecting writes because its disk is full. Free some space."
       - alert: StarlingDiskDamaged
         expr: increase(starling_disk_damaged_records_total[1h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has found damaged records. If it happens again, replace the disk."
+          summary: "{{ $labels.instance }} has found corrupt records. If it happens again, replace the disk."
       - alert: StarlingClockOff
         expr: abs(starling_clock_offset_seconds) > 0.5
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has a wrong clock. Check NTP."
+          summary: "{{ $labels.instance }} has a clock offset of more than 500 ms. Check NTP."
       - alert: StarlingCertificateEnding
         expr: starling_certificate_remaining_seconds < 30 * 86400
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has a certificate that ends in {{ $value | humanizeDuration }}."
+          summary: "{{ $labels.instance }} has a certificate that expires in {{ $value | humanizeDuration }}."
       - alert: StarlingReloadFailed
         expr: starling_reload_errors > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has a file that it could not start with. `starling status` says why."
+          summary: "{{ $labels.instance }} rejected a changed file, and would fail to restart. Run `starling status` for the error."

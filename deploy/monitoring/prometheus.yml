@@ -7,5 +7,5 @@ rule_files: [alerts.yml]
 scrape_configs:
   - job_name: starling
     static_configs:
-      # `http.listen` of each node.
+      # Each node's `http.listen` address.
       - targets: ["192.0.2.1:7480", "192.0.2.2:7480", "192.0.2.3:7480"]
