@@ -1,4 +1,4 @@
-//! What an operator wants changed about the members, and the members that follow.
+//! Membership edits requested by an operator, and the ring version that results from them.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -7,50 +7,50 @@ use super::member::{RingMember, Weight, Zone};
 use super::version::{BadRingChange, RingMembers, RingStage, VersionedRing};
 use crate::protocol::id::NodeId;
 
-/// One change that an operator requests. Several of them are made together. An edit that was made already changes
-/// nothing, so it may be repeated.
+/// One change requested by an operator. Several edits can be combined into one ring change. Edits are
+/// idempotent, so the operator's command can simply repeat them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RingEdit {
-    /// A node that is no member owns slots.
+    /// Adds a node to the ring.
     Add {
-        /// The node.
+        /// A node that is not a ring member yet.
         node: NodeId,
     },
-    /// A member leaves.
+    /// Removes a member.
     Remove {
-        /// The member.
+        /// The member to remove.
         node: NodeId,
-        /// Whether it is gone for good. Otherwise it first hands over what it holds.
+        /// Whether the member is permanently lost. If not, it hands off its data first.
         is_lost: bool,
     },
-    /// A member is gone for good, and so is what no other node has. Needed when so many are lost that the change could not
-    /// end otherwise.
+    /// Removes a lost member and accepts the loss of any data that only it held. Needed when so many members
+    /// are lost that the change could not otherwise complete.
     GiveUp {
-        /// The member.
+        /// The lost member.
         node: NodeId,
     },
-    /// A node takes over the slots of a member, which leaves.
+    /// Replaces a member with a new node, which takes over its slots.
     Replace {
-        /// The member.
+        /// The member that leaves.
         old: NodeId,
-        /// The node that is no member.
+        /// Its replacement, not a ring member yet.
         new: NodeId,
-        /// Whether the member is gone for good. Otherwise it first hands over what it holds.
+        /// Whether the old member is permanently lost. If not, it hands off its data first.
         is_lost: bool,
     },
-    /// A member moves to another zone, or takes another share of the ring.
+    /// Changes a member's zone or weight.
     Set {
-        /// The member.
+        /// The member to change.
         node: NodeId,
-        /// Its zone; as it is if `None`.
+        /// The new zone, or `None` to keep the current one.
         zone: Option<Zone>,
-        /// Its weight; as it is if `None`.
+        /// The new weight, or `None` to keep the current one.
         weight: Option<Weight>,
     },
 }
 
 impl RingEdit {
-    /// Whether the members are as this edit wants them. Zones and weights do not count.
+    /// Whether the ring's membership already reflects this edit. Ignores zones and weights.
     #[must_use]
     pub fn has_wanted_members(&self, ring: &VersionedRing) -> bool {
         match self {
@@ -62,7 +62,7 @@ impl RingEdit {
         }
     }
 
-    /// The member that leaves.
+    /// The member that this edit removes, if any.
     #[must_use]
     pub fn leaving(&self) -> Option<NodeId> {
         match self {
@@ -73,7 +73,7 @@ impl RingEdit {
         }
     }
 
-    /// The member that is given up.
+    /// The member that this edit gives up, if any.
     #[must_use]
     pub fn given_up(&self) -> Option<NodeId> {
         match self {
@@ -83,22 +83,22 @@ impl RingEdit {
     }
 }
 
-/// An edit is not possible. Nothing was changed.
+/// Why an edit was rejected. The ring is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum BadEdit {
     /// The node is unknown, or may not join.
     #[error("node {0} cannot join: the cluster does not know it, or a member has its name")]
     CannotJoin(NodeId),
-    /// The node is no member.
+    /// The node is not a ring member.
     #[error("node {0} is no member of the ring")]
     NoMember(NodeId),
-    /// The resulting members are not possible.
+    /// The resulting ring change is invalid.
     #[error(transparent)]
     Change(#[from] BadRingChange),
 }
 
-/// The version that makes these edits, or begins the change that does; `None` if all of them were made already.
-/// `newcomer` says what the ring has to know of a node that joins.
+/// Returns the next ring version for these edits, normally the start of a ring change, or `None` if they have
+/// all been applied already. `newcomer` looks up the placement data of a joining node.
 pub fn apply(
     ring: &VersionedRing,
     edits: &[RingEdit],
@@ -112,7 +112,7 @@ pub fn apply(
     let mut leave = |node: NodeId, is_lost: bool| {
         match (is_lost, ring.members().contains(node)) {
             (true, true) => lost.push(node),
-            // It left, and has been lost before it could hand over what it held.
+            // It has left the ring, but was lost before it finished handing off its data.
             (true, false) if ring.is_retired(node) && !ring.is_released(node) => released.push(node),
             _ => {}
         }

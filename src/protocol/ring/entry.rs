@@ -1,4 +1,4 @@
-//! Membership entries: the facts about a member that gossip carries and that only the member itself may write.
+//! Membership entries: what each member publishes about itself through gossip.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use crate::protocol::id::{Incarnation, NodeId, Place};
 pub struct Name(String);
 
 impl Name {
-    /// Checks and takes a name.
+    /// Validates a name.
     pub fn new(name: impl Into<String>) -> Result<Name, String> {
         let name = name.into();
         let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
@@ -25,7 +25,7 @@ impl Name {
         }
     }
 
-    /// The name as text.
+    /// The name as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -58,72 +58,77 @@ impl fmt::Debug for Name {
     }
 }
 
-/// The stage of a member on its way into the ring and out of it. A later stage wins over an earlier one of the same
-/// generation. Ring changes of a later version of Starling will use further stages; this version has two.
+/// Whether a member stores slots. Within one [`Phase`] generation, `Active` supersedes `Learning`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Stage {
-    /// A member in no owner set: visible and harmless, until a ring change admits it.
+    /// Known to the cluster but not a replica of any slot: waiting for a ring change to admit it, or retired.
     #[default]
     Learning,
     /// In the ring.
     Active,
 }
 
-/// The durable, monotone fact that decides whether a member counts in the ring: merged by maximum, untouched by
-/// incarnations, so that a node that restarts can never leave the read quorum of its slots by accident.
+/// A member's position in its life cycle.
+///
+/// The phase is durable and only ever advances. It merges by maximum, independently of the incarnation, so a
+/// restart can never accidentally drop a node from the read quorums of its slots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Phase {
-    /// Number of times that the member started to join.
+    /// Compared before `stage`: 0 before the node belongs to a cluster, 1 once it does, and 2 once it has
+    /// retired.
     pub generation: u32,
-    /// The stage that it has reached.
+    /// The stage reached within this generation.
     pub stage: Stage,
 }
 
 impl Phase {
-    /// The phase of every founder, as a fact of the founding itself.
+    /// The phase that bootstrap gives every initial member ("founder").
     pub const FOUNDED: Phase = Phase { generation: 1, stage: Stage::Active };
 
-    /// A node that has left the ring for good. Its name is free.
+    /// The phase of a node that has left the ring permanently. Its name can be reused.
     pub const RETIRED: Phase = Phase { generation: 2, stage: Stage::Learning };
 }
 
-/// One member's entry. Only its owner writes it, by a higher (incarnation, version); the phase is a fact of its own.
+/// One member's entry in the member table. Only the member itself updates it, by raising (incarnation,
+/// version). The exception is `phase`, which other nodes may advance too.
 ///
-/// Entries merge as a CRDT: all fields but `phase` come from the entry with the higher (incarnation, version), `phase`
-/// is the maximum. So views converge whatever the order in which they learn.
+/// Entries merge as a CRDT: `phase` takes the maximum, and all other fields come from the entry with the
+/// higher (incarnation, version). Member tables therefore converge regardless of the order of updates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The member.
+    /// The member's node id.
     pub id: NodeId,
-    /// What placement hashes for it.
+    /// The value that placement hashes to choose the member's slots.
     pub place: Place,
-    /// The name of the member.
+    /// The member's name.
     pub name: Name,
-    /// Where it can be reached, best first.
+    /// The member's addresses, in order of preference.
     pub addresses: Vec<SocketAddr>,
-    /// What may fail together with it.
+    /// The member's failure domain.
     pub zone: Zone,
-    /// Its share of the ring, relative to the others.
+    /// The member's share of the ring, relative to the other members.
     pub weight: Weight,
-    /// Its generation clock.
+    /// Increases every time the member starts (a Generation Clock).
     pub incarnation: Incarnation,
-    /// Counts the changes within an incarnation: a refutation of a false suspicion raises it.
+    /// Counts updates within an incarnation. The member raises it to refute a false suspicion, for example.
     pub version: u32,
-    /// How often it came back without its data ("amnesia generation"): part of the slot digest, so that an old process of the same
-    /// identity that still runs somewhere is fenced off.
+    /// The amnesia generation, which increases whenever the member loses data. It is part of the slot digest,
+    /// which fences off any old process that is still running under the same identity.
     pub amnesia: u32,
-    /// Where it stands.
+    /// Where the member is in its life cycle.
     pub phase: Phase,
 }
 
 impl Entry {
-    /// Decides between two entries of one member: the higher age wins.
+    /// The (incarnation, version) pair that orders two entries of one member. Despite the name, higher means
+    /// newer.
     #[must_use]
     pub fn age(&self) -> (Incarnation, u32) {
         (self.incarnation, self.version)
     }
 
-    /// Merges the newer parts of `other`. Returns whether anything changed. Panics if the members differ.
+    /// Merges in the newer parts of `other` and returns whether anything changed. Panics if the entries
+    /// belong to different members.
     pub fn merge(&mut self, other: &Entry) -> bool {
         assert_eq!(self.id, other.id, "entries of two members do not merge");
         let phase = self.phase.max(other.phase);

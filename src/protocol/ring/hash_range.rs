@@ -1,4 +1,4 @@
-//! Hash ranges: the nodes of a binary tree over the hash circle. One level of the tree are the slots.
+//! Hash ranges: the nodes of a binary tree over the hash circle. The slots form one level of this tree.
 
 use std::fmt;
 
@@ -7,14 +7,14 @@ use thiserror::Error;
 
 use super::slot::{SLOTS, Slot, key_hash};
 
-/// How many bits of a hash name a slot.
+/// The number of leading hash bits that select a slot.
 const SLOT_BITS: u32 = SLOTS.ilog2();
 
-/// All keys whose hashes begin with certain bits.
+/// All keys whose hashes share a bit prefix.
 ///
-/// Numbered like a binary heap: the whole circle is 1, and the halves of range `a` are `2a` and `2a + 1`. The
-/// number is therefore the fixed first bits with a one in front; a slot has 15 bits, and longer numbers are parts
-/// of one slot.
+/// Ranges are numbered like a binary heap: the whole circle is 1, and the halves of range `a` are `2a` and
+/// `2a + 1`. A range's number is therefore its prefix with a one bit in front. The number of a whole slot has
+/// 15 bits, and longer numbers denote parts of a slot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u32", into = "u32")]
 pub struct HashRange(u32);
@@ -23,28 +23,28 @@ impl HashRange {
     /// The whole circle.
     pub const CIRCLE: HashRange = HashRange(1);
 
-    /// The most bits that a range may fix.
+    /// The longest prefix, in bits.
     pub const BITS_MAX: u32 = u32::BITS - 1;
 
-    /// The range of a slot.
+    /// The range that covers exactly one slot.
     #[must_use]
     pub fn of_slot(slot: Slot) -> HashRange {
         HashRange(1 << SLOT_BITS | u32::from(slot.get()))
     }
 
-    /// How many bits it fixes.
+    /// The length of the prefix in bits.
     #[must_use]
     pub fn bits(self) -> u32 {
         self.0.ilog2()
     }
 
-    /// Whether it is larger than a slot.
+    /// Whether the range covers more than one slot.
     #[must_use]
     pub fn spans_slots(self) -> bool {
         self.bits() < SLOT_BITS
     }
 
-    /// The first and the last slot that the range overlaps; both are the same for a range within one slot.
+    /// The first and last slot that the range overlaps. They are equal for a range within one slot.
     #[must_use]
     pub fn slots(self) -> (Slot, Slot) {
         let (first, last) = match SLOT_BITS.checked_sub(self.bits()) {
@@ -66,21 +66,22 @@ impl HashRange {
         u64::from(self.0 ^ 1 << bits).checked_shl(u64::BITS - bits).unwrap_or(0)
     }
 
-    /// Cuts it into 2^`bits` equal parts, in the order of the circle. Never finer than [`HashRange::BITS_MAX`].
+    /// Splits the range into 2^`bits` equal parts, in ascending order. Prefixes never grow beyond
+    /// [`HashRange::BITS_MAX`].
     pub fn parts(self, bits: u32) -> impl ExactSizeIterator<Item = HashRange> {
         let bits = bits.min(Self::BITS_MAX - self.bits());
         (0..1_u32 << bits).map(move |part| HashRange(self.0 << bits | part))
     }
 
-    /// Which of its 2^`bits` parts a key lies in. Means nothing for a key that lies elsewhere.
+    /// Which of the range's 2^`bits` parts contains `key`. Meaningless for a key outside the range.
     #[must_use]
     pub fn part_of(self, bits: u32, key: &[u8]) -> usize {
         let below = key_hash(key) << self.bits();
-        // The shift leaves the bits after the fixed ones; a shift by all 64 would be undefined.
+        // `below` holds the bits after the prefix. The shift is checked because `bits` may be 0.
         below.checked_shr(u64::BITS - bits).unwrap_or(0) as usize
     }
 
-    /// Whether a key lies in it.
+    /// Whether the range contains `key`.
     #[must_use]
     pub fn holds(self, key: &[u8]) -> bool {
         let bits = self.bits();
@@ -113,7 +114,7 @@ impl TryFrom<u32> for HashRange {
     }
 }
 
-/// Zero is no valid number of a range. Nothing was changed.
+/// The error for range number zero: ranges are numbered from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("arcs are numbered from 1")]
 pub struct NoSuchHashRange;

@@ -1,4 +1,4 @@
-//! Ring members: the id, place, zone and weight of a member, from which placement is computed.
+//! Ring members: the id, place, zone and weight that placement is computed from.
 
 use std::fmt;
 use std::num::NonZeroU16;
@@ -8,40 +8,42 @@ use thiserror::Error;
 
 use crate::protocol::id::{NodeId, Place};
 
-/// The part of a membership entry that placement reads. Two nodes that hold equal ring members hold equal rings.
+/// The part of a membership entry that placement depends on. Nodes with the same list of ring members compute
+/// the same ring.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RingMember {
-    /// The node that owns the slots of the place.
+    /// The node that currently occupies the place and stores its slots.
     pub node: NodeId,
-    /// The value that placement hashes. A node that replaces a failed one inherits its place, and with it exactly
-    /// its slots.
+    /// The value that placement hashes. A replacement node inherits the place of the node it replaces, and so
+    /// gets exactly the same slots.
     pub place: Place,
-    /// The failure zone: the owners of a slot are in distinct zones while there are enough of them.
+    /// The failure domain. A slot's replicas are in distinct zones as long as there are enough zones.
     pub zone: Zone,
     /// The share of the ring, relative to the other members.
     pub weight: Weight,
 }
 
 impl RingMember {
-    /// A node at its own place, in the default zone, of the default weight.
+    /// A member whose place is its node id, with the default zone and weight.
     #[must_use]
     pub fn new(node: NodeId) -> RingMember {
         RingMember { node, place: Place(node.0), zone: Zone::default(), weight: Weight::default() }
     }
 }
 
-/// A set of nodes that fail together: a rack, a room, a data centre. Nodes that are told nothing share the zone
+/// A failure domain, such as a rack, a room or a data centre. Nodes with no configured zone are in the zone
 /// `default`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Zone(String);
 
 impl Zone {
-    /// The longest name, in bytes: entries of members must fit in a gossip packet.
+    /// The maximum length of a name in bytes. Membership entries must fit in a gossip packet.
     pub const BYTES_MAX: usize = 64;
 
-    /// A zone of this name: 1 to [`Zone::BYTES_MAX`] bytes of letters, digits, ASCII punctuation and inner spaces. No
-    /// invisible characters: two names that look alike on a terminal should be one zone.
+    /// Validates a zone name: 1 to [`Zone::BYTES_MAX`] bytes of letters, digits, ASCII punctuation and inner
+    /// spaces. Invisible characters are rejected, so that two names that look alike on a terminal are the
+    /// same zone.
     pub fn new(name: impl Into<String>) -> Result<Zone, BadZone> {
         let name = name.into();
         if name.is_empty() || name.len() > Self::BYTES_MAX {
@@ -54,7 +56,7 @@ impl Zone {
         Ok(Zone(name))
     }
 
-    /// The name.
+    /// The zone's name.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -95,21 +97,21 @@ impl std::str::FromStr for Zone {
     }
 }
 
-/// The text names no zone. Nothing was changed.
+/// An invalid zone name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum BadZone {
-    /// It is empty or too long.
+    /// The name is empty or too long.
     #[error("a zone's name has 1 to 64 bytes, not {0}")]
     Length(usize),
-    /// It holds invisible characters, or begins or ends with a space.
+    /// The name contains invisible characters, or starts or ends with a space.
     #[error("a zone's name is made of letters, digits, punctuation and inner spaces")]
     Unprintable,
 }
 
-/// How much of the ring a member should carry, relative to the others: twice the weight, twice the slots.
+/// How much of the ring a member should store relative to the others: twice the weight means twice the slots.
 ///
-/// Only ratios count, so any unit will do as long as all members use the same: terabytes, or the number of ordinary
-/// machines that this one is worth. The default is 1, one ordinary machine.
+/// Only ratios matter, so any unit works as long as all members use the same one: terabytes, say, or
+/// multiples of a standard machine. The default is 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u16", into = "u16")]
 pub struct Weight(NonZeroU16);
@@ -118,8 +120,8 @@ impl Weight {
     /// The largest weight.
     pub const MAX: u16 = 1_024;
 
-    /// A weight, or an error outside of 1..=[`Weight::MAX`]. There is no weight zero: a member that should own
-    /// nothing leaves the ring, with the phases that make leaving safe.
+    /// Validates a weight, which must be in 1..=[`Weight::MAX`]. Zero is not allowed: a member that should
+    /// store nothing has to leave the ring.
     pub fn new(weight: u16) -> Result<Weight, BadWeight> {
         match NonZeroU16::new(weight) {
             Some(number) if weight <= Self::MAX => Ok(Weight(number)),
@@ -127,7 +129,7 @@ impl Weight {
         }
     }
 
-    /// The number itself.
+    /// The weight as an integer.
     #[must_use]
     pub fn get(self) -> u16 {
         self.0.get()
@@ -160,7 +162,7 @@ impl TryFrom<u16> for Weight {
     }
 }
 
-/// No member has this weight. Nothing was changed.
+/// A weight outside the valid range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("a weight of {0} is not possible: choose 1 to 1024")]
 pub struct BadWeight(pub u16);

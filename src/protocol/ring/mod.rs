@@ -1,26 +1,34 @@
-//! The ring: which nodes own which keys, as a pure function of who is a member.
+//! The ring: which nodes store which keys.
+//!
+//! Keys are not assigned to nodes directly. Each key hashes to one of 16,384 fixed *slots*, and each slot is
+//! assigned to N nodes, its *replicas* (identifiers call them `owners`). This is the Fixed Partitions
+//! pattern: when membership changes, whole slots move between nodes, but no key ever changes its slot. The
+//! assignment is a pure function of the member list, so nodes only have to agree on that list.
 //!
 //! ```text
-//!   key ──xxh3──▶ 64-bit circle ──top 14 bits──▶ slot ──array read──▶ owners [A, D, C]
+//!   key ──xxh3──▶ 64-bit circle ──top 14 bits──▶ slot ──table lookup──▶ replicas [A, D, C]
 //!
 //!         0 ┌───┬───┬───┬── ··· ──┬───┐ 2⁶⁴
-//!     slot  │ 0 │ 1 │ 2 │         │16383         fixed for ever: a key never changes its slot
+//!     slot  │ 0 │ 1 │ 2 │         │16383         fixed: a key never changes its slot
 //!           └─┬─┴─┬─┴─┬─┴── ··· ──┴─┬─┘
-//!   owners   ADC BAD CEB           EAC          a function of the members: Ring::build
+//!  replicas  ADC BAD CEB           EAC          a function of the members: Ring::build
 //!                                        ▲
-//!   members: (node, place, zone, weight) ┘      cheapest bids win, zones and caps permitting
+//!   members: (node, place, zone, weight) ┘      rendezvous hashing, subject to zones and load caps
 //! ```
 //!
-//! * [`Slot`] is one of 16,384 equal ranges of the circle; every key belongs to one.
+//! * [`Slot`] is one of the 16,384 equal ranges of the hash circle.
 //! * [`SlotSet`] is a set of slots.
-//! * [`RingMember`] is what placement knows of a node: [`Zone`], [`Weight`] and the place that is hashed.
-//! * [`Replicas`] is N, the number of owners of a slot.
-//! * [`Ring`] holds the owners of every slot; `placement` says how they are chosen.
-//! * [`Preference`] continues the owners of a slot with the nodes that stand in for them.
+//! * [`RingMember`] is what placement knows about a node: its [`Zone`], its [`Weight`], and its *place*, the
+//!   value that is hashed.
+//! * [`Replicas`] is N, the replication factor.
+//! * [`Ring`] holds the replicas of every slot; `placement` explains how they are chosen.
+//! * [`Preference`] is an entry in a slot's preference list: its replicas, followed by the nodes that hold
+//!   hints for them.
 //!
-//! Everything here is *placement version 1*: the key hash, the number of slots, the integer logarithm, the caps. Nodes
-//! that compute it differently would give one slot two sets of owners, so tests pin the rings bit by bit and a change
-//! needs a new version, chosen when a cluster is founded.
+//! The key hash, the number of slots, the integer logarithm and the load caps together make up *placement
+//! version 1*. Nodes that computed any of them differently would disagree about the replicas of a slot. Tests
+//! therefore pin the results bit for bit, and any change requires a new placement version, chosen at
+//! bootstrap.
 
 pub mod edit;
 pub mod entry;

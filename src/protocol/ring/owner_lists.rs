@@ -1,6 +1,7 @@
-//! The owners of all slots, with each distinct list of them kept once.
+//! The table from slot to replica list, with each distinct list stored once.
 //!
-//! Three nodes make six lists and ten make 720, so the table fits into the processor's cache. Every request looks into it.
+//! Every request reads this table, so it should fit in the CPU cache. With three replicas, three nodes have
+//! only six distinct lists, and ten nodes 720.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +13,14 @@ use crate::protocol::id::NodeId;
 pub(super) struct OwnerLists {
     /// The length of each list.
     length: usize,
-    /// The distinct lists, one behind the other, in the order of their first slots.
+    /// The distinct lists, concatenated in order of first appearance.
     lists: Vec<NodeId>,
-    /// For each slot the number of its list.
+    /// For each slot, the index of its list.
     numbers: Vec<u16>,
 }
 
 impl OwnerLists {
-    /// From the lists of all slots, one behind the other.
+    /// Builds the table from the concatenated replica lists of all slots.
     pub(super) fn new(owners: &[NodeId]) -> OwnerLists {
         let length = owners.len() / usize::from(SLOTS);
         let (mut known, mut lists) = (BTreeMap::new(), Vec::new());
@@ -35,19 +36,19 @@ impl OwnerLists {
         OwnerLists { length, lists, numbers }
     }
 
-    /// The owners of a slot.
+    /// The replicas of a slot.
     #[inline]
     pub(super) fn of(&self, slot: Slot) -> &[NodeId] {
         &self.lists[self.number_of(slot) * self.length..][..self.length]
     }
 
-    /// The place of a slot's list among the [distinct](OwnerLists::distinct) ones.
+    /// The index of a slot's list among the [distinct](OwnerLists::distinct) lists.
     #[inline]
     pub(super) fn number_of(&self, slot: Slot) -> usize {
         usize::from(self.numbers[slot.index()])
     }
 
-    /// Every list once. A ring without members has one, which is empty.
+    /// The distinct lists. A ring without members has a single, empty list.
     pub(super) fn distinct(&self) -> impl Iterator<Item = &[NodeId]> {
         self.lists.chunks(self.length.max(1)).chain(self.lists.is_empty().then_some(&[][..]))
     }

@@ -1,21 +1,21 @@
-//! The distinct sets of owners in a ring, for questions to all slots at once.
+//! The distinct replica sets of a ring, for requests that need a quorum in every slot at once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::protocol::id::NodeId;
 
-/// The sets of owners that slots have, each once. Many slots share one: with as many members as replicas, all do.
+/// The distinct replica sets. Many slots share a set; in a cluster of exactly N members, all of them do.
 #[derive(Debug, Default)]
 pub struct OwnerSets {
-    /// How many members of each set are a majority.
+    /// The size of a majority in each set.
     majorities: Vec<u8>,
-    /// For each owner, the numbers of the sets that it is in.
+    /// For each node, the indices of the sets that contain it.
     sets_of: BTreeMap<NodeId, Vec<u32>>,
 }
 
 impl OwnerSets {
-    /// The distinct ones among these sets.
+    /// Deduplicates `sets`, ignoring the order of nodes within each.
     pub fn of<'a>(sets: impl Iterator<Item = &'a [NodeId]>) -> OwnerSets {
         let mut known: BTreeMap<Vec<NodeId>, ()> = BTreeMap::new();
         let mut last: &[NodeId] = &[];
@@ -37,38 +37,38 @@ impl OwnerSets {
         distinct
     }
 
-    /// All owners.
+    /// All nodes that appear in any set.
     pub fn owners(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.sets_of.keys().copied()
     }
 
-    /// The number of owners.
+    /// The number of nodes that appear in any set.
     #[must_use]
     pub fn owner_count(&self) -> usize {
         self.sets_of.len()
     }
 }
 
-/// Which owners have answered a question to all slots.
+/// Tracks the replies to a request that spans all slots.
 #[derive(Clone, Debug)]
 pub struct RingQuorum {
     sets: Arc<OwnerSets>,
-    /// How many answers each set still lacks.
+    /// How many more replies each set needs.
     missing: Vec<u8>,
-    /// How many sets lack answers.
+    /// How many sets still lack a majority.
     open: usize,
     answered: Vec<NodeId>,
 }
 
 impl RingQuorum {
-    /// Nobody has answered yet.
+    /// Starts with no replies.
     #[must_use]
     pub fn new(sets: Arc<OwnerSets>) -> RingQuorum {
         let (missing, open) = (sets.majorities.clone(), sets.majorities.len());
         RingQuorum { sets, missing, open, answered: Vec::new() }
     }
 
-    /// An owner has answered. Returns whether that is new.
+    /// Records a reply. Returns false for a duplicate, or for a node that is in no set.
     pub fn accept(&mut self, node: NodeId) -> bool {
         let Some(sets) = self.sets.sets_of.get(&node).filter(|_| !self.answered.contains(&node)) else {
             return false;
@@ -82,18 +82,19 @@ impl RingQuorum {
         true
     }
 
-    /// Whether a majority of each set has answered.
+    /// Whether a majority of every set has replied.
     #[must_use]
     pub fn is_reached(&self) -> bool {
         self.open == 0
     }
 
-    /// The owners that have not answered.
+    /// The replicas that have not replied.
     pub fn unanswered(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.sets.owners().filter(|owner| !self.answered.contains(owner))
     }
 
-    /// Whether it is reached if those answer, too, for which `can_answer` is true.
+    /// Whether the quorum can still be reached, assuming that every node for which `can_answer` is true
+    /// replies.
     #[must_use]
     pub fn is_possible(&self, can_answer: impl Fn(NodeId) -> bool) -> bool {
         let mut hoped = self.clone();

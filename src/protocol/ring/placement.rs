@@ -1,21 +1,26 @@
-//! Placement version 1: from members to the owners of every slot.
+//! Placement version 1: computes the replicas of every slot from the member list.
+//!
+//! Placement uses weighted rendezvous hashing (Thaler and Ravishankar, 1998). Think of it as an auction:
+//! every member makes a pseudo-random *bid* for every slot, and the N cheapest bids win. A join or a removal
+//! barely affects the bids of the other members, so little moves beyond the slots that a joining node must
+//! gain or a leaving node must shed.
+//!
+//! The drawback is that loads vary randomly. A cap on each member's load (bounded loads: Mirrokni, Thorup and
+//! Zadimoghaddam, 2016) cuts off the high end, at the price of moving some slots between members that are not
+//! involved in the change.
 //!
 //! ```text
-//! members ─▶ share      what each should own: weights, as far as zones and the size of the ring permit
+//! members ─▶ share      each member's fair share: its weight, as far as zones and ring size permit
 //!               │
 //!               ▼
-//!            rate       what each bids with, so that the cheapest bids come out as the shares
+//!            rate       each member's bidding rate, chosen so that its wins match its share
 //!               │
 //!               ▼
-//!            ranking    the bids for a slot in order: score(place, slot) by weighted rendezvous
+//!            ranking    a slot's bids in order: score(place, slot) by weighted rendezvous hashing
 //!               │
 //!               ▼
-//!            selection  slot after slot takes its cheapest members in distinct zones below their caps
+//!            selection  each slot takes its cheapest members that are in distinct zones and below their caps
 //! ```
-//!
-//! Rendezvous hashing (Thaler and Ravishankar, 1998) moves next to nothing but what a newcomer must gain or a leaver
-//! leaves; its loads scatter as random numbers do. The cap (bounded loads: Mirrokni, Thorup and Zadimoghaddam, 2016)
-//! cuts off the upper half of that scatter, at the price of some movement between bystanders.
 
 mod ranking;
 mod rate;
@@ -34,21 +39,22 @@ use super::replicas::Replicas;
 use super::slot::{SLOTS, Slot};
 use crate::protocol::id::NodeId;
 
-/// The owners of every slot: a pure function of the members and the number of replicas.
+/// The replicas of every slot: a pure function of the members and the replication factor N.
 ///
-/// Equal members give equal rings on every machine, in whatever order they come. Each slot has min(N, members) owners,
-/// no node twice, in distinct zones while there are N zones; with fewer zones they spread over them as evenly as the
-/// zones' numbers of members permit. A member at the place of another takes exactly its slots.
+/// The same members, in any order, give the same ring on every machine. Each slot has min(N, members)
+/// distinct replicas. With at least N zones they are in distinct zones; with fewer, they are spread as evenly
+/// as the zone sizes permit. A member that takes over another's place gets exactly its slots.
 ///
-/// No node owns more than its cap: its [fair share](Ring::fair_share) times 1.05 in rings of up to 100 members, from
-/// there rising evenly to 1.25 at 1,000 and not beyond, rounded to whole slots. With several zones, but not just N
-/// of them, it begins at 1.10. Only where all who could complete a slot are at their caps, one of them goes over it.
+/// Each node's load is capped at its [fair share](Ring::fair_share) times a factor, rounded to whole slots.
+/// The factor is 1.05 up to 100 members and rises linearly to a maximum of 1.25 at 1,000. It starts at 1.10
+/// instead when zones compete for slots, as they usually do if there are several but not exactly N. A node
+/// exceeds its cap only if every node that could complete a slot's replica set is already full.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ring {
     replicas: Replicas,
-    /// In the order of their places; the indices of all that follows.
+    /// Sorted by place. The fields below refer to members by their index in this list.
     members: Vec<RingMember>,
-    /// Node ids in order, each with the index of its member.
+    /// Node ids with their member indices, sorted by id.
     by_node: Vec<(NodeId, usize)>,
     targets: PlacementTargets,
     ranking: Ranking,
@@ -58,11 +64,11 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// The ring of these members. Of several members with one node id, which a membership view does not hold, the
-    /// greatest counts.
+    /// Computes the ring for these members. Node ids should be unique; of any duplicates, the greatest is
+    /// kept.
     ///
-    /// Two members at one place bid alike for every slot and are told apart by their node ids only; a replacement and
-    /// the node that it replaces should therefore never be members together.
+    /// Two members with the same place make identical bids, and only their node ids break the tie. A node and
+    /// its replacement should therefore never be members at the same time.
     #[must_use]
     pub fn build(members: &[RingMember], replicas: Replicas) -> Ring {
         let members = in_order(members);
@@ -80,39 +86,39 @@ impl Ring {
         Ring { replicas, members, by_node, targets, ranking, caps, loads: selection.loads, owners }
     }
 
-    /// Whether it is the ring of these members.
+    /// Whether this ring was built from these members.
     #[must_use]
     pub fn is_of(&self, members: &[RingMember]) -> bool {
         self.members == in_order(members)
     }
 
-    /// The owners of a slot, min(N, members) of them; the first bids least and is the natural coordinator.
+    /// The min(N, members) replicas of a slot. The first has the cheapest bid and is the natural coordinator.
     #[must_use]
     #[inline]
     pub fn owners(&self, slot: Slot) -> &[NodeId] {
         self.owners.of(slot)
     }
 
-    /// The owners of the slot of a key.
+    /// The replicas of a key.
     #[must_use]
     pub fn owners_of_key(&self, key: &[u8]) -> &[NodeId] {
         self.owners(Slot::of_key(key))
     }
 
-    /// True if the node owns the slot.
+    /// Whether the node is a replica of the slot.
     #[must_use]
     #[inline]
     pub fn owns(&self, node: NodeId, slot: Slot) -> bool {
         self.owners(slot).contains(&node)
     }
 
-    /// N, of which each slot has as many owners as there are members.
+    /// The replication factor N. Slots have fewer replicas if there are fewer than N members.
     #[must_use]
     pub fn replicas(&self) -> Replicas {
         self.replicas
     }
 
-    /// The members, in the order of their places.
+    /// The members, sorted by place.
     #[must_use]
     pub fn members(&self) -> &[RingMember] {
         &self.members
@@ -130,22 +136,23 @@ impl Ring {
         self.index_of(node).is_some()
     }
 
-    /// The slots that a node owns, in the order of the circle.
+    /// The slots that a node stores, in ascending order.
     pub fn slots_of(&self, node: NodeId) -> impl Iterator<Item = Slot> {
         Slot::all().filter(move |slot| self.owns(node, *slot))
     }
 
-    /// How many slots a node owns; none if it is no member.
+    /// How many slots a node stores; zero if it is not a member.
     #[must_use]
     pub fn load(&self, node: NodeId) -> u32 {
         self.index_of(node).map_or(0, |index| self.loads[index])
     }
 
-    /// How many slots a node should own: in proportion to its weight, except that no member owns a slot twice and no
-    /// zone holds more owners of a slot than the spread over zones gives it. What these cannot take is shared by the
-    /// others. Zero if the node is no member.
+    /// How many slots a node should store; zero if it is not a member.
     ///
-    /// For reports only: placement itself uses no floating-point numbers.
+    /// The share is proportional to the node's weight, except that no member stores a slot twice and no zone
+    /// holds more than its quota of a slot's replicas. Any excess is divided among the other members.
+    ///
+    /// For reporting only: placement itself uses no floating point.
     #[must_use]
     pub fn fair_share(&self, node: NodeId) -> f64 {
         let share = self.index_of(node).map_or(0, |index| self.targets.shares[index]);
@@ -153,13 +160,13 @@ impl Ring {
         share as f64 / (1_u64 << SHARE_BITS) as f64
     }
 
-    /// The largest load that the cap allows a node; zero if it is no member.
+    /// A node's load cap in slots; zero if it is not a member.
     #[must_use]
     pub fn load_max(&self, node: NodeId) -> u32 {
         self.index_of(node).map_or(0, |index| self.caps[index])
     }
 
-    /// All members in the order of their bids for a slot, whatever their zones and loads.
+    /// All members ordered by their bids for a slot, ignoring zones and loads.
     pub(super) fn ranked(&self, slot: Slot) -> impl Iterator<Item = NodeId> {
         let mut bids = Vec::new();
         self.ranking.all(slot, &mut bids);
@@ -172,7 +179,7 @@ impl Ring {
     }
 }
 
-/// The members in the order of their places, each once.
+/// Deduplicates the members and sorts them by place.
 fn in_order(members: &[RingMember]) -> Vec<RingMember> {
     let mut members = members.to_vec();
     members.sort_unstable_by(|a, b| b.cmp(a));
@@ -181,15 +188,16 @@ fn in_order(members: &[RingMember]) -> Vec<RingMember> {
     members
 }
 
-/// The largest load of each member.
+/// Computes each member's load cap.
 ///
-/// Hash loads scatter by the square root of the load, so that at 1,000 nodes a cap of 1.05 would push every third slot
-/// aside and move 1.7 times the minimum at a join. Hence it widens as the ring grows. Where zones compete for slots
-/// they push each other aside as well, and it starts wider.
+/// Random variation grows with the square root of the load, so it matters more when each node has few slots.
+/// At 1,000 nodes, a cap of 1.05 would displace every third slot, and a join would move 1.7 times the
+/// minimum. The cap therefore widens as the ring grows. It starts wider when zones compete for slots, because
+/// they displace each other too.
 ///
-/// Whether a cap is rounded up or down depends on the place. Were all rounded up, a join that takes the cap from 56
-/// slots to 55 would push a slot out of every full node at once: measured around 1,000 nodes, the worst join then moves
-/// 2.1 times the minimum instead of 1.35 times.
+/// A member's place decides whether its cap is rounded up or down. If all caps were rounded up, a join that
+/// lowers the cap from 56 slots to 55 would push a slot out of every full node at once. Measured at around
+/// 1,000 nodes, the worst join then moves 2.1 times the minimum instead of 1.35 times.
 fn caps(targets: &PlacementTargets, seeds: &[u64]) -> Vec<u32> {
     const SMALL: u64 = 100;
     const LARGE: u64 = 1_000;
@@ -198,9 +206,9 @@ fn caps(targets: &PlacementTargets, seeds: &[u64]) -> Vec<u32> {
     let beyond_small = (seeds.len() as u64).clamp(SMALL, LARGE) - SMALL;
     let per_mille = small_per_mille + (LARGE_PER_MILLE - small_per_mille) * beyond_small / (LARGE - SMALL);
     let cap = |(share, seed): (&u64, &u64)| {
-        // A random fraction of a slot on top, from bits that the bids do not use in this way.
+        // Add a pseudo-random fraction of a slot, derived from the seed differently from the bids.
         let rounding = score::mix(*seed) >> (u64::BITS - SHARE_BITS);
-        // A share is at most 2⁴⁶, so what the shift leaves is far below 2³².
+        // A share is at most 2⁴⁶, so the shifted result is far below 2³².
         let cap = (share * per_mille / 1_000 + rounding) >> SHARE_BITS;
         (cap as u32).min(u32::from(SLOTS))
     };

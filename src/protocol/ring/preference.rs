@@ -1,24 +1,25 @@
-//! The preference list of a slot: its owners, then the nodes that keep hints for them.
+//! The preference list of a slot: its replicas, followed by the nodes that hold hints for them.
 
 use super::placement::Ring;
 use super::slot::Slot;
 use crate::protocol::id::NodeId;
 
-/// One node of a preference list (the Dynamo paper, section 4.4 and 4.6).
+/// One entry of a preference list (Dynamo paper, sections 4.3 and 4.6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Preference {
-    /// The node.
+    /// The node at this position.
     pub node: NodeId,
-    /// True if it owns the slot; false if it only keeps hints for owners that cannot be reached.
+    /// True for a replica; false for a node that only holds hints for unreachable replicas.
     pub owner: bool,
 }
 
 impl Ring {
-    /// Every member, in the order in which a coordinator should turn to them for this slot: the owners as in
-    /// [`Ring::owners`], then the others, cheapest bid first. The first of the others is, caps apart, who would own the
-    /// slot if an owner left.
+    /// All members, in the order in which a coordinator should try them for this slot: the replicas as in
+    /// [`Ring::owners`], then the others, cheapest bid first. Load caps aside, the first of the others would
+    /// become a replica if one left.
     ///
-    /// Ranks all members, some tens of microseconds at 1,000; ask only when an owner is missing.
+    /// This ranks every member, which takes tens of microseconds with 1,000 members, so call it only when a
+    /// replica is unavailable.
     #[must_use]
     pub fn preference(&self, slot: Slot) -> Vec<Preference> {
         let owners = self.owners(slot);

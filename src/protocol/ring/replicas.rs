@@ -1,4 +1,4 @@
-//! How many owners a slot has.
+//! The replication factor.
 
 use std::fmt;
 use std::num::NonZeroU8;
@@ -6,23 +6,24 @@ use std::num::NonZeroU8;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// The number of replicas, Dynamo's N: how many owners each slot has while there are as many nodes.
+/// The replication factor, Dynamo's N: how many nodes store each slot, provided the cluster has that many.
 ///
-/// It is chosen at founding and belongs to the cluster's identity: two nodes with different numbers would refuse each
-/// other for ever. Choose an odd number, since an even one costs a copy and survives no more failures: 3 keeps a
-/// majority through the loss of one node, 5 through two.
+/// It is fixed at bootstrap and is part of the cluster's identity: nodes with different values would always
+/// reject each other's requests. Choose an odd number, because the next even one costs another copy without
+/// tolerating more failures. With 3 replicas a majority survives the loss of one node; with 5, of two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u8", into = "u8")]
 pub struct Replicas(NonZeroU8);
 
 impl Replicas {
-    /// The largest number of replicas. A write waits for a majority of them, so more would cost much and add nothing.
+    /// The largest replication factor. A write waits for a majority of replicas, so more would be expensive
+    /// for no benefit.
     pub const MAX: u8 = 7;
 
     /// Three, the default.
     pub const THREE: Replicas = Replicas(NonZeroU8::MIN.saturating_add(2));
 
-    /// This many replicas, or an error outside of 1..=[`Replicas::MAX`].
+    /// Validates a replication factor, which must be in 1..=[`Replicas::MAX`].
     pub fn new(count: u8) -> Result<Replicas, BadReplicas> {
         match NonZeroU8::new(count) {
             Some(number) if count <= Self::MAX => Ok(Replicas(number)),
@@ -30,7 +31,7 @@ impl Replicas {
         }
     }
 
-    /// The number itself.
+    /// The replication factor as an integer.
     #[must_use]
     pub fn get(self) -> usize {
         usize::from(self.0.get())
@@ -63,7 +64,7 @@ impl TryFrom<u8> for Replicas {
     }
 }
 
-/// No cluster keeps this many replicas. Nothing was changed.
+/// A replication factor outside the valid range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("{0} replicas are not possible: choose 1 to 7")]
 pub struct BadReplicas(pub u8);

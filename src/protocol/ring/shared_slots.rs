@@ -1,4 +1,4 @@
-//! The slots that two nodes both hold: what anti-entropy compares.
+//! The slots that two nodes have in common, which anti-entropy compares.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -9,11 +9,12 @@ use super::slot_set::SlotSet;
 use super::view::SlotView;
 use crate::protocol::id::NodeId;
 
-/// A hash over the digests of all slots that two nodes both hold. A node with another one refuses the exchange.
+/// A hash of the digests of all slots that two nodes share. A node refuses an anti-entropy session if its own
+/// hash differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PairDigest(pub u64);
 
-/// The slots that two nodes both hold, with the digest that both must have.
+/// The slots that two nodes share, and the digest that they must agree on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SharedSlots {
     slots: SlotSet,
@@ -21,8 +22,8 @@ pub struct SharedSlots {
 }
 
 impl SharedSlots {
-    /// The slots that `own` shares with each other holder, from all slots with their holders. Of two nodes that are yet to
-    /// own a slot none has anything to give.
+    /// Computes the slots that `own` shares with each other node, given every slot and the nodes that store
+    /// it. A slot does not count if both nodes are still acquiring it, since neither has anything to offer.
     pub(super) fn of<'a>(
         own: NodeId,
         slots: impl Iterator<Item = (SlotView<'a>, &'a [NodeId])>,
@@ -49,26 +50,26 @@ impl SharedSlots {
             .map(|(node, slots, hashed)| (node, SharedSlots { slots, digest: PairDigest(xxh3_64(&hashed)) }))
     }
 
-    /// The slots.
+    /// The shared slots.
     #[must_use]
     pub fn slots(&self) -> &SlotSet {
         &self.slots
     }
 
-    /// The digest that both must have.
+    /// The digest that both nodes must agree on.
     #[must_use]
     pub fn digest(&self) -> PairDigest {
         self.digest
     }
 
-    /// Whether any of the slots overlaps a hash range.
+    /// Whether any shared slot overlaps `range`.
     #[must_use]
     pub fn touches(&self, range: HashRange) -> bool {
         let (first, last) = range.slots();
         (first.get()..=last.get()).filter_map(|slot| Slot::new(slot).ok()).any(|slot| self.has(slot))
     }
 
-    /// Whether both hold the slot.
+    /// Whether both nodes store the slot.
     #[must_use]
     pub fn has(&self, slot: Slot) -> bool {
         self.slots.contains(slot)

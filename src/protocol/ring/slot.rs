@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// How many slots there are. Fixed for ever: it is part of placement version 1.
+/// The number of slots. It is part of placement version 1 and never changes.
 ///
-/// More slots balance better, fewer cost less in digests and hash trees. With three replicas, 16,384 slots are 491
-/// replicas a node at 100 nodes and 49 at 1,000.
+/// More slots balance better; fewer make digests and hash trees cheaper. With three replicas, each node
+/// stores 491 slots in a cluster of 100, and 49 in a cluster of 1,000.
 pub const SLOTS: u16 = 16_384;
 
-/// How many bits of a key's hash name its slot.
+/// The number of leading hash bits that select a key's slot.
 const SLOT_BITS: u32 = SLOTS.ilog2();
 
 /// The position of a key on the hash circle: xxh3-64 of its bytes, part of placement version 1.
@@ -21,16 +21,16 @@ pub fn key_hash(key: &[u8]) -> u64 {
     xxh3_64(key)
 }
 
-/// One of the [`SLOTS`] equal ranges of the hash circle (*Fixed Partitions*; the third placement strategy of the
-/// Dynamo paper): the unit of ownership, of handoff and of anti-entropy.
+/// One of the [`SLOTS`] equal ranges of the hash circle: the unit of placement, handoff and anti-entropy.
+/// This is the *Fixed Partitions* pattern, or partitioning strategy 3 in the Dynamo paper.
 ///
-/// A key never changes its slot. What changes is which nodes own the slot.
+/// A key never changes its slot. Only the assignment of slots to nodes changes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u16", into = "u16")]
 pub struct Slot(u16);
 
 impl Slot {
-    /// The slot with this number, or an error for numbers from [`SLOTS`] on.
+    /// The slot with this number, or an error if the number is not below [`SLOTS`].
     #[inline]
     pub fn new(index: u16) -> Result<Slot, NoSuchSlot> {
         if index < SLOTS { Ok(Slot(index)) } else { Err(NoSuchSlot(index)) }
@@ -49,7 +49,7 @@ impl Slot {
         Slot((hash >> (u64::BITS - SLOT_BITS)) as u16)
     }
 
-    /// The number of the slot, below [`SLOTS`]; fit to index an array.
+    /// The slot number as an array index, below [`SLOTS`].
     #[must_use]
     #[inline]
     pub fn index(self) -> usize {
@@ -63,7 +63,7 @@ impl Slot {
         self.0
     }
 
-    /// Every slot, in the order of the circle.
+    /// All slots in ascending order.
     pub fn all() -> impl DoubleEndedIterator<Item = Slot> + ExactSizeIterator + Clone {
         (0..SLOTS).map(Slot)
     }
@@ -95,7 +95,7 @@ impl TryFrom<u16> for Slot {
     }
 }
 
-/// The number names no slot. Nothing was changed.
+/// A slot number that is out of range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("there is no slot {0}: slots are numbered from 0 to 16383")]
 pub struct NoSuchSlot(pub u16);

@@ -8,8 +8,8 @@ use super::slot::{NoSuchSlot, SLOTS, Slot};
 
 const WORDS: usize = SLOTS as usize / 64;
 
-/// A set of slots: a bitmap of 2 KiB in memory, encoded as its ranges, so that an empty set, a full one and a
-/// single slot take 8, 12 and 12 bytes.
+/// A set of slots. In memory it is a 2 KiB bitmap. It is encoded as a list of ranges, so the empty set takes
+/// 8 bytes, and the full set or a single slot takes 12.
 #[derive(Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "Vec<(Slot, Slot)>")]
 pub struct SlotSet {
@@ -18,13 +18,13 @@ pub struct SlotSet {
 }
 
 impl SlotSet {
-    /// No slot.
+    /// The empty set.
     #[must_use]
     pub fn new() -> SlotSet {
         SlotSet { words: vec![0; WORDS].into(), len: 0 }
     }
 
-    /// Every slot.
+    /// The set of all slots.
     #[must_use]
     pub fn all() -> SlotSet {
         SlotSet { words: vec![u64::MAX; WORDS].into(), len: usize::from(SLOTS) }
@@ -64,13 +64,13 @@ impl SlotSet {
         self.len
     }
 
-    /// Whether there are none.
+    /// Whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The slots in ascending order. Costs 256 words and one step per contained slot.
+    /// The slots in ascending order. Scans 256 words, plus one step per slot in the set.
     pub fn iter(&self) -> impl Iterator<Item = Slot> + '_ {
         self.words.iter().enumerate().flat_map(|(at, word)| bits(at, *word))
     }
@@ -100,13 +100,13 @@ impl SlotSet {
         self.combine(other, |own, others| own & !others);
     }
 
-    /// The ranges that the set consists of.
+    /// The set as a list of inclusive ranges.
     #[must_use]
     pub fn ranges(&self) -> Vec<(Slot, Slot)> {
         let mut ranges = Vec::new();
         let mut begun = None;
         for (at, word) in self.words.iter().enumerate() {
-            // A range begins or ends where a bit differs from the one before it; few of the 64 do.
+            // A range starts or ends wherever a bit differs from its predecessor, so visit only those bits.
             let before = u64::from(begun.is_some());
             for slot in bits(at, word ^ (word << 1 | before)) {
                 begun = match begun {
@@ -137,11 +137,11 @@ impl SlotSet {
     }
 }
 
-/// The slots of one word.
+/// The slots whose bits are set in the word at index `at`.
 fn bits(at: usize, word: u64) -> impl Iterator<Item = Slot> {
     let unless_empty = |word: u64| Some(word).filter(|word| *word != 0);
     let words = std::iter::successors(unless_empty(word), move |rest| unless_empty(rest & (rest - 1)));
-    // A word and a bit in it are below the number of slots.
+    // Every bit of every word maps to a valid slot.
     words.filter_map(move |rest| Slot::new((at * 64) as u16 + rest.trailing_zeros() as u16).ok())
 }
 

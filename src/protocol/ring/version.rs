@@ -1,4 +1,9 @@
-//! Versions of the ring: who its members are, and how they may change.
+//! Ring versions: the member list, and the steps by which it may change.
+//!
+//! Switching straight from one member list M to another, M', would let a read quorum of M' miss a write to a
+//! quorum of M. A change therefore goes through two intermediate stages. While *preparing*, new replicas copy
+//! their slots in the background. In the *joint* stage, requests need a quorum under both lists, as in Raft's
+//! joint consensus.
 //!
 //! ```text
 //! stable(M) ──prepare──▶ preparing(M, M') ──enter_joint──▶ joint(M, M') ──finish──▶ stable(M')
@@ -6,8 +11,8 @@
 //!     └────────cancel──────────┴───────────────────────────────┘
 //! ```
 //!
-//! Each step is a new version with the next number. [`VersionedRing`] can only be made by these steps, so every node
-//! can check that a version follows from the one before.
+//! Each step creates a version with the next number. These steps are the only way to derive a
+//! [`VersionedRing`], so any node can verify that a version follows from its predecessor.
 
 use std::collections::BTreeSet;
 
@@ -17,12 +22,12 @@ use thiserror::Error;
 use super::member::RingMember;
 use crate::protocol::id::NodeId;
 
-/// The number of a version of the ring. The founders of a cluster are version 1.
+/// A ring version number. Version 1 consists of the cluster's initial members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RingVersion(pub u64);
 
 impl RingVersion {
-    /// The founders of the cluster.
+    /// The version created by bootstrap.
     pub const FIRST: RingVersion = RingVersion(1);
 
     /// The version after this one.
@@ -32,13 +37,13 @@ impl RingVersion {
     }
 }
 
-/// The members of a ring: at least one, in the order of their ids, each at a place of its own.
+/// The members of a ring: at least one, sorted by id, with distinct ids and places.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<RingMember>", into = "Vec<RingMember>")]
 pub struct RingMembers(Vec<RingMember>);
 
 impl RingMembers {
-    /// These members, in any order.
+    /// Validates and sorts a member list.
     pub fn new(mut members: Vec<RingMember>) -> Result<RingMembers, BadRingChange> {
         members.sort_by_key(|member| member.node);
         let mut places: Vec<_> = members.iter().map(|member| member.place).collect();
@@ -54,13 +59,13 @@ impl RingMembers {
         }
     }
 
-    /// The members, rising by id.
+    /// The members, sorted by id.
     #[must_use]
     pub fn as_slice(&self) -> &[RingMember] {
         &self.0
     }
 
-    /// The ids of the members, rising.
+    /// The member ids in ascending order.
     pub fn ids(&self) -> impl Iterator<Item = NodeId> {
         self.0.iter().map(|member| member.node)
     }
@@ -92,17 +97,17 @@ impl From<RingMembers> for Vec<RingMember> {
     }
 }
 
-/// How far a change of the ring has got.
+/// The stage of a ring change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RingStage {
-    /// No change is under way.
+    /// No change is in progress.
     Stable,
-    /// The owners to be copy their slots. Requests need a quorum of the present owners.
+    /// The new replicas are copying their slots. Requests need a quorum of the current replicas only.
     Preparing {
         /// The members after the change.
         next: RingMembers,
     },
-    /// Requests need a quorum of the present owners and one of the owners to be.
+    /// Requests need a quorum of both the old and the new replica set.
     Joint {
         /// The members after the change.
         next: RingMembers,
@@ -110,7 +115,7 @@ pub enum RingStage {
 }
 
 impl RingStage {
-    /// Its name, for people.
+    /// The stage's name for display.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -127,53 +132,53 @@ pub struct VersionedRing {
     version: RingVersion,
     members: RingMembers,
     stage: RingStage,
-    /// Nodes that were members once, rising. They never return under their ids: what they have acknowledged or promised
-    /// is forgotten.
+    /// Former members, sorted. They can never rejoin under the same id, because their acknowledgements and
+    /// promises have been forgotten.
     retired: Vec<NodeId>,
-    /// The nodes among them that may still keep the only copy of a record, rising.
+    /// The retired nodes that may still hold the only copy of a record, sorted.
     #[serde(default)]
     handing_over: Vec<NodeId>,
-    /// The retired nodes that were removed as lost, rising. Members that are lost, and leave with the change that is under
-    /// way, are here already.
+    /// The nodes that were removed as lost, sorted. Includes lost members that the current change is still
+    /// removing.
     #[serde(default)]
     lost: Vec<NodeId>,
-    /// The members among them that are *given up* with the change that is under way, rising: nothing waits for them, and
-    /// what only they held is gone.
+    /// The lost members that the current change *gives up*, sorted: nothing waits for them, and any data that
+    /// only they held is gone.
     #[serde(default)]
     given_up: Vec<NodeId>,
-    /// Nodes whose admission an operator has cancelled, rising. Only a command admits them.
+    /// Nodes whose admission an operator cancelled, sorted. They are not admitted automatically.
     #[serde(default)]
     on_hold: Vec<NodeId>,
-    /// The version with which an operator has cancelled a change last.
+    /// The version at which an operator last cancelled a change.
     #[serde(default)]
     called_off_at: Option<RingVersion>,
 }
 
-/// A change of the ring is not possible. Nothing was changed.
+/// Why a ring change was rejected. The ring is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum BadRingChange {
     /// No member would be left.
     #[error("a ring has at least one member")]
     Empty,
-    /// Two members would have one id or one place.
+    /// Two members would share an id or a place.
     #[error("a node or a place is listed twice")]
     Twice,
-    /// Another change has not ended.
+    /// Another change is in progress.
     #[error("another change of the ring is under way")]
     UnderWay,
     /// The members would be the same.
     #[error("the ring has these members already")]
     NoChange,
-    /// This node has left the ring before.
+    /// The node is a former member.
     #[error("node {0} has left the ring, and cannot return under its old id")]
     Retired(NodeId),
-    /// A node was said to be lost that stays a member, or was none.
+    /// A node was declared lost, but the change does not remove it from the ring.
     #[error("node {0} does not leave the ring with this change")]
     DoesNotLeave(NodeId),
 }
 
 impl VersionedRing {
-    /// The first version: the founders of a cluster.
+    /// Version 1, consisting of the cluster's initial members ("founders").
     #[must_use]
     pub fn founded(founders: RingMembers) -> VersionedRing {
         VersionedRing {
@@ -189,25 +194,25 @@ impl VersionedRing {
         }
     }
 
-    /// The number of the version.
+    /// The version number.
     #[must_use]
     pub fn version(&self) -> RingVersion {
         self.version
     }
 
-    /// The members whose majority chooses the next version.
+    /// The current members. A majority of them chooses the next version.
     #[must_use]
     pub fn members(&self) -> &RingMembers {
         &self.members
     }
 
-    /// How far a change has got.
+    /// The stage of the current change, if any.
     #[must_use]
     pub fn stage(&self) -> &RingStage {
         &self.stage
     }
 
-    /// The members after the change that is under way, if there is one.
+    /// The members after the current change, if one is in progress.
     #[must_use]
     pub fn next_members(&self) -> Option<&RingMembers> {
         match &self.stage {
@@ -216,20 +221,20 @@ impl VersionedRing {
         }
     }
 
-    /// The members, and those after the change that is under way, each once and rising by id.
+    /// The union of the members before and after the current change, sorted by id.
     pub fn all_members(&self) -> impl Iterator<Item = NodeId> + use<> {
         let all: BTreeSet<NodeId> =
             self.members.ids().chain(self.next_members().into_iter().flat_map(RingMembers::ids)).collect();
         all.into_iter()
     }
 
-    /// The nodes that become members with the change that is under way.
+    /// The nodes that the current change adds.
     pub fn joining(&self) -> impl Iterator<Item = NodeId> + '_ {
         let next = self.next_members().into_iter().flat_map(RingMembers::ids);
         next.filter(|node| !self.members.contains(*node))
     }
 
-    /// The members that leave with the change that is under way.
+    /// The members that the current change removes.
     pub fn leaving(&self) -> impl Iterator<Item = NodeId> + '_ {
         let stays = |node| self.next_members().is_none_or(|next| next.contains(node));
         self.members.ids().filter(move |node| !stays(*node))
@@ -241,37 +246,38 @@ impl VersionedRing {
         self.members.contains(node) || self.next_members().is_some_and(|next| next.contains(node))
     }
 
-    /// Whether this node was a member and has left for good.
+    /// Whether the node is a former member.
     #[must_use]
     pub fn is_retired(&self, node: NodeId) -> bool {
         self.retired.binary_search(&node).is_ok()
     }
 
-    /// The nodes that were members and have left for good.
+    /// All former members.
     pub fn retired(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.retired.iter().copied()
     }
 
-    /// Whether this node was a member, and keeps no record that is still needed.
+    /// Whether the node is a former member whose data is no longer needed.
     #[must_use]
     pub fn is_released(&self, node: NodeId) -> bool {
         self.is_retired(node) && self.handing_over.binary_search(&node).is_err()
     }
 
-    /// Whether this node was a member, and was removed as lost.
+    /// Whether the node is a former member that was removed as lost.
     #[must_use]
     pub fn is_lost(&self, node: NodeId) -> bool {
         self.is_retired(node) && self.lost.binary_search(&node).is_ok()
     }
 
-    /// The members that are lost and leave with the change that is under way, and for which nothing waits.
+    /// The lost members that the current change removes without waiting for them.
     #[must_use]
     pub fn given_up(&self) -> &[NodeId] {
         &self.given_up
     }
 
-    /// The members that choose the next version, and how many of them have to agree: a majority. If `given_up` leaves
-    /// less than a majority, all that are left have to agree: so no two of them can choose different versions.
+    /// The members that vote on the next version, and the quorum size, normally a majority. If fewer than a
+    /// majority remain without `given_up`, all remaining members must agree, so that no two of them can
+    /// choose different versions.
     #[must_use]
     pub fn voters(&self, given_up: &[NodeId]) -> (Vec<NodeId>, usize) {
         let all: Vec<NodeId> = self.members.ids().collect();
@@ -281,31 +287,31 @@ impl VersionedRing {
         if needed < majority && needed > 0 { (left, needed) } else { (all, majority) }
     }
 
-    /// The nodes that were members, and may still keep the only copy of a record.
+    /// The former members that may still hold the only copy of a record.
     #[must_use]
     pub fn handing_over(&self) -> &[NodeId] {
         &self.handing_over
     }
 
-    /// Whether only a command admits this node, since an operator has cancelled its admission.
+    /// Whether an operator cancelled this node's admission, so that only an explicit command can admit it.
     #[must_use]
     pub fn is_on_hold(&self, node: NodeId) -> bool {
         self.on_hold.binary_search(&node).is_ok()
     }
 
-    /// Whether an operator has cancelled a change after this version.
+    /// Whether an operator has cancelled a change since `version`.
     #[must_use]
     pub fn was_called_off_since(&self, version: RingVersion) -> bool {
         self.called_off_at.is_some_and(|at| at > version)
     }
 
-    /// Begins a change to these members.
+    /// Starts a change to the member list `next`.
     pub fn prepare(&self, next: RingMembers) -> Result<VersionedRing, BadRingChange> {
         self.prepare_without(next, &[], &[])
     }
 
-    /// Begins a change to these members. The members in `lost` leave with it, and hand nothing over. Those of them that
-    /// are `given_up` are not waited for.
+    /// Starts a change to the member list `next`. The members in `lost` leave without handing off their data.
+    /// `given_up` is the subset of `lost` that nothing waits for.
     pub fn prepare_without(
         &self,
         next: RingMembers,
@@ -334,14 +340,14 @@ impl VersionedRing {
         Ok(preparing)
     }
 
-    /// From *preparing* to *joint*; `None` in other stages.
+    /// Advances from *preparing* to *joint*; `None` in other stages.
     #[must_use]
     pub fn enter_joint(&self) -> Option<VersionedRing> {
         let RingStage::Preparing { next } = &self.stage else { return None };
         Some(self.followed_by(self.members.clone(), RingStage::Joint { next: next.clone() }))
     }
 
-    /// From *joint* to the stable ring after the change; `None` in other stages.
+    /// Completes the change, from *joint* to *stable*; `None` in other stages.
     #[must_use]
     pub fn finish(&self) -> Option<VersionedRing> {
         let RingStage::Joint { next } = &self.stage else { return None };
@@ -353,7 +359,7 @@ impl VersionedRing {
         Some(finished)
     }
 
-    /// Back to the stable ring before the change; `None` if there is none.
+    /// Rolls back to the stable ring from before the change; `None` if no change is in progress.
     #[must_use]
     pub fn cancel(&self) -> Option<VersionedRing> {
         self.next_members()?;
@@ -363,8 +369,8 @@ impl VersionedRing {
         Some(cancelled)
     }
 
-    /// As [`cancel`](VersionedRing::cancel), by an operator: the nodes that would have joined are admitted by a command
-    /// only.
+    /// An operator's [`cancel`](VersionedRing::cancel). It also puts the joining nodes on hold, so that only
+    /// an explicit command admits them.
     #[must_use]
     pub fn call_off(&self) -> Option<VersionedRing> {
         let mut cancelled = self.cancel()?;
@@ -373,8 +379,8 @@ impl VersionedRing {
         Some(cancelled)
     }
 
-    /// States that these nodes, which have left, keep nothing that is still needed, or are lost; `None` if that is known,
-    /// if one of them has not left, or during a change.
+    /// Records that these former members have handed off their data, or are lost. Returns `None` during a
+    /// change, or unless all of them were still handing off.
     #[must_use]
     pub fn release(&self, nodes: &[NodeId], are_lost: bool) -> Option<VersionedRing> {
         let has_left = nodes.iter().all(|node| self.handing_over.contains(node));
@@ -414,15 +420,16 @@ impl VersionedRing {
     }
 }
 
-/// How many of these owners hold together whatever a majority of them has acknowledged: so many that every majority
-/// contains one of them. Owners that are given up hold nothing any more: if fewer are left, all of those.
+/// How many of these replicas must be read to see every write acknowledged by a majority, that is, enough to
+/// intersect every majority. Given-up replicas have no data; if too few others remain, all of those are
+/// needed.
 #[must_use]
 pub fn enough_owners(owners: &[NodeId], given_up: &[NodeId]) -> usize {
     let left = owners.iter().filter(|owner| !given_up.contains(owner)).count();
     left.min(owners.len() - owners.len() / 2)
 }
 
-/// Adds nodes to a list that is rising and without repetitions.
+/// Adds nodes to a sorted list without duplicates.
 fn insert(list: &mut Vec<NodeId>, nodes: impl Iterator<Item = NodeId>) {
     list.extend(nodes);
     list.sort_unstable();

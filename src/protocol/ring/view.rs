@@ -1,5 +1,5 @@
-//! A node's view of the ring: the owners of every slot, and digests by which two nodes check that they agree on
-//! them.
+//! A node's view of the ring: the replicas of every slot, and the digests that let two nodes check that they
+//! agree on them.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,11 +20,12 @@ use super::slot_set::SlotSet;
 use super::version::{RingStage, RingVersion, VersionedRing};
 use crate::protocol::id::{ClusterId, NodeId};
 
-/// A hash over the owner sets of a slot, the phases and amnesia generations of its owners, and the cluster. It is
-/// sent with every request between nodes; a node with another digest refuses the request.
+/// A fingerprint of a slot's configuration. Requests between nodes carry it, and a node whose own digest
+/// differs refuses the request.
 ///
-/// Owners alone do not suffice: one of them may have dropped its data in between. So the amnesia generations of the
-/// owners are included; and the version of the ring, from the second one on.
+/// The replica list alone is not enough, because a replica may have lost its data since it acknowledged a
+/// write. The hash therefore covers the cluster id, the replica sets, and each replica's amnesia generation.
+/// It also covers the replicas' phases in ring version 1, and the version number in later ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SlotDigest(pub u64);
 
@@ -34,7 +35,7 @@ impl fmt::Debug for SlotDigest {
     }
 }
 
-/// The ring as this node knows it, with the digest of every slot. Clones share their content.
+/// The ring as this node knows it, with the digest of every slot. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct RingView(Arc<RingState>);
 
@@ -42,34 +43,35 @@ pub struct RingView(Arc<RingState>);
 struct RingState {
     cluster: ClusterId,
     version: RingVersion,
-    /// Shared with other views of the same members: a raised amnesia generation changes digests and no owners.
+    /// Shared by all views with the same members: raising an amnesia generation changes digests but not
+    /// placement.
     ring: Arc<Ring>,
-    /// Present while the ring changes.
+    /// Present during a ring change.
     change: Option<OwnerChange>,
     /// The bytes that each member contributes to slot digests.
     owner_bytes: BTreeMap<NodeId, OwnerBytes>,
-    /// For each distinct list of owners; in the joint stage of a change for each slot.
+    /// One digest per distinct replica list or, in the joint stage, one per slot.
     digests: Vec<SlotDigest>,
-    /// For each member the slots that it shares with each other one, computed on first use.
+    /// For each member, the slots that it shares with every other member. Computed on first use.
     shared_slots: BTreeMap<NodeId, OnceLock<SharedWithOthers>>,
-    /// The distinct sets of owners, computed on first use.
+    /// The distinct replica sets, computed on first use.
     owner_sets: OnceLock<Arc<OwnerSets>>,
-    /// Over the digests of all slots.
+    /// A hash of all slot digests, computed on first use.
     digest: OnceLock<SlotDigest>,
-    /// Owners for which no ring change waits.
+    /// Lost members that the current ring change does not wait for.
     given_up: Vec<NodeId>,
 }
 
-/// The owners of a change that is under way.
+/// Placement during a ring change.
 #[derive(Debug)]
 struct OwnerChange {
     /// The ring after the change.
     next: Arc<Ring>,
-    /// For each slot its owners before the change, then those that it gains.
+    /// For each slot, its old replicas followed by those that it gains.
     holders: Vec<Box<[NodeId]>>,
-    /// The slots that get other owners.
+    /// The slots whose replica set changes.
     changed: SlotSet,
-    /// Whether requests need the owners that a slot gains, too.
+    /// Whether requests also need a quorum of the new replica set.
     is_joint: bool,
 }
 
@@ -86,52 +88,54 @@ impl OwnerChange {
     }
 }
 
-/// Whether two lists of owners name different nodes.
+/// Whether two replica lists differ, ignoring order.
 fn are_others(present: &[NodeId], next: &[NodeId]) -> bool {
     next.len() != present.len() || next.iter().any(|owner| !present.contains(owner))
 }
 
-/// What an owner adds to the digests of its slots: id, phase and amnesia generation, as they are hashed.
+/// The bytes that a replica contributes to slot digests: its id, its amnesia generation and, in ring version
+/// 1, its phase.
 type OwnerBytes = Vec<u8>;
 
-/// The slots that a node shares with each other owner.
+/// The slots that a node shares with each other node.
 type SharedWithOthers = Vec<(NodeId, Arc<SharedSlots>)>;
 
 thread_local! {
-    /// The views that are in use on this thread. A view is a pure function of its input; in a simulation many nodes
-    /// build the same one, and share it instead.
+    /// The live views on this thread. A view is a pure function of its inputs, so the nodes of a simulation
+    /// can share one instead of each building its own.
     static VIEWS_IN_USE: RefCell<Vec<Weak<RingState>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The owners of one slot as far as requests are concerned.
+/// What a request needs to know about one slot.
 #[derive(Clone, Copy, Debug)]
 pub struct SlotView<'a> {
-    /// The slot.
+    /// The slot described.
     pub slot: Slot,
     /// See [`SlotDigest`].
     pub digest: SlotDigest,
-    /// All owners, in the order of preference.
+    /// All replicas, in preference order.
     owners: &'a [NodeId],
-    /// The owners in each of which a request needs its quorum. The second set exists in the joint stage of a change.
+    /// The replica sets in each of which a request needs a quorum. The second exists only in the joint stage.
     quorum_sets: (&'a [NodeId], Option<&'a [NodeId]>),
 }
 
 impl<'a> SlotView<'a> {
-    /// The owners that reads ask, in the order of preference.
+    /// The replicas that a read may use, in preference order. In the joint stage this covers both replica
+    /// sets.
     #[must_use]
     #[inline]
     pub fn read_set(&self) -> &'a [NodeId] {
         self.owners
     }
 
-    /// The sets of owners in each of which a request needs its quorum: one, or two in the joint stage of a change that
-    /// gives the slot other owners.
+    /// The replica sets in each of which a request needs a quorum: normally one, but two in the joint stage
+    /// if the change affects this slot.
     pub fn quorum_sets(&self) -> impl Iterator<Item = &'a [NodeId]> + use<'a> {
         let (present, next) = self.quorum_sets;
         std::iter::once(present).chain(next)
     }
 
-    /// Whether `node` is an owner.
+    /// Whether `node` is a replica.
     #[must_use]
     #[inline]
     pub fn is_owner(&self, node: NodeId) -> bool {
@@ -139,11 +143,12 @@ impl<'a> SlotView<'a> {
     }
 }
 
-/// The members after a change that is under way, and whether it is in its joint stage.
+/// The members after the current change, and whether the change is in the joint stage.
 type NextMembers<'a> = (&'a [RingMember], bool);
 
 impl RingView {
-    /// Builds the view of version 1: the ring of the founders, which these entries name. `None` if there are none.
+    /// Builds the view of ring version 1 from the entries of the initial members. Returns `None` if no entry
+    /// is active.
     #[must_use]
     pub fn build<'a>(
         cluster: ClusterId,
@@ -154,8 +159,8 @@ impl RingView {
         Some(RingView::assemble(cluster, replicas, (RingVersion::FIRST, &members, None), owner_bytes, &[]))
     }
 
-    /// Builds the view of a version after the first. `amnesia` gives the generation of each member, as it is durable
-    /// here.
+    /// Builds the view of a later ring version. `amnesia` returns each member's amnesia generation as stored
+    /// durably on this node.
     #[must_use]
     pub fn of_version(
         cluster: ClusterId,
@@ -174,7 +179,7 @@ impl RingView {
         RingView::assemble(cluster, replicas, (ring.version(), members, next), owner_bytes, ring.given_up())
     }
 
-    /// Reuses a view that is in use on this thread, or at least its rings.
+    /// Builds a view, reusing a live view on this thread, or at least its rings, where possible.
     fn assemble(
         cluster: ClusterId,
         replicas: Replicas,
@@ -187,7 +192,7 @@ impl RingView {
             views.iter().filter_map(Weak::upgrade).collect()
         });
         let is_same = |view: &&Arc<RingState>| {
-            // A version has one stage.
+            // The version determines the stage, so the stage need not be compared.
             let next_of = |change: &OwnerChange| next.is_some_and(|(next, _)| change.next.is_of(next));
             (view.cluster, view.version, view.ring.replicas()) == (cluster, version, replicas)
                 && view.owner_bytes == owner_bytes
@@ -232,14 +237,14 @@ impl RingView {
         self.0.version
     }
 
-    /// The ring; during a change the one before it.
+    /// The ring. During a change, this is the old one.
     #[must_use]
     #[inline]
     pub fn ring(&self) -> &Ring {
         &self.0.ring
     }
 
-    /// How many owners each slot has; the fewer during a change.
+    /// The number of replicas per slot. During a change, the smaller of the old and the new number.
     #[must_use]
     pub fn fewest_owners(&self) -> usize {
         let next = self.0.change.as_ref().map(|change| &change.next);
@@ -247,12 +252,12 @@ impl RingView {
         std::iter::once(&self.0.ring).chain(next).map(owners).min().unwrap_or_default()
     }
 
-    /// The members, and those after the change that is under way.
+    /// The union of the members before and after the current change.
     pub fn members(&self) -> impl Iterator<Item = NodeId> {
         self.0.owner_bytes.keys().copied()
     }
 
-    /// The members that leave as lost with the change that is under way, and for which nothing waits.
+    /// The lost members that the current change removes without waiting for them.
     #[must_use]
     pub fn given_up(&self) -> &[NodeId] {
         &self.0.given_up
@@ -264,26 +269,26 @@ impl RingView {
         self.0.change.is_some()
     }
 
-    /// Whether requests need a quorum of the owners before and of those after a change.
+    /// Whether requests need a quorum of both the old and the new replica set.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         self.0.change.as_ref().is_some_and(|change| change.is_joint)
     }
 
-    /// The owners of a slot after the change that is under way; the present ones if there is none.
+    /// The replicas of a slot after the current change, or its current replicas if the ring is stable.
     #[must_use]
     #[inline]
     pub fn next_owners(&self, slot: Slot) -> &[NodeId] {
         self.0.change.as_ref().map_or_else(|| self.0.ring.owners(slot), |change| change.next.owners(slot))
     }
 
-    /// The slots to which the change that is under way gives other owners.
+    /// The slots whose replica set the current change modifies.
     #[must_use]
     pub fn changed_slots(&self) -> SlotSet {
         self.0.change.as_ref().map(|change| change.changed.clone()).unwrap_or_default()
     }
 
-    /// The owners and the digest of a slot.
+    /// The replicas and digest of a slot.
     #[must_use]
     #[inline]
     pub fn slot(&self, slot: Slot) -> SlotView<'_> {
@@ -297,7 +302,7 @@ impl RingView {
         SlotView { slot, digest, owners: &change.holders[slot.index()], quorum_sets }
     }
 
-    /// The digest of all slots together, for requests that concern all of them.
+    /// A combined digest of all slots, for requests that span the whole ring.
     #[must_use]
     pub fn digest(&self) -> SlotDigest {
         *self.0.digest.get_or_init(|| {
@@ -307,21 +312,21 @@ impl RingView {
         })
     }
 
-    /// The cluster.
+    /// The id of the cluster.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.0.cluster
     }
 
-    /// The distinct sets of owners in each of which a request to all slots needs its quorum.
+    /// The distinct replica sets in each of which a request that spans all slots needs a quorum.
     #[must_use]
     pub fn owner_sets(&self) -> Arc<OwnerSets> {
         let of_all = || OwnerSets::of(Slot::all().flat_map(|slot| self.slot(slot).quorum_sets()));
         Arc::clone(self.0.owner_sets.get_or_init(|| Arc::new(of_all())))
     }
 
-    /// The nodes that hold the records of a slot: its owners, and those that are to own it after the change that is under
-    /// way. They copy it before requests need them.
+    /// The nodes that store a slot: its replicas, plus the nodes that are acquiring it in the current change
+    /// and copy it before requests depend on them. Not to be confused with hint holders.
     #[must_use]
     #[inline]
     pub fn holders(&self, slot: Slot) -> &[NodeId] {
@@ -336,7 +341,7 @@ impl RingView {
         self.holders(slot).contains(&node)
     }
 
-    /// The nodes that may keep hints of a slot: all members that do not own it, in the order of preference.
+    /// The nodes that may hold hints for a slot: all members that are not replicas, in preference order.
     pub fn fallback_nodes(&self, slot: Slot) -> impl Iterator<Item = NodeId> + use<'_> {
         let owners = self.slot(slot).read_set();
         let others = self.0.ring.preference(slot).into_iter().filter(|preference| !preference.owner);
@@ -355,7 +360,7 @@ impl RingView {
 }
 
 impl PartialEq for RingView {
-    /// Whether both have the same owners and digests.
+    /// Whether both views have the same replicas and digests.
     fn eq(&self, other: &RingView) -> bool {
         let (a, b) = (&*self.0, &*other.0);
         Arc::ptr_eq(&self.0, &other.0)
@@ -374,8 +379,8 @@ impl From<&Entry> for RingMember {
     }
 }
 
-/// The digest of each distinct list of owners, or of each slot if there is a `joint` ring. Those of version 1 are frozen: nodes
-/// of 0.1.0 compute them, too.
+/// Computes one digest per distinct replica list, or one per slot if there is a `joint` ring. The digests of
+/// ring version 1 are frozen, because 0.1.0 nodes compute them too.
 fn digests(
     cluster: ClusterId,
     version: RingVersion,
@@ -391,7 +396,7 @@ fn digests(
     let common = bytes.len();
     let mut digest = |present: &[NodeId], next: &[NodeId]| {
         bytes.truncate(common);
-        // The version tells where the first set ends: it has one ring only.
+        // No separator is needed: the ring version determines where the first set ends.
         present.iter().chain(next).filter_map(|owner| owner_bytes.get(owner)).for_each(|of| bytes.extend(of));
         SlotDigest(xxh3_64(&bytes))
     };
@@ -401,7 +406,7 @@ fn digests(
     }
 }
 
-/// The entries that are in the ring, as ring members and as their contributions to slot digests.
+/// Converts the active entries to ring members and their contributions to slot digests.
 fn ring_members<'a>(
     entries: impl IntoIterator<Item = &'a Entry>,
 ) -> Option<(Vec<RingMember>, BTreeMap<NodeId, OwnerBytes>)> {

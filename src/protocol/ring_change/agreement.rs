@@ -1,4 +1,4 @@
-//! The members agree on each version of the ring, one after another.
+//! Consensus on the sequence of ring versions, with one Paxos instance per version.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -21,13 +21,13 @@ use crate::protocol::time::Moment;
 use crate::protocol::wire::boot::LogProgress;
 use crate::protocol::wire::ring::RingMessage;
 
-/// How often a node tells another one its newest version. So a node that missed a version learns of it soon.
+/// How often a node gossips its latest version number, so that a node that missed a version soon finds out.
 const GOSSIP_PERIOD: Duration = Duration::from_secs(1);
 
-/// How many versions a node keeps for others that missed them. A change takes three.
+/// How many versions a node retains for peers that are behind. One ring change takes three versions.
 const VERSIONS_KEPT: u64 = 64;
 
-/// The most versions in one message.
+/// The maximum number of versions per message.
 const VERSIONS_PER_MESSAGE: usize = 16;
 
 /// Identifies one [`Effect::Persist`] until it is durable.
@@ -51,76 +51,78 @@ pub enum Effect {
         /// Keys and their new values.
         entries: Vec<(MetaKey, Option<Bytes>)>,
     },
-    /// This version is durable here, and in force at this node from now on.
+    /// This version is now durable and in effect on this node.
     Adopted(VersionedRing),
-    /// This node had lost its disk. It votes again, and has never taken part in a version after its newest.
+    /// This node can vote again after losing its disk. It is now known never to have taken part in a version
+    /// later than its latest.
     VoteRestored,
 }
 
-/// One node's part in choosing and spreading the versions of the ring.
+/// One node's part in choosing and distributing ring versions.
 ///
-/// Version n + 1 is one decision of [Paxos](crate::protocol::consensus) among the members of version n. A member votes
-/// only on the version after its newest, and only for one that can follow. So each version has exactly one ring, and no
-/// node skips one.
+/// Version n + 1 is chosen by one instance of [Paxos](crate::protocol::consensus) among the members of
+/// version n. A member votes only on the version that follows its latest, and only for a valid successor. So
+/// each version number has exactly one ring, and no member skips a version.
 ///
 /// # Contract
-/// As for [`Membership`](crate::protocol::membership::Membership): [`tick`](Agreement::tick) is called when
-/// [`next_deadline`](Agreement::next_deadline) has come, and [`persisted`](Agreement::persisted) in the order of the
-/// requests. Messages may be lost, repeated, delayed and reordered.
+/// As for [`Membership`](crate::protocol::membership::Membership): call [`tick`](Agreement::tick) once
+/// [`next_deadline`](Agreement::next_deadline) has passed, and call [`persisted`](Agreement::persisted) in
+/// request order. Messages may be lost, duplicated, delayed and reordered.
 #[derive(Debug)]
 pub struct Agreement {
     own: NodeId,
-    /// The versions that were adopted last, at least one. The newest one is in force.
+    /// The most recently adopted versions; never empty. The latest is in effect.
     adopted: BTreeMap<RingVersion, VersionedRing>,
-    /// Versions that follow the newest one. The first of them is being written.
+    /// Chosen versions that are waiting to be adopted. The first is being written.
     adopting: VecDeque<VersionedRing>,
-    /// This node's vote on the version after the newest.
+    /// This node's acceptor state for the next version.
     voter: Voter<VersionedRing>,
     proposer: Option<Proposer<VersionedRing>>,
     ballots: BallotIssuer,
-    /// What follows when a write is durable.
+    /// What to do when each pending write becomes durable.
     writes: BTreeMap<PersistToken, AfterWrite>,
     last_write: u64,
     next_gossip: Moment,
-    /// Set while this node has forgotten its votes, with its disk.
+    /// Set while this node is recovering the acceptor state that it lost with its disk.
     forgotten: Option<VoteRecovery<VersionedRing>>,
     rng: Rng,
 }
 
 #[derive(Debug)]
 enum AfterWrite {
-    /// Answer a proposer.
+    /// Reply to a proposer.
     Respond { to: NodeId, version: RingVersion, response: Box<Response<VersionedRing>> },
     /// Adopt the first of the versions in `adopting`.
     Adopt,
-    /// Nothing: answers that rest on the restored vote wait for writes of their own, which follow this one.
+    /// Nothing to do: replies that depend on the restored acceptor state wait for their own, later writes.
     Vote,
 }
 
-/// What a node has written of the agreement. The default is that of a node that knows version 1 only.
+/// The durable state of the agreement. The default describes a node that knows only version 1.
 #[derive(Debug, Default)]
 pub struct SavedRing {
     adopted: BTreeMap<RingVersion, VersionedRing>,
     voter: Voter<VersionedRing>,
-    /// Whether the node has lost what it promised and accepted.
+    /// Whether the node has lost its record of what it promised and accepted.
     pub has_forgotten: bool,
 }
 
 impl SavedRing {
-    /// The state of a member that has lost its disk, and the metadata entry that keeps it.
+    /// The state of a member that has lost its disk, and the metadata entry that records it.
     #[must_use]
     pub fn forgotten() -> (SavedRing, (MetaKey, Option<Bytes>)) {
         let saved = SavedRing { has_forgotten: true, ..SavedRing::default() };
         (saved, (MetaKey::ForgottenVotes, Some(Bytes::new())))
     }
 
-    /// What the ring says of a node, if it is a member and the ring has changed since the founding.
+    /// The node's entry in the latest saved ring. `None` if it is not a member, or if the ring has not
+    /// changed since bootstrap.
     #[must_use]
     pub fn member(&self, node: NodeId) -> Option<&RingMember> {
         self.adopted.values().next_back()?.members().get(node)
     }
 
-    /// Whether the node has written down that it voted on this version under this ballot, or that it has adopted it.
+    /// Whether the node has durably voted on this version under this ballot, or has adopted the version.
     #[must_use]
     pub fn has_voted(&self, version: RingVersion, ballot: Ballot) -> bool {
         let newest = self.adopted.keys().next_back().copied().unwrap_or(RingVersion::FIRST);
@@ -145,8 +147,8 @@ impl SavedRing {
 }
 
 impl Agreement {
-    /// The state of a node at its start. `first` is version 1, which follows from the founding. `actor` is new at every
-    /// start.
+    /// Creates the state at startup. `first` is version 1, which bootstrap determines. `actor` must be unique
+    /// to this run.
     #[must_use]
     pub fn new(own: NodeId, first: VersionedRing, saved: SavedRing, actor: Actor, rng: Rng) -> Agreement {
         let SavedRing { mut adopted, voter, has_forgotten } = saved;
@@ -168,28 +170,31 @@ impl Agreement {
         }
     }
 
-    /// The version in force.
+    /// The version in effect.
     #[must_use]
     pub fn newest(&self) -> &VersionedRing {
         // The constructor inserts one, and the newest is never removed.
         self.adopted.values().next_back().unwrap_or_else(|| unreachable!())
     }
 
-    /// Whether this node has lost its disk, and has not restored its vote.
+    /// Whether this node lost its disk and has not recovered its acceptor state yet.
     #[must_use]
     pub fn has_forgotten_votes(&self) -> bool {
         self.forgotten.is_some()
     }
 
-    /// Whether this node has proposed a version, and none is chosen yet.
+    /// Whether this node has a proposal in flight.
     #[must_use]
     pub fn is_proposing(&self) -> bool {
         self.proposer.is_some()
     }
 
-    /// Proposes the version after the newest. Another one may be chosen in its place: [`Effect::Adopted`] tells. The
-    /// [voters](VersionedRing::voters) do without the members that are given up: those that the ring names, and
-    /// `given_up`. Returns false, and proposes nothing, if `next` cannot follow, or if this node is proposing already.
+    /// Proposes the next version. A competing proposal may win; [`Effect::Adopted`] reports the outcome. The
+    /// [voters](VersionedRing::voters) are computed from the given-up members in the ring plus those in
+    /// `given_up`.
+    ///
+    /// Returns false and does nothing if `next` is not a valid successor, or if this node is already
+    /// proposing or adopting a version.
     pub fn propose(
         &mut self,
         now: Moment,
@@ -207,7 +212,7 @@ impl Agreement {
         true
     }
 
-    /// Handles a message of another node.
+    /// Handles a message from another node.
     pub fn handle(&mut self, now: Moment, from: NodeId, message: RingMessage, out: &mut Vec<Effect>) {
         match message {
             RingMessage::Request { version, request } => self.on_request(from, version, request, out),
@@ -220,8 +225,9 @@ impl Agreement {
             }
             RingMessage::Newest { version } => self.send_versions_after(from, version, out),
             RingMessage::Versions { rings } => self.on_versions(rings, out),
-            // A node that is no member has promised nothing, and owns nothing: it may leave out versions. So may a
-            // member that has lost its disk, since it has no vote for any slot, and one that has left meanwhile.
+            // A non-member has promised nothing and stores no slots, so it may skip versions. So may a member
+            // that has lost its disk, since none of its slots are readable, and one that has been removed in
+            // the meantime.
             RingMessage::Snapshot { ring } => {
                 let is_newer = ring.version() > self.newest().version();
                 let may_skip = self.forgotten.is_some()
@@ -283,13 +289,13 @@ impl Agreement {
         self.proposer.as_ref().map_or(Moment::NEVER, Proposer::next_deadline).min(self.gossip_deadline())
     }
 
-    /// Everybody knows the first version.
+    /// Version 1 needs no gossip, because every node knows it.
     fn gossip_deadline(&self) -> Moment {
         let is_first = self.newest().version() == RingVersion::FIRST;
         if is_first && self.forgotten.is_none() { Moment::NEVER } else { self.next_gossip }
     }
 
-    /// The write under this token is durable, and with it the log up to `progress`.
+    /// Reports that the write with this token is durable, along with the log up to `progress`.
     pub fn persisted(
         &mut self,
         now: Moment,
@@ -321,8 +327,8 @@ impl Agreement {
         }
     }
 
-    /// Votes on the version after the newest. Requests about other versions are not answered: the sender learns of
-    /// newer versions, or this node asks for them.
+    /// Votes on the next version. A request for any other version gets no vote; instead, whichever node is
+    /// behind is brought up to date.
     fn on_request(
         &mut self,
         from: NodeId,
@@ -348,7 +354,7 @@ impl Agreement {
             Request::Prepare { .. } => true,
             Request::Accept(proposal) => self.newest().can_precede(&proposal.value),
         };
-        // A version that is being adopted was chosen: there is nothing left to vote on.
+        // If a version is being adopted, it has already been chosen and there is nothing left to vote on.
         let votes = self.forgotten.is_none() && self.newest().members().contains(self.own);
         if !is_legal || !self.adopting.is_empty() || !votes {
             return;
@@ -413,7 +419,7 @@ impl Agreement {
         out.push(Effect::Send { to, message });
     }
 
-    /// Takes over chosen versions, as far as they follow the newest one without a gap.
+    /// Queues chosen versions for adoption, as long as they follow the latest one without a gap.
     fn on_versions(&mut self, rings: Vec<VersionedRing>, out: &mut Vec<Effect>) {
         let was_idle = self.adopting.is_empty();
         for ring in rings {
@@ -431,8 +437,8 @@ impl Agreement {
         }
     }
 
-    /// Writes the first of the versions in `adopting`. Only one is written at a time, since each of them is in force
-    /// for a moment.
+    /// Writes the first version in `adopting`. Versions are written one at a time, because each must take
+    /// effect in turn.
     fn write_first(&mut self, out: &mut Vec<Effect>) {
         let Some(ring) = self.adopting.front() else { return };
         let mut entries =
@@ -452,7 +458,7 @@ impl Agreement {
         let Some(ring) = self.adopting.pop_front() else { return };
         self.voter = Voter::default();
         self.forgotten = self.forgotten.take().map(|_| VoteRecovery::default());
-        // What this node proposed was for the version that is chosen now.
+        // Any proposal from this node was for the version that has just been chosen.
         self.proposer = None;
         self.adopted.insert(ring.version(), ring.clone());
         let oldest_kept = RingVersion((ring.version().0 + 1).saturating_sub(VERSIONS_KEPT));
@@ -461,7 +467,7 @@ impl Agreement {
         self.write_first(out);
     }
 
-    /// The members of the newest version, and those after the change that is under way.
+    /// The members of the latest version, including those that the current change adds.
     fn concerned(&self) -> impl Iterator<Item = NodeId> + use<> {
         self.newest().all_members()
     }

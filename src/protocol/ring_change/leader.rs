@@ -1,4 +1,7 @@
-//! The node that takes a ring change through its stages.
+//! The leader, which drives a ring change through its stages.
+//!
+//! Below, a slot's *new replicas* are all of its replicas after the change, including any that already store
+//! it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,115 +16,116 @@ use crate::protocol::ring::view::RingView;
 use crate::protocol::time::Moment;
 use crate::protocol::wire::ring::{RingMessage, RingWait};
 
-/// How often the leader of a change asks the others how far they are.
+/// How often the leader polls the other nodes for their progress.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
-/// How long an answer, a request to join, or an edit of an operator is valid. All of them are repeated.
+/// How long a progress report, join request or operator's edit stays valid. Their senders repeat them.
 const ANSWER_VALID: Duration = Duration::from_secs(5);
 
-/// How long the leader waits for further newcomers: those that arrive together are admitted by one change, so that each
-/// record moves once.
+/// How long the leader waits for more nodes to join. Nodes that arrive together are admitted in one change,
+/// so that each record moves only once.
 const NEWCOMERS_WITHIN: Duration = Duration::from_secs(2);
 
-/// How long a change waits for owners-to-be that do not answer while the others copy their slots.
+/// How long the preparing stage waits for unresponsive new replicas before the change is cancelled.
 const SILENT_MAX: Duration = Duration::from_secs(20);
 
-/// How long a majority of a slot's owners-to-be may be out of reach in the joint stage, while its present owners could
-/// serve it.
+/// How long the joint stage may block a slot before the change is cancelled. A slot is blocked if a majority
+/// of its old replicas is reachable, but no majority of its new replicas is.
 const BLOCKED_MAX: Duration = Duration::from_secs(3);
 
-/// How long the leader waits for the last owners-to-be after a majority of those of every slot has synchronised.
+/// How long the leader waits for stragglers once a majority of every slot's new replicas has synchronised.
 const STRAGGLERS_MAX: Duration = Duration::from_secs(10);
 
-/// The pause after a change that was cancelled. It doubles each time.
+/// The backoff after a cancelled change. It doubles each time.
 const REST_MIN: Duration = Duration::from_secs(5);
 const REST_MAX: Duration = Duration::from_secs(60);
 
-/// What the leader sees of the cluster.
+/// The leader's view of the cluster.
 pub struct LeaderEnv<'a> {
-    /// The time.
+    /// The current monotonic time.
     pub now: Moment,
-    /// This node.
+    /// This node's id.
     pub own: NodeId,
-    /// The version in force.
+    /// The ring version in effect.
     pub ring: &'a VersionedRing,
-    /// The owners of all slots under it.
+    /// The placement under that version.
     pub view: &'a RingView,
     /// Whether this node can reach another one.
     pub is_reachable: &'a dyn Fn(NodeId) -> bool,
     /// Whether a node is believed to be down.
     pub is_gone: &'a dyn Fn(NodeId) -> bool,
-    /// What the ring has to know of a node that wants to join; `None` if it may not.
+    /// Looks up the placement data of a node that wants to join; `None` if it may not join.
     pub newcomer: &'a dyn Fn(NodeId) -> Option<RingMember>,
 }
 
-/// Begins ring changes for newcomers and operators, and takes each change to its end.
+/// Starts ring changes for joining nodes and operators, and drives each change to completion.
 ///
-/// The first member that is not down leads. If two nodes believe to lead, that costs time and nothing else: each
-/// version is chosen by the members, and what a node reports of a version counts for that version only.
+/// There is no election: the member with the lowest id that is not down leads. Two nodes that both believe
+/// they lead only waste time, because every version is chosen by Paxos, and a progress report counts only for
+/// the version that it names.
 #[derive(Debug, Default)]
 pub struct ChangeLeader {
-    /// The last answer of each node: when it came, the version in force there, and whether the node has done its part.
+    /// Each node's latest report: when it arrived, the node's ring version, and whether the node is done.
     answers: BTreeMap<NodeId, (Moment, RingVersion, bool)>,
-    /// The nodes that want to join: when each asked first and last.
+    /// The nodes that want to join, with the times of their first and latest request.
     newcomers: BTreeMap<NodeId, (Moment, Moment)>,
-    /// What operators want changed, and when they last said so.
+    /// Pending operator edits, with the time each was last requested.
     edits: Vec<(RingEdit, Moment)>,
-    /// What the next step waits for.
+    /// What the next step is waiting for.
     waits_for: Option<RingWait>,
-    /// The version in force, if this node leads under it.
+    /// The current ring version, if this node is its leader.
     leading: Option<RingVersion>,
-    /// Since when owners-to-be do not answer that have to copy their slots.
+    /// Since when required new replicas have been unresponsive.
     silent_since: Option<Moment>,
-    /// Since when the present stage could end, except for a few nodes.
+    /// Since when the current stage has been waiting only for stragglers.
     complete_since: Option<Moment>,
-    /// Since when requests fail for the change.
+    /// Since when the change has been blocking requests.
     blocked_since: Option<Moment>,
-    /// No change begins before this time.
+    /// No change starts before this time.
     rest_until: Moment,
     rest: Duration,
     next_ask: Moment,
 }
 
 impl ChangeLeader {
-    /// A node tells how far it is.
+    /// Records a node's progress report.
     pub fn on_progress(&mut self, now: Moment, from: NodeId, version: RingVersion, is_done: bool) {
         self.answers.insert(from, (now, version, is_done));
     }
 
-    /// A node wants to join.
+    /// Records a request to join.
     pub fn on_join(&mut self, now: Moment, from: NodeId) {
         self.newcomers.entry(from).or_insert((now, now)).1 = now;
     }
 
-    /// An operator wants this changed.
+    /// Records edits requested by an operator.
     pub fn on_edits(&mut self, now: Moment, edits: Vec<RingEdit>) {
         self.edits.retain(|(edit, _)| !edits.contains(edit));
         self.edits.extend(edits.into_iter().map(|edit| (edit, now)));
     }
 
-    /// The members that an operator gives up.
+    /// The members that pending edits give up.
     pub fn given_up(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.edits.iter().filter_map(|(edit, _)| edit.given_up())
     }
 
-    /// An operator cancels what was requested.
+    /// Drops the pending edits, when an operator cancels them.
     pub fn forget_edits(&mut self) {
         self.edits.clear();
     }
 
-    /// There is a new version of the ring: the step to it waits for nothing any more.
+    /// Clears the wait reason, because a new ring version was adopted.
     pub fn on_new_version(&mut self) {
         self.waits_for = None;
     }
 
-    /// What the next step of the ring waits for, if this node leads.
+    /// What the next step is waiting for, if this node is the leader.
     #[must_use]
     pub fn waits_for(&self) -> Option<&RingWait> {
         self.waits_for.as_ref()
     }
 
-    /// The node that leads: the first member that is not down.
+    /// The leader: the member with the lowest id that is not down.
     pub fn of(ring: &VersionedRing, own: NodeId, is_gone: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         ring.members().ids().find(|node| *node == own || !is_gone(*node))
     }
@@ -134,8 +138,7 @@ impl ChangeLeader {
         if is_idle { Moment::NEVER } else { self.next_ask }
     }
 
-    /// Decides about the next step of the ring. Returns the version to propose, if any, and the questions to other
-    /// nodes.
+    /// Decides on the next step. Returns the version to propose, if any, and the progress requests to send.
     pub fn tick(&mut self, env: &LeaderEnv<'_>) -> (Option<VersionedRing>, Vec<(NodeId, RingMessage)>) {
         self.next_ask = env.now + ASK_EVERY;
         self.newcomers
@@ -155,7 +158,7 @@ impl ChangeLeader {
             |node: NodeId| env.ring.members().contains(node) && !env.ring.given_up().contains(&node);
         let next = match env.ring.stage() {
             RingStage::Stable => self.begin(env),
-            // The change that is under way cannot end without them.
+            // The current change cannot complete without the members that are now being given up.
             _ if self.given_up().any(is_given_up_anew) => env.ring.cancel(),
             RingStage::Preparing { .. } => self.prepare(env),
             RingStage::Joint { .. } => self.complete(env),
@@ -165,7 +168,8 @@ impl ChangeLeader {
         (next, others.map(|node| (node, RingMessage::AskProgress { version })).collect())
     }
 
-    /// Whether a node has done its part under the version in force; `None` if it has not told that lately.
+    /// Whether a node has finished its work for the current version; `None` without a recent report for that
+    /// version.
     fn progress(&self, node: NodeId, env: &LeaderEnv<'_>) -> Option<bool> {
         let (at, version, is_done) = self.answers.get(&node)?;
         #[cfg(test)]
@@ -177,12 +181,13 @@ impl ChangeLeader {
         self.progress(node, env) == Some(true)
     }
 
-    /// Whether a node has told its progress lately, under any version.
+    /// Whether a node has reported recently, for any version.
     fn has_answered(&self, node: NodeId, now: Moment) -> bool {
         self.answers.get(&node).is_some_and(|(at, ..)| now.since(*at) < ANSWER_VALID)
     }
 
-    /// Begins a change for newcomers and operators, or states that nodes which have left are not needed any more.
+    /// Releases former members that have handed off their data, or else starts a change for pending joins and
+    /// edits.
     fn begin(&mut self, env: &LeaderEnv<'_>) -> Option<VersionedRing> {
         let has_handed_over: Vec<NodeId> =
             env.ring.handing_over().iter().copied().filter(|node| self.is_done(*node, env)).collect();
@@ -203,7 +208,7 @@ impl ChangeLeader {
         }
     }
 
-    /// The version that begins the next change, or what that waits for.
+    /// The version that starts the next change, or the reason to wait.
     fn next_members(&mut self, env: &LeaderEnv<'_>) -> Result<Option<VersionedRing>, RingWait> {
         if env.now < self.rest_until {
             return Err(RingWait::Pause { seconds: self.rest_until.since(env.now).as_secs() + 1 });
@@ -219,20 +224,21 @@ impl ChangeLeader {
             !env.ring.is_on_hold(*node) && (env.is_reachable)(*node) && (env.newcomer)(*node).is_some()
         };
         let newcomers: Vec<NodeId> = self.newcomers.keys().copied().filter(may_join).collect();
-        // Two members both have to be up for every write: that is worse than one.
+        // With two members, every write needs both to be up, which is less available than a single member.
         if self.edits.is_empty() && (env.ring.members().as_slice().len(), newcomers.len()) == (1, 1) {
             return Err(RingWait::SecondNewcomer);
         }
         let newcomers = newcomers.into_iter().map(|node| RingEdit::Add { node });
         let edits: Vec<RingEdit> = self.edits.iter().map(|(edit, _)| edit.clone()).chain(newcomers).collect();
-        // An edit that is not possible any more must not keep the others waiting. Its next repetition is refused.
+        // An edit that has become invalid must not block the others. It is rejected when the operator's
+        // command repeats it.
         edit::apply(env.ring, &edits, env.newcomer).map_err(|_| {
             self.edits.clear();
             RingWait::FurtherNewcomers
         })
     }
 
-    /// Why a node has not done its part. `working` says what it does if it answers.
+    /// Why a node is not done. `working` builds the reason for a node that is responding.
     fn why_not_done(
         &self,
         node: NodeId,
@@ -248,14 +254,15 @@ impl ChangeLeader {
         }
     }
 
-    /// What the owners-to-be wait for, or the first of them that has not done its part.
+    /// What the new replicas are waiting for: a missing source, or else the first of them that is not done.
     fn first_not_done(&self, env: &LeaderEnv<'_>) -> Option<RingWait> {
         let node = env.ring.next_members()?.ids().find(|node| !self.is_done(*node, env))?;
         missing_owner(env).or_else(|| Some(self.why_not_done(node, env, RingWait::Copying)))
     }
 
-    /// Goes on to the joint stage once the owners-to-be have copied what they gain. That may take long, and requests do
-    /// without it. It does not wait for members that are away, as long as the others suffice.
+    /// Advances to the joint stage once the new replicas have copied the slots that they gain. Copying can
+    /// take a long time, but requests do not depend on it. Unreachable members are not waited for, as long as
+    /// the others form majorities.
     fn prepare(&mut self, env: &LeaderEnv<'_>) -> Option<VersionedRing> {
         self.waits_for = self.first_not_done(env);
         let has_answered = |node| self.progress(node, env).is_some();
@@ -273,7 +280,7 @@ impl ChangeLeader {
         if is_copying { None } else { env.ring.enter_joint() }
     }
 
-    /// Ends the change once enough owners-to-be have synchronised. Goes back if requests fail for it.
+    /// Completes the change once enough new replicas have synchronised. Cancels it if it blocks requests.
     fn complete(&mut self, env: &LeaderEnv<'_>) -> Option<VersionedRing> {
         if is_blocked(env) {
             let since = *self.blocked_since.get_or_insert(env.now);
@@ -311,13 +318,14 @@ impl ChangeLeader {
     }
 }
 
-/// Whether a majority of the owners-to-be of every slot that changes meets a condition.
+/// Whether, in every affected slot, a majority of the new replicas satisfies `meets`.
 fn has_majorities(env: &LeaderEnv<'_>, meets: impl Fn(NodeId) -> bool) -> bool {
     let nodes: BTreeMap<NodeId, bool> = env.ring.all_members().map(|node| (node, meets(node))).collect();
     env.view.changed_slots().iter().all(|slot| has_majority(env.view.next_owners(slot), |node| nodes[&node]))
 }
 
-/// The owner without which most slots cannot be copied: too few of their other owners can be reached.
+/// The unreachable replica that prevents the most slots from being copied, because too few of their other
+/// replicas are reachable.
 fn missing_owner(env: &LeaderEnv<'_>) -> Option<RingWait> {
     let given_up = env.view.given_up();
     let mut missing: BTreeMap<NodeId, u16> = BTreeMap::new();
@@ -334,7 +342,7 @@ fn missing_owner(env: &LeaderEnv<'_>) -> Option<RingWait> {
     Some(RingWait::MissingOwner { node, slots })
 }
 
-/// Whether some slot could be served by its present owners, and not by those after the change.
+/// Whether any slot has a reachable majority of its old replicas, but not of its new ones.
 fn is_blocked(env: &LeaderEnv<'_>) -> bool {
     let is_up = |node: NodeId| node == env.own || (env.is_reachable)(node);
     let nodes: BTreeMap<NodeId, bool> = env.ring.all_members().map(|node| (node, is_up(node))).collect();
@@ -357,7 +365,7 @@ mod tests {
 
     const OWN: NodeId = NodeId(1);
 
-    /// Node 1 leads a change by which node 6 joins five others.
+    /// Node 1 leads a change that adds node 6 to a ring of five.
     struct Join {
         leader: ChangeLeader,
         ring: VersionedRing,
@@ -374,7 +382,8 @@ mod tests {
             Join { leader: ChangeLeader::default(), ring, now: Moment(0), away: away.to_vec() }
         }
 
-        /// For so many seconds all nodes that are there tell whether they have copied their slots. Returns the next stage.
+        /// Runs for `seconds`, with every reachable node reporting whether it has copied its slots. Returns
+        /// the stage that the leader proposes, if any.
         fn run(&mut self, seconds: u64, has_copied: impl Fn(u64) -> bool) -> Option<RingStage> {
             let view = RingView::of_version(ClusterId(1), Replicas::THREE, &self.ring, |_| 0);
             for _ in 0..seconds {

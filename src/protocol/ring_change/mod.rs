@@ -1,8 +1,14 @@
-//! How the ring changes while the cluster serves.
+//! Adds and removes members while the cluster keeps serving requests.
 //!
-//! The ring is a sequence of [numbered versions](super::ring::version). [`Agreement`] has each version chosen by a
-//! majority of the members of the version before, and brings every version to every node. The [`ChangeLeader`] proposes
-//! the steps of a change, each when the nodes have done their part: the [`Synchronisation`].
+//! Quorums only overlap if all nodes agree on who the replicas are, so the ring is not left to gossip. It is
+//! a sequence of [numbered versions](super::ring::version), each chosen by consensus. A change takes three
+//! versions: *preparing*, in which new replicas copy their data; *joint*, in which requests need both an old
+//! and a new quorum; and *stable* again.
+//!
+//! * [`Agreement`] runs Paxos among the members of each version to choose the next one, and distributes the
+//!   result to every node.
+//! * [`ChangeLeader`] polls the nodes and proposes each step once they are ready for it.
+//! * [`Synchronisation`] tracks the data that one node must fetch before it is ready.
 
 mod agreement;
 mod leader;

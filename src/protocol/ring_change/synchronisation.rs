@@ -1,4 +1,4 @@
-//! What one node has to do in a ring change: hold what the former owners of its slots hold.
+//! One node's work in a ring change: catching up with the old replicas of its slots.
 
 use std::collections::BTreeMap;
 
@@ -15,45 +15,47 @@ use crate::protocol::ring::view::RingView;
 use crate::protocol::storage::op::MetaKey;
 use crate::protocol::time::Moment;
 
-/// How far this node has copied and synchronised the slots that a ring change gives other owners.
+/// Tracks how far this node has copied and synchronised the slots that a ring change affects.
 ///
-/// A node copies the slots that it is to gain before requests need it. In the joint stage every owner-to-be gets what a
-/// majority of the former owners can have acknowledged, also one that owned the slot before. Only then can the former
-/// owners be left out.
+/// A node first *copies* the slots that it will gain, before requests depend on it. Then, in the joint stage,
+/// every member of the new replica set *synchronises*: it fetches everything that a majority of the old
+/// replicas may have acknowledged. This includes nodes that were already replicas, since they may have missed
+/// writes. Only then can the old replica set be dropped.
 #[derive(Debug, Default)]
 pub struct Synchronisation {
-    /// Slots that this node is to own after the change that is under way, before the joint stage.
+    /// The slots that this node will gain in the current change. Only set in the preparing stage.
     to_gain: SlotSet,
-    /// Slots that this node gained in a change, and has not synchronised. After the change it goes on with them.
+    /// The slots that this node has gained but not yet synchronised. Synchronisation continues after the
+    /// change ends.
     gained: SlotSet,
     being_saved: Option<BeingSaved>,
     last_save: u64,
     /// The slots that this node has to synchronise before the joint stage can end.
     needed: SlotSet,
-    /// The version under which all is synchronised durably.
+    /// The ring version for which synchronisation is complete and durable.
     done_at: Option<RingVersion>,
-    /// Since when the gained slots are copied; `None` if there are none.
+    /// Statistics on copying the gained slots; `None` if there are none.
     copying: Option<Copying>,
 }
 
-/// What is known once an entry is durable.
+/// The state that takes effect once a pending write is durable.
 #[derive(Debug)]
 struct BeingSaved {
     number: u64,
-    /// What is left of the gained slots.
+    /// The gained slots that are still unsynchronised.
     gained: SlotSet,
-    /// The version under which this node has done its part, if it has.
+    /// The version for which this node is done, if any.
     done_at: Option<RingVersion>,
 }
 
-/// The copying of slots that this node gains.
+/// Statistics on copying the slots that this node gains.
 #[derive(Clone, Debug)]
 struct Copying {
     slots: SlotSet,
     began: Moment,
-    /// What this node had received from others before.
+    /// The node's count of received bytes when copying started.
     received_before: u64,
-    /// Whether all were copied before the joint stage. What follows is a comparison.
+    /// Whether all slots were copied before the joint stage, which then only compares them.
     is_complete: bool,
 }
 
@@ -64,18 +66,18 @@ impl Synchronisation {
         Ok(Synchronisation { gained: gained.unwrap_or_default(), ..Synchronisation::default() })
     }
 
-    /// Another version of the ring, or another generation of a member, is in force. Returns the slots that this node
-    /// has to copy or to synchronise, and the entry that its disk has to write, if any.
+    /// Handles a new ring version, or a member's new amnesia generation. Returns the slots to copy or
+    /// synchronise, and the metadata entry to write, if any.
     pub fn on_ring_change(
         &mut self,
         own: NodeId,
         view: &RingView,
     ) -> (SlotSet, Option<(MetaKey, Option<Bytes>)>) {
         self.done_at.take_if(|version| *version != view.version());
-        // What is being written may have become wrong. It is followed by what is right.
+        // A write in flight may now be out of date, so follow it with the current state.
         let is_saving = self.being_saved.take().is_some();
         let before = self.gained.clone();
-        // Some may be left of an earlier change, which this node has not seen to its end.
+        // Some slots may be left over from an earlier change that this node did not finish.
         self.gained.retain(|slot| view.slot(slot).is_owner(own));
         let mut changed = view.changed_slots();
         changed.retain(|slot| view.next_owners(slot).contains(&own));
@@ -107,8 +109,8 @@ impl Synchronisation {
         (slots, entry)
     }
 
-    /// The node begins to copy the slots that it gains, or goes on with them in the joint stage. `left` is what it had not
-    /// copied until now, and `received` what it has received from others since its start.
+    /// Updates the statistics when the node starts copying, or continues in the joint stage. `left` is the
+    /// slots not copied so far, and `received` the bytes received from other nodes since startup.
     pub fn note_copying(&mut self, now: Moment, left: &SlotSet, received: u64) {
         let slots = if self.to_gain.is_empty() { &self.gained } else { &self.to_gain };
         self.copying = match self.copying.take() {
@@ -125,7 +127,7 @@ impl Synchronisation {
         };
     }
 
-    /// How far the copying is, by the names of the counts in the node's status.
+    /// The copying progress, as named counters for the node's status.
     #[must_use]
     pub fn counts(&self, now: Moment, unsynchronised: &SlotSet, received: u64) -> [(&'static str, u64); 4] {
         let (slots, copied, bytes, since) = self.copying.as_ref().map_or((0, 0, 0, now), |copying| {
@@ -144,26 +146,27 @@ impl Synchronisation {
         ]
     }
 
-    /// The slots that the node has gained, and may lack what their former owners hold.
+    /// The gained slots, which may still be missing data from their old replicas.
     #[must_use]
     pub fn gained(&self) -> &SlotSet {
         &self.gained
     }
 
-    /// Whether this node copies slots that it has gained, or is to gain.
+    /// Whether this node is copying slots that it has gained or will gain.
     #[must_use]
     pub fn is_gaining(&self) -> bool {
         !self.gained.is_empty() || !self.to_gain.is_empty()
     }
 
-    /// Whether the records of a slot, and what is known of its reaping, come from the other owners.
+    /// Whether this node is acquiring the slot, and so takes its records and GC epochs from the other
+    /// replicas.
     #[must_use]
     pub fn copies(&self, slot: Slot) -> bool {
         self.gained.contains(slot) || self.to_gain.contains(slot)
     }
 
-    /// Whether this node has done its part of the present stage: it has copied the slots that it is to gain, or has
-    /// synchronised everything durably.
+    /// Whether this node has finished its work for the current stage: copying when preparing, or durably
+    /// synchronising in the joint stage.
     #[must_use]
     pub fn is_done(&self, view: &RingView, unsynchronised: &SlotSet) -> bool {
         if view.is_joint() { self.is_synchronised(view) } else { self.to_gain.is_disjoint(unsynchronised) }
@@ -173,9 +176,9 @@ impl Synchronisation {
         self.done_at == Some(view.version())
     }
 
-    /// Returns the entry that the disk has to write when this node has done its part of a change, or has copied all slots
-    /// that it has gained: when it is durable, so are the records before it in the log. Then call
-    /// [`saved`](Synchronisation::saved) with its number.
+    /// Returns a metadata entry to write once this node has finished the joint stage, or has synchronised all
+    /// gained slots. When the entry is durable, so are the records before it in the log; call
+    /// [`saved`](Synchronisation::saved) with its number at that point.
     pub fn finish(
         &mut self,
         view: &RingView,
@@ -202,7 +205,7 @@ impl Synchronisation {
         Some((number, entry))
     }
 
-    /// The entry with this number is durable.
+    /// Reports that the entry with this number is durable.
     pub fn saved(&mut self, number: u64) {
         let Some(saved) = self.being_saved.take_if(|saved| saved.number == number) else { return };
         self.gained = saved.gained;

@@ -1,5 +1,5 @@
-//! Random schedules of nodes that change the ring: rival proposals, crashes, and a network that loses, repeats and
-//! reorders messages.
+//! Randomised tests of ring agreement, with competing proposals, crashes, and a network that drops,
+//! duplicates and reorders messages.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,14 +18,14 @@ use crate::protocol::time::Moment;
 use crate::protocol::wire::boot::LogProgress;
 use crate::protocol::wire::ring::RingMessage;
 
-/// Nodes that may be members; the first three are the founders.
+/// The number of potential members. The first three are the initial members.
 const NODES: u64 = 6;
 
 fn members(ids: impl IntoIterator<Item = u64>) -> RingMembers {
     RingMembers::new(ids.into_iter().map(|id| RingMember::new(NodeId(id))).collect()).unwrap()
 }
 
-/// A write under way, and what it writes.
+/// A write in flight: its token and entries.
 type Write = (PersistToken, Vec<(MetaKey, Option<Bytes>)>);
 
 struct Host {
@@ -33,7 +33,7 @@ struct Host {
     disk: BTreeMap<MetaKey, Bytes>,
     /// Writes that are not durable yet, in order.
     writes: Vec<Write>,
-    /// The newest version that was in force here.
+    /// The latest version that has taken effect on this host.
     newest: RingVersion,
 }
 
@@ -42,7 +42,7 @@ struct Cluster {
     now: Moment,
     hosts: BTreeMap<NodeId, Host>,
     network: Vec<(NodeId, NodeId, RingMessage)>,
-    /// The ring of each version that some node had in force.
+    /// The ring for each version that has taken effect on any node.
     chosen: BTreeMap<RingVersion, VersionedRing>,
     violation: Option<String>,
 }
@@ -74,7 +74,7 @@ impl Cluster {
         if newest < host.newest {
             self.violation = Some(format!("{id} has forgotten {:?}, which was in force", host.newest));
         }
-        // A version may have become durable just before the crash, without coming into force.
+        // A version may have become durable just before the crash, without taking effect.
         host.newest = newest;
         host.running = Some(agreement);
     }
@@ -137,8 +137,8 @@ impl Cluster {
         }
     }
 
-    /// Deletes what a stopped node has written, unless it is the only member, or another node has not restored its vote
-    /// since it lost its disk.
+    /// Wipes a stopped node's disk, unless it is the only member or another node is still recovering its
+    /// acceptor state.
     fn lose_disk(&mut self, id: NodeId) {
         let is_alone = self.chosen.values().next_back().is_some_and(|ring| ring.members().ids().count() == 1);
         if is_alone || self.hosts.values().any(|host| host.disk.contains_key(&MetaKey::ForgottenVotes)) {
@@ -166,7 +166,7 @@ impl Cluster {
         }
     }
 
-    /// The oldest write of a node becomes durable.
+    /// Makes a node's oldest pending write durable.
     fn sync(&mut self, id: NodeId) {
         let host = self.hosts.get_mut(&id).unwrap();
         if host.writes.is_empty() {
@@ -187,7 +187,7 @@ impl Cluster {
         self.with(id, |agreement, now, out| agreement.persisted(now, token, LogProgress::default(), out));
     }
 
-    /// Any node proposes any step from what it believes to be the newest version.
+    /// Makes a random node propose a random step from the latest version it knows.
     fn propose(&mut self) {
         let id = self.any();
         let wanted: Vec<u64> = (1..=NODES).filter(|_| self.rng.chance(600)).collect();
@@ -227,7 +227,7 @@ impl Cluster {
         }
     }
 
-    /// Whether all nodes that the newest version concerns have it.
+    /// Whether every member of the latest version has adopted it.
     fn agrees(&self) -> bool {
         let (newest, ring) = self.chosen.last_key_value().unwrap();
         self.hosts.iter().all(|(id, host)| !ring.concerns(*id) || host.newest == *newest)
@@ -239,7 +239,7 @@ impl Cluster {
     }
 }
 
-/// Runs a schedule. Returns the number of versions, or what went wrong.
+/// Runs one schedule. Returns the number of versions, or the invariant violation.
 fn run(seed: u64) -> Result<usize, String> {
     let mut cluster = Cluster::new(seed);
     for _ in 0..3_000 {
@@ -286,7 +286,8 @@ fn each_planted_bug_is_found() {
     }
 }
 
-/// Nodes 1 and 2 choose a version. Node 2 loses its disk before it hears of that, and node 3 proposes another one.
+/// Nodes 1 and 2 choose a version. Node 2 loses its disk before learning the outcome, and node 3 proposes a
+/// different one.
 fn lose_a_vote() -> Cluster {
     let mut cluster = Cluster::new(1);
     let propose = |joining: u64| {

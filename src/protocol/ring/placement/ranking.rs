@@ -1,4 +1,4 @@
-//! The members in the order of their bids for a slot.
+//! Ranks the members by their bids for a slot.
 
 use std::collections::BTreeMap;
 
@@ -6,13 +6,13 @@ use super::score::{self, Candidate};
 use super::share::PlacementTargets;
 use crate::protocol::ring::slot::Slot;
 
-/// A bid: its cost and the index of the member. Equal costs, one in 2⁴⁰ or so, fall to the lower place.
+/// A bid: its cost and the member's index. Ties, about one in 2⁴⁰, go to the lower place.
 pub(super) type Bid = (u64, usize);
 
-/// Up to this many members, every bid is ranked.
+/// With up to this many members, every bid is ranked.
 const ALL_MAX: usize = 32;
 
-/// How many bids a slot should have in hand for each of its owners, and beyond them.
+/// How many bids to shortlist for a slot: `BIDS_PER_OWNER` for each replica, plus `BIDS_SPARE`.
 const BIDS_PER_OWNER: u64 = 4;
 const BIDS_SPARE: u64 = 8;
 
@@ -20,12 +20,12 @@ const BIDS_SPARE: u64 = 8;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Ranking {
     candidates: Vec<Candidate>,
-    /// For each member the lowest hash that is ranked. Lower hashes are bids that almost never win.
+    /// For each member, the lowest hash worth ranking. Lower hashes make bids that almost never win.
     hash_minima: Vec<u64>,
 }
 
 impl Ranking {
-    /// `rates` are above zero.
+    /// All `rates` must be positive.
     pub(super) fn new(seeds: &[u64], rates: &[u64], targets: &PlacementTargets) -> Ranking {
         let rate_min = rates.iter().copied().min().unwrap_or(1);
         let candidates: Vec<Candidate> =
@@ -33,7 +33,7 @@ impl Ranking {
         if candidates.len() <= ALL_MAX {
             return Ranking { hash_minima: vec![0; candidates.len()], candidates };
         }
-        // Where each slot has an owner from a zone, that zone must show enough bids by itself.
+        // A zone that holds a replica of every slot needs enough shortlisted bids of its own.
         let sum = |zone: Option<usize>| {
             let rates = rates.iter().zip(&targets.zone_of);
             rates
@@ -57,7 +57,8 @@ impl Ranking {
         Ranking { candidates, hash_minima }
     }
 
-    /// The cheapest bids for a slot, in order; enough for its owners but for bad luck and full members.
+    /// The cheapest bids for a slot, in order. Usually enough to fill it, barring bad luck or members at
+    /// their caps.
     pub(super) fn cheapest(&self, slot: Slot, bids: &mut Vec<Bid>) {
         self.rank(slot, bids, |member| self.hash_minima[member]);
     }
@@ -80,10 +81,10 @@ impl Ranking {
     }
 }
 
-/// The cost below which members of these rates together make about as many bids as `owners` owners call for: the
-/// chance that a member of rate w bids below c is at most w · c · ln 2.
+/// The cost threshold below which members with these rates are expected to make enough bids for `owners`
+/// replicas. The probability that a member with rate w bids below c is at most w · c · ln 2.
 fn limit(rate_min: u64, rate_sum: u128, owners: usize) -> u64 {
-    /// 1 / ln 2, in thousand-and-twenty-fourths.
+    /// 1 / ln 2, scaled by 1,024.
     const PER_LN_2: u128 = 1_477;
     let bids = u128::from(BIDS_SPARE + BIDS_PER_OWNER * owners as u64);
     let limit = bids * PER_LN_2 * u128::from(score::ONE >> 10) * u128::from(rate_min) / rate_sum.max(1);

@@ -1,44 +1,46 @@
-//! The rates that members bid with, chosen so that loads come out as the fair shares.
+//! Bidding rates, chosen so that each member's load matches its fair share.
 //!
-//! The textbook rate, the weight, misses the fair share as soon as a slot has several distinct owners: a member of
-//! half of all weight cannot own a slot twice, and lighter ones get what it leaves. Drawing without replacement in
-//! given proportions is an old problem of survey sampling, and B. Rosén's *order sampling* (1997) solves it: let a
-//! member that should own a share p of the slots bid with the rate −log₂(1 − p). Around the cost 1, where the last
-//! owner of a slot is found, each member is then inside with a probability of just p.
+//! Textbook rendezvous hashing uses the weight as the rate. That misses the fair share once a slot has
+//! several distinct replicas: a member with half of the total weight cannot store a slot twice, so lighter
+//! members get the excess. Sampling without replacement in given proportions is an old problem in survey
+//! statistics, and B. Rosén's *order sampling* (1997) solves it. A member that should store a fraction p of
+//! the slots bids with rate −log₂(1 − p). A slot's last replica is then found at a cost of about 1, and the
+//! member bids below that with probability p.
 //!
-//! Zones disturb that, for the members of one zone exclude each other. Zones of about one size need no correction:
-//! small differences drown in the noise of hashing, and each correction moves slots that no newcomer gains. So the
-//! rates of a zone are changed only where it would miss its share by more than [`TOLERANCE_PER_MILLE`], and only as far
-//! as to that edge.
+//! Zones skew the result, because members of the same zone exclude each other. Zones of similar size need no
+//! correction: small differences are lost in the noise of hashing, and every correction moves slots between
+//! existing members. So a zone's rates are corrected only if it would miss its share by more than
+//! [`TOLERANCE_PER_MILLE`], and only enough to bring it within that tolerance.
 
 use super::ranking::Ranking;
 use super::score;
 use super::share::{PlacementTargets, SHARE_BITS, WHOLE};
 use crate::protocol::ring::slot::{SLOTS, Slot};
 
-/// How far a zone's expected load may lie off its fair share before its rates are corrected.
+/// How far a zone's expected load may deviate from its fair share before its rates are corrected.
 ///
-/// It stays below the 10 % that the cap leaves. Measured at 100 nodes of mixed weights in five zones of random sizes: a
-/// join moves 1.31 times the minimum with a tolerance of 3 % and 1.23 times with this one. Without any correction the
-/// caps have to do its work, and a join can move many times the minimum.
+/// This is below the 10 % headroom of the load cap. Measured with 100 nodes of mixed weights in five zones of
+/// random sizes, a join moves 1.31 times the minimum with a tolerance of 3 %, and 1.23 times with this one.
+/// With no correction at all, the caps have to do the work, and a join can move many times the minimum.
 const TOLERANCE_PER_MILLE: u64 = 80;
 
-/// How often the zones' corrections are tuned against each other. Two zones need one round.
+/// The maximum number of rounds for tuning the zones' corrections against each other. Two zones need one.
 const ROUNDS_MAX: usize = 8;
 
-/// Multipliers have this many bits after the binary point.
+/// The number of fractional bits in a multiplier.
 const FACTOR_BITS: u32 = 32;
 
-/// The rate of each member, above zero; only their ratios count.
+/// Computes a positive rate for each member. Only the ratios matter.
 pub(super) fn rates(seeds: &[u64], targets: &PlacementTargets) -> Vec<u64> {
     let zones = &targets.zones;
     if zones.iter().any(|zone| zone.quota.most > 1) {
-        // Several owners of a slot in one zone: order sampling among its members.
+        // A zone may hold several replicas of a slot: use order sampling among the members.
         let rates = targets.shares.iter().map(|share| rate(*share)).collect();
         return if targets.extra == 0 { rates } else { tune_zone_rates(seeds, targets, rates) };
     }
-    // At most one owner in each zone. The cheapest of a zone bids like one member with the sum of their rates, and
-    // each of them is the cheapest in proportion to its own. So first the zones share, then their members.
+    // At most one replica per zone. A zone's cheapest bid behaves like that of a single member with the sum
+    // of its members' rates, and each member makes that bid in proportion to its own rate. So compute a rate
+    // for each zone first, then divide it among the zone's members.
     let mut sums = vec![0; zones.len()];
     for (zone, share) in targets.zone_of.iter().zip(&targets.shares) {
         sums[*zone] = (sums[*zone] + rate(*share)).min(rate(WHOLE));
@@ -52,23 +54,24 @@ pub(super) fn rates(seeds: &[u64], targets: &PlacementTargets) -> Vec<u64> {
     targets.zone_of.iter().zip(&targets.shares).map(part).collect()
 }
 
-/// −log₂(1 − share), above zero and at most 64: a member of the whole ring misses one slot in 2⁶⁴.
+/// −log₂(1 − share), positive and at most 64: a member that should store every slot misses one in 2⁶⁴.
 fn rate(share: u64) -> u64 {
     score::neg_log2((WHOLE - share.min(WHOLE)) << (u64::BITS - SHARE_BITS - SLOTS.ilog2())).max(1)
 }
 
-/// The edges of what a zone of this share may hold.
+/// The lowest and highest tolerated load for a zone with this share.
 fn tolerated_range(share: u64) -> (u64, u64) {
     let tolerance = share / 1_000 * TOLERANCE_PER_MILLE;
     (share - tolerance, share + tolerance)
 }
 
-/// The rates of zones with at most one owner each, corrected where they lead too far from the zones' shares.
+/// Corrects the rates of zones that would end up too far from their shares, when each zone holds at most one
+/// replica of a slot.
 fn correct_zone_rates(rates: &[u64], shares: &[u64], owners: usize) -> Vec<u64> {
     let edges: Vec<(u64, u64)> = shares.iter().map(|share| tolerated_range(*share)).collect();
     let edges: Vec<(u64, u64)> = edges.into_iter().map(|(low, high)| (rate(low), rate(high))).collect();
-    // With all rates multiplied by one factor, the cost at which the last owner is found can be made 1, and a zone of
-    // rate w is inside with a probability of 1 − 2⁻ʷ.
+    // Search for a common factor that puts the cost of the last replica at 1. A zone with rate w then wins a
+    // replica with probability 1 − 2⁻ʷ.
     let scaled = |factor: u64| {
         rates.iter().zip(&edges).map(move |(rate, (low, high))| {
             let rate = (u128::from(*rate) * u128::from(factor)) >> FACTOR_BITS;
@@ -85,8 +88,9 @@ fn correct_zone_rates(rates: &[u64], shares: &[u64], owners: usize) -> Vec<u64> 
     scaled(low).collect()
 }
 
-/// The rates of few zones with several owners each, of which some hold one more than others: who does is the zone
-/// whose next member bids least. How often that is has no formula, so it is counted and the rates of the zones tuned.
+/// Corrects the rates when there are fewer zones than replicas and some zones must hold one more replica than
+/// others. The extra replica goes to the zone whose next member bids lowest. There is no formula for how
+/// often each zone wins, so this counts the wins and tunes the rates iteratively.
 fn tune_zone_rates(seeds: &[u64], targets: &PlacementTargets, mut rates: Vec<u64>) -> Vec<u64> {
     let open = |zone: &usize| targets.zones[*zone].quota.most > targets.zones[*zone].quota.least;
     let open: Vec<usize> = (0..targets.zones.len()).filter(open).collect();
@@ -100,7 +104,8 @@ fn tune_zone_rates(seeds: &[u64], targets: &PlacementTargets, mut rates: Vec<u64
             let (low, high) = tolerated_range(zone.share);
             let slots =
                 |share: u64| (share.saturating_sub(least) >> SHARE_BITS).min(u64::from(SLOTS)) as usize;
-            // The zone wins the extra owner of every slot whose break-even factor its own factor does not exceed.
+            // The zone wins an extra replica of every slot whose break-even factor is at least the zone's
+            // factor.
             let mut break_even = break_even_factors(&next_bids, &factors, place, targets.extra);
             let won = break_even.iter().filter(|factor| factors[place] <= **factor).count();
             let target = won.clamp(slots(low), slots(high));
@@ -123,8 +128,8 @@ fn tune_zone_rates(seeds: &[u64], targets: &PlacementTargets, mut rates: Vec<u64
     rates
 }
 
-/// For each slot the bid with which each open zone competes for the slot's extra owners: that of its cheapest member
-/// beyond the least that it has in any case. Slot after slot, zone after zone.
+/// The bid with which each open zone competes for a slot's extra replicas: that of its cheapest member beyond
+/// the zone's minimum quota. Indexed by slot, then by zone.
 fn next_bids(ranking: &Ranking, targets: &PlacementTargets, open: &[usize]) -> Vec<Vec<u64>> {
     let mut bids = Vec::new();
     let nth = |bids: &[(u64, usize)], zone: usize| {
@@ -136,13 +141,14 @@ fn next_bids(ranking: &Ranking, targets: &PlacementTargets, open: &[usize]) -> V
         if open.iter().any(|zone| nth(&bids, *zone).is_none()) {
             ranking.all(slot, &mut bids);
         }
-        // An open zone has more members than its least.
+        // An open zone has more members than its minimum quota.
         open.iter().map(|zone| nth(&bids, *zone).unwrap_or(u64::MAX)).collect()
     };
     Slot::all().map(of_slot).collect()
 }
 
-/// For each slot the largest factor on its bids with which the zone at `place` still wins one of the extra owners.
+/// For each slot, the largest factor by which the bids of the zone at index `place` can be multiplied and
+/// still win an extra replica.
 fn break_even_factors(next_bids: &[Vec<u64>], factors: &[u64], place: usize, extra: usize) -> Vec<u64> {
     let mut others = Vec::new();
     let of_slot = |bids: &Vec<u64>| {

@@ -1,22 +1,23 @@
-//! The score of a member for a slot: weighted rendezvous hashing in integers.
+//! Scores a member for a slot: weighted rendezvous hashing in integer arithmetic.
 //!
-//! A hash of (place, slot) is read as a uniform number u in (0, 1]. A member of rate w *costs* −log₂(u) / w there,
-//! an exponentially distributed time with that rate, and the cheapest members win the slot. Whatever joins or leaves,
-//! the costs of the others stay in the same order: that is why so little moves.
+//! A hash of (place, slot) is treated as a uniform number u in (0, 1]. The *cost* for a member with rate w is
+//! −log₂(u) / w, which is exponentially distributed, and the cheapest members win the slot. A join or a
+//! removal does not reorder the costs of the other members, which is why so few slots move.
 //!
-//! Platforms disagree in the last bits of `f64::ln`, and one bit is enough to give a slot two sets of owners. So the
-//! logarithm is a table with linear interpolation, made by the compiler with integer arithmetic.
+//! Platforms disagree in the last bits of `f64::ln`, and one bit is enough for two nodes to disagree about a
+//! slot's replicas. The logarithm is therefore interpolated linearly from a table, which is computed at
+//! compile time with integer arithmetic.
 
 use crate::protocol::id::Place;
 use crate::protocol::ring::slot::Slot;
 
-/// How many bits after the binary point a logarithm or a rate has; six remain before it.
+/// The number of fractional bits in a logarithm or a rate.
 pub(super) const FRACTION_BITS: u32 = 57;
 
-/// 1 as a logarithm or rate.
+/// 1 in fixed point.
 pub(super) const ONE: u64 = 1 << FRACTION_BITS;
 
-/// The table has 2 to this power segments between one power of two and the next.
+/// The table divides the range between two powers of two into 2^`SEGMENT_BITS` segments.
 const SEGMENT_BITS: u32 = 9;
 
 const SEGMENTS: usize = 1 << SEGMENT_BITS;
@@ -32,8 +33,8 @@ const TABLE: [u64; SEGMENTS + 1] = {
     table
 };
 
-/// log₂(m / 2⁶³) for a number m with its top bit set, bit by bit: squaring doubles the logarithm, and whether the
-/// square passes 2 is its next digit.
+/// log₂(m / 2⁶³) for an m whose top bit is set, computed bit by bit: squaring doubles the logarithm, and the
+/// next bit is 1 if the square reaches 2.
 const fn log2_of_mantissa(mut m: u64) -> u64 {
     let mut log = 0;
     let mut bit = ONE;
@@ -50,10 +51,10 @@ const fn log2_of_mantissa(mut m: u64) -> u64 {
     log
 }
 
-/// −log₂(h / 2⁶⁴) as a fixed-point number of [`FRACTION_BITS`]; at most 64, for h = 0 as for h = 1.
+/// −log₂(h / 2⁶⁴) in fixed point with [`FRACTION_BITS`]. The maximum is 64, for both h = 0 and h = 1.
 ///
-/// It never rises as h grows, and it is exact at the powers of two. Between the points of the table it errs by less
-/// than 1 / (2 SEGMENTS) of itself, always to the same side, near h = 2⁶⁴ as elsewhere.
+/// The result never increases with h and is exact at powers of two. Between table entries the relative error
+/// is below 1 / (2 SEGMENTS) and always has the same sign, even near h = 2⁶⁴.
 pub(super) fn neg_log2(h: u64) -> u64 {
     let h = h.max(1);
     let zeros = h.leading_zeros();
@@ -70,7 +71,8 @@ pub(super) fn exp2_neg(x: u64) -> u64 {
     smallest(|h| neg_log2(h) <= x)
 }
 
-/// The smallest number for which `holds`, for a condition that turns true once and holds for the largest number.
+/// Binary search for the smallest number that satisfies `holds`, which must be monotonic and true for
+/// `u64::MAX`.
 fn smallest(holds: impl Fn(u64) -> bool) -> u64 {
     let (mut low, mut high) = (0, u64::MAX);
     while low < high {
@@ -93,42 +95,45 @@ pub(super) fn mix(mut x: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// The scrambled half of a hash that a slot contributes.
+/// The slot's contribution to the hash of (place, slot).
 pub(super) fn slot_seed(slot: Slot) -> u64 {
     mix(0x9e37_79b9_7f4a_7c15 ^ u64::from(slot.get()))
 }
 
-/// The scrambled half of a hash that a place contributes.
+/// The place's contribution to the hash of (place, slot).
 pub(super) fn place_seed(place: Place) -> u64 {
     mix(place.0.wrapping_add(0x9e37_79b9_7f4a_7c15))
 }
 
-/// What one member bids with: its place and its rate, prepared for 16,384 scores.
+/// A member's place and rate, preprocessed for scoring all 16,384 slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Candidate {
     seed: u64,
-    /// The smallest rate of all members divided by this one's, as a fraction of 2⁶⁴: a division saved per score.
+    /// The smallest rate of any member divided by this member's rate, as a fraction of 2⁶⁴. Saves a division
+    /// per score.
     scale: u64,
 }
 
 impl Candidate {
-    /// `seed` is the [`place_seed`]; `rate` and `rate_min`, the smallest of all members, are above zero.
+    /// `seed` is the [`place_seed`], and `rate_min` the smallest rate of any member. Both rates must be
+    /// positive.
     pub(super) fn new(seed: u64, rate: u64, rate_min: u64) -> Candidate {
         let scale = (u128::from(rate_min) * u128::from(u64::MAX) / u128::from(rate)) as u64;
         Candidate { seed, scale }
     }
 
-    /// The hash of place and slot. Of one member's hashes, the larger is never the dearer.
+    /// The hash of (place, slot). For a given member, a larger hash never costs more.
     pub(super) fn hash(&self, slot_seed: u64) -> u64 {
         mix(self.seed ^ slot_seed)
     }
 
-    /// The cost of a hash to this member; the cheapest members own the slot.
+    /// This member's cost for a hash. The cheapest members win the slot.
     pub(super) fn cost(&self, hash: u64) -> u64 {
         high_product(neg_log2(hash), self.scale)
     }
 
-    /// The smallest hash that costs at most `limit`: one comparison then tells who need not be ranked.
+    /// The smallest hash that costs at most `limit`, so that ranking can skip a member with a single
+    /// comparison.
     pub(super) fn hash_min(&self, limit: u64) -> u64 {
         smallest(|hash| self.cost(hash) <= limit)
     }
@@ -149,7 +154,7 @@ mod tests {
         assert_eq!(neg_log2(1 << 40), 24 * ONE);
         assert_eq!(neg_log2(0), 64 * ONE);
         assert_eq!(neg_log2(1), 64 * ONE);
-        // log2(1.5), log2(1.25) and log2(1.999), computed elsewhere.
+        // Reference values for log2(1.5), log2(1.25) and log2(1.999).
         for (numerator, log) in
             [(1_500, 0.584_962_500_721), (1_250, 0.321_928_094_887), (1_999, 0.999_278_472_083)]
         {
@@ -157,7 +162,7 @@ mod tests {
             let found = log2_of_mantissa(mantissa as u64) as f64 / ONE as f64;
             assert!((found - log).abs() < 1e-10, "{numerator}: {found}");
         }
-        // The table with its interpolation, against the logarithm taken bit by bit.
+        // Compare the interpolated table with the logarithm computed bit by bit.
         for k in 1..2_000_u64 {
             let h = (mix(k) >> (k % 50)).max(1);
             let zeros = u64::from(h.leading_zeros());

@@ -1,4 +1,4 @@
-//! Selects the owners of every slot: the cheapest members that zones and caps allow.
+//! Selects the replicas of every slot: the cheapest members that zones and load caps allow.
 
 use std::sync::LazyLock;
 
@@ -7,22 +7,22 @@ use super::score;
 use super::share::PlacementTargets;
 use crate::protocol::ring::slot::Slot;
 
-/// The owners of all slots and the loads of all members, by the index of the member.
+/// The replicas of all slots and the loads of all members. Members are identified by index.
 #[derive(Debug)]
 pub(super) struct Selection {
-    /// The owners of all slots, slot after slot, cheapest first.
+    /// The concatenated replica lists of all slots, each with the cheapest member first.
     pub(super) owners: Vec<usize>,
-    /// How many slots each member owns.
+    /// How many slots each member stores.
     pub(super) loads: Vec<u32>,
 }
 
-/// Selects the owners slot by slot, in a pseudo-random order, so that no part of the circle is last because of its
-/// position. `caps` is the largest load of each member.
+/// Selects replicas one slot at a time. Slots are visited in pseudo-random order, so that no part of the
+/// circle systematically comes last. `caps` holds each member's load cap.
 ///
-/// Two other orders were measured and move no less: the first owners of all slots before any second one, and the
-/// cheapest bid of all slots first.
+/// Two other orders were measured and do not reduce movement: choosing every slot's first replica before any
+/// second one, and taking bids across all slots from the cheapest up.
 pub(super) fn select(ranking: &Ranking, targets: &PlacementTargets, caps: &[u32]) -> Selection {
-    /// It depends on nothing, so one sorting does for all rings.
+    /// The order is the same for every ring, so it is computed once.
     static ORDER: LazyLock<Vec<Slot>> = LazyLock::new(|| {
         let mut order: Vec<Slot> = Slot::all().collect();
         order.sort_unstable_by_key(|slot| score::slot_seed(*slot));
@@ -52,11 +52,11 @@ pub(super) fn select(ranking: &Ranking, targets: &PlacementTargets, caps: &[u32]
     selection
 }
 
-/// The owners of one slot while they are being selected.
+/// The replicas chosen so far for one slot.
 struct OwnerChoice<'a> {
     targets: &'a PlacementTargets,
     members: Vec<usize>,
-    /// How many owners may still stand in zones that have their least already.
+    /// How many more replicas may go to zones that already have their minimum quota.
     extra: usize,
 }
 
@@ -70,7 +70,7 @@ impl<'a> OwnerChoice<'a> {
         self.extra = self.targets.extra;
     }
 
-    /// Takes the first eligible members in the order of the bids.
+    /// Takes the first eligible members in bid order.
     fn consider(&mut self, bids: &[Bid], has_room: impl Fn(usize) -> bool) {
         for (_, member) in bids {
             if self.members.len() == self.targets.owners {
@@ -82,16 +82,15 @@ impl<'a> OwnerChoice<'a> {
         }
     }
 
-    /// If all members that could complete the slot are at their caps, one of them exceeds its cap: a slot with an
-    /// owner too few is worse than a node with a slot too many. The member with the lowest load relative to its
-    /// share is chosen.
+    /// Picks the eligible member with the lowest load relative to its share, for when all of them are at
+    /// their caps. A slot that is one replica short is worse than a node that is one slot over.
     fn least_loaded(&self, bids: &[Bid], loads: &[u32]) -> Option<usize> {
         let relative = |a: usize, b: usize| {
             let product =
                 |load: usize, share: usize| u128::from(loads[load]) * u128::from(self.targets.shares[share]);
             product(a, b).cmp(&product(b, a))
         };
-        // Of equals the first counts, which has the cheaper bid.
+        // Ties go to the first, which has the cheaper bid.
         let eligible = bids.iter().map(|(_, member)| *member).filter(|member| self.is_eligible(*member));
         eligible.min_by(|a, b| relative(*a, *b))
     }
@@ -111,7 +110,7 @@ impl<'a> OwnerChoice<'a> {
         self.members.push(member);
     }
 
-    /// How many owners stand in the zone of this member.
+    /// How many of the chosen replicas are in this member's zone.
     fn taken_beside(&self, member: usize) -> usize {
         let zone_of = &self.targets.zone_of;
         self.members.iter().filter(|other| zone_of[**other] == zone_of[member]).count()

@@ -1,25 +1,26 @@
-//! Fair shares: how many slots every member should own. Loads are measured against them and capped by them.
+//! Fair shares: how many slots each member should store. Load caps are derived from them.
 //!
-//! A share in proportion to the weight is not always possible. A member cannot own a slot twice, and a zone cannot
-//! hold more owners of a slot than its [`Quota`] allows: a single node in one of three zones holds a copy of
-//! everything. What such members cannot hold is divided among the others by weight.
+//! Shares cannot always be proportional to weights. A member cannot store a slot twice, and a zone's
+//! [`Quota`] bounds how many replicas of a slot it holds. For example, a node that is alone in one of three
+//! zones stores a copy of everything, whatever its weight. The remainder is divided among the other members
+//! by weight.
 
 use crate::protocol::ring::member::RingMember;
 use crate::protocol::ring::slot::SLOTS;
 
-/// How many bits after the binary point a share has.
+/// The number of fractional bits in a share.
 pub(super) const SHARE_BITS: u32 = 32;
 
-/// The share of a member that owns every slot.
+/// The share of a member that stores every slot.
 pub(super) const WHOLE: u64 = (SLOTS as u64) << SHARE_BITS;
 
-/// How many owners of one slot stand in a zone: the replicas spread over the zones as evenly as their numbers of
-/// members allow. With more zones than replicas that is none or one, with as many zones exactly one.
+/// How many replicas of a slot a zone may hold. Replicas are spread as evenly as the zone sizes allow: zero
+/// or one per zone if there are more zones than replicas, and exactly one if there are as many.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Quota {
-    /// Every slot has at least this many owners in the zone.
+    /// The minimum number of replicas of each slot in this zone.
     pub(super) least: usize,
-    /// No slot has more.
+    /// The maximum.
     pub(super) most: usize,
 }
 
@@ -27,18 +28,18 @@ pub(super) struct Quota {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ZoneTarget {
     pub(super) quota: Quota,
-    /// The fair shares of its members together.
+    /// The sum of its members' fair shares.
     pub(super) share: u64,
 }
 
-/// The zones and fair shares that placement aims at, by the index of the member.
+/// The zone quotas and fair shares that placement aims for. Members are identified by index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PlacementTargets {
-    /// How many owners each slot has.
+    /// The number of replicas per slot.
     pub(super) owners: usize,
-    /// How many of them stand in zones that hold one more than their least.
+    /// How many of those replicas remain once every zone has its minimum quota.
     pub(super) extra: usize,
-    /// The zones, in the order of their names.
+    /// The zones, sorted by name.
     pub(super) zones: Vec<ZoneTarget>,
     /// The index of each member's zone.
     pub(super) zone_of: Vec<usize>,
@@ -47,7 +48,7 @@ pub(super) struct PlacementTargets {
 }
 
 impl PlacementTargets {
-    /// Computes the targets for slots with this many owners; at most as many as there are members.
+    /// Computes the targets for `owners` replicas per slot, which must not exceed the number of members.
     pub(super) fn new(members: &[RingMember], owners: usize) -> PlacementTargets {
         let mut names: Vec<_> = members.iter().map(|member| &member.zone).collect();
         names.sort_unstable();
@@ -64,23 +65,23 @@ impl PlacementTargets {
         PlacementTargets { owners, extra, zones, zone_of, shares }
     }
 
-    /// True if a slot may choose between zones: there are several, and not all hold equally many of its owners as their
-    /// sizes allow.
+    /// Whether zones compete for replicas, that is, the quotas leave a choice of zone for some of a slot's
+    /// replicas.
     pub(super) fn zones_compete(&self) -> bool {
         self.extra > 0 && self.zones.len() > 1
     }
 
-    /// The quota of the zone that this member stands in.
+    /// The quota of this member's zone.
     pub(super) fn quota_of(&self, member: usize) -> Quota {
         self.zones[self.zone_of[member]].quota
     }
 }
 
-/// The quotas of zones with these numbers of members, and how many owners of each slot are *extra*: they stand in
-/// zones that hold one more than their least.
+/// Computes the quotas for zones of these sizes, and the number of *extra* replicas: those that remain once
+/// every zone has its minimum.
 fn quotas(zone_sizes: &[usize], owners: usize) -> (Vec<Quota>, usize) {
     let spread = |level: usize| zone_sizes.iter().map(|size| level.min(*size)).sum::<usize>();
-    // No level above the number of owners can be needed, since a zone has at least one member.
+    // Every zone has at least one member, so the level never needs to exceed the number of replicas.
     let level = (0..=owners).rev().find(|level| spread(*level) <= owners).unwrap_or(0);
     let extra = owners - spread(level);
     let quota = |size: &usize| Quota {
@@ -90,8 +91,9 @@ fn quotas(zone_sizes: &[usize], owners: usize) -> (Vec<Quota>, usize) {
     (zone_sizes.iter().map(quota).collect(), extra)
 }
 
-/// The fair share of each member, in slots with [`SHARE_BITS`] after the binary point. `zones` names each member's
-/// zone by its index into `quotas`. The shares sum up to `owners` times all slots, a few millionths of a slot apart.
+/// Computes each member's fair share in slots, with [`SHARE_BITS`] fractional bits. `zones` gives each
+/// member's index into `quotas`. The shares add up to `owners` times the number of slots, to within a few
+/// millionths of a slot.
 fn fair_shares(weights: &[u16], zones: &[usize], quotas: &[Quota], owners: usize) -> Vec<u64> {
     let mut members_of = vec![Vec::new(); quotas.len()];
     for (weight, zone) in weights.iter().zip(zones) {
@@ -105,7 +107,7 @@ fn fair_shares(weights: &[u16], zones: &[usize], quotas: &[Quota], owners: usize
     };
     let sum = |level: u64| (0..quotas.len()).map(|zone| bounded(zone, level)).sum::<u64>();
     let level = highest_level(|level| sum(level) <= owners as u64 * WHOLE);
-    // A zone at one of its bounds has a level of its own.
+    // A zone that hits one of its bounds gets its own level.
     let level_of = |zone: usize| match bounded(zone, level) {
         target if target == filled(zone, level) => level,
         target => highest_level(|level| filled(zone, level) <= target),
@@ -114,13 +116,13 @@ fn fair_shares(weights: &[u16], zones: &[usize], quotas: &[Quota], owners: usize
     weights.iter().zip(zones).map(|(weight, zone)| share(*weight, levels[*zone])).collect()
 }
 
-/// What a member of this weight holds when each unit of weight holds `level`.
+/// The share of a member with this weight, if each unit of weight is worth `level`.
 fn share(weight: u16, level: u64) -> u64 {
     // A level is at most WHOLE = 2⁴⁶ and a weight at most 2¹⁰.
     (u64::from(weight) * level).min(WHOLE)
 }
 
-/// The highest level at which `holds` is still true, for a condition that is true at zero and only ever turns false.
+/// Binary search for the highest level that satisfies `holds`, which must be monotonic and true at zero.
 fn highest_level(holds: impl Fn(u64) -> bool) -> u64 {
     let (mut low, mut high) = (0, WHOLE);
     while low < high {
@@ -175,14 +177,15 @@ mod tests {
 
     #[test]
     fn what_a_zone_cannot_hold_goes_to_the_others() {
-        // A lone node in one of three zones holds everything, and so does each of the other zones together.
+        // A node that is alone in one of three zones stores everything, as does each of the other zones as a
+        // whole.
         assert_eq!(percentages(&[1; 5], &[0, 1, 1, 2, 2], 3), [100, 50, 50, 50, 50]);
         // Four zones: the large one is full, the three others share two replicas.
         assert_eq!(
             percentages(&[1; 9], &[0, 0, 0, 0, 0, 0, 1, 2, 3], 3),
             [17, 17, 17, 17, 17, 17, 67, 67, 67]
         );
-        // Two zones: at least one replica in each, however light it is.
+        // Two zones: each holds at least one replica, however low its weight.
         assert_eq!(percentages(&[1, 9, 9, 9], &[0, 1, 1, 1], 3), [100, 67, 67, 67]);
     }
 }

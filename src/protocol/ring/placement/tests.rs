@@ -1,4 +1,4 @@
-//! What the ring promises, held against rings of up to 100 nodes. Larger ones are in `tests/long/ring.rs`.
+//! Checks the guarantees of placement on rings of up to 100 nodes. Larger rings are in `tests/long/ring.rs`.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,8 @@ fn member(number: u64, zone: u64, weight: u16) -> RingMember {
     RingMember { node, place: Place(node.0), zone, weight: Weight::new(weight).unwrap() }
 }
 
-/// Members 0..count of a family of their own, with the zone and the weight that each draws.
+/// Creates `count` members. Each `family` gives different ids, and `draw` picks each member's zone and
+/// weight.
 fn members(count: u64, family: u64, mut draw: impl FnMut(u64, &mut Rng) -> (u64, u16)) -> Vec<RingMember> {
     let mut rng = Rng::from_number(family);
     let one = |number| {
@@ -36,21 +37,22 @@ fn equal(count: u64, family: u64) -> Vec<RingMember> {
     members(count, family, |_, _| (0, 1))
 }
 
-/// How many owners `after` has that `before` had not, slot by slot.
+/// The number of replicas in `after` that were not in `before`, summed over all slots.
 fn gained(before: &Ring, after: &Ring) -> usize {
     let new =
         |slot| after.owners(slot).iter().filter(move |owner| !before.owners(slot).contains(owner)).count();
     Slot::all().map(new).sum()
 }
 
-/// The least that must move from one ring to the other: what the fair shares grow by.
+/// The minimum movement between two rings: the total growth of the fair shares.
 fn least_gained(before: &Ring, after: &Ring) -> f64 {
     let grown = |member: &RingMember| after.fair_share(member.node) - before.fair_share(member.node);
     after.members().iter().map(grown).filter(|grown| *grown > 0.0).sum()
 }
 
-/// Builds `count + 1` members with the last one and without, for some families. Checks that no load is above `factor`
-/// fair shares, rounded up, and returns by how much the join and the removal exceed the least movement on average.
+/// For several families, builds a ring with and without its last member. Checks that no load exceeds `factor`
+/// times the fair share, rounded up, and returns the mean ratio of actual to minimum movement for the join
+/// and the removal.
 fn measure(factor: f64, families: u64, build: impl Fn(u64) -> Vec<RingMember>) -> f64 {
     let mut ratios = Vec::new();
     for family in 0..families {
@@ -256,7 +258,8 @@ proptest! {
             let owners = ring.owners(slot);
             prop_assert_eq!(owners.len(), usize::from(count).min(members.len()));
             prop_assert_eq!(owners.iter().collect::<BTreeSet<_>>().len(), owners.len());
-            // As even as can be: no zone has two more than another one that still had a member to give.
+            // As even as possible: no zone has two more replicas than another zone that still has an unused
+            // member.
             let held = |name: &Zone| owners.iter().filter(|node| zone(node) == *name).count();
             let most = sizes.keys().map(held).max().unwrap_or(0);
             for (name, size) in &sizes {
