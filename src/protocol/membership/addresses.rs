@@ -1,4 +1,4 @@
-//! Addresses of members, and changes of addresses while a node runs.
+//! Member addresses, and address changes at run time.
 
 use std::net::SocketAddr;
 
@@ -14,16 +14,18 @@ impl Membership {
         self.boot_records.claim().now.directory
     }
 
-    /// The addresses that a member, or a candidate, announced for itself, best first.
+    /// The addresses that a member or bootstrap candidate advertises, in order of preference.
     #[must_use]
     pub fn addresses(&self, id: NodeId) -> &[SocketAddr] {
         let candidate = || self.founding.as_ref().and_then(|founding| founding.entry(id));
         self.entry(id).or_else(candidate).map_or(&[], |entry| &entry.addresses)
     }
 
-    /// The message that ends an old process of a member: the member's present entry, if the member was recovered on
-    /// another disk after `incarnation` began. The caller sends it on the connection of that old process, since all
-    /// other messages to the member go to the recovered one.
+    /// Builds a message that makes a superseded process of a member exit. It contains the member's current
+    /// entry, and is returned only if the member was recovered onto another disk after `incarnation` started.
+    ///
+    /// The caller must send it on the old process's connection, since all other messages go to the recovered
+    /// process.
     #[must_use]
     pub fn later_process(&self, member: NodeId, incarnation: Incarnation) -> Option<Gossip> {
         self.boot_records.last_recovery(member).filter(|recovery| *recovery > incarnation)?;
@@ -32,14 +34,13 @@ impl Membership {
         Some(Gossip { cluster: Some(cluster), body: Body::Correction { updates: vec![update] } })
     }
 
-    /// The best of a member's [`addresses`](Membership::addresses).
+    /// The first of a member's [`addresses`](Membership::addresses).
     #[must_use]
     pub fn address(&self, id: NodeId) -> Option<SocketAddr> {
         self.addresses(id).first().copied()
     }
 
-    /// Replaces this node's own addresses and its seeds. Other members learn a new address from an entry of a
-    /// higher version.
+    /// Replaces this node's addresses and seeds. New addresses are gossiped under a higher entry version.
     pub fn relocate(
         &mut self,
         now: Now,
@@ -51,7 +52,7 @@ impl Membership {
             return;
         }
         own.truncate(ADDRESSES_MAX);
-        // An empty list means that the names do not resolve at the moment; the old addresses stay.
+        // An empty list means that the host names do not resolve right now, so keep the old addresses.
         if !own.is_empty() && own != self.table.own().addresses {
             let mut entry = self.table.own().clone();
             entry.addresses = own;

@@ -1,5 +1,11 @@
-//! Boot records: which start of each member this node has heard of and how far its log had got, and the claim that
-//! this node makes for its own start.
+//! Boot records, which let members detect a node that restarts from a stale copy of its data directory.
+//!
+//! Each node remembers the latest *run* (one start of the process) of every other member, and how far that
+//! run's log had advanced. At startup a node sends a *boot claim* that describes its own log. A claim that is
+//! behind what a member remembers comes from a stale copy.
+//!
+//! Only *confirmed* runs (identifiers say that they have a "vote") may acknowledge requests, so only those
+//! are remembered.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +17,14 @@ use crate::protocol::id::{Incarnation, NodeId};
 use crate::protocol::storage::op::{Lsn, MetaKey};
 use crate::protocol::wire::boot::{BootClaim, BootRecord, LogProgress};
 
-/// The boot claim of one start of this node. It is durable together with the incarnation, before the node sends
-/// anything.
+/// The boot claim of one run of this node. It is made durable together with the incarnation, before the node
+/// sends anything.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnBootRecord(BootClaim);
 
 impl OwnBootRecord {
-    /// The claim of a node that starts with an empty data directory. No member can remember more than it holds.
+    /// The claim of a node that starts with an empty data directory. It needs no confirmation, because a new
+    /// directory cannot be stale.
     #[must_use]
     pub fn first(incarnation: Incarnation, nonce: u64) -> OwnBootRecord {
         let position = Lsn::default();
@@ -25,8 +32,8 @@ impl OwnBootRecord {
         OwnBootRecord(BootClaim { now, began: position, last: None, votes: true })
     }
 
-    /// The claim of a node that starts from a directory whose log ends at `end` and that stored the claim `before`
-    /// at its previous start.
+    /// The claim of a node that restarts with a log ending at `end`. `before` is the claim stored by the
+    /// previous run.
     #[must_use]
     pub fn next(
         before: Option<&OwnBootRecord>,
@@ -38,45 +45,46 @@ impl OwnBootRecord {
             Some(OwnBootRecord(BootClaim { now, votes: true, .. })) => {
                 (now.directory, Some(BootRecord { position: end, ..*now }))
             }
-            // No member relies on a start that had no vote.
+            // No member relies on an unconfirmed run.
             Some(OwnBootRecord(BootClaim { now, votes: false, last, .. })) => (now.directory, *last),
-            // The directory was written by a version without boot records: it ranks below all records that members
-            // remember.
+            // The directory predates boot records, so it ranks below every record that members remember.
             None => (Incarnation::default(), None),
         };
         let now = BootRecord { directory, incarnation, nonce, position: end };
         OwnBootRecord(BootClaim { now, began: end, last, votes: false })
     }
 
-    /// The claim as it was when this start began.
+    /// The claim as of the start of this run.
     #[must_use]
     pub fn claim(&self) -> &BootClaim {
         &self.0
     }
 
-    /// The durable form.
+    /// The metadata entry that stores the claim.
     #[must_use]
     pub fn entry(&self) -> (MetaKey, Option<Bytes>) {
         (MetaKey::OwnBootRecord, Some(write(self)))
     }
 }
 
-/// The latest boot record of every member, and this node's own. Log positions arrive with every heartbeat and
-/// acknowledgement, and are saved with the next background write: a crash forgets the last few seconds of them.
+/// The latest boot record of every member, and this node's own claim. Log positions arrive with every
+/// heartbeat and acknowledgement but are saved in the background, so a crash loses the last few seconds of
+/// them.
 #[derive(Debug)]
 pub(super) struct BootRecords {
     own: OwnBootRecord,
-    /// Position of the last entry of the own log that holds more than what is known of other members, durable or
-    /// not.
+    /// The position of the last local log entry, durable or not, that is more than bookkeeping about other
+    /// members.
     last_own_write: Lsn,
     others: BTreeMap<NodeId, BootRecord>,
     unsaved: BTreeSet<NodeId>,
-    /// The start (nonce) of each member whose claim was requested because of an acknowledgement, so that a burst of
-    /// them causes one request.
+    /// For each member, the nonce of the run whose claim was last requested, so that a burst of
+    /// acknowledgements triggers only one request.
     claims_requested: BTreeMap<NodeId, u64>,
-    /// Members whose last claim was rejected: the process that currently speaks for them runs from an old copy.
+    /// Members whose last claim was rejected, because their current process runs from a stale copy.
     rejected: BTreeSet<NodeId>,
-    /// The incarnation in which gossip announced each member's recovery. The announcement precedes the boot claim.
+    /// The incarnation in which each member recovered from data loss, according to gossip. This news arrives
+    /// before the boot claim.
     announced_recoveries: BTreeMap<NodeId, Incarnation>,
 }
 
@@ -98,12 +106,12 @@ impl BootRecords {
         &self.own.0
     }
 
-    /// The entry that has to be durable before this start has a vote.
+    /// The metadata entry that marks this run as confirmed.
     pub(super) fn entry_with_vote(&self) -> (MetaKey, Option<Bytes>) {
         OwnBootRecord(BootClaim { votes: true, ..self.own.0.clone() }).entry()
     }
 
-    /// Grants the vote: the entry is durable.
+    /// Marks this run as confirmed. Call it once that entry is durable.
     pub(super) fn grant_vote(&mut self) {
         self.own.0.votes = true;
     }
@@ -112,17 +120,17 @@ impl BootRecords {
         self.last_own_write = self.last_own_write.max(position);
     }
 
-    /// Advances the own durable position, up to the last entry that counts. Entries about other members do not
-    /// count: otherwise two idle nodes would record each other's progress in recording it, without end.
+    /// Advances this node's durable position, ignoring entries that only concern other members. Otherwise two
+    /// idle nodes would keep logging each other's positions for ever.
     pub(super) fn on_log_durable(&mut self, through: Lsn) {
         let position = &mut self.own.0.now.position;
         *position = (*position).max(through.min(self.last_own_write));
     }
 
-    /// Checks a member's boot claim. Returns the remembered record if the claim does not come after it.
+    /// Checks a member's boot claim. If the claim is stale, returns the remembered record that proves it.
     ///
-    /// The claim is remembered once it has a vote. Until then another member may know that the process runs from a
-    /// copy, and the original, which goes on, must not be taken for the older one.
+    /// A claim is remembered only once its run is confirmed. Until then, another member may still expose the
+    /// process as a copy, and it must not make the running original look stale.
     pub(super) fn on_claim(&mut self, from: NodeId, claim: &BootClaim) -> Option<BootRecord> {
         self.rejected.remove(&from);
         match self.others.get(&from) {
@@ -140,7 +148,7 @@ impl BootRecords {
         }
     }
 
-    /// Records a member's log position. Returns false if this node has not seen the claim of that start yet.
+    /// Records a member's log position. Returns false if this node has not seen the claim for that run yet.
     pub(super) fn on_progress(&mut self, from: NodeId, progress: LogProgress) -> bool {
         let LogProgress { nonce, position } = progress;
         match self.others.get(&from) {
@@ -154,12 +162,12 @@ impl BootRecords {
         }
     }
 
-    /// Whether the process of this member that was heard last is known to run from an old copy.
+    /// Whether the member's most recently heard process is known to run from a stale copy.
     pub(super) fn is_rejected(&self, member: NodeId) -> bool {
         self.rejected.contains(&member)
     }
 
-    /// Gossip says that a member has restarted in this incarnation and lost data.
+    /// Records gossip that a member restarted with data loss in this incarnation.
     pub(super) fn on_recovery_announced(&mut self, member: NodeId, incarnation: Incarnation) {
         self.announced_recoveries.insert(member, incarnation);
     }
@@ -170,7 +178,8 @@ impl BootRecords {
         directory.max(self.announced_recoveries.get(&member).copied())
     }
 
-    /// Whether to request the claim of an unknown start now. If the request is lost, heartbeats repeat it.
+    /// Whether to request the claim of an unknown run now. If the request is lost, the next heartbeat
+    /// triggers another.
     pub(super) fn should_request_claim(&mut self, from: NodeId, nonce: u64) -> bool {
         self.claims_requested.insert(from, nonce) != Some(nonce)
     }
@@ -199,7 +208,7 @@ impl BootRecords {
         !self.unsaved.is_empty()
     }
 
-    /// Takes up to `count_max` records that are not written yet.
+    /// Takes up to `count_max` unsaved records.
     pub(super) fn take_unsaved(&mut self, count_max: usize) -> Vec<(MetaKey, Option<Bytes>)> {
         let mut entries = Vec::new();
         while entries.len() < count_max
@@ -221,7 +230,7 @@ mod tests {
         BootRecords::new(OwnBootRecord::first(Incarnation(1), 1), BTreeMap::new())
     }
 
-    /// The claim as it is stored once it has a vote.
+    /// The claim as stored once its run is confirmed.
     fn with_vote(record: &OwnBootRecord) -> OwnBootRecord {
         OwnBootRecord(BootClaim { votes: true, ..record.0.clone() })
     }
@@ -231,7 +240,7 @@ mod tests {
         let first = OwnBootRecord::first(Incarnation(1), 11);
         let second = OwnBootRecord::next(Some(&first), Incarnation(2), Lsn(50), 22);
         assert!(second.0.comes_after(&BootRecord { position: Lsn(50), ..first.0.now }));
-        // It crashes before anybody has answered, and comes back.
+        // The node crashes before any member has replied, and restarts.
         let third = OwnBootRecord::next(Some(&second), Incarnation(3), Lsn(51), 33);
         assert_eq!(third.0.last, second.0.last);
         let mut records = BootRecords::new(third.clone(), BTreeMap::new());
@@ -243,7 +252,7 @@ mod tests {
         assert_eq!(records.claim().now.position, Lsn(80));
         let after = OwnBootRecord::next(Some(&with_vote(&third)), Incarnation(4), Lsn(90), 44);
         assert!(after.0.comes_after(&records.claim().now));
-        // Copies of the directory from before, when it had no vote yet and when it had.
+        // Older copies of the directory, taken before and after the run was confirmed.
         for copied in [third.clone(), with_vote(&third)] {
             let copy = OwnBootRecord::next(Some(&copied), Incarnation(4), Lsn(60), 45);
             assert!(!copy.0.comes_after(&records.claim().now), "at 60 at most, and 80 was heard");
@@ -253,7 +262,8 @@ mod tests {
     #[test]
     fn a_copy_that_restarts_repeatedly_never_follows_the_original() {
         let first = OwnBootRecord::first(Incarnation(1), 11);
-        // Copied before it had asked anybody; then it asked, and acknowledged what lies at 55.
+        // The copy is taken before the restart check. The original then passes it and acknowledges
+        // position 55.
         let original = OwnBootRecord::next(Some(&first), Incarnation(2), Lsn(50), 22);
         let heard = BootRecord { position: Lsn(55), ..original.0.now };
         let starts = (0..20).scan(original.clone(), |before, start| {
@@ -285,7 +295,7 @@ mod tests {
             "the original goes on"
         );
         assert_eq!(records.on_claim(MEMBER, &original.0), None);
-        // By the time that the copy would have a vote more is known.
+        // By the time the copy is confirmed, the original is known to have moved on.
         assert!(records.on_claim(MEMBER, &with_vote(&copy).0).is_some());
     }
 
@@ -323,7 +333,7 @@ mod tests {
         assert!(!records.has_unsaved());
     }
 
-    /// The durable forms are pinned.
+    /// The on-disk formats are pinned.
     #[test]
     fn the_bytes_match_the_pinned_format() {
         let first = OwnBootRecord::first(Incarnation(1), 0x11);

@@ -13,21 +13,23 @@ const SAMPLE_LIFETIME: Duration = Duration::from_secs(60);
 /// Samples with a longer round trip are ignored: they say too little about the other clock.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
-/// Clock offsets, measured from the answers to heartbeats.
+/// Clock offsets, measured from heartbeat replies.
 ///
-/// A node whose clock is off the median of all clocks, its own included, by more than the allowed skew coordinates
-/// no puts while another node can. The median is used so that one clock that is wrong by years does not move it.
+/// A node whose clock differs from the median of all clocks (including its own) by more than the allowed skew
+/// leaves puts to other coordinators where possible. Using the median means that one clock that is years off
+/// has no effect.
 ///
-/// A peer reads its clock at some point between a ping and its answer, so a sample only bounds that clock to a range
-/// as wide as the round trip. The middle of the range is a poor estimate: a ping that waits for a handshake or a busy
-/// peer is delayed in one direction only. The point of the range closest to the local clock is used instead, so that
-/// delays never look like skew.
+/// A peer reads its clock at some point between the ping and its reply, so a sample only bounds that clock to
+/// an interval as wide as the round trip. The midpoint is a poor estimate, because a ping that waits for a
+/// handshake or a busy peer is delayed in one direction only. This uses the point closest to the local clock
+/// instead, so that delay never looks like skew.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClockOffsets {
-    /// The bounds of a peer's wall clock minus the local monotonic clock, in milliseconds, and when they were
-    /// measured. A jump of the local wall clock therefore shows at once.
+    /// Bounds on each peer's wall clock minus the local monotonic clock, in milliseconds, and when they were
+    /// measured. Being relative to the monotonic clock, they reveal a jump of the local wall clock
+    /// immediately.
     samples: BTreeMap<NodeId, (RangeInclusive<i128>, Moment)>,
-    /// Own wall clock minus the own monotonic clock, in milliseconds.
+    /// The local wall clock minus the local monotonic clock, in milliseconds.
     own: i128,
     /// See [`offset`](ClockOffsets::offset).
     offset: i64,
@@ -38,7 +40,7 @@ fn millis(moment: Moment) -> i128 {
 }
 
 impl ClockOffsets {
-    /// Updates the own clocks.
+    /// Records a reading of the local clocks.
     pub(super) fn observe(&mut self, now: Now) {
         let own = i128::from(now.wall.0) - millis(now.monotonic);
         if std::mem::replace(&mut self.own, own) != own {
@@ -46,7 +48,7 @@ impl ClockOffsets {
         }
     }
 
-    /// Records the clock that a node sent in answer to a ping that left at `sent`.
+    /// Records the wall clock in a peer's reply to a ping sent at `sent`.
     pub(super) fn sample(&mut self, now: Now, sent: Moment, from: NodeId, wall: WallTime) {
         let round_trip = now.monotonic.since(sent);
         if round_trip <= ROUND_TRIP_MAX {
@@ -73,12 +75,12 @@ impl ClockOffsets {
         }
     }
 
-    /// The own clock minus the median of all, in milliseconds: positive if the own clock is ahead.
+    /// The local clock minus the median of all clocks, in milliseconds. Positive if the local clock is ahead.
     pub(super) fn offset(&self) -> i64 {
         self.offset
     }
 
-    /// Every operation reads the offset, so it is computed here, when a clock changed.
+    /// Recomputes the cached offset, which every operation reads.
     fn update_offset(&mut self) {
         let closest = |bounds: &RangeInclusive<i128>| self.own.clamp(*bounds.start(), *bounds.end());
         let mut all: Vec<i128> = self.samples.values().map(|(bounds, _)| closest(bounds)).collect();

@@ -1,11 +1,14 @@
-//! The failure detector: decides which members this node watches, and turns missing answers into suspicions and
-//! suspicions into *down*.
+//! The failure detector: chooses the members that this node monitors, and decides when a silent one is down.
+//!
+//! A missed heartbeat may just mean a bad link, so the detector is cautious. It first asks other members to
+//! ping the silent one. If they fail too, it gossips that the member is *suspect*, which gives the member a
+//! chance to refute that by raising its entry's version. Only an unrefuted suspicion becomes *down*.
 //!
 //! ```text
-//!             no answer for           no helper           no refutation
-//!             silence_max             got one either      for suspicion
-//!   Alive ─────────────────▶ asking ───────────────▶ Suspect ───────────▶ Down
-//!     ▲                        │ a helper vouches       │                   │
+//!             no ack for              no indirect         no refutation
+//!             silence_max             ack either          for suspicion
+//!   Alive ─────────────────▶ probing ──────────────▶ Suspect ───────────▶ Down
+//!     ▲                        │ indirect ack           │                   │
 //!     └────────────────────────┘                        │                   │
 //!     └──────────── the member raises its version ◀─────┴───────────────────┘
 //! ```
@@ -22,26 +25,26 @@ use crate::protocol::id::NodeId;
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::Health;
 
-/// Up to this many live members, every member watches every other one. Each node's view of reachability, by which
-/// requests are routed, is then complete and at most one period old.
+/// With up to this many live members, every member watches every other. Each node's view of reachability,
+/// which routes requests, is then complete and at most one period old.
 pub(super) const FULL_MESH_MAX: usize = 8;
 
-/// The most members believed down that a node watches in every period. The rest are pinged with a backoff. It
-/// bounds the load of a node that is cut off with a large member table.
+/// The maximum number of down members that a node pings every period. The rest are pinged with backoff. This
+/// bounds the load on an isolated node with a large member table.
 const DOWN_WATCHED_MAX: usize = 32;
 
-/// A member whose messages arrive but that answers no ping counts as slow for this many ack timeouts, and as unable
+/// A member that sends messages but acks no pings is considered slow for this many ack timeouts, and unable
 /// to receive after that.
 const DEAF_AFTER_TIMEOUTS: u32 = 3;
 
 /// Upper bound of `local_health`: timeouts are stretched to four times their length at most.
 const LOCAL_HEALTH_MAX: u32 = 3;
 
-/// Upper bound of `local_health` for an observer that gets no answer from anybody. It cannot tell whether it is cut
-/// off or the only survivor, and must reach a verdict in the end.
+/// Upper bound of `local_health` for a node that gets no acks at all. It cannot tell whether it is
+/// partitioned or the only survivor, but must eventually reach a verdict.
 const ISOLATED_HEALTH_MAX: u32 = 2;
 
-/// What to do about a member that does not answer.
+/// What to do about an unresponsive member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DetectorAction {
     /// Ask other members to ping it.
@@ -50,7 +53,7 @@ pub(super) enum DetectorAction {
     Declare(NodeId, Health),
 }
 
-/// What was done so far about one member that does not answer.
+/// The progress of probing one unresponsive member.
 #[derive(Clone, Copy, Debug, Default)]
 struct Probe {
     requested_at: Option<Moment>,
@@ -58,17 +61,18 @@ struct Probe {
     suspected_at: Option<Moment>,
 }
 
-/// The failure detector: HeartBeat (*Patterns of Distributed Systems*) with the indirect probes and refutable suspicions of
-/// SWIM (Das, Gupta, Motivala, 2002) and the local health of Lifeguard (Dadgar, Phillips, Currey, 2017).
+/// The failure detector: HeartBeat (*Patterns of Distributed Systems*), with indirect probes and refutable
+/// suspicion from SWIM (Das, Gupta, Motivala, 2002) and local health from Lifeguard (Dadgar, Phillips,
+/// Currey, 2017).
 ///
-/// Its verdicts change what operators see and where hints go, never the ring.
+/// Its verdicts affect what operators see and where hints go. They never add or remove ring members.
 #[derive(Clone, Debug)]
 pub(super) struct Detector {
     period: Duration,
     suspicion: Duration,
     observers: usize,
     probes: BTreeMap<NodeId, Probe>,
-    /// Local health score of Lifeguard, 0 when this node runs well. Timeouts are multiplied by one more than this.
+    /// Lifeguard's local health score; 0 is healthy. Timeouts are multiplied by this plus one.
     local_health: u32,
 }
 
@@ -83,9 +87,9 @@ impl Detector {
         }
     }
 
-    /// The members that `own` watches. Members are ordered by hashed ids on a ring, and each is watched by its
-    /// first live successors. Members that are believed down are watched too, since they may come back, but they
-    /// watch nobody.
+    /// The members that `own` watches. Members are arranged in a circle by hashed id, and each is watched by
+    /// its nearest live successors. Down members are watched too, since they may come back, but do not count
+    /// as observers.
     pub(super) fn watched(&self, own: NodeId, table: &MemberTable) -> BTreeSet<NodeId> {
         let is_live =
             |id| id == own || !matches!(table.health(id), None | Some(Health::Down | Health::Stopped));
@@ -113,8 +117,8 @@ impl Detector {
         watched
     }
 
-    /// This process ran `late` by that much: lowers its own health, and moves all running timeouts by the time it
-    /// missed.
+    /// Handles a timer that fired `late`: worsens the local health score and extends all running timeouts by
+    /// the time missed.
     pub(super) fn on_late_wakeup(&mut self, late: Duration) {
         let penalty = if late > self.period * 2 { LOCAL_HEALTH_MAX } else { 1 };
         self.local_health = (self.local_health + penalty).min(LOCAL_HEALTH_MAX);
@@ -127,8 +131,8 @@ impl Detector {
         }
     }
 
-    /// Updates the local health score, once a period. If none of at least two watched members answers, the fault is
-    /// more likely this node's own.
+    /// Updates the local health score, once per period. If this node watches at least two members and none of
+    /// them responds, the fault is probably local.
     pub(super) fn update_local_health(
         &mut self,
         now: Moment,
@@ -151,12 +155,12 @@ impl Detector {
         }
     }
 
-    /// The factor on all timeouts, at least 1.
+    /// The multiplier for all timeouts, at least 1.
     fn timeout_factor(&self) -> u32 {
         1 + self.local_health
     }
 
-    /// Another member has pinged this one successfully on our behalf.
+    /// Records that another member pinged `id` successfully on this node's behalf.
     pub(super) fn on_indirect_ack(&mut self, now: Moment, id: NodeId) {
         if let Some(probe) = self.probes.get_mut(&id) {
             probe.acked_at = Some(now);
@@ -164,7 +168,7 @@ impl Detector {
         }
     }
 
-    /// Returns what to do now about the watched members that do not answer.
+    /// Returns the actions that are due for unresponsive watched members.
     pub(super) fn evaluate(
         &mut self,
         now: Moment,
@@ -188,9 +192,9 @@ impl Detector {
             if health == Some(Health::Suspect) {
                 probe.suspected_at.get_or_insert(now);
             } else if probe.suspected_at.take().is_some() {
-                // The member refuted the suspicion and may still not answer this node, as when one direction of the
-                // link is broken. Helpers are asked again before the next suspicion: otherwise each refutation
-                // would cause the next suspicion at once, without end, at the speed of the network.
+                // The member refuted the suspicion but may still not respond to this node, for example over a
+                // one-way link. Probe indirectly again before suspecting it. Otherwise suspicion and
+                // refutation would alternate endlessly at network speed.
                 *probe = Probe::default();
             }
             let heard = links.last_heard(id).is_some_and(|at| now.since(at) < ack_timeout);
@@ -221,13 +225,14 @@ impl Detector {
         actions
     }
 
-    /// Whether some member's silence is being investigated, so that time alone may lead to a verdict.
+    /// Whether any member is being probed, in which case a timeout alone can lead to a verdict.
     pub(super) fn has_open_probes(&self) -> bool {
         !self.probes.is_empty()
     }
 }
 
-/// Position of a member on the ring of observers: hashed, so that neighbours here are not neighbours elsewhere.
+/// A member's position in the circle of observers. Hashed, so that it is unrelated to the order of ids used
+/// elsewhere.
 fn observer_position(id: NodeId) -> u64 {
     xxh3_64(&id.0.to_be_bytes())
 }

@@ -1,4 +1,9 @@
-//! Gossip of the member table: changes are pushed as rumours, and missed ones are found by comparing hashes.
+//! Spreads the member table by gossip.
+//!
+//! Two mechanisms work together. A node pushes each change to a few random members as a *rumour*, which is
+//! fast but can miss some. So every period it also compares a hash of its table with one other member. If the
+//! hashes differ, the two narrow the difference down to buckets and then to members, and exchange those
+//! entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,20 +14,18 @@ use crate::protocol::rng::Rng;
 use crate::protocol::time::Moment;
 use crate::protocol::wire::gossip::{BUCKETS, Body, MemberUpdate};
 
-/// Members to which each node pushes a change. With four, about 98 % of the members hear of a change by rumour
-/// within a few round trips; the digests of every period reach the rest.
+/// How many members each node pushes a change to. With four, rumours reach about 98 % of the members within a
+/// few round trips, and the periodic digests reach the rest.
 const FANOUT: usize = 4;
 
-/// A table of up to this many members is listed directly, without comparing buckets first: one message holds the
-/// list.
+/// A table with up to this many members fits in one listing, so its buckets are not compared first.
 const LISTED_MEMBERS_MAX: usize = 64;
 
-/// The most messages in answer to one message. The next round continues.
+/// The maximum number of messages sent in reply to one message. Later rounds transfer the rest.
 const ANSWER_MESSAGES_MAX: usize = 16;
 
-/// Gossip Dissemination (*Patterns of Distributed Systems*; Demers et al., *Epidemic Algorithms*, 1987): changes
-/// are pushed at once to a few members, and tables are compared in pairs by hash, so that two equal ones exchange a
-/// single hash.
+/// Gossip Dissemination (*Patterns of Distributed Systems*; Demers et al., *Epidemic Algorithms*, 1987).
+/// Holds the rumours that are waiting to be pushed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Dissemination {
     rumours: BTreeSet<NodeId>,
@@ -30,7 +33,7 @@ pub(super) struct Dissemination {
 }
 
 impl Dissemination {
-    /// Queues a member whose state changed; it is sent at `due`, together with what else changes until then.
+    /// Queues a changed member. All queued changes are sent together, by `due` at the latest.
     pub(super) fn spread(&mut self, id: NodeId, due: Moment) {
         self.rumours.insert(id);
         self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
@@ -41,7 +44,7 @@ impl Dissemination {
         self.due
     }
 
-    /// Takes the queued changes as messages to a random choice of the `live` members.
+    /// Drains the queued changes into messages for a random subset of the `live` members.
     pub(super) fn take_rumours(
         &mut self,
         table: &MemberTable,
@@ -68,7 +71,7 @@ pub(super) fn digest(table: &MemberTable) -> Body {
     Body::Digest { hash: table.hash() }
 }
 
-/// Answers the digest of another table.
+/// Replies to a peer's table digest.
 pub(super) fn on_digest(table: &MemberTable, hash: u64, rng: &mut Rng) -> Vec<Body> {
     if hash == table.hash() {
         Vec::new()
@@ -79,7 +82,7 @@ pub(super) fn on_digest(table: &MemberTable, hash: u64, rng: &mut Rng) -> Vec<Bo
     }
 }
 
-/// Answers the bucket hashes of another table with listings of the buckets that differ.
+/// Replies to a peer's bucket hashes with listings of the buckets that differ.
 pub(super) fn on_buckets(table: &MemberTable, hashes: &[u64], rng: &mut Rng) -> Vec<Body> {
     if hashes.len() != BUCKETS {
         return Vec::new();
@@ -101,7 +104,7 @@ pub(super) fn on_buckets(table: &MemberTable, hashes: &[u64], rng: &mut Rng) -> 
     limit_answers(all, rng)
 }
 
-/// Lists a range of ids, cut into ranges that each fit in one message.
+/// Lists a range of ids, split into subranges that each fit in one message.
 fn listings(table: &MemberTable, low: NodeId, high: NodeId, rng: &mut Rng) -> Vec<Body> {
     let cuts = packing::split(table.hashes(low, high));
     if cuts.is_empty() {
@@ -111,7 +114,7 @@ fn listings(table: &MemberTable, low: NodeId, high: NodeId, rng: &mut Rng) -> Ve
     let mut begin = low;
     let count = cuts.len();
     for (index, members) in cuts.into_iter().enumerate() {
-        // The ranges leave no gap, so that members that only the other table holds are noticed everywhere.
+        // Leave no gaps between ranges, so that members known only to the peer are always detected.
         let end = match members.last() {
             Some(&(last, _)) if index + 1 < count => last,
             _ => high,
@@ -122,7 +125,8 @@ fn listings(table: &MemberTable, low: NodeId, high: NodeId, rng: &mut Rng) -> Ve
     limit_answers(listings, rng)
 }
 
-/// Answers a listing of another table: sends what is missing or different there, and requests what is missing here.
+/// Replies to a peer's listing: sends the entries that are missing or different there, and requests those
+/// that are missing here.
 pub(super) fn on_listing(
     table: &MemberTable,
     low: NodeId,
@@ -142,23 +146,24 @@ pub(super) fn on_listing(
     limit_answers(answers, rng)
 }
 
-/// Answers a request for members.
+/// Replies to a request for entries.
 pub(super) fn on_request(table: &MemberTable, members: &[NodeId], rng: &mut Rng) -> Vec<Body> {
     let updates = members.iter().filter_map(|&id| table.get(id).cloned());
     limit_answers(items(updates), rng)
 }
 
-/// Updates, cut into messages.
+/// Splits updates into messages.
 pub(super) fn items(updates: impl IntoIterator<Item = MemberUpdate>) -> Vec<Body> {
     packing::split(updates).into_iter().map(|updates| Body::Items { updates }).collect()
 }
 
-/// Updates that replace older ones at the receiver, cut into messages.
+/// Splits updates into corrections, which replace the receiver's outdated entries and are never answered.
 pub(super) fn corrections(updates: impl IntoIterator<Item = MemberUpdate>) -> Vec<Body> {
     packing::split(updates).into_iter().map(|updates| Body::Correction { updates }).collect()
 }
 
-/// Limits an answer to [`ANSWER_MESSAGES_MAX`] messages, chosen at random, so that each round moves another part.
+/// Limits a reply to [`ANSWER_MESSAGES_MAX`] messages. They are chosen at random, so that each round
+/// transfers a different part.
 fn limit_answers(mut messages: Vec<Body>, rng: &mut Rng) -> Vec<Body> {
     if messages.len() > ANSWER_MESSAGES_MAX {
         rng.shuffle(&mut messages);
@@ -186,7 +191,7 @@ mod tests {
         (0..count).map(|_| NodeId(rng.bits())).collect()
     }
 
-    /// Lets `a` begin a comparison with `b`; returns the number of messages after the digest.
+    /// Runs a comparison from `a` to `b`. Returns the number of messages after the digest.
     fn compare(a: &mut MemberTable, b: &mut MemberTable, rng: &mut Rng) -> usize {
         let Body::Digest { hash } = digest(a) else { panic!("a comparison begins with a digest") };
         let mut to_a = on_digest(b, hash, rng);
@@ -235,7 +240,7 @@ mod tests {
         let members = spread_out(900);
         let (mut a, mut b) = (table(1, members.clone()), table(1, members.clone()));
         b.worsen_health(members[7], Health::Down);
-        // Buckets, one listing, and the entry of either side.
+        // The buckets, one listing, and each side's entry.
         assert!(compare(&mut a, &mut b, &mut Rng::from_number(1)) <= 5);
         assert_eq!(a.hash(), b.hash());
         assert_eq!(a.health(members[7]), Some(Health::Down));

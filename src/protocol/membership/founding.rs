@@ -1,18 +1,23 @@
-//! Founding a cluster: nodes without data agree, once, on its members. The candidate with the lowest id proposes,
-//! and the cluster exists when all proposed founders have durably promised.
+//! Cluster bootstrap ("founding"): nodes with no data agree, once, on the initial members ("founders").
+//!
+//! The danger is that two overlapping groups of nodes each create a cluster. Nodes without a cluster, the
+//! *candidates*, discover each other through their seeds. Once there are enough, the one with the lowest id
+//! proposes a member list. Each candidate durably binds itself to at most one proposal, and the cluster is
+//! created only when *all* proposed members have confirmed. No node can therefore be an initial member of two
+//! clusters.
 //!
 //! ```text
-//!             enough candidates,          proposal of another
-//!             own id is the lowest        that names this node
+//!             enough candidates, and      another node's proposal
+//!             this id is the lowest       includes this node
 //!   Free ───────────────────▶ bound to itself      Free ─────▶ bound to the other
 //!    ▲                         │        │                        │        │
 //!    └── yields to a lower ◀───┘        │ all confirmed          │        └──▶ released ──▶ Free
-//!        rival, or proposes anew        ▼                        ▼
+//!        id, or proposes again          ▼                        ▼
 //!                                    Cluster ───── Founded ──▶ Cluster
 //! ```
 //!
-//! Every transition is durable before any message about it is sent, and every message is repeated each period until
-//! it is out of date. Lost messages and restarts at any point therefore only delay the founding.
+//! Every transition is durable before any message about it is sent, and every message is repeated each period
+//! until it is obsolete. Lost messages and restarts can therefore only delay bootstrap.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -30,17 +35,17 @@ use crate::protocol::rng::Rng;
 use crate::protocol::time::Moment;
 use crate::protocol::wire::gossip::{Body, Cluster, Founders};
 
-/// Periods after its last message in which a candidate counts as present.
+/// A candidate counts as present for this many periods after its last message.
 const RECENT_PERIODS: u32 = 5;
 
-/// Periods without all confirmations after which a proposer replaces the missing candidates, and after which one
-/// that yielded proposes again.
+/// After this many periods, a proposer replaces the candidates that have not confirmed, and a proposer that
+/// yielded may propose again.
 const STALLED_PERIODS: u32 = 10;
 
-/// The most candidates that a node remembers.
+/// The maximum number of candidates that a node remembers.
 const CANDIDATES_MAX: usize = 256;
 
-/// What a node has promised during the founding. Durable before the node sends it.
+/// A node's promises during bootstrap. They are made durable before they are sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundingVote {
     /// The highest ballot of this node's own proposals.
@@ -49,16 +54,16 @@ pub struct FoundingVote {
     pub bound: Option<FoundingPromise>,
 }
 
-/// A promise to found a cluster by one proposal. Only its proposer can release it.
+/// A promise to bootstrap from one particular proposal. Only its proposer can release it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundingPromise {
-    /// The proposer.
+    /// The node that made the proposal.
     pub proposer: NodeId,
-    /// The number of the proposal at that proposer.
+    /// The proposer's sequence number for the proposal.
     pub ballot: u64,
-    /// Replicas of every key.
+    /// The proposed replication factor.
     pub replicas: Replicas,
-    /// The proposed founders.
+    /// The proposed initial members.
     pub founders: Founders,
 }
 
@@ -69,7 +74,7 @@ pub(super) enum FoundingAction {
     SendToAddress(SocketAddr, Body),
     /// Make the vote durable, then call [`Founding::on_vote_durable`].
     SaveVote(FoundingVote),
-    /// All founders have confirmed: make the cluster durable and join it.
+    /// All proposed members have confirmed: make the cluster durable and join it.
     CreateCluster(Cluster),
     Warn(String),
 }
@@ -80,13 +85,13 @@ pub(super) struct Candidate {
     pub(super) entry: Entry,
     found: Option<u16>,
     replicas: Replicas,
-    /// When it last sent a message; `None` if it is known only from others.
+    /// When its last message arrived; `None` if it is known only through other candidates.
     last_heard: Option<Moment>,
-    /// The candidates that it reported to have heard in its last message.
+    /// The candidates that it listed in its last message.
     pub(super) heard_candidates: HeardCandidates,
 }
 
-/// A node's part in the founding of its cluster.
+/// One node's bootstrap state machine.
 #[derive(Clone, Debug)]
 pub(super) struct Founding {
     pub(super) own: Entry,
@@ -96,17 +101,17 @@ pub(super) struct Founding {
     pub(super) period: std::time::Duration,
     /// The durable vote.
     pub(super) vote: FoundingVote,
-    /// The vote that is being written. No other promise is made meanwhile.
+    /// The vote that is being written. No other promise is made in the meantime.
     vote_in_flight: Option<FoundingVote>,
     candidates: BTreeMap<NodeId, Candidate>,
-    /// The founders that confirmed this node's own proposal.
+    /// The candidates that have confirmed this node's proposal.
     pub(super) confirmed: BTreeSet<NodeId>,
     proposed_at: Moment,
     /// A proposer with a lower id than the one that this node is bound to.
     rival: Option<NodeId>,
     yielded_to: Option<(NodeId, Moment)>,
-    /// The cluster that was founded without this node. The node then founds no second one with the remaining
-    /// candidates.
+    /// A cluster that was bootstrapped without this node. If set, the node does not bootstrap a second
+    /// cluster with the remaining candidates.
     pub(super) excluded_by: Option<ClusterId>,
     is_creating_cluster: bool,
     pub(super) diagnosis: FoundingDiagnosis,
@@ -145,13 +150,13 @@ impl Founding {
         (self.own, self.seeds) = (own, seeds);
     }
 
-    /// Runs once a period, and at the start.
+    /// Runs at startup and then once per period.
     pub(super) fn tick(&mut self, now: Moment, rng: &mut Rng, actions: &mut Vec<FoundingAction>) {
         self.candidates.retain(|_, candidate| {
             candidate.last_heard.is_none_or(|heard| now.since(heard) < self.period * 60)
         });
         if self.proposed_at == Moment::default() {
-            // A proposal from before a restart gets its full time, too.
+            // Restart the timeout of a proposal that was made before the restart.
             self.proposed_at = now;
         }
         self.announce(now, rng, actions);
@@ -160,7 +165,7 @@ impl Founding {
         self.diagnose(now, actions);
     }
 
-    /// Repeats the messages that are still valid.
+    /// Resends the messages that are still current.
     fn repeat_messages(&mut self, actions: &mut Vec<FoundingAction>) {
         let Some(promise) = &self.vote.bound else { return };
         if self.vote_in_flight.is_some() || self.is_creating_cluster {
@@ -197,7 +202,7 @@ impl Founding {
         }
     }
 
-    /// The message to a node that takes this one for a member.
+    /// Tells a node that mistakes this one for a member that it is still a candidate.
     pub(super) fn introduction(&self, to: NodeId, now: Moment, rng: &mut Rng) -> FoundingAction {
         FoundingAction::Send(to, self.candidate_message(now, rng))
     }
@@ -221,7 +226,7 @@ impl Founding {
             .filter(move |candidate| candidate.last_heard.is_some_and(|heard| now.since(heard) <= limit))
     }
 
-    /// Handles the announcement of another candidate.
+    /// Handles another candidate's announcement.
     pub(super) fn on_candidate(
         &mut self,
         now: Moment,
@@ -280,8 +285,8 @@ impl Founding {
         self.advance_proposal(now, rng, actions);
     }
 
-    /// The candidates with the same founding size and number of replicas, this node included, in the order of their
-    /// ids.
+    /// The candidates with the same initial cluster size and replication factor as this node, including
+    /// itself, sorted by id.
     pub(super) fn eligible(&self, now: Moment) -> BTreeMap<NodeId, &Entry> {
         let mut eligible: BTreeMap<NodeId, &Entry> = self
             .recent_candidates(now)
@@ -363,7 +368,7 @@ impl Founding {
         actions.push(FoundingAction::SaveVote(vote));
     }
 
-    /// The vote is durable: sends the messages that depend on it.
+    /// Sends the messages that were waiting for the vote to become durable.
     pub(super) fn on_vote_durable(&mut self, now: Moment, rng: &mut Rng, actions: &mut Vec<FoundingAction>) {
         let Some(vote) = self.vote_in_flight.take() else { return };
         self.vote = vote;
@@ -373,7 +378,7 @@ impl Founding {
         self.repeat_messages(actions);
     }
 
-    /// Handles the proposal of another candidate.
+    /// Handles another candidate's proposal.
     pub(super) fn on_propose(
         &mut self,
         now: Moment,
@@ -396,7 +401,7 @@ impl Founding {
                 if mine.ballot > promise.ballot {
                     return;
                 }
-                // A later proposal of the same proposer has released the earlier one.
+                // A later proposal from the same proposer releases the earlier one.
             }
             Some(mine) if mine.proposer == self.own.id && from < self.own.id => {
                 self.yielded_to = Some((from, now));
@@ -439,8 +444,8 @@ impl Founding {
                     return;
                 }
                 self.confirmed.insert(from);
-                // If all have confirmed, the rival is too late: the founders bound here can never confirm its
-                // proposal.
+                // If all have confirmed, the rival is too late: the members bound to this proposal can never
+                // confirm the rival's.
                 self.advance_proposal(now, rng, actions);
                 if let Some(rival) =
                     rival.filter(|_| !self.is_creating_cluster && self.vote_in_flight.is_none())
@@ -451,13 +456,13 @@ impl Founding {
             _ if ballot <= self.vote.ballot => {
                 actions.push(FoundingAction::Send(from, Body::Released { ballot }))
             }
-            // This node does not remember the proposal: its disk was restored from an older state. It may have
-            // founded a cluster with it, so it must not release anybody.
+            // This node has no record of the proposal, so its disk was restored from an older copy. The
+            // proposal may have created a cluster, so no candidate may be released from it.
             _ => {}
         }
     }
 
-    /// Handles the refusal of a candidate that is bound to another proposer.
+    /// Handles a refusal from a candidate that is bound to another proposer.
     pub(super) fn on_bound(
         &mut self,
         now: Moment,
@@ -492,7 +497,7 @@ impl Founding {
         }
     }
 
-    /// Handles the announcement of an existing cluster. Returns whether this node is to join it.
+    /// Handles the announcement of an existing cluster. Returns whether this node should join it.
     pub(super) fn on_founded(
         &mut self,
         from: NodeId,
@@ -507,10 +512,10 @@ impl Founding {
         }
         self.candidates.remove(&from);
         if let Some(promise) = &self.vote.bound {
-            // 1. The proposer that this node is bound to joined another cluster, so it had withdrawn the proposal
-            //    before.
-            // 2. A founder of this node's own proposal joined another cluster, so the proposal can never be
-            //    confirmed by all.
+            // The promise is void in two cases:
+            // 1. Its proposer has joined another cluster, and so must have withdrawn the proposal.
+            // 2. It is this node's own proposal, and a proposed member has joined another cluster, so it can
+            //    never be confirmed by all.
             let is_void = promise.proposer == from
                 || (promise.proposer == self.own.id && promise.founders.contains(from));
             if is_void && self.vote_in_flight.is_none() {
@@ -538,12 +543,11 @@ impl Founding {
         }));
     }
 
-    /// The entries of all known candidates, the proposed founders among them.
+    /// The entries of all known candidates, including the proposed members.
     pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.candidates.values().map(|candidate| &candidate.entry)
     }
 
-    /// A candidate's entry.
     pub(super) fn entry(&self, id: NodeId) -> Option<&Entry> {
         self.candidates.get(&id).map(|candidate| &candidate.entry)
     }

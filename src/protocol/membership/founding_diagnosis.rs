@@ -1,4 +1,4 @@
-//! Explains to operators why a cluster is not founded yet. Nothing here influences the founding.
+//! Explains to operators why bootstrap has not completed. Nothing here affects the protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,17 +10,19 @@ use crate::protocol::ring::entry::Entry;
 use crate::protocol::time::Moment;
 use crate::protocol::wire::gossip::GOSSIP_LOAD_MAX;
 
-/// Periods after which an obstacle is reported. Two connection attempts have had their time by then.
+/// How many periods an obstacle must persist before it is reported. This allows time for two connection
+/// attempts.
 const REPORT_AFTER_PERIODS: u32 = 12;
 
-/// The most pairs of disconnected nodes in one message.
+/// The maximum number of disconnected pairs listed in one message.
 const REPORTED_PAIRS_MAX: usize = 3;
 
-/// The candidates that another candidate reports to have heard.
+/// The candidates that another candidate says it has heard from.
 #[derive(Clone, Debug, Default)]
 pub(super) struct HeardCandidates {
     ids: BTreeSet<NodeId>,
-    /// Bytes that were left in the message. A candidate that would have fitted and is missing was not heard.
+    /// The unused space in the message. If a missing candidate would have fitted, the sender has not heard
+    /// from it.
     free_bytes: usize,
 }
 
@@ -36,22 +38,22 @@ impl HeardCandidates {
     }
 }
 
-/// Obstacles that were observed during the founding.
+/// Obstacles observed during bootstrap.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FoundingDiagnosis {
-    /// Pairs of candidates that do not hear each other although a third one hears both, and since when.
+    /// Pairs of candidates that cannot hear each other although a third hears both, and since when.
     disconnected_pairs: BTreeMap<(NodeId, NodeId), Moment>,
-    /// What the node waits for, as text, and since when.
+    /// What the node is waiting for, and since when.
     waits: Option<(String, Moment)>,
     /// The last reason that was logged.
     reported: String,
 }
 
 impl Founding {
-    /// Updates the obstacles, once a period, and warns about a wait that lasts, once for each reason.
+    /// Updates the obstacles and warns about a prolonged wait, once per reason. Runs once per period.
     pub(super) fn diagnose(&mut self, now: Moment, actions: &mut Vec<FoundingAction>) {
         if self.excluded_by.is_some() {
-            // This was reported when it was found, and waiting does not help.
+            // This has already been reported, and waiting will not resolve it.
             return;
         }
         let before = std::mem::take(&mut self.diagnosis.disconnected_pairs);
@@ -74,7 +76,7 @@ impl Founding {
         now.since(since) >= self.period * REPORT_AFTER_PERIODS
     }
 
-    /// The pairs of candidates of which one has not heard the other; this node counts as a candidate.
+    /// The pairs of candidates, including this node, in which one has not heard from the other.
     fn find_disconnected_pairs(&self, now: Moment) -> BTreeSet<(NodeId, NodeId)> {
         let fresh: BTreeMap<NodeId, &HeardCandidates> = self
             .recent_candidates(now)
@@ -98,7 +100,7 @@ impl Founding {
         disconnected_pairs
     }
 
-    /// What keeps the present candidates from founding a cluster, and what to do about it.
+    /// What prevents the current candidates from bootstrapping, and how to fix it.
     fn obstacle(&self, now: Moment) -> Option<String> {
         let size = usize::from(self.found?);
         if self.excluded_by.is_some() {
@@ -115,7 +117,7 @@ impl Founding {
             .then(|| messages::disconnected(&pairs[..pairs.len().min(REPORTED_PAIRS_MAX)], pairs.len()))
     }
 
-    /// What the founding waits for, as text for operators.
+    /// What bootstrap is waiting for, as text for operators.
     pub(super) fn waiting_for(&self, now: Moment) -> String {
         let missing = self.missing(now);
         match self.obstacle(now) {

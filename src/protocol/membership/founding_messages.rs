@@ -1,4 +1,4 @@
-//! Texts for operators about founding a cluster and about nodes that do not belong together.
+//! Operator-facing messages about bootstrap and mismatched nodes.
 
 use std::net::SocketAddr;
 
@@ -13,7 +13,7 @@ fn terms((size, replicas): Terms) -> String {
     format!("{size} and {replicas} replicas")
 }
 
-/// Two candidates were started with different founding sizes or numbers of replicas.
+/// Two candidates were started with different initial cluster sizes or replication factors.
 pub(super) fn different_terms(own: &Name, mine: Terms, other: &Name, theirs: Terms) -> String {
     format!(
         "the cluster cannot be founded: {own} was told to found one of {}, but {other} one of {}; start all of them with the same --found and --replicas",
@@ -22,8 +22,8 @@ pub(super) fn different_terms(own: &Name, mine: Terms, other: &Name, theirs: Ter
     )
 }
 
-/// Reports two nodes with one name, by which operators and certificates tell nodes apart. `None` if all names
-/// differ.
+/// Reports two nodes with the same name, or `None` if all names differ. Operators and certificates identify
+/// nodes by name.
 pub(super) fn duplicate_name<'a>(entries: impl Iterator<Item = &'a Entry>) -> Option<String> {
     let mut entries: Vec<&Entry> = entries.collect();
     entries.sort_by_key(|entry| (&entry.name, &entry.addresses));
@@ -40,7 +40,7 @@ fn location(entry: &Entry) -> String {
     entry.addresses.first().map_or_else(|| "without an address".to_owned(), |address| format!("at {address}"))
 }
 
-/// Lists some of the `count` pairs of nodes that do not hear each other.
+/// Lists some of the `count` pairs of nodes that cannot hear each other.
 pub(super) fn disconnected(pairs: &[(&Entry, &Entry)], count: usize) -> String {
     let pair =
         |(a, b): &(&Entry, &Entry)| format!("{} ({}) and {} ({})", a.name, location(a), b.name, location(b));
@@ -54,14 +54,14 @@ pub(super) fn disconnected(pairs: &[(&Entry, &Entry)], count: usize) -> String {
     )
 }
 
-/// The cluster was founded without this node.
+/// The cluster was bootstrapped without this node.
 pub(super) fn excluded(cluster: ClusterId) -> String {
     format!(
         "the cluster {cluster} was founded without this node; start it without --found to join it as a learner"
     )
 }
 
-/// A node of another cluster sent a message.
+/// A message arrived from a node in another cluster.
 pub(super) fn other_cluster(from: &str, theirs: ClusterId, mine: ClusterId) -> String {
     format!(
         "{from} belongs to cluster {theirs}, this node to cluster {mine}: they are never merged; check the seeds of both, or give one of them an empty data directory"

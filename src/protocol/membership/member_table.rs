@@ -1,4 +1,4 @@
-//! The member table: the entries of all known members and what gossip believes of their health.
+//! The member table: every known member's entry and gossiped health.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,14 +10,14 @@ use crate::protocol::ring::entry::{Entry, Stage};
 use crate::protocol::wire::client::Health;
 use crate::protocol::wire::gossip::{ADDRESSES_MAX, BUCKETS, Founders, MemberUpdate};
 
-/// The most members that a table holds, live ones included. Further members outside the ring are ignored.
+/// The table's capacity. Once it is full, new members are ignored unless they are in the ring.
 const MEMBERS_MAX: usize = 16_384;
 
 /// One member of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Row {
     pub(super) update: MemberUpdate,
-    /// Hash of `update`: two tables with equal hashes hold the same about the member.
+    /// The hash of `update`, by which two tables compare their rows for this member.
     hash: u64,
 }
 
@@ -28,38 +28,38 @@ pub(super) struct MergeResult {
     pub(super) changed: bool,
     /// The member was not in the table before.
     pub(super) is_new: bool,
-    /// The member's health changed, or its entry has a newer age.
+    /// The member's health changed, or its entry has a newer (incarnation, version).
     pub(super) health_changed: bool,
     /// A field that the ring is computed from changed.
     pub(super) ring_changed: bool,
     /// The table held something newer than the update in at least one field.
     pub(super) was_newer_here: bool,
-    /// Two different entries have the same age: two processes run under one identity.
+    /// Two different entries have the same (incarnation, version), so two processes are running under one
+    /// identity.
     pub(super) has_conflict: bool,
 }
 
-/// The durable member table (Gossip Dissemination, *Patterns of Distributed Systems*). It holds the node itself,
-/// too.
+/// The durable member table (Gossip Dissemination, *Patterns of Distributed Systems*), including this node.
 ///
-/// Entries merge as a CRDT, so tables converge whatever the order of the updates. Members that are down stay in the
-/// table: a node that forgot them could never find the other half of a partition again. Only members outside the
-/// ring that did not found the cluster are ever evicted, and the same ones at every node.
+/// Entries merge as a CRDT, so tables converge regardless of the order of updates. Down members stay in the
+/// table: a node that forgot them could never find the other side of a partition again. Ring members and
+/// initial members are never evicted, and every node evicts the same other members.
 #[derive(Clone, Debug)]
 pub(super) struct MemberTable {
     own: NodeId,
     members: BTreeMap<NodeId, Row>,
-    /// Sums of the members' hashes, by the first bits of their ids.
+    /// Sums of the row hashes, bucketed by the leading bits of the member id.
     buckets: [u64; BUCKETS],
     founders: Option<Founders>,
     gone_max: usize,
-    /// Members whose current state is not written to the disk yet.
+    /// Members with unsaved changes.
     unsaved: BTreeSet<NodeId>,
-    /// Number of changes, from 1.
+    /// A change counter, starting at 1.
     version: u64,
 }
 
-/// Decides between two health values for the same age: the higher one wins. *Stopped* is the highest, since only
-/// the member itself announces it.
+/// Ranks health values for the same (incarnation, version); the higher one wins. *Stopped* ranks highest,
+/// because only the member itself announces it.
 fn severity(health: Health) -> u8 {
     match health {
         Health::Alive => 0,
@@ -81,7 +81,7 @@ pub(super) fn bucket_range(bucket: usize) -> (NodeId, NodeId) {
 }
 
 impl MemberTable {
-    /// Creates a table that holds `own` and what was recovered from the disk.
+    /// Creates a table from this node's entry and the entries recovered from disk.
     pub(super) fn new(
         own: Entry,
         founders: Option<Founders>,
@@ -106,11 +106,11 @@ impl MemberTable {
     }
 
     pub(super) fn own(&self) -> &Entry {
-        // The constructor inserts the own entry, and nothing removes it.
+        // The constructor inserts this node's entry, and nothing removes it.
         &self.members[&self.own].update.entry
     }
 
-    /// Replaces the own entry and sets its health to *alive*.
+    /// Replaces this node's entry and sets its health to *alive*.
     pub(super) fn write_own(&mut self, mut entry: Entry) {
         assert_eq!(entry.id, self.own, "only the own entry is written");
         if let Some(founders) = &self.founders {
@@ -119,13 +119,13 @@ impl MemberTable {
         self.set(MemberUpdate { entry, health: Health::Alive });
     }
 
-    /// Marks the own entry as stopped.
+    /// Marks this node as stopped.
     pub(super) fn mark_own_stopped(&mut self) {
         let entry = self.own().clone();
         self.set(MemberUpdate { entry, health: Health::Stopped });
     }
 
-    /// Sets the founders once they are known, and pins the fields that the founding fixed.
+    /// Records the initial members once they are known, and pins the fields that bootstrap fixed.
     pub(super) fn pin_founders(&mut self, founders: Founders) {
         self.founders = Some(founders);
         let lines: Vec<MemberUpdate> = self.members.values().map(|member| member.update.clone()).collect();
@@ -155,8 +155,8 @@ impl MemberTable {
         self.version += 1;
     }
 
-    /// Merges an update from another node. The own entry is not written this way: see
-    /// [`Membership`](super::Membership).
+    /// Merges an update from another node. Updates about this node itself are handled by
+    /// [`Membership`](super::Membership) instead.
     pub(super) fn merge(&mut self, update: MemberUpdate) -> MergeResult {
         let mut theirs = update;
         let id = theirs.entry.id;
@@ -174,8 +174,8 @@ impl MemberTable {
             if severity(theirs.health) > severity(mine.health) {
                 merged.health = theirs.health;
             }
-            // Two processes write under one identity. Any choice will do that all nodes make alike, so that their
-            // tables still converge.
+            // Two processes are writing under one identity. Any tie-break will do, as long as all nodes use
+            // the same one and their tables still converge.
             let mut same = theirs.entry.clone();
             same.phase = mine.entry.phase;
             if same != mine.entry {
@@ -206,7 +206,7 @@ impl MemberTable {
             return MergeResult::default();
         }
         let (id, amnesia) = (update.entry.id, update.entry.amnesia);
-        // Nodes serve once they know all founders, also those that have left.
+        // A node serves only once it knows all initial members, including those that have since left.
         let is_founder = self.founders.as_ref().is_some_and(|founders| founders.contains(id));
         self.set(update);
         self.evict_gone_members();
@@ -217,7 +217,8 @@ impl MemberTable {
             changed: true,
             is_new: true,
             health_changed: true,
-            // A member that lost its disk before it owned slots keeps its amnesia generation when it does.
+            // If a member lost its disk before joining the ring, its amnesia generation still applies once it
+            // joins.
             ring_changed: is_in_ring || amnesia > 0 || is_founder,
             ..MergeResult::default()
         }
@@ -248,8 +249,8 @@ impl MemberTable {
         }
     }
 
-    /// Sets a worse health for a member at the current age of its entry. Returns false if it is not worse than the
-    /// present one.
+    /// Worsens a member's health at its current (incarnation, version). Returns false if `health` is no worse
+    /// than the current value.
     pub(super) fn worsen_health(&mut self, id: NodeId, health: Health) -> bool {
         let Some(member) = self.members.get(&id) else { return false };
         if severity(health) <= severity(member.update.health) {
@@ -268,12 +269,12 @@ impl MemberTable {
         self.get(id).map(|update| update.health)
     }
 
-    /// All members in the order of their ids, this node included.
+    /// All members, including this node, sorted by id.
     pub(super) fn iter(&self) -> impl Iterator<Item = &MemberUpdate> {
         self.members.values().map(|member| &member.update)
     }
 
-    /// Ids and hashes of the members from `low` to `high`, both included.
+    /// The ids and hashes of the members in `low..=high`.
     pub(super) fn hashes(&self, low: NodeId, high: NodeId) -> Vec<(NodeId, u64)> {
         if low > high {
             return Vec::new();
@@ -299,7 +300,7 @@ impl MemberTable {
         self.version
     }
 
-    /// Takes up to `count_max` members whose current state is not on disk; `None` for one that was evicted.
+    /// Takes up to `count_max` members with unsaved changes. The update is `None` for an evicted member.
     pub(super) fn take_unsaved(&mut self, count_max: usize) -> Vec<(NodeId, Option<MemberUpdate>)> {
         let ids: Vec<NodeId> = self.unsaved.iter().copied().take(count_max).collect();
         ids.iter().for_each(|id| {
@@ -308,7 +309,7 @@ impl MemberTable {
         ids.into_iter().map(|id| (id, self.get(id).cloned())).collect()
     }
 
-    /// The member's current state is being written by somebody else.
+    /// Marks a member as saved, because another write already includes its current state.
     pub(super) fn mark_saved(&mut self, id: NodeId) {
         self.unsaved.remove(&id);
     }

@@ -1,23 +1,29 @@
-//! Cluster membership: founding a cluster, gossip about its members, failure detection, and this node's own view of
-//! which members it can reach.
+//! Cluster membership: bootstrap, gossip and failure detection.
+//!
+//! There is no central registry. Each node keeps a table of all members, publishes its own entry, and learns
+//! the rest by gossip. Heartbeats reveal which members have failed. Three kinds of knowledge about a member
+//! are kept separate:
+//!
+//! * Its [`Entry`] is what the member says about itself, such as its name, addresses and phase.
+//! * Its [`Health`] is the cluster's gossiped opinion. It is shown to operators and decides where hints go.
+//! * Its *reachability* is whether pings from *this* node get through. Requests are routed by it, because a
+//!   member that is healthy for everyone else may still be unreachable from here.
+//!
+//! A failure never changes which nodes store a slot; only a ring change does.
 //!
 //! ```text
 //!                              ┌───────────────── Membership ─────────────────┐
-//!  a node without a cluster ──▶│ founding ──▶ Cluster                         │
+//!  a node without a cluster ──▶│ bootstrap ─▶ Cluster                         │
 //!                              │                 │                            │
 //!            messages ───────▶ │ dissemination ◀─┴─▶ member table             │──▶ messages, writes,
 //!            time ───────────▶ │       ▲             (durable, a CRDT)        │    notices
 //!            durable writes ─▶ │       │ rumours         ▲       │            │
-//!                              │       │                 │       ▼ watched  │
+//!                              │       │                 │       ▼ watched    │
 //!                              │       └──────────── detector ◀── reachability│
 //!                              │                     (health)     (own pings) │
 //!                              │                                clock offsets │
 //!                              └──────────────────────────────────────────────┘
 //! ```
-//!
-//! Three kinds of knowledge are kept apart: what a member says of itself (its [`Entry`], whose phase decides the
-//! ring); what gossip believes of it ([`Health`]), which is shown to operators and decides where hints go; and
-//! whether *this* node can reach it now, by which requests are routed.
 
 mod addresses;
 mod boot_records;
@@ -95,40 +101,40 @@ pub enum Effect {
     /// The entries that decide the ring changed, and the change is durable: rebuild the ring from
     /// [`Membership::ring_members`]. Only emitted after `Founded`.
     Changed,
-    /// Another process runs under this identity and has a higher amnesia generation (given here): this process must
-    /// stop.
+    /// Another process is running under this identity with a higher amnesia generation (given here). This
+    /// process must exit.
     Fenced(u32),
-    /// A member remembers a boot record of this node that this start does not follow: this process runs from an old
-    /// copy of its data directory, or beside another process of the same identity. It must stop.
+    /// A member remembers a boot record that proves this run stale: the process was started from an old copy
+    /// of its data directory, or alongside another process with the same identity. It must exit.
     Denied {
         /// The member that remembers the record.
         by: NodeId,
         /// The remembered record.
         remembers: BootRecord,
     },
-    /// This node is new, and the cluster has this other member of the same name: this process must stop.
+    /// This node is new, but an existing member already has its name. This process must exit.
     NameTaken(Box<Entry>),
-    /// A member has confirmed this node's boot claim: it remembers no boot record that this start does not follow.
+    /// A member has confirmed this node's boot claim: it knows of no later boot record.
     ClaimConfirmed(NodeId),
-    /// It is durable that this start of the node has a vote, so that it may acknowledge requests; see
+    /// This run is now durably marked as confirmed, so it may acknowledge requests; see
     /// [`Membership::grant_vote`].
     VoteDurable,
-    /// The cluster and the entries of all its founders are durable: build the ring from
-    /// [`Membership::ring_members`] and serve. Emitted once per start.
+    /// The cluster and the entries of all its initial members are durable: build the ring from
+    /// [`Membership::ring_members`] and start serving. Emitted once per run.
     Founded,
 }
 
-/// The membership state machine of one node: the member table, the failure detector, gossip, and the founding of
-/// the cluster. It does no I/O; callers carry out its [`Effect`]s.
+/// One node's membership state machine: the member table, failure detection, gossip and bootstrap. It does no
+/// I/O; the caller executes its [`Effect`]s.
 ///
 /// # Contract
-/// * [`start`](Membership::start) is called once the incarnation of the own entry is durable. Before that,
-///   membership sends nothing and ignores every call.
-/// * [`tick`](Membership::tick) is called when [`next_deadline`](Membership::next_deadline) has come; ask again after
-///   every call.
-/// * The caller has authenticated the sender of every message. Messages may be lost, repeated, delayed and
+/// * Call [`start`](Membership::start) once this node's incarnation is durable. Until then, membership sends
+///   nothing and ignores every call.
+/// * Call [`tick`](Membership::tick) once [`next_deadline`](Membership::next_deadline) has passed. Any call
+///   may change the deadline.
+/// * The caller must authenticate the sender of every message. Messages may be lost, duplicated, delayed and
 ///   reordered.
-/// * [`persisted`](Membership::persisted) is called in the order of the requests.
+/// * Call [`persisted`](Membership::persisted) in request order.
 #[derive(Debug)]
 pub struct Membership {
     config: MembershipConfig,
@@ -145,10 +151,10 @@ pub struct Membership {
     boot_records: BootRecords,
     /// Present until the node belongs to a cluster.
     founding: Option<Founding>,
-    /// Present while a node without a cluster asks a cluster's members for their names.
+    /// Present while a joining node checks that its name is not taken.
     name_check: Option<NameCheck>,
     cluster: Option<Cluster>,
-    /// Durable entries of members: of all that are in the ring, and of some others. The ring is built from these.
+    /// The durable entries of all ring members, and of some other members. The ring is built from these.
     ring_entries: BTreeMap<NodeId, Entry>,
     /// Members whose ring-relevant fields changed and whose write has not been requested yet.
     ring_entries_unsaved: BTreeSet<NodeId>,
@@ -156,18 +162,18 @@ pub struct Membership {
     /// Members that this node's failure detector watches, computed from the member table at `watched_at_version`.
     watched: BTreeSet<NodeId>,
     watched_at_version: u64,
-    /// The highest amnesia generation whose write was requested.
+    /// The highest amnesia generation submitted for writing.
     amnesia: u32,
     /// Pings sent on behalf of other members: ping number, requesting member, target.
     indirect_pings: Vec<(u64, NodeId, NodeId)>,
-    /// Warnings to operators and when each was last given.
+    /// Recent warnings, and when each was last logged.
     warned_at: BTreeMap<String, Moment>,
-    /// When entries under this node's identity that it did not write were received within the current incarnation.
+    /// When this node received entries for its own id and incarnation that it did not write.
     identity_conflicts: Vec<Moment>,
     has_started: bool,
     is_leaving: bool,
     is_serving: bool,
-    /// Pings to unwatched members that are still allowed in this period.
+    /// How many more pings to unwatched members are allowed in this period.
     extra_pings_left: usize,
     now: Now,
     next_round: Moment,
@@ -175,11 +181,11 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Creates the membership of a node that starts with the entry `own` and the durable state `recovered`.
+    /// Creates the state at startup from this node's entry `own` and the durable state `recovered`.
     ///
-    /// `own` has an incarnation above every earlier one ([`Recovered::incarnation_of`]). Its phase, amnesia
-    /// generation and, for a founder, its place, zone and weight are replaced by the remembered ones.
-    /// `own_boot_record` is the boot record of this start.
+    /// The incarnation of `own` must exceed all earlier ones (see [`Recovered::incarnation_of`]). The stored
+    /// phase and amnesia generation override those in `own`, as do the place, zone and weight of an initial
+    /// member. `own_boot_record` is the boot record of this run.
     #[must_use]
     pub fn new(
         config: &NodeConfig,
@@ -207,8 +213,8 @@ impl Membership {
             (config.seeds.clone(), seeds.into_iter().filter(|seed| !config.seeds.contains(seed)).collect())
         };
         let settings = config.membership.clone();
-        // A node without seeds and without a founding size founds a cluster of one. A promise made in an earlier
-        // start still binds it.
+        // With neither seeds nor an initial cluster size, the node bootstraps a single-node cluster. A
+        // promise from an earlier run still binds it.
         let founds_alone = seeds.is_empty() && !config.awaits_seeds;
         let founding_size = config.found.or(founds_alone.then_some(1));
         let founding = cluster.is_none().then(|| {
@@ -260,7 +266,7 @@ impl Membership {
         }
     }
 
-    /// Starts to send and receive. Call it once the incarnation of the own entry is durable.
+    /// Starts sending and receiving. Call it once this node's incarnation is durable.
     pub fn start(&mut self, now: Now, out: &mut Vec<Effect>) {
         self.has_started = true;
         self.now = now;
@@ -302,7 +308,8 @@ impl Membership {
         }
     }
 
-    /// A request to a member timed out: pings the member soon, even if this node does not watch it.
+    /// Pings a member soon, even if this node does not watch it. Call it when a request to the member times
+    /// out.
     pub fn probe_soon(&mut self, now: Now, member: NodeId) {
         if self.advance_to(now) && member != self.id && self.table.get(member).is_some() {
             self.links.probe_soon(now.monotonic, member);
@@ -310,7 +317,7 @@ impl Membership {
         }
     }
 
-    /// The write requested under this token is durable; runs what waited for it.
+    /// Reports that the write with this token is durable, and resumes whatever was waiting for it.
     pub fn persisted(&mut self, now: Now, token: PersistToken, out: &mut Vec<Effect>) {
         if self.advance_to(now) {
             self.on_durable(token, out);
@@ -318,31 +325,31 @@ impl Membership {
         }
     }
 
-    /// A log entry was written at this position that holds more than what this node knows of other members. Only such
-    /// entries count in this node's [`LogProgress`].
+    /// Reports a log entry that is more than bookkeeping about other members. Only such entries advance this
+    /// node's [`LogProgress`].
     pub fn on_own_write(&mut self, position: Lsn) {
         self.boot_records.on_own_write(position);
     }
 
-    /// The log is durable up to and including this position.
+    /// Reports that the log is durable up to and including this position.
     pub fn on_log_durable(&mut self, through: Lsn) {
         self.boot_records.on_log_durable(through);
     }
 
-    /// The boot claim of this start: its own boot record and the previous one that had a vote.
+    /// This run's boot claim: its own boot record and that of the last confirmed run.
     #[must_use]
     pub fn claim(&self) -> &BootClaim {
         self.boot_records.claim()
     }
 
-    /// The durable log position of this start. It accompanies every acknowledgement that others rely on.
+    /// This run's durable log position. It is attached to every acknowledgement that other nodes rely on.
     #[must_use]
     pub fn progress(&self) -> LogProgress {
         self.boot_records.claim().now.progress()
     }
 
-    /// Records the log position that came with a member's acknowledgement, in the same way as one that came with a
-    /// heartbeat: it is saved with the next write of the member table and causes no write of its own.
+    /// Records the log position attached to a member's acknowledgement. Like one from a heartbeat, it is
+    /// saved with the next background write of the member table.
     pub fn on_progress(&mut self, now: Now, by: NodeId, progress: LogProgress, out: &mut Vec<Effect>) {
         if !self.advance_to(now) || self.cluster.is_none() {
             return;
@@ -360,15 +367,16 @@ impl Membership {
         self.boot_records.get(member)
     }
 
-    /// Sends this node's boot claim to some members; each answers whether it remembers a later record.
+    /// Sends this node's boot claim to `members`. Each replies with whether it remembers a later record.
     pub fn send_boot_claim(&self, members: impl IntoIterator<Item = NodeId>, out: &mut Vec<Effect>) {
         for id in members {
             self.send(id, Body::BootClaim(self.boot_records.claim().clone()), out);
         }
     }
 
-    /// Grants this start its vote, once enough members have confirmed its boot claim. The vote is valid when it is
-    /// durable, which [`Effect::VoteDurable`] reports; from then on other members rely on this start and remember it.
+    /// Marks this run as confirmed (gives it a "vote"), once enough members have confirmed its boot claim.
+    /// This takes effect when it is durable, which [`Effect::VoteDurable`] reports. From then on, other
+    /// members rely on this run and remember it.
     pub fn grant_vote(&mut self, out: &mut Vec<Effect>) {
         if !self.claim().votes && !self.writes.is_pending(|purpose| matches!(purpose, WritePurpose::Vote)) {
             let entry = self.boot_records.entry_with_vote();
@@ -386,7 +394,7 @@ impl Membership {
         if self.cluster.is_none() {
             return;
         }
-        // A new version, so that no suspicion of the previous one outranks *stopped*.
+        // Use a new version, so that no suspicion about the previous one outranks *stopped*.
         let mut own = self.table.own().clone();
         own.version = own.version.saturating_add(1);
         self.table.write_own(own);
@@ -401,25 +409,25 @@ impl Membership {
         self.write_table(out);
     }
 
-    /// Merges entries that came with another node's refusal of a request.
+    /// Merges the entries that another node attached when it refused a request.
     pub fn merge_entries(&mut self, now: Now, entries: Vec<Entry>, out: &mut Vec<Effect>) {
         if self.advance_to(now) && self.cluster.is_some() {
             for entry in entries {
-                // `Alive` is the weakest belief: with an entry of equal age it changes nothing.
+                // `Alive` ranks lowest, so it cannot override the health of an entry with the same version.
                 self.merge_update(MemberUpdate { entry, health: Health::Alive }, out);
             }
             self.run_due(out);
         }
     }
 
-    /// Advances the clocks to `now`. Returns false before the start and after the shutdown; the call is then
-    /// ignored.
+    /// Advances the clocks to `now`. Returns false before startup and after shutdown, in which case the
+    /// caller should do nothing.
     fn advance_to(&mut self, now: Now) -> bool {
         if !self.has_started || self.is_leaving {
             return false;
         }
-        // The call is late, so the process was not running for a while. Missing messages from that time prove
-        // nothing about the others, and the detector trusts its own next conclusions less.
+        // A late call means that this process was paused. Silence during the pause says nothing about the
+        // other members, and the detector becomes more cautious for a while.
         let late = now.monotonic.since(self.deadline.max(self.now.monotonic));
         if late > self.config.period / 2 {
             self.links.exclude_pause(late);
@@ -460,7 +468,7 @@ impl Membership {
         out.push(Effect::Send { to, message: Gossip { cluster, body } });
     }
 
-    /// Warns operators; the same text at most once a minute.
+    /// Warns operators, with the same text at most once a minute.
     fn warn(&mut self, text: String, out: &mut Vec<Effect>) {
         let now = self.now.monotonic;
         self.warned_at.retain(|_, said| now.since(*said) < timers::WARN_AGAIN_AFTER);
@@ -470,7 +478,7 @@ impl Membership {
         }
     }
 
-    /// The other members that gossip believes alive or suspects.
+    /// The other members whose gossiped health is alive or suspect.
     fn live_members(&self) -> Vec<NodeId> {
         let is_live = |health| matches!(health, Health::Alive | Health::Suspect);
         self.table
@@ -486,12 +494,12 @@ impl Membership {
         self.table.own()
     }
 
-    /// The entries of all members in the order of their ids, this node's included.
+    /// The entries of all members, including this node, sorted by id.
     pub fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.table.iter().map(|update| &update.entry)
     }
 
-    /// All members as operators see them, in the order of their ids.
+    /// All members as shown to operators, sorted by id.
     #[must_use]
     pub fn members(&self) -> Vec<MemberView> {
         let view = |update: &MemberUpdate| MemberView {
@@ -514,21 +522,21 @@ impl Membership {
         self.entry(id).map(|entry| &entry.name)
     }
 
-    /// Whether this node can reach the member now, by its own pings. Of what others report, only the member's own
-    /// announcement of a clean stop counts.
+    /// Whether this node can reach the member, judging by its own pings. The only gossip that counts is the
+    /// member's announcement of a clean shutdown.
     #[must_use]
     pub fn is_reachable(&self, id: NodeId) -> bool {
         id == self.id || (self.links.is_reachable(id) && self.health(id) != Some(Health::Stopped))
     }
 
-    /// Whether gossip believes the member down or stopped, and this node cannot reach it either.
+    /// Whether gossip says that the member is down or stopped, and this node cannot reach it either.
     #[must_use]
     pub fn is_gone(&self, id: NodeId) -> bool {
         let is_gone = matches!(self.health(id), None | Some(Health::Down | Health::Stopped));
         is_gone && !self.links.is_reachable(id)
     }
 
-    /// What gossip believes of a member.
+    /// A member's gossiped health.
     #[must_use]
     pub fn health(&self, id: NodeId) -> Option<Health> {
         self.table.health(id)
@@ -540,20 +548,20 @@ impl Membership {
         self.cluster.as_ref()
     }
 
-    /// The durable entries of the members in the ring, in the order of their ids; empty before [`Effect::Founded`].
-    /// Rings are built from these and not from [`entries`](Membership::entries), which may hold changes that a
+    /// The durable entries of the ring members, sorted by id; empty before [`Effect::Founded`]. Rings are
+    /// built from these rather than from [`entries`](Membership::entries), which may include changes that a
     /// crash would undo.
     pub fn ring_members(&self) -> impl Iterator<Item = &Entry> {
         self.ring_entries.values().filter(|entry| self.is_serving && entry.phase.stage == Stage::Active)
     }
 
-    /// This node's own amnesia generation, as it is durable.
+    /// This node's durable amnesia generation.
     #[must_use]
     pub fn durable_amnesia(&self) -> u32 {
         self.ring_entries.get(&self.id).unwrap_or(self.table.own()).amnesia
     }
 
-    /// A member's amnesia generation, as it is durable here. The own one is as durable as everywhere.
+    /// A member's amnesia generation as stored durably on this node.
     #[must_use]
     pub fn durable_amnesia_of(&self, id: NodeId) -> u32 {
         if id == self.id {
@@ -575,7 +583,7 @@ impl Membership {
         self.table.version() + self.links.version()
     }
 
-    /// Why this node does not serve yet, as text for operators; `None` once it serves.
+    /// Why this node is not serving yet, as text for operators; `None` once it is.
     #[must_use]
     pub fn waiting_for(&self) -> Option<String> {
         if self.is_serving {

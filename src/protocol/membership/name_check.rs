@@ -1,14 +1,14 @@
-//! Checks, before a new node joins a cluster, that no member has its name.
+//! Before a new node joins a cluster, checks that no member already has its name.
+//!
+//! A node whose disk is lost or not mounted starts up as a new node. If it joined, two members would share a
+//! name, and nobody would notice that its data is missing.
 //!
 //! ```text
 //! member   ──Founded { cluster }──▶ new node
-//! member   ◀──Listing { nobody }─── new node      it stays unknown to the members until it joins
+//! member   ◀──Listing { empty }──── new node      the members do not learn of it until it joins
 //! member   ◀──Request { founders }─ new node
-//! member   ──Items { entries }────▶ new node      one of them has its name: the new node ends
+//! member   ──Items { entries }────▶ new node      if one of them has its name, the new node exits
 //! ```
-//!
-//! A node whose disk is not mounted, or is lost, starts as a new node. If it joined, two members would have one name,
-//! and its data would be missing without anybody noticing.
 
 use std::collections::BTreeMap;
 
@@ -17,27 +17,27 @@ use crate::protocol::ring::entry::{Entry, Phase, Stage};
 use crate::protocol::time::Moment;
 use crate::protocol::wire::gossip::{Body, Cluster, MemberUpdate};
 
-/// The check of one cluster.
+/// The state of the check against one cluster.
 #[derive(Debug)]
 pub(super) struct NameCheck {
     cluster: Cluster,
-    /// The founders, and others that own slots, as far as their entries have come.
+    /// The entries received so far for initial members and other ring members.
     members: BTreeMap<NodeId, Entry>,
     asked_at: Option<Moment>,
 }
 
-/// What is known after a message.
+/// The outcome of the check so far.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum NameStatus {
-    /// Some founders are missing. Asks for them, and for what else the member knows: a listing without anybody makes it
-    /// send that, in a large cluster a part of it. [Who leads ring changes](crate::protocol::ring_change) checks names
-    /// again.
+    /// Some initial members are still unknown: send these messages. One requests their entries. The other is
+    /// an empty listing, which makes the peer send the rest of its table, or part of it in a large cluster.
+    /// The [ring change leader](crate::protocol::ring_change) checks names again.
     Ask([Body; 2]),
-    /// Some founders are missing, and were asked for a moment ago.
+    /// Some initial members are still unknown, but were requested recently.
     Wait,
-    /// This member has the name.
+    /// This member already has the name.
     Taken(Box<Entry>),
-    /// No member that is known has the name, and all founders are known.
+    /// All initial members are known, and no known member has the name.
     Free,
 }
 
@@ -50,7 +50,7 @@ impl NameCheck {
         &self.cluster
     }
 
-    /// Takes in what a member of this cluster knows of the members.
+    /// Records the entries sent by a member of this cluster.
     pub(super) fn on_items(&mut self, from: Option<ClusterId>, updates: Vec<MemberUpdate>) {
         if from == Some(self.cluster.id) {
             let members = updates.into_iter().map(|update| update.entry).filter(|entry| {
@@ -60,9 +60,9 @@ impl NameCheck {
         }
     }
 
-    /// Whether another member has the name of this node. Asks at most once per period.
+    /// Checks whether another member has this node's name. Requests missing entries at most once per period.
     pub(super) fn status(&mut self, own: &Entry, now: Moment, period: std::time::Duration) -> NameStatus {
-        // A node that lost its disk and was recovered is a member already.
+        // A node that was recovered after losing its disk is already a member, so skip its own entry.
         let is_other =
             |entry: &&Entry| entry.name == own.name && entry.id != own.id && entry.phase < Phase::RETIRED;
         if let Some(entry) = self.members.values().find(is_other) {

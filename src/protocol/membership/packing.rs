@@ -1,11 +1,11 @@
-//! Cuts lists so that they fit into gossip messages.
+//! Splits lists to fit in gossip messages.
 
 use serde::Serialize;
 
 use crate::protocol::codec;
 use crate::protocol::wire::gossip::GOSSIP_LOAD_MAX;
 
-/// As many of the items as fit in one message. None if the first one is too large by itself.
+/// The longest prefix of `items` that fits in one message. Empty if the first item is too large.
 pub(super) fn first_fitting<T: Serialize>(items: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut free_bytes = GOSSIP_LOAD_MAX;
     let fits = |item: &T| {
@@ -17,7 +17,7 @@ pub(super) fn first_fitting<T: Serialize>(items: impl IntoIterator<Item = T>) ->
     items.into_iter().take_while(fits).collect()
 }
 
-/// All of the items, cut into messages. An item that is too large gets a message of its own.
+/// Splits `items` into messages. An oversized item gets a message of its own.
 pub(super) fn split<T: Serialize>(items: impl IntoIterator<Item = T>) -> Vec<Vec<T>> {
     let mut messages: Vec<Vec<T>> = Vec::new();
     let mut free_bytes = 0;

@@ -1,4 +1,4 @@
-//! Writes of membership to the disk, and what each of them permits once it is durable.
+//! Membership's disk writes, and the steps that wait for each to become durable.
 
 use std::collections::BTreeMap;
 
@@ -13,31 +13,32 @@ use crate::protocol::storage::op::MetaKey;
 use crate::protocol::time::{Moment, Now};
 use crate::protocol::wire::gossip::{Body, Cluster, MemberUpdate};
 
-/// The most members, and the most boot records, in one background write of the member table.
+/// The maximum number of members, and of boot records, in one background write of the member table.
 const TABLE_ENTRIES_PER_WRITE: usize = 256;
 
 /// Gossip periods between two background writes of the member table.
 const TABLE_WRITE_PERIODS: u32 = 5;
 
-/// What a write is for. It decides what happens once the write is durable.
+/// The purpose of a write, which determines what happens once it is durable.
 #[derive(Clone, Debug)]
 pub(super) enum WritePurpose {
-    /// A vote in the founding: durable before it is sent.
+    /// A bootstrap vote, which must be durable before it is sent.
     FoundingVote,
-    /// The cluster, with the entries of its founders as far as they are known: durable before this node joins it.
+    /// The cluster and the known entries of its initial members, which must be durable before this node
+    /// joins.
     Cluster(Cluster, Vec<MemberUpdate>),
-    /// Entries whose ring-relevant fields changed: durable before a ring is built from them.
+    /// Entries whose ring-relevant fields changed, which must be durable before a ring is built from them.
     RingEntries(Vec<Entry>),
-    /// A higher incarnation and version of the own entry: durable before they are sent. The other fields of the
-    /// entry may change meanwhile.
+    /// A higher incarnation and version for this node, which must be durable before they are sent. The
+    /// entry's other fields may change in the meantime.
     Incarnation(Incarnation, u32),
-    /// A higher amnesia generation: durable before it is sent.
+    /// A higher amnesia generation, which must be durable before it is sent.
     Amnesia(u32),
-    /// Members and boot records that no decision waits for.
+    /// A background write of members and boot records. Nothing waits for it.
     MemberTable,
     /// The configured seeds.
     Seeds,
-    /// The vote of this start: durable before it counts.
+    /// The confirmation of this run, which must be durable before it takes effect.
     Vote,
 }
 
@@ -72,7 +73,7 @@ impl Membership {
         out.push(Effect::Persist { token, entries });
     }
 
-    /// Continues what waited for a write that is now durable.
+    /// Resumes whatever was waiting for a write that is now durable.
     pub(super) fn on_durable(&mut self, token: PersistToken, out: &mut Vec<Effect>) {
         match self.writes.pending.remove(&token) {
             Some(WritePurpose::FoundingVote) => {
@@ -87,8 +88,7 @@ impl Membership {
                 let own = self.table.own().amnesia;
                 for mut entry in entries {
                     if entry.id == self.id {
-                        // An amnesia generation that was raised after this write was requested, and is durable,
-                        // stays in force.
+                        // Keep a durable amnesia generation that was raised after this write was requested.
                         entry.amnesia = entry.amnesia.max(own);
                     }
                     self.ring_entries.insert(entry.id, entry);
@@ -148,7 +148,7 @@ impl Membership {
         self.persist(WritePurpose::FoundingVote, vec![(MetaKey::Founding, Some(write(founding_vote)))], out);
     }
 
-    /// Writes the cluster, the known entries of its founders and this node's own entry.
+    /// Writes the cluster, the known entries of its initial members, and this node's entry.
     pub(super) fn save_cluster(&mut self, cluster: Cluster, out: &mut Vec<Effect>) {
         if self.writes.is_pending(|purpose| matches!(purpose, WritePurpose::Cluster(..))) {
             return;
@@ -170,7 +170,7 @@ impl Membership {
         self.persist(WritePurpose::Cluster(cluster, lines), entries, out);
     }
 
-    /// The cluster is durable: joins it and announces it to the other founders.
+    /// Joins the cluster once it is durable, and announces it to the other initial members.
     fn join_cluster(&mut self, cluster: Cluster, lines: Vec<MemberUpdate>, out: &mut Vec<Effect>) {
         self.founding = None;
         self.table.pin_founders(cluster.founders.clone());
@@ -193,7 +193,7 @@ impl Membership {
             }
         }
         if is_founder {
-            // Every founder announces it to all others, so that nobody has to wait for the proposer.
+            // Every initial member tells all the others, so that none has to wait for the proposer.
             for id in founders {
                 self.send(id, Body::Founded(cluster.clone()), out);
             }
@@ -203,8 +203,8 @@ impl Membership {
         self.serve_if_ready(out);
     }
 
-    /// Starts to serve once the entries of all founders are durable. A ring of some of the founders would place
-    /// keys differently, and a founder that knew no other member would be a majority by itself.
+    /// Starts serving once the entries of all initial members are durable. A ring built from only some of
+    /// them would place keys differently, and a node that knew no other member would be a majority by itself.
     pub(super) fn serve_if_ready(&mut self, out: &mut Vec<Effect>) {
         let Some(cluster) = &self.cluster else { return };
         if !self.is_serving && cluster.founders.ids().all(|id| self.ring_entries.contains_key(&id)) {
@@ -239,8 +239,8 @@ impl Membership {
         }
     }
 
-    /// The node has lost some of its data: raises its amnesia generation and returns it. The generation takes
-    /// effect and is sent once it is durable; [`Effect::Changed`] then follows.
+    /// Raises this node's amnesia generation after data loss, and returns it. The generation takes effect and
+    /// is gossiped once it is durable, at which point [`Effect::Changed`] is emitted.
     pub fn raise_amnesia_generation(&mut self, now: Now, out: &mut Vec<Effect>) -> u32 {
         self.advance_to(now);
         self.amnesia = self.amnesia.max(self.table.own().amnesia).saturating_add(1);
@@ -250,7 +250,7 @@ impl Membership {
         self.amnesia
     }
 
-    /// This node owns slots from now on. Clients find the owners of keys among the nodes that say so.
+    /// Marks this node as storing slots. Clients look for replicas among the nodes marked this way.
     pub fn activate(&mut self, now: Now, out: &mut Vec<Effect>) {
         if !self.advance_to(now) || self.table.own().phase.stage == Stage::Active {
             return;
@@ -264,8 +264,9 @@ impl Membership {
         self.run_due(out);
     }
 
-    /// The durable entries of the founders as the founding left them: nodes may have joined or left before this node
-    /// learns of the version of the ring. Empty before [`Effect::Founded`].
+    /// The durable entries of the initial members, with their phases as of bootstrap. The current phases
+    /// would not do, because nodes may have joined or left before this node learns of the matching ring
+    /// version. Empty before [`Effect::Founded`].
     #[must_use]
     pub fn founders(&self) -> Vec<Entry> {
         let founders = self.cluster.as_ref().filter(|_| self.is_serving).map(|cluster| &cluster.founders);
@@ -274,7 +275,7 @@ impl Membership {
         founded.map(|entry| Entry { phase: Phase::FOUNDED, ..entry }).collect()
     }
 
-    /// These nodes have left the ring for good.
+    /// Marks nodes as having left the ring permanently.
     pub fn retire(&mut self, now: Now, nodes: impl Iterator<Item = NodeId>, out: &mut Vec<Effect>) {
         if !self.advance_to(now) {
             return;
@@ -295,8 +296,8 @@ impl Membership {
         self.run_due(out);
     }
 
-    /// The durable form of an update. For the own entry it includes an amnesia generation or incarnation whose
-    /// write is still under way, so that this write does not undo it.
+    /// Prepares an update for writing. For this node's entry, it includes any amnesia generation or
+    /// incarnation whose write is still in flight, so that this write does not undo it.
     fn with_pending_writes(&self, mut update: MemberUpdate) -> MemberUpdate {
         if update.entry.id == self.id {
             update.entry.amnesia = update.entry.amnesia.max(self.amnesia);
@@ -337,7 +338,7 @@ impl Membership {
         self.persist(WritePurpose::MemberTable, entries, out);
     }
 
-    /// Saves the seeds, so that a node that is once started without them does not found a cluster of its own.
+    /// Saves the seeds, so that a node that is later started without them does not bootstrap its own cluster.
     pub(super) fn save_seeds(&mut self, out: &mut Vec<Effect>) {
         let old = self.stale_seeds.drain(..).map(|seed| (MetaKey::Seed(seed), None));
         let mut seeds: Vec<_> = old.collect();
@@ -347,7 +348,7 @@ impl Membership {
         }
     }
 
-    /// Warns that a node of another cluster sent a message.
+    /// Warns about a message from a node in another cluster.
     pub(super) fn warn_of_other_cluster(
         &mut self,
         from: crate::protocol::id::NodeId,

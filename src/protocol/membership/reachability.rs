@@ -1,4 +1,4 @@
-//! Tracks which members this node can reach, by its own pings and by no other node's reports.
+//! Tracks which members this node can reach, based on its own pings rather than on gossip.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -6,23 +6,23 @@ use std::time::Duration;
 use crate::protocol::id::NodeId;
 use crate::protocol::time::Moment;
 
-/// Unanswered pings to one member whose late answers still count.
+/// How many unanswered pings to remember per member, so that late acks still count.
 const OUTSTANDING_PINGS_MAX: usize = 4;
 
-/// The longest pause, in periods, between two pings to an unwatched member that is believed down. The pause doubles
-/// up to this.
+/// The maximum interval, in periods, between pings to an unwatched member that is believed down. The interval
+/// doubles up to this limit.
 const BACKOFF_PERIODS_MAX: u32 = 16;
 
 /// What this node's own pings show about one member.
 #[derive(Clone, Debug, Default)]
 struct Link {
-    /// Whether a ping was ever answered, and none has been unanswered for `ack_timeout`.
+    /// True from an ack until pings have gone unanswered for `ack_timeout`.
     reachable: bool,
-    /// When the first ping after the last answer was sent.
+    /// When the first ping since the last ack was sent.
     unanswered_since: Option<Moment>,
     /// When any message last came directly from the member.
     last_message: Option<Moment>,
-    /// When it last answered a ping.
+    /// When the member last acked a ping.
     last_ack: Option<Moment>,
     next_ping: Moment,
     last_ping: Option<Moment>,
@@ -30,35 +30,35 @@ struct Link {
     outstanding: VecDeque<(u64, Moment)>,
 }
 
-/// This node's own view of the network, kept apart from what gossip believes: requests are routed by it. A member
-/// is reachable once it answered a ping of *this* node, until pings have been unanswered for `ack_timeout`. What
-/// other nodes report about a member only causes a ping.
+/// This node's own view of the network, which routes requests and is kept separate from gossiped health. A
+/// member becomes reachable when it acks a ping from *this* node, and unreachable once pings have gone
+/// unanswered for `ack_timeout`. Reports from other nodes only trigger a ping.
 #[derive(Clone, Debug)]
 pub(super) struct Links {
     links: BTreeMap<NodeId, Link>,
-    /// Members whose reachability is open: never reached, in doubt, or with a ping unanswered.
+    /// Members whose reachability is uncertain: never reached, in doubt, or with a ping outstanding.
     unconfirmed: BTreeSet<NodeId>,
     next_number: u64,
     period: Duration,
     /// How long pings may be unanswered before a member counts as unreachable.
     ack_timeout: Duration,
-    /// Number of changes of reachability.
+    /// Counts changes in reachability.
     version: u64,
 }
 
 /// A ping that was answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct AckedPing {
-    /// When the ping left.
+    /// When the ping was sent.
     pub(super) sent: Moment,
 }
 
 impl Links {
-    /// Starts without links. `first_number` must be random, so that an answer to a ping of an earlier start does
-    /// not count.
+    /// Starts with no links. `first_number` must be random, so that an ack for a ping from an earlier run is
+    /// not accepted.
     pub(super) fn new(period: Duration, silence_max: Duration, first_number: u64) -> Links {
-        // The first unanswered ping is sent up to a period after the last answer, so this bounds the silence on
-        // average.
+        // On average, the first unanswered ping is sent half a period after the member fails, so this makes
+        // the total silence about `silence_max`.
         let ack_timeout = silence_max.saturating_sub(period / 2).max(silence_max / 2);
         Links {
             links: BTreeMap::new(),
@@ -87,12 +87,12 @@ impl Links {
         }
     }
 
-    /// Members whose reachability is open.
+    /// Members whose reachability is uncertain.
     pub(super) fn unconfirmed(&self) -> impl Iterator<Item = NodeId> {
         self.unconfirmed.iter().copied()
     }
 
-    /// Records that a ping is sent now, and returns its number. `backs_off` allows growing pauses between pings
+    /// Records an outgoing ping and returns its number. `backs_off` enables exponential backoff for pings
     /// that stay unanswered.
     pub(super) fn record_ping(&mut self, now: Moment, id: NodeId, backs_off: bool) -> u64 {
         self.next_number = self.next_number.wrapping_add(1);
@@ -100,8 +100,8 @@ impl Links {
         self.unconfirmed.insert(id);
         let link = self.links.entry(id).or_default();
         let waiting = now.since(*link.unanswered_since.get_or_insert(now));
-        // While an answer is overdue and the member still counts as reachable, it is pinged twice as often: one
-        // lost message must not look like a lost member.
+        // While an ack is overdue but the member still counts as reachable, ping twice as often, so that one
+        // lost message does not look like a failure.
         let pause = if waiting < ack_timeout {
             link.backoff_periods = 1;
             period / 2
@@ -121,7 +121,7 @@ impl Links {
         number
     }
 
-    /// Records the answer to a ping; `None` if that ping is unknown or too old.
+    /// Records an ack. Returns `None` if the ping is unknown or too old.
     pub(super) fn on_ack(&mut self, now: Moment, id: NodeId, number: u64) -> Option<AckedPing> {
         let period = self.period;
         let link = self.links.get_mut(&id)?;
@@ -133,7 +133,7 @@ impl Links {
         link.last_ack = Some(now);
         link.last_message = Some(now);
         link.backoff_periods = 1;
-        // Between 0.8 and 1.2 periods: the pings of a member's observers must not coincide, so that one of them
+        // Jitter between 0.8 and 1.2 periods. If a member's observers ping at different times, one of them
         // notices a failure early.
         let tenths = (number.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) % 5;
         link.next_ping = (sent + period * (8 + tenths as u32) / 10).max(now + period / 4);
@@ -165,7 +165,7 @@ impl Links {
         link.backoff_periods = 1;
     }
 
-    /// Marks members unreachable whose pings have been unanswered for too long.
+    /// Marks members as unreachable if their pings have gone unanswered for too long.
     pub(super) fn mark_unreachable(&mut self, now: Moment) {
         for id in &self.unconfirmed {
             let Some(link) = self.links.get_mut(id) else { continue };
@@ -178,7 +178,8 @@ impl Links {
         }
     }
 
-    /// Ignores a `pause` in which this process was not running: missing answers from that time prove nothing.
+    /// Discounts a `pause` in which this process was not running, since silence during that time proves
+    /// nothing.
     pub(super) fn exclude_pause(&mut self, pause: Duration) {
         for link in self.links.values_mut() {
             link.unanswered_since = link.unanswered_since.map(|since| since + pause);
@@ -202,17 +203,17 @@ impl Links {
         self.links.get(&id).and_then(|link| link.last_message)
     }
 
-    /// When it last answered a ping.
+    /// When the member last acked a ping.
     pub(super) fn last_answered(&self, id: NodeId) -> Option<Moment> {
         self.links.get(&id).and_then(|link| link.last_ack)
     }
 
-    /// When the member is to be pinged next.
+    /// When the next ping to the member is due.
     pub(super) fn next_ping(&self, id: NodeId) -> Moment {
         self.links.get(&id).map_or(Moment::default(), |link| link.next_ping)
     }
 
-    /// When the member becomes unreachable if no answer comes.
+    /// When the member becomes unreachable if no ack arrives.
     pub(super) fn unreachable_at(&self, id: NodeId) -> Moment {
         match self.links.get(&id) {
             Some(Link { reachable: true, unanswered_since: Some(since), .. }) => *since + self.ack_timeout,

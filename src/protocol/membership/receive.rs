@@ -1,4 +1,4 @@
-//! Handles gossip messages: pings, updates about members, boot claims, and founding messages.
+//! Handles incoming gossip: pings, member updates, boot claims and bootstrap messages.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ use crate::protocol::wire::boot::BootRecord;
 use crate::protocol::wire::client::Health;
 use crate::protocol::wire::gossip::{Body, Cluster, Gossip, MemberUpdate};
 
-/// The most pings on behalf of other members that are remembered.
+/// The maximum number of outstanding pings sent on behalf of other members.
 const INDIRECT_PINGS_MAX: usize = 256;
 
-/// This many foreign entries under the own identity within [`IDENTITY_CONFLICT_WINDOW`] are not left over from an
-/// earlier start: another process is running.
+/// If this many entries for this node's id arrive from elsewhere within [`IDENTITY_CONFLICT_WINDOW`], they
+/// are not leftovers from an earlier run: another process is running.
 const IDENTITY_CONFLICTS_MAX: usize = 3;
 const IDENTITY_CONFLICT_WINDOW: Duration = Duration::from_secs(60);
 
@@ -26,7 +26,8 @@ impl Membership {
         match (&self.cluster, message.cluster) {
             (Some(mine), Some(theirs)) if mine.id != theirs => self.warn_of_other_cluster(from, theirs, out),
             (Some(_), Some(_)) => self.receive_from_member(from, message.body, out),
-            // The sender has no cluster: sends it this one. If it was started for another, it warns its operators.
+            // The sender has no cluster, so tell it about this one. If it meant to bootstrap another, it
+            // warns its operator.
             (Some(cluster), None) => self.send(from, Body::Founded(cluster.clone()), out),
             (None, _) => self.receive_as_candidate(from, message, out),
         }
@@ -52,7 +53,7 @@ impl Membership {
                 }
                 return self.check_name(from, out);
             }
-            // The sender is a member and takes this node for one; the introduction corrects that.
+            // The sender is a member and mistakes this node for one, so correct it.
             _ if message.cluster.is_some() => actions.push(founding.introduction(from, now, rng)),
             Body::Candidate { found, replicas, entries } => {
                 founding.on_candidate(now, from, (found, replicas), entries, rng, &mut actions);
@@ -71,7 +72,7 @@ impl Membership {
         self.run_founding_actions(actions, out);
     }
 
-    /// A member has told this node of its cluster.
+    /// Handles a member's announcement of its cluster.
     fn join_founded_cluster(&mut self, from: NodeId, cluster: Cluster, out: &mut Vec<Effect>) {
         let Some(founding) = &mut self.founding else { return };
         let mut actions = Vec::new();
@@ -82,12 +83,13 @@ impl Membership {
         }
     }
 
-    /// Joins the cluster that is being checked once it is known that no founder has this node's name.
+    /// Advances the name check, and joins the cluster once the name is known to be free.
     fn check_name(&mut self, from: NodeId, out: &mut Vec<Effect>) {
         let Some(check) = &mut self.name_check else { return };
         let (id, cluster) = (check.cluster().id, check.cluster().clone());
         match check.status(self.table.own(), self.now.monotonic, self.config.period) {
-            // The members do not learn of this node: it names their cluster, and sends no entry.
+            // Address the message to their cluster but send no entry, so that the members do not learn of
+            // this node.
             NameStatus::Ask(bodies) => out.extend(bodies.map(|body| Effect::Send {
                 to: Destination::Node { id: from, address: None },
                 message: Gossip { cluster: Some(id), body },
@@ -103,7 +105,7 @@ impl Membership {
         if self.table.get(from).is_some() {
             self.links.on_message(now, from);
         } else if !matches!(body, Body::Items { .. } | Body::Correction { .. } | Body::Digest { .. }) {
-            // A member that is not in the table yet: a digest makes it send its entry.
+            // The sender is not in the table yet. A digest prompts it to send its entry.
             self.send(from, dissemination::digest(&self.table), out);
         }
         let answers = match body {
@@ -138,7 +140,7 @@ impl Membership {
                 return;
             }
             Body::IndirectAck { target } => return self.detector.on_indirect_ack(now, target),
-            // Without the sender's entry nothing is remembered of it. It asks again.
+            // A boot record cannot be stored without the sender's entry. The sender will retry.
             Body::BootClaim(_) if self.table.get(from).is_none() => return,
             Body::BootClaim(claim) => {
                 let boot_record = self.boot_records.on_claim(from, &claim);
@@ -174,7 +176,7 @@ impl Membership {
                 }
                 return;
             }
-            // Both sides have a cluster, so founding messages are out of date.
+            // Both sides have a cluster, so bootstrap messages are obsolete.
             Body::Candidate { .. }
             | Body::Propose { .. }
             | Body::Confirm { .. }
@@ -187,7 +189,7 @@ impl Membership {
         }
     }
 
-    /// Handles a member's answer to this node's boot claim.
+    /// Handles a member's reply to this node's boot claim.
     fn on_known(&mut self, from: NodeId, nonce: u64, boot_record: Option<BootRecord>, out: &mut Vec<Effect>) {
         let claim = self.boot_records.claim();
         if nonce != claim.now.nonce {
@@ -197,7 +199,8 @@ impl Membership {
             Some(remembers) if !claim.comes_after(&remembers) => {
                 out.push(Effect::Denied { by: from, remembers });
             }
-            // An old copy has forgotten what its node knew about this one. The claim is repeated until the original answers.
+            // Ignore a confirmation from a stale copy, which has forgotten what it knew about this node. The
+            // claim is repeated until the original replies.
             Some(_) | None if self.boot_records.is_rejected(from) => {}
             Some(_) | None => out.push(Effect::ClaimConfirmed(from)),
         }
@@ -207,8 +210,8 @@ impl Membership {
     /// is out of date.
     fn on_ping(&mut self, from: NodeId, known: (Incarnation, u32), health: Health, out: &mut Vec<Effect>) {
         let own = self.table.own().age();
-        // If the sender holds a newer entry, it answers with a correction; whether that is to be outbid or obeyed
-        // is decided then.
+        // If the sender's entry is newer, it replies with a correction. This node then decides whether to
+        // supersede that entry or to exit.
         if known == own && health != Health::Alive {
             self.refute();
         }
@@ -253,8 +256,8 @@ impl Membership {
         result.was_newer_here
     }
 
-    /// A member's health or age changed: reports the change, and pings the member if its reachability may have
-    /// changed too.
+    /// Reports a change in a member's health or entry version, and pings the member if its reachability may
+    /// have changed too.
     pub(super) fn on_health_changed(&mut self, id: NodeId, before: Option<Health>, out: &mut Vec<Effect>) {
         let Some(health) = self.table.health(id) else { return };
         if before != Some(health) {
@@ -262,8 +265,7 @@ impl Membership {
         }
         let should_probe = match health {
             Health::Alive => !self.links.is_reachable(id),
-            // The observers of a suspected member tell it, so that it can refute. The others need not add to its
-            // load.
+            // A suspect's observers ping it so that it can refute. Other nodes need not add to its load.
             Health::Suspect => self.watched.contains(&id),
             Health::Down => self.links.is_reachable(id),
             Health::Stopped => false,
@@ -284,8 +286,8 @@ impl Membership {
         }
     }
 
-    /// Merges an update about this node itself. Only this node writes its entry: a newer foreign entry is outbid,
-    /// and a wrong health refuted.
+    /// Merges an update about this node. Only this node may write its entry, so it supersedes a newer entry
+    /// from elsewhere, and refutes a wrong health.
     fn merge_own_update(&mut self, update: MemberUpdate, out: &mut Vec<Effect>) -> bool {
         let own = self.table.own().clone();
         let mut theirs = update.entry;
@@ -296,9 +298,9 @@ impl Membership {
             self.spread(self.id);
         }
         if theirs.amnesia > own.amnesia && theirs.age() > own.age() {
-            // This node makes an amnesia generation durable before it sends it. A higher one therefore comes from a
-            // later process, which has lost this one's data, and everything that this process says from now on is
-            // void.
+            // This node makes its amnesia generation durable before sending it. A higher one must therefore
+            // come from a later process that has replaced this one without its data, so nothing this process
+            // says is valid any more.
             out.push(Effect::Fenced(theirs.amnesia));
             return false;
         }
@@ -311,12 +313,13 @@ impl Membership {
         } else if theirs.age() == own.age() && update.health != Health::Alive {
             self.refute();
         }
-        // Nothing is answered while a higher incarnation is being written: both sides would repeat themselves at
-        // the speed of the network.
+        // Do not reply while a higher incarnation is being written, or both sides would repeat themselves at
+        // network speed.
         self.table.own().age() > theirs.age()
     }
 
-    /// Raises the version of the own entry. A new version is alive, whatever was said of the old one.
+    /// Refutes a suspicion by raising this node's entry version. A new version is alive, whatever was said
+    /// about the old one.
     fn refute(&mut self) {
         let mut own = self.table.own().clone();
         own.version = own.version.saturating_add(1);
@@ -324,8 +327,8 @@ impl Membership {
         self.spread(self.id);
     }
 
-    /// Replaces a newer entry of this node that this process did not write. It is left from an earlier start that
-    /// the disk forgot, or comes from another process with a copy of the data.
+    /// Supersedes a newer entry for this node that this process did not write. It is either left over from a
+    /// run that the disk has forgotten, or comes from another process running on a copy of the data.
     fn outbid(&mut self, (incarnation, version): (Incarnation, u32), out: &mut Vec<Effect>) {
         let now = self.now.monotonic;
         self.identity_conflicts.retain(|at| now.since(*at) < IDENTITY_CONFLICT_WINDOW);
@@ -349,7 +352,7 @@ impl Membership {
         }
     }
 
-    /// Sends a member's state to a few others soon, together with what else changes until then.
+    /// Schedules a member's state to be gossiped shortly, batched with other changes.
     pub(super) fn spread(&mut self, id: NodeId) {
         let due: Moment = self.now.monotonic + self.config.period / 20;
         self.dissemination.spread(id, due);

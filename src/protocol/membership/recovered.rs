@@ -1,4 +1,4 @@
-//! The durable state of membership, as it is read at the start of a node.
+//! Membership's durable state, as loaded at startup.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ use crate::protocol::wire::boot::BootRecord;
 use crate::protocol::wire::client::Health;
 use crate::protocol::wire::gossip::{Cluster, MemberUpdate};
 
-/// The version of the durable formats of membership; the first byte of each.
+/// The on-disk format version, stored as the first byte of each entry.
 const VERSION: u8 = 2;
 
 /// The durable state of a node's membership.
@@ -26,41 +26,41 @@ const VERSION: u8 = 2;
 pub struct Recovered {
     /// The cluster that the node belongs to.
     pub cluster: Option<Cluster>,
-    /// The node's vote while the cluster was being founded.
+    /// The node's bootstrap vote.
     pub founding_vote: FoundingVote,
-    /// The member table, the node's own entry included.
+    /// The member table, including this node's entry.
     pub members: Vec<MemberUpdate>,
-    /// The seeds of the last start that configured any.
+    /// The seeds from the last run that configured any.
     pub seeds: Vec<SocketAddr>,
-    /// The boot record of the last start; `None` if that was before nodes kept boot records.
+    /// The boot record of the previous run; `None` if that run predates boot records.
     pub own_boot_record: Option<OwnBootRecord>,
     /// The latest boot records of the other members.
     pub boot_records: BTreeMap<NodeId, BootRecord>,
 }
 
-/// The durable state cannot be read. Nothing was changed.
+/// The durable state cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum RecoverError {
-    /// A later version of the software wrote it.
+    /// An entry has an unknown format version, presumably from a later release.
     #[error("the durable {what} is of format {found}, this version reads {VERSION}")]
     Version {
-        /// Which part.
+        /// Which part of the state.
         what: &'static str,
         /// The version found.
         found: u8,
     },
-    /// It is damaged.
+    /// An entry is corrupt.
     #[error("the durable {what} is damaged: {error}")]
     Damaged {
-        /// Which part.
+        /// Which part of the state.
         what: &'static str,
-        /// How.
+        /// The decoding error.
         error: DecodeError,
     },
-    /// It is empty.
+    /// An entry is empty.
     #[error("the durable {what} is empty")]
     Empty {
-        /// Which part.
+        /// Which part of the state.
         what: &'static str,
     },
 }
@@ -96,15 +96,15 @@ impl Recovered {
         Ok(recovered)
     }
 
-    /// A member's entry in its durable form.
+    /// Encodes a member's entry as a metadata entry.
     #[must_use]
     pub fn remember(entry: &Entry) -> (MetaKey, Option<Bytes>) {
         let update = MemberUpdate { entry: entry.clone(), health: Health::Alive };
         (MetaKey::Member(entry.id), Some(write(&update)))
     }
 
-    /// The member in the ring that has the name of this node, if this node is another one and owns nothing itself: it
-    /// was started without the data of that member.
+    /// Finds a ring member with the same name as this node, provided this node is not in the ring itself. A
+    /// match means that this node was started without that member's data.
     #[must_use]
     pub fn namesake(&self, own: NodeId) -> Option<&Entry> {
         let entries = || self.members.iter().map(|update| &update.entry);
@@ -113,8 +113,8 @@ impl Recovered {
             .find(|entry| entry.id != own.id && entry.name == own.name && entry.phase.stage == Stage::Active)
     }
 
-    /// The incarnation of a node in the recovered member table. A node that starts raises its own above this, too:
-    /// the table may hold an incarnation that outbid a second process of this identity.
+    /// A node's incarnation in the recovered member table. A starting node must exceed this value too,
+    /// because an earlier run may have raised it to supersede a second process with the same identity.
     #[must_use]
     pub fn incarnation_of(&self, id: NodeId) -> Option<Incarnation> {
         let line = self.members.iter().find(|update| update.entry.id == id);

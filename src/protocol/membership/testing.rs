@@ -1,4 +1,4 @@
-//! Fixtures of the membership tests.
+//! Fixtures for the membership tests.
 
 use crate::protocol::id::{Incarnation, NodeId, Place};
 use crate::protocol::ring::entry::{Entry, Name, Phase};

@@ -10,26 +10,26 @@ use crate::protocol::time::Moment;
 use crate::protocol::wire::client::Health;
 use crate::protocol::wire::gossip::Body;
 
-/// Members to which a stopping node announces it directly; the others learn it by gossip.
+/// How many members a node notifies directly when it shuts down. The others find out by gossip.
 pub(super) const STOP_RECIPIENTS_MAX: usize = 64;
 
 /// Time before the same warning is repeated.
 pub(super) const WARN_AGAIN_AFTER: Duration = Duration::from_secs(60);
 
-/// The most different warnings within [`WARN_AGAIN_AFTER`].
+/// The maximum number of distinct warnings within [`WARN_AGAIN_AFTER`].
 pub(super) const WARNINGS_MAX: usize = 64;
 
-/// Pings per period to members that this node does not watch and whose reachability is not settled.
+/// The maximum number of pings per period to unwatched members whose reachability is uncertain.
 const EXTRA_PINGS_PER_PERIOD: usize = 32;
 
-/// Members that are asked to ping one that does not answer.
+/// How many members are asked to ping an unresponsive one.
 const INDIRECT_HELPERS: usize = 3;
 
-/// Rounds in a thousand that also send a digest to a member believed gone, so that two halves of a partition that
-/// declared each other down find each other again.
+/// The chance, per mille, that a round also sends a digest to a down or stopped member. This reunites two
+/// sides of a partition that have declared each other down.
 const GONE_DIGEST_PER_MILLE: u32 = 200;
 
-/// Rounds in a thousand that also send a digest to a seed.
+/// The chance, per mille, that a round also sends a digest to a seed.
 const SEED_DIGEST_PER_MILLE: u32 = 100;
 
 impl Membership {
@@ -72,7 +72,7 @@ impl Membership {
         }
     }
 
-    /// One period from now, varied by up to a tenth, so that the rounds of different nodes do not coincide.
+    /// One period from now, with up to 10 % jitter so that the rounds of different nodes do not coincide.
     fn next_period(&mut self) -> Moment {
         let micros = u64::try_from(self.config.period.as_micros()).unwrap_or(u64::MAX);
         self.now.monotonic
@@ -118,7 +118,7 @@ impl Membership {
                 self.send_to(Destination::Address(seed), digest, out);
             }
         }
-        // A random unwatched member, so that a broken link is found even if no request uses it.
+        // Ping a random unwatched member, so that a broken link is found even if no request uses it.
         let unwatched: Vec<NodeId> = live.into_iter().filter(|id| !self.watched.contains(id)).collect();
         if let Some(&id) = self.rng.pick(&unwatched) {
             self.ping(id, out);
@@ -140,7 +140,7 @@ impl Membership {
         }
     }
 
-    /// Unwatched members whose reachability this node still has to find out.
+    /// Unwatched members whose reachability is uncertain.
     fn unwatched_unconfirmed(&self) -> impl Iterator<Item = NodeId> {
         self.links.unconfirmed().filter(|id| {
             !self.watched.contains(id)

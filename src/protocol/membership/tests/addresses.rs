@@ -11,7 +11,7 @@ fn address(network: &Network, id: NodeId) -> SocketAddr {
     network.hosts[&id].config.addresses[0]
 }
 
-/// Tells a node the current addresses of itself and its seeds, as a new look-up of their names does.
+/// Gives a node its current address and those of its seeds, as a fresh DNS lookup would.
 fn tell_names(network: &mut Network, id: NodeId) {
     let seeds: Vec<_> = ids([1, 2]).into_iter().map(|seed| address(network, seed)).collect();
     let own = vec![address(network, id)];

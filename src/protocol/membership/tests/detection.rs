@@ -125,7 +125,7 @@ fn views_converge_after_heavy_loss() {
     network.run_until(10, Network::all_agree);
 }
 
-/// A node that receives nothing, or from which nothing arrives, is declared down once, and no other node is.
+/// A node that cannot receive, or cannot send, is declared down once, and no other node is.
 #[test]
 fn a_node_with_one_broken_direction_is_declared_down_once() {
     for is_deaf in [true, false] {
@@ -154,7 +154,7 @@ fn a_node_with_one_broken_direction_is_declared_down_once() {
     }
 }
 
-/// The link between two nodes is broken in one direction. Both count as alive everywhere; the two know that they
+/// The link between two nodes is broken in one direction. Both stay alive in every view. They know that they
 /// cannot reach each other, and the third node reaches both.
 #[test]
 fn a_broken_link_makes_members_unreachable_but_not_down() {

@@ -1,4 +1,4 @@
-//! Tests of founding a cluster, with crashes, message loss, partitions and rival proposers.
+//! Tests of bootstrap, with crashes, message loss, partitions and competing proposers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -97,7 +97,8 @@ fn foundings_survive_loss_duplicates_and_many_crashes() {
     }
 }
 
-/// More candidates than founders, on a partly cut network: proposers must yield, and one cluster results.
+/// With more candidates than initial members and some links dropped, proposers must yield so that one cluster
+/// results.
 #[test]
 fn rival_proposers_yield() {
     for seed in 0..60 {
@@ -178,7 +179,8 @@ fn candidates_with_one_name_found_nothing_and_warn() {
     }
 }
 
-/// Two of three candidates cannot reach each other: all three name the pair, their addresses and the remedy.
+/// Two of three candidates cannot reach each other. All three report the pair, their addresses and the
+/// remedy.
 #[test]
 fn all_candidates_report_a_disconnected_pair() {
     for (a, b) in [(1, 2), (1, 3)] {
@@ -221,7 +223,7 @@ fn waiting_for_names_the_present_candidates() {
     assert_eq!(waits.as_deref(), Some("founding: 2 of 3 nodes are here (n1, n2)"));
 }
 
-/// A node without its disk starts as a new one, with or without the founding size in its configuration.
+/// A node that has lost its disk starts as a new node, whether or not an initial cluster size is configured.
 #[test]
 fn a_new_node_with_the_name_of_a_member_ends_and_leaves_no_trace() {
     for found in [None, Some(3)] {
@@ -235,13 +237,14 @@ fn a_new_node_with_the_name_of_a_member_ends_and_leaves_no_trace() {
         network.run_for(Duration::from_secs(10));
         assert!(network.running().all(|(_, node)| node.members().len() == 3), "{}", network.describe());
     }
-    // A name of its own is enough.
+    // With a unique name, it can join.
     let mut network = Network::founded(3, 14);
     network.add(4, Network::config(4, None, &[1, 2]));
     network.run_until(10, |network| network.all_serve() && network.all_agree());
 }
 
-/// Once the cluster exists, a node ignores another founding size, and keeps the zone in which it was founded.
+/// Once the cluster exists, a node ignores a changed initial cluster size and keeps the zone it had at
+/// bootstrap.
 #[test]
 fn a_restart_with_other_settings_keeps_the_founded_cluster() {
     let mut network = Network::founded(3, 10);

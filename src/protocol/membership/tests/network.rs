@@ -1,5 +1,5 @@
-//! A simulated network of [`Membership`] state machines in virtual time: delays, loss, duplicates, cuts, crashes
-//! and pauses, all determined by one seed.
+//! A simulated network of [`Membership`] state machines in virtual time. One seed determines all delays,
+//! losses, duplicates, partitions, crashes and pauses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,11 +36,11 @@ pub(super) struct Host {
     pub(super) is_serving: bool,
     pub(super) notices: Vec<(u64, Notice)>,
     pub(super) wall_offset: i64,
-    /// The amnesia generation of a later process by which it was fenced.
+    /// The amnesia generation of the later process that fenced this one.
     pub(super) fenced: Option<u32>,
-    /// The member whose name it has, for which it ended.
+    /// The member that already had this node's name, which made it exit.
     pub(super) name_taken_by: Option<NodeId>,
-    /// Number of writes over all its starts.
+    /// The number of writes across all runs.
     pub(super) persists: u64,
 }
 
@@ -52,11 +52,11 @@ pub(super) struct Network {
     rng: Rng,
     pub(super) loss_per_mille: u32,
     pub(super) duplicate_per_mille: u32,
-    /// One way, in microseconds.
+    /// The range of one-way delays, in microseconds.
     pub(super) delay: (u64, u64),
     pub(super) cuts: BTreeSet<(NodeId, NodeId)>,
-    /// Pairs with a connection: a node that was reached at an address can answer on it, even if it has an old
-    /// address of the sender.
+    /// Connected pairs. A node can reply over an existing connection even if its address for the sender is
+    /// out of date.
     connected: BTreeSet<(NodeId, NodeId)>,
     pub(super) bytes: u64,
     pub(super) messages: u64,
@@ -121,7 +121,7 @@ impl Network {
         self.start(Network::id(number));
     }
 
-    /// A cluster of `size`, all of them founders.
+    /// A bootstrapped cluster with `size` initial members.
     pub(super) fn founded(size: u64, seed: u64) -> Network {
         let mut network = Network::new(seed);
         for number in 1..=size {
@@ -199,7 +199,7 @@ impl Network {
         self.connected.retain(|&(a, b)| a != id && b != id);
     }
 
-    /// Cuts every link from `left` to `right`, in this direction only.
+    /// Drops every link from `left` to `right`, in this direction only.
     pub(super) fn cut(&mut self, left: &[NodeId], right: &[NodeId]) {
         self.cuts.extend(left.iter().flat_map(|&a| right.iter().map(move |&b| (a, b))));
     }
@@ -319,7 +319,7 @@ impl Network {
             },
             Event::Durable { node, boot, token, entries } => {
                 let host = self.hosts.get_mut(&node).unwrap();
-                // A write under way at a crash may or may not have happened.
+                // A write in flight during a crash may or may not reach the disk.
                 let is_alive = host.boot == boot && host.membership.is_some();
                 if host.boot != boot || (!is_alive && self.rng.chance(500)) {
                     return;
@@ -392,7 +392,7 @@ impl Network {
             })
     }
 
-    /// Whether every other running node believes this health of a node.
+    /// Whether every other running node sees this health for `id`.
     pub(super) fn all_believe(&self, id: NodeId, health: Health) -> bool {
         self.running().filter(|&(other, _)| other != id).all(|(_, view)| view.health(id) == Some(health))
     }

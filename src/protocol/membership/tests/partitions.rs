@@ -69,7 +69,7 @@ fn views_converge_after_random_cuts() {
     }
 }
 
-/// Halves that restart during a partition find each other again by their durable member tables.
+/// Two sides that restart during a partition find each other again through their durable member tables.
 #[test]
 fn halves_restarted_during_a_partition_reunite_from_their_member_tables() {
     let mut network = Network::founded(4, 21);
@@ -154,8 +154,8 @@ fn two_learners_of_one_name_cause_a_warning() {
     });
 }
 
-/// A node whose disk was restored from an older state has too low an incarnation. The others hold a higher one, and
-/// it outbids that.
+/// A node restored from an old disk has a lower incarnation than the others remember, and must supersede that
+/// entry.
 #[test]
 fn a_restored_node_outbids_its_own_later_incarnation() {
     let mut network = Network::founded(3, 34);

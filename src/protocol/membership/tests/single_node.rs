@@ -340,7 +340,7 @@ fn a_confirmation_is_sent_only_once_durable() {
     candidate.persisted(now(20), token, &mut out);
     assert_eq!(said(&out), [(PEER, Body::Confirm { ballot: 4, rival: None })]);
 
-    // The candidate is now bound to that proposer, whatever others say, and across a restart.
+    // The candidate stays bound to that proposer, whatever other nodes send, even across a restart.
     let effects = say(&mut candidate, NodeId(3), None, propose);
     assert_eq!(said(&effects), [(NodeId(3), Body::Bound { ballot: 4, proposer: PEER })]);
     assert!(persists(&say(&mut candidate, NodeId(3), None, Body::Released { ballot: 4 })).is_empty());
@@ -398,7 +398,7 @@ fn a_promise_survives_a_restart() {
     let disk: BTreeMap<MetaKey, Bytes> =
         entries.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?))).collect();
     let recovered = Recovered::parse(&disk).unwrap();
-    // Even without `--found` and without seeds the node does not found a cluster of its own.
+    // Even without `--found` and without seeds, the node does not bootstrap its own cluster.
     let lonely = NodeConfig::new(Name::new("n1").unwrap(), address_of(OWN));
     let mut again = Membership::new(&lonely, entry(1), boot_record(), recovered, Rng::from_number(2));
     let mut out = Vec::new();
@@ -411,8 +411,8 @@ fn a_promise_survives_a_restart() {
     assert!(said(&out).contains(&(PEER, Body::Confirm { ballot: 4, rival: None })));
 }
 
-/// The proposal reached this founder before the entries of the others. Alone in its ring, it would commit writes by
-/// itself.
+/// This initial member learned of the cluster before it received the other members' entries. Alone in its
+/// ring, it would commit writes by itself.
 #[test]
 fn a_founder_without_the_other_founders_entries_does_not_serve() {
     let mut founder = candidate(Some(3));
@@ -443,7 +443,7 @@ fn progress(nonce: u64, position: u64) -> LogProgress {
     LogProgress { nonce, position: Lsn(position) }
 }
 
-/// The answer to a boot claim of the other member.
+/// The node's reply to a boot claim from its peer.
 fn answer_to(member: &mut Membership, claim: &BootClaim) -> Option<BootRecord> {
     let said = said(&tell(member, Body::BootClaim(claim.clone())));
     match &said[..] {

@@ -1,4 +1,4 @@
-//! Tests of the traffic and the message sizes of membership.
+//! Tests of membership traffic and message sizes.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -25,7 +25,7 @@ fn idle_traffic_per_node_does_not_grow_with_the_cluster() {
     }
 }
 
-/// The test network asserts the size of every message. Here all entries have their largest size.
+/// The test network checks the size of every message. Here every entry has the maximum size.
 #[test]
 fn the_largest_entries_fit_in_a_packet() {
     let mut network = Network::new(2);

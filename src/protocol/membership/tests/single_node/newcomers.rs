@@ -1,8 +1,8 @@
-//! Nodes that hear of a cluster that was founded without them.
+//! Tests of nodes that discover a cluster that was bootstrapped without them.
 
 use super::*;
 
-/// Tells a new node of the cluster, and of the names for which it asks then.
+/// Tells a new node about the cluster, then answers its name check.
 fn say_founded_and_names(newcomer: &mut Membership) -> Vec<Effect> {
     let effects = say(newcomer, PEER, Some(ClusterId(77)), Body::Founded(cluster()));
     let all = Body::Listing { low: NodeId(0), high: NodeId(u64::MAX), members: Vec::new() };

@@ -1,4 +1,5 @@
-//! Second processes of another member: clones of its directory, and processes that outlive its recovery.
+//! Tests with a second process of another member: one running on a cloned directory, or one that outlives the
+//! member's recovery.
 
 use super::*;
 
