@@ -1,4 +1,4 @@
-//! What both sides of an exchange may use: the own disk, the peers, the repair budget.
+//! The environment shared by both sides of a session: the local disk, the network and the repair budget.
 
 use bytes::Bytes;
 
@@ -11,78 +11,78 @@ use crate::protocol::storage::op::DiskRequest;
 use crate::protocol::time::Moment;
 use crate::protocol::wire::exchange::{EXCHANGE_BYTES_MAX, Exchange, Item};
 
-/// Keys per page of a listing. The node does nothing else while the disk reads a page, a fraction of a millisecond.
+/// Keys per page of a listing. Reading a page blocks the node for a fraction of a millisecond.
 const PAGE_KEYS: usize = 256;
 
 /// Records per message. The receiver merges one message per input.
 pub(super) const RECORDS_PER_MESSAGE: usize = 64;
 
-/// Soft limit of a message's records in bytes; a larger single record is sent alone.
+/// Soft limit on the record bytes per message. A larger record is sent on its own.
 const RECORD_BYTES_PER_MESSAGE: u64 = 64 << 10;
 
 const _: () = assert!(EXCHANGE_BYTES_MAX as u64 >= 3 * RECORD_BYTES_PER_MESSAGE);
 
-/// Identifies a request to the own disk; comes back with the reply.
+/// Identifies a request to the local disk, and is returned with the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
-/// What the node has to carry out for an exchange.
+/// An action that the node executes on behalf of anti-entropy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Send a message to another owner.
+    /// Send a message to another replica.
     Send {
         /// The receiver.
         to: NodeId,
         /// The message.
         message: Exchange,
     },
-    /// Send a request to the own disk.
+    /// Send a request to the local disk.
     Disk {
-        /// Comes back with the reply.
+        /// Returned with the reply.
         token: Token,
         /// The request.
         request: DiskRequest,
     },
-    /// Merge another owner's record into the own store.
+    /// Merge another replica's record into the local store.
     Merge {
-        /// Comes back with the result.
+        /// Returned with the result.
         token: Token,
-        /// The key.
+        /// The record's key.
         key: Bytes,
-        /// The record.
+        /// The record as received.
         record: Record,
-        /// The reap epoch under which the other owner read it.
+        /// The GC epoch under which the other replica read it.
         epoch: ReapEpoch,
     },
-    /// The refill of slots has made progress.
+    /// The rebuild made progress.
     Refilled {
-        /// Slots for which enough other owners have confirmed the raised amnesia generation.
+        /// Slots for which enough other replicas have confirmed the new amnesia generation.
         fenced: Vec<Slot>,
-        /// Slots that hold everything again that enough other owners hold.
+        /// Slots that have been copied from enough other replicas.
         refilled: Vec<Slot>,
     },
 }
 
-/// Counters of exchanges since the start of the node.
+/// Anti-entropy counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Exchanges that this node initiated and completed.
+    /// Sessions that this node initiated and completed.
     pub rounds: u64,
-    /// Those of them that ended after the first hash, because everything was equal.
+    /// Those sessions that ended after the first hash, because everything was equal.
     pub rounds_equal: u64,
-    /// Slots that were compared one by one.
+    /// Slots compared individually.
     pub slots_compared: u64,
     /// Records sent.
     pub keys_sent: u64,
     /// Records received.
     pub keys_received: u64,
-    /// Bytes of exchange messages sent.
+    /// Bytes of anti-entropy messages sent.
     pub bytes_sent: u64,
-    /// Bytes of exchange messages received.
+    /// Bytes of anti-entropy messages received.
     pub bytes_received: u64,
 }
 
-/// What one step of an exchange may use while one input is handled.
+/// The state that a session can use while handling one input.
 pub(super) struct ExchangeEnv<'a> {
     pub(super) now: Moment,
     pub(super) budget: &'a mut RepairBudget,
@@ -92,20 +92,20 @@ pub(super) struct ExchangeEnv<'a> {
 }
 
 impl ExchangeEnv<'_> {
-    /// A number that was not used before in this run.
+    /// A number that has not been used before in this run.
     pub(super) fn number(&mut self) -> u64 {
         *self.next = self.next.wrapping_add(1);
         *self.next
     }
 
-    /// Sends a request to the own disk.
+    /// Sends a request to the local disk.
     pub(super) fn ask(&mut self, request: DiskRequest) -> Token {
         let token = Token(self.number());
         self.out.push(Effect::Disk { token, request });
         token
     }
 
-    /// Has the own disk merge a record of another owner.
+    /// Asks the local disk to merge another replica's record.
     pub(super) fn merge(&mut self, key: Bytes, record: Record, epoch: ReapEpoch) -> Token {
         let token = Token(self.number());
         self.out.push(Effect::Merge { token, key, record, epoch });
@@ -117,13 +117,13 @@ impl ExchangeEnv<'_> {
         self.ask(DiskRequest::List { slot, after, keys_max: PAGE_KEYS })
     }
 
-    /// Requests the first of these records, as many as fit into one message.
+    /// Reads the first of these keys, as many as fit in one message.
     pub(super) fn read<'k>(&mut self, keys: impl IntoIterator<Item = &'k Bytes>) -> Token {
         let keys = keys.into_iter().take(RECORDS_PER_MESSAGE).cloned().collect();
         self.ask(DiskRequest::ReadMany { keys, bytes_max: RECORD_BYTES_PER_MESSAGE })
     }
 
-    /// Sends a message to another owner and charges the repair budget.
+    /// Sends a message to another replica and charges the repair budget.
     pub(super) fn send(&mut self, to: NodeId, message: Exchange) {
         let bytes = message.wire_bytes();
         self.counts.bytes_sent += bytes;

@@ -1,15 +1,17 @@
-//! The initiator's side of one exchange: from one hash over everything down to the records that differ.
+//! The initiator's side of an anti-entropy session, which walks the hash tree from the root down to the
+//! records that differ.
 //!
 //! ```text
 //!   comparing ──▶ settling ──▶ transferring ──▶ done
-//!   which slots   wait for     compare again; list the slots that still differ, offer what this node holds
-//!   differ?       writes in    in the differing buckets; merge what the peer sends, and send what it lacks
+//!   which slots   wait for     compare again; list the slots that still differ, offer the local records
+//!   differ?       writes in    in the differing buckets; merge what the peer sends, and send what it is missing
 //!                 flight
 //! ```
 //!
-//! While clients write, the hashes of two replicas always differ by the writes in flight. So a slot counts as
-//! different only if it still differs after a delay that is longer than a write's fan-out and its first retry. A
-//! record that is written all the time may be sent without need, at most once per exchange; none is left out.
+//! While clients are writing, two replicas always differ by the writes in flight. A slot is therefore
+//! repaired only if it still differs after a delay longer than a write's fan-out and its first retry. A key
+//! that is written constantly may be sent unnecessarily, at most once per session, but no key is ever
+//! skipped.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -29,86 +31,87 @@ use crate::protocol::storage::op::{DiskRequest, Page, Stored};
 use crate::protocol::time::Moment;
 use crate::protocol::wire::exchange::{Exchange, ExchangeRefusal, Parts, QuestionId, Salt, ShortHash};
 
-/// How long a difference may be a write in flight: twice the time after which a coordinator resends.
+/// How long to wait for writes in flight: twice a coordinator's retransmission timeout.
 pub(super) const SETTLE_DELAY: Duration = Duration::from_millis(500);
 
-/// Delay before an unanswered question is repeated; doubles each time.
+/// The delay before an unanswered request is resent; doubles each time.
 const RETRY_AFTER: Duration = Duration::from_millis(1_000);
 
-/// How often a question is sent before the peer counts as unreachable.
+/// How many times a request is sent before the session fails.
 const ATTEMPTS_MAX: u32 = 4;
 
 /// Hash ranges per comparison message.
 const RANGES_PER_MESSAGE: usize = 64;
 
-/// Slots are compared, one at least, until they hold this many keys: what the peer lists for one answer.
+/// A comparison takes slots until they total this many keys, which bounds what the peer lists for one reply.
+/// It always takes at least one.
 const KEYS_PER_COMPARISON: u64 = 1_024;
 
 /// Approximate number of keys per offer.
 const KEYS_PER_OFFER: usize = 4_096;
 
-/// Offers in a row that may make no progress before the exchange fails.
+/// How many consecutive offers may make no progress before the session fails.
 const STALLS_MAX: u32 = 3;
 
-/// How an exchange ended.
+/// How a session ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExchangeResult {
-    /// The first hash, over all shared slots, was equal.
+    /// The root hashes, which cover all shared slots, were equal.
     Equal,
-    /// Nothing differed after the delay, and no record was moved.
+    /// The hashes differed at first, but no records had to be transferred.
     Unmoved,
     /// Records were sent or received.
     Moved,
-    /// The peer is busy with another exchange.
+    /// The peer is busy with another session.
     Busy,
-    /// The peer does not answer, or sees other owners.
+    /// The peer did not reply, or has a different view of the ring.
     Failed,
 }
 
-/// One exchange with another owner.
+/// One session with another replica.
 #[derive(Debug)]
 pub(super) struct Initiator {
     peer: NodeId,
     shared: Arc<SharedSlots>,
     salt: Salt,
     step: Step,
-    /// Ranges of several slots that are still to be compared.
+    /// Multi-slot ranges that are still to be compared.
     frontier: Vec<HashRange>,
-    /// Slots that differed before the delay.
+    /// Slots that differed before the settling delay.
     suspects: BTreeSet<Slot>,
-    /// Slots that are to be compared, and repaired if they differ.
+    /// Slots to compare, and to repair if they differ.
     queue: VecDeque<Slot>,
-    /// Slots that differ, with the peer's hashes of their buckets; to be listed.
+    /// Differing slots, with the peer's bucket hashes, that are waiting to be listed.
     differing: VecDeque<Parts>,
-    /// Buckets that differ, with what this node holds in them; to be offered.
+    /// Differing buckets, with their local contents, that are waiting to be offered.
     offers: VecDeque<(HashRange, Vec<(ShortHash, Bytes)>)>,
-    /// The keys behind the hashes of the last offer.
+    /// The key for each hash in the last offer.
     offered: BTreeMap<ShortHash, Bytes>,
-    /// Keys of records that were received since the last offer.
+    /// The keys of the records received since the last offer.
     received: BTreeSet<Bytes>,
-    /// Received records that the own disk has not merged yet.
+    /// Received records that the local disk has not merged yet.
     merges: BTreeMap<Token, (Bytes, Record)>,
-    /// Keys whose records are to be sent to the peer.
+    /// Keys whose records are waiting to be sent to the peer.
     push: VecDeque<Bytes>,
-    /// Slots that differed after the delay.
+    /// Slots that still differed after the settling delay.
     found: BTreeSet<Slot>,
-    /// Whether the exchange has begun to move records.
+    /// Whether the session has started transferring records.
     is_transferring: bool,
-    /// Offers in a row that made no progress.
+    /// Consecutive offers that made no progress.
     stalls: u32,
     pub(super) progress: Progress,
 }
 
-/// Counters of one exchange.
+/// Counters for one session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Progress {
-    /// Slots that differed after the delay.
+    /// Slots that still differed after the settling delay.
     pub(super) differing: u64,
     /// Slots that were repaired.
     pub(super) repaired: u64,
-    /// Records moved, in both directions.
+    /// Records transferred in either direction.
     pub(super) moved: u64,
-    /// Bytes of the records sent.
+    /// Bytes of those records.
     pub(super) bytes: u64,
 }
 
@@ -116,23 +119,23 @@ pub(super) struct Progress {
 enum Step {
     /// Between two steps.
     Idle,
-    /// Waits until the repair budget allows the next step.
+    /// Waiting for the repair budget to allow the next step.
     Throttled { until: Moment },
-    /// Waits for the own disk's sums of these ranges.
+    /// Waiting for the local sums of these ranges.
     ReadingSums { token: Token, ranges: Vec<HashRange> },
-    /// Waits for the peer's answer.
+    /// Waiting for the peer's reply.
     AwaitingReply { question: Question, sums: SlotSums },
-    /// Waits for writes in flight to arrive.
+    /// Waiting for writes in flight to arrive.
     Settling { until: Moment },
-    /// Lists the keys of a slot that differs.
+    /// Listing the keys of a differing slot.
     Listing { listing: Listing, parts: Parts },
-    /// Reads records that the peer lacks.
+    /// Reading records that the peer is missing.
     ReadingRecords { token: Token },
-    /// Waits for the own disk to merge received records.
+    /// Waiting for the local disk to merge received records.
     Merging,
 }
 
-/// A message to the peer that is repeated until it is answered.
+/// A request to the peer, which is resent until a reply arrives.
 #[derive(Debug)]
 struct Question {
     id: QuestionId,
@@ -143,7 +146,7 @@ struct Question {
 }
 
 impl Initiator {
-    /// Begins an exchange. The slots in `missed` have undelivered writes and are compared first.
+    /// Starts a session. The slots in `missed` have undelivered writes and are compared first.
     pub(super) fn begin(
         peer: NodeId,
         shared: Arc<SharedSlots>,
@@ -175,29 +178,29 @@ impl Initiator {
         (initiator, end)
     }
 
-    /// The other owner.
+    /// The other replica.
     pub(super) fn peer(&self) -> NodeId {
         self.peer
     }
 
-    /// Whether records may be moved by now. The node then refuses other exchanges.
+    /// Whether the session has reached the transfer phase, during which the node refuses other sessions.
     pub(super) fn is_transferring(&self) -> bool {
         self.is_transferring
     }
 
-    /// Whether the next step begins to move records.
+    /// Whether the next step starts the transfer phase.
     pub(super) fn starts_transfer(&self, now: Moment) -> bool {
         matches!(self.step, Step::Settling { until } if until <= now)
     }
 
-    /// Estimated number of records that are still to be moved, from the average per slot so far.
+    /// Estimates how many records remain to be transferred, from the average per slot so far.
     pub(super) fn debt_keys(&self) -> u64 {
         let slots = (self.queue.len() + self.differing.len()) as u64;
         let per_slot = self.progress.moved.checked_div(self.progress.repaired).unwrap_or(1).max(1);
         slots * per_slot + self.push.len() as u64
     }
 
-    /// Estimated bytes of those records, from the average per record so far.
+    /// Estimates the size of those records, from the average per record so far.
     pub(super) fn debt_bytes(&self) -> u64 {
         let per_record = self.progress.bytes.checked_div(self.progress.moved).unwrap_or(0);
         self.debt_keys() * per_record
@@ -208,7 +211,7 @@ impl Initiator {
         self.found.iter().chain(&self.queue).copied()
     }
 
-    /// When [`on_deadline`](Initiator::on_deadline) has something to do.
+    /// When to call [`on_deadline`](Initiator::on_deadline).
     pub(super) fn due(&self) -> Moment {
         match &self.step {
             Step::Throttled { until } | Step::Settling { until } => *until,
@@ -217,7 +220,7 @@ impl Initiator {
         }
     }
 
-    /// Continues after a delay, or repeats an unanswered question.
+    /// Continues after a delay, or resends an unanswered request.
     pub(super) fn on_deadline(&mut self, env: &mut ExchangeEnv<'_>) -> Option<ExchangeResult> {
         let due = self.due();
         if env.now < due {
@@ -248,7 +251,7 @@ impl Initiator {
         }
     }
 
-    /// Begins the next step. Steps near the end of the work come first, which bounds what has to be remembered.
+    /// Starts the next step. Later stages of the pipeline go first, which bounds the size of the queues.
     fn advance(&mut self, env: &mut ExchangeEnv<'_>) -> Option<ExchangeResult> {
         let available_at = env.budget.available_at(env.now);
         if available_at > env.now {
@@ -279,7 +282,7 @@ impl Initiator {
         None
     }
 
-    /// Requests the sums (count and sum of record hashes per slot) from the own disk, for the next comparison.
+    /// Requests the local slot sums (record count and sum of record hashes) for the next comparison.
     fn request_sums(&mut self, env: &mut ExchangeEnv<'_>) -> Option<ExchangeResult> {
         let ranges: Vec<HashRange> = if self.queue.is_empty() {
             let at = self.frontier.len().saturating_sub(RANGES_PER_MESSAGE);
@@ -295,7 +298,7 @@ impl Initiator {
         None
     }
 
-    /// The own disk's sums: sends the hashes to the peer.
+    /// Handles the local sums by sending their hashes to the peer.
     pub(super) fn on_sums(
         &mut self,
         token: Token,
@@ -313,7 +316,7 @@ impl Initiator {
                 continue;
             }
             let slot = range.slots().0;
-            // A slot that the own disk does not trust is refilled, not compared.
+            // A slot that the local disk does not trust is rebuilt rather than compared.
             let Some(sum) = sums.get(slot) else { continue };
             if keys < KEYS_PER_COMPARISON || asked.is_empty() {
                 keys += sum.count;
@@ -346,7 +349,7 @@ impl Initiator {
         self.step = Step::AwaitingReply { question, sums };
     }
 
-    /// The peer's answer to a comparison.
+    /// Handles the peer's reply to a comparison.
     pub(super) fn on_compared(
         &mut self,
         id: QuestionId,
@@ -402,7 +405,7 @@ impl Initiator {
         self.advance(env)
     }
 
-    /// A page of the keys of a slot that differs.
+    /// Handles a page of a differing slot's keys.
     pub(super) fn on_page(
         &mut self,
         token: Token,
@@ -429,7 +432,7 @@ impl Initiator {
         }
     }
 
-    /// Compares the buckets of a slot with the peer's, and collects what this node holds in those that differ.
+    /// Compares a slot's buckets with the peer's, and queues offers for those that differ.
     fn prepare_offers(&mut self, slot: Slot, theirs: &[ShortHash], entries: Vec<(Bytes, RecordHash)>) {
         let range = HashRange::of_slot(slot);
         let bits = theirs.len().ilog2();
@@ -448,7 +451,8 @@ impl Initiator {
         }
     }
 
-    /// An offer has to fit into a message, even if this node holds many keys in a bucket where the peer holds few.
+    /// Queues an offer, splitting it to fit in a message. The peer sized the buckets, and this node may have
+    /// far more keys in one.
     fn split_offer(&mut self, range: HashRange, hashes: Vec<(ShortHash, Bytes)>) {
         if hashes.len() <= KEYS_PER_OFFER || range.parts(1).len() < 2 {
             self.offers.push_back((range, hashes));
@@ -479,20 +483,20 @@ impl Initiator {
         self.send_question(SlotSums::default(), message, env);
     }
 
-    /// A record of the peer has been passed to the own disk.
+    /// Records that one of the peer's records was submitted to the local disk.
     pub(super) fn note_received(&mut self, token: Token, key: Bytes, record: Record, now: Moment) {
         self.progress.moved += 1;
         self.progress.bytes += record.encoded_len() + key.len() as u64;
         self.received.insert(key.clone());
         self.merges.insert(token, (key, record));
         if let Step::AwaitingReply { question, .. } = &mut self.step {
-            // The peer still works on the answer: do not repeat the question.
+            // The peer is still working on its reply, so postpone the retransmission.
             question.again_at = question.again_at.max(now + question.pause);
         }
     }
 
-    /// The own disk has merged a record of the peer. If the result holds more than the peer's record, the peer gets
-    /// it.
+    /// Handles the result of merging a peer's record. If the merged record differs from the peer's, it is
+    /// sent back.
     pub(super) fn on_merged(
         &mut self,
         token: Token,
@@ -513,7 +517,7 @@ impl Initiator {
         }
     }
 
-    /// The peer has answered an offer completely.
+    /// Handles the peer's final reply to an offer.
     pub(super) fn on_answered(
         &mut self,
         id: QuestionId,
@@ -527,7 +531,7 @@ impl Initiator {
         }
         let has_moved = !self.received.is_empty() || !lacking.is_empty();
         for hash in lacking {
-            // If the peer holds another version of the record, merging it has shown who lacks what.
+            // If the peer sent its own version of the record, the merge decides whether to send this one.
             if let Some(key) = self.offered.remove(&hash)
                 && !self.received.contains(&key)
             {
@@ -547,7 +551,7 @@ impl Initiator {
         self.advance(env)
     }
 
-    /// Records that the peer lacks have been read.
+    /// Sends the records that the peer is missing, now that they have been read.
     pub(super) fn on_read(
         &mut self,
         token: Token,
@@ -566,7 +570,7 @@ impl Initiator {
         self.advance(env)
     }
 
-    /// The peer refuses the exchange.
+    /// Handles the peer's refusal.
     pub(super) fn on_refused(&mut self, id: QuestionId, reason: &ExchangeRefusal) -> Option<ExchangeResult> {
         match &self.step {
             Step::AwaitingReply { question, .. } if question.id == id => match reason {

@@ -32,12 +32,12 @@ pub(super) enum ListingProgress {
 }
 
 impl Listing {
-    /// A listing that has requested nothing yet.
+    /// Creates a listing without requesting anything yet.
     pub(super) fn new(slot: Slot) -> Listing {
         Listing { slot, entries: Vec::new(), after: None, token: None }
     }
 
-    /// Requests the next page, unless one is on its way.
+    /// Requests the next page, unless a request is in flight.
     pub(super) fn ask(&mut self, env: &mut ExchangeEnv<'_>) {
         if self.token.is_none() {
             self.token = Some(env.list(self.slot, self.after.clone()));
@@ -80,8 +80,8 @@ impl Listing {
     }
 }
 
-/// The records among the results, ready to be sent. Lost records and keys that are gone are left out. The node fills
-/// in the reap epoch when it sends them.
+/// Converts read results to message items, omitting corrupt records and absent keys. The node fills in the GC
+/// epoch when it sends them.
 pub(super) fn items(found: Vec<(Bytes, Stored)>) -> Vec<Item> {
     let item = |key: Bytes, record: Record| Item { key, epoch: ReapEpoch::default(), record };
     let present = found.into_iter().filter_map(|(key, stored)| match stored {

@@ -1,16 +1,23 @@
-//! Anti-entropy between the owners of a slot, with hash trees as in section 4.7 of the Dynamo paper.
+//! Anti-entropy: replicas compare hash trees in the background and repair their differences, as in section
+//! 4.7 of the Dynamo paper.
+//!
+//! Hinted handoff and read repair fix only the differences that they happen to see. Anti-entropy finds the
+//! rest. Every pair of nodes that share slots periodically runs a *session* (identifiers say "exchange"),
+//! initiated by the node with the lower id. They compare one hash of everything they share and, if it
+//! matches, are done. Otherwise they descend the tree to the records that differ, send each other what is
+//! missing, and merge.
 //!
 //! ```text
 //!             schedule ── which peer is due? ──▶ initiator ◀── Exchange ──▶ responder (on the peer)
 //!   undelivered writes, returned peers             │   tree: hashes of ranges  │
 //!                                                  ▼                           ▼
-//!                      repair budget ◀── env ── Sums, List, ReadMany, Merge ──▶ own disk
+//!                      repair budget ◀── env ── Sums, List, ReadMany, Merge ──▶ local disk
 //! ```
 //!
-//! Two nodes that own slots together compare them in turn; the node with the lower id initiates. If everything is
-//! equal, an exchange costs one hash in each direction. Where the two differ, each sends what the other lacks, and
-//! both merge. A missing record is never taken for a deletion: a replica that has lost a slot or a record cannot
-//! remove it elsewhere.
+//! A missing record is never interpreted as a deletion, so a replica that has lost data cannot erase it
+//! elsewhere.
+//!
+//! This module also rebuilds lost slots and copies slots during ring changes; see `refill`.
 
 pub mod env;
 mod initiator;
@@ -54,17 +61,18 @@ use crate::protocol::storage::op::{DiskReply, Page, Stored};
 use crate::protocol::time::Moment;
 use crate::protocol::wire::exchange::{Exchange, ExchangeRefusal, Item, QuestionId, Salt};
 
-/// How often the reachability of peers is looked up.
+/// How often to check which peers are reachable.
 const REACHABILITY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Records of other owners that may wait for the own disk to merge them. Further ones are dropped, like lost
-/// messages; the next comparison finds them missing.
+/// The maximum number of received records waiting to be merged. Further ones are dropped like lost messages,
+/// and the next comparison finds them missing.
 const MERGES_MAX: usize = 512;
 
-/// The exchanges of one node: at most one that it initiated, at most one that it answers, and the refill of slots
-/// that it has lost.
+/// One node's anti-entropy state: at most one session as initiator, at most one as responder, and the rebuild
+/// of any lost slots.
 ///
-/// A pure state machine: inputs are messages, disk replies and the time; effects are appended to a list.
+/// This is a pure state machine. Its inputs are messages, disk replies and the time, and it appends effects
+/// to a list.
 #[derive(Debug)]
 pub struct AntiEntropy {
     own: NodeId,
@@ -73,21 +81,21 @@ pub struct AntiEntropy {
     counts: Counts,
     initiator: Option<Initiator>,
     responder: Option<Responder>,
-    /// Comparisons of ranges larger than a slot that wait for the own disk's sums. They move no records, so this node
-    /// accepts them even while it exchanges records.
+    /// Comparisons of multi-slot ranges that are waiting for the local sums. They transfer no records, so
+    /// this node accepts them even during another session.
     range_comparisons: BTreeMap<Token, RangeComparison>,
     refill: Refill,
     refill_senders: RefillSenders,
-    /// Records that wait for the own disk to merge them.
+    /// Records that are waiting for the local disk to merge them.
     merges_in_flight: usize,
-    /// The newest number of a question or of a disk request.
+    /// The last number used for a request to a peer or to the disk.
     next: u64,
     next_reachability_check: Moment,
     rng: Rng,
 }
 
 impl AntiEntropy {
-    /// Without a ring: nothing is exchanged before the first call of `on_ring_change`.
+    /// Creates an idle instance. Nothing happens until the first call to `on_ring_change`.
     #[must_use]
     pub fn new(own: NodeId, config: &ExchangeConfig, mut rng: Rng) -> AntiEntropy {
         AntiEntropy {
@@ -101,7 +109,7 @@ impl AntiEntropy {
             refill: Refill::default(),
             refill_senders: RefillSenders::default(),
             merges_in_flight: 0,
-            // Starts at a random number, so that an answer to a question from before a restart matches no question of
+            // Start at a random number, so that a reply to a request from before a restart matches nothing in
             // this run.
             next: rng.bits(),
             next_reachability_check: Moment::NEVER,
@@ -109,7 +117,7 @@ impl AntiEntropy {
         }
     }
 
-    /// The ring has changed, or may have. Ends exchanges with peers whose shared slots are others now.
+    /// Handles a possible ring change. Ends the sessions with peers whose shared slots have changed.
     pub fn on_ring_change(&mut self, now: Moment, view: &RingView) {
         let changed = self.schedule.on_ring_change(self.own, view.shared_slots(self.own), now);
         self.initiator.take_if(|initiator| changed.contains(&initiator.peer()));
@@ -119,24 +127,24 @@ impl AntiEntropy {
         self.next_reachability_check = self.next_reachability_check.min(now);
     }
 
-    /// The other owners of this node's slots, each with the slots that both own.
+    /// The nodes that share slots with this one, each with the shared slots.
     pub fn shared(&self) -> impl Iterator<Item = (NodeId, &SlotSet)> {
         self.schedule.shared_with_peers().map(|(node, shared)| (node, shared.slots()))
     }
 
-    /// A write could not be delivered to an owner of the slot. The next exchange with that owner begins with this
-    /// slot.
+    /// Records that a write could not be delivered to a replica. The next session with that replica starts
+    /// with this slot.
     pub fn missed(&mut self, node: NodeId, slot: Slot) {
         self.schedule.missed(node, slot);
     }
 
-    /// Sets the slots that this node does not vote for (`voteless`), and those of them whose records are to be
-    /// fetched from the other owners (`wanted`).
+    /// Sets the slots that are not readable on this node (`voteless`), and the subset to rebuild from the
+    /// other replicas (`wanted`).
     pub fn refill(&mut self, now: Moment, voteless: SlotSet, wanted: SlotSet) {
         self.refill.set_slots(now, voteless, wanted);
     }
 
-    /// Sets the slots that are to be [synchronised](refill) under the present version of the ring.
+    /// Sets the slots to [synchronise](refill) under the current ring version.
     pub fn synchronise(&mut self, now: Moment, slots: SlotSet) {
         self.refill.synchronise(now, slots);
     }
@@ -147,13 +155,13 @@ impl AntiEntropy {
         self.refill.unsynchronised()
     }
 
-    /// How many slots are being refilled, and how many records were received for that since the start of the node.
+    /// The number of slots still to be copied, and the number of records received for that since startup.
     #[must_use]
     pub fn refilling(&self) -> (usize, u64) {
         (self.refill.slots_left(), self.refill.records)
     }
 
-    /// Stops all exchanges, for a node that shuts down.
+    /// Abandons all sessions, at shutdown.
     pub fn halt(&mut self) {
         self.refill_senders.clear();
         self.initiator = None;
@@ -162,7 +170,7 @@ impl AntiEntropy {
         self.next_reachability_check = Moment::NEVER;
     }
 
-    /// The latest moment for the next call of [`tick`](AntiEntropy::tick).
+    /// When to call [`tick`](AntiEntropy::tick) next.
     #[must_use]
     pub fn next_deadline(&self) -> Moment {
         if self.next_reachability_check == Moment::NEVER {
@@ -196,8 +204,7 @@ impl AntiEntropy {
             if !self.schedule.is_reachable(initiator.peer()) {
                 self.end(now, ExchangeResult::Failed);
             } else if initiator.starts_transfer(now) && self.responder.is_some() {
-                // A peer began an exchange with this node while this one waited for writes in flight to arrive. It
-                // has priority.
+                // A peer started a session with this node during the settling delay, and takes priority.
                 self.end(now, ExchangeResult::Busy);
             }
         }
@@ -208,9 +215,9 @@ impl AntiEntropy {
         self.begin(now, out);
     }
 
-    /// Begins an exchange with the peer that is due, unless the node is busy with another one.
+    /// Starts a session with the peer that is due, unless the node is busy.
     fn begin(&mut self, now: Moment, out: &mut Vec<Effect>) {
-        // Refilling lost slots has priority.
+        // Rebuilding lost slots takes priority.
         if self.initiator.is_some() || self.responder.is_some() || self.refill.is_pulling() {
             return;
         }
@@ -275,7 +282,7 @@ impl AntiEntropy {
         act(refill, schedule, salt, &mut ExchangeEnv { now, budget, counts, next, out });
     }
 
-    /// Handles a message of another owner.
+    /// Handles a message from another replica.
     pub fn handle(
         &mut self,
         now: Moment,
@@ -380,8 +387,8 @@ impl AntiEntropy {
         }
     }
 
-    /// The shared slots, if both nodes agree on their owners. Otherwise the peer is refused and gets this node's
-    /// entries.
+    /// Returns the shared slots if both nodes have the same digest. Otherwise refuses the request, attaching
+    /// this node's membership entries for both nodes.
     fn shared_slots_agreed(
         &mut self,
         now: Moment,
@@ -410,8 +417,8 @@ impl AntiEntropy {
         self.env(now, out).send(to, Exchange::Refused { id, reason });
     }
 
-    /// Whether this node exchanges records with a peer other than `initiator_node`, or refills slots. A second
-    /// exchange might bring the same records again.
+    /// Whether this node is transferring records with a peer other than `initiator_node`, or is rebuilding
+    /// slots. A second session might fetch the same records again.
     fn is_busy_for(&self, now: Moment, initiator_node: NodeId) -> bool {
         let answers = self
             .responder
@@ -444,7 +451,8 @@ impl AntiEntropy {
         self.responder = Responder::compare(question, &mut self.env(now, out));
     }
 
-    /// Merges records of another owner, requested or not. Records of slots that the two do not share are ignored.
+    /// Merges records from another replica, whether or not they were requested. Records outside the shared
+    /// slots are ignored.
     fn on_records(
         &mut self,
         now: Moment,
@@ -472,7 +480,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Handles a reply of the own disk, except to merges. Replies that nothing waits for are ignored.
+    /// Handles any reply from the local disk other than a merge result. Unexpected replies are ignored.
     pub fn on_disk(&mut self, now: Moment, token: Token, reply: DiskReply, out: &mut Vec<Effect>) {
         match reply {
             DiskReply::Sums { first, last, sums, .. } => {
@@ -495,7 +503,7 @@ impl AntiEntropy {
         if let Some(comparison) = self.range_comparisons.remove(&token) {
             let differing = comparison.differing_ranges(&sums);
             let (initiator_node, id) = (comparison.initiator_node, comparison.id);
-            // The differing ranges are useless to the peer if this node is too busy to continue the exchange.
+            // The differing ranges are useless to the peer if this node is too busy to continue the session.
             if !differing.is_empty() && self.is_busy_for(now, initiator_node) {
                 return self.refuse(now, initiator_node, id, ExchangeRefusal::Busy, out);
             }
@@ -532,7 +540,7 @@ impl AntiEntropy {
         }
     }
 
-    /// The own disk has merged a record of another owner, or refused it.
+    /// Handles the result of merging another replica's record.
     pub fn on_merged(&mut self, now: Moment, token: Token, applied: Applied, out: &mut Vec<Effect>) {
         self.merges_in_flight = self.merges_in_flight.saturating_sub(1);
         self.with_refill(now, out, |refill, _, _, env| refill.on_merged(token, &applied, env));
@@ -540,18 +548,19 @@ impl AntiEntropy {
         self.begin(now, out);
     }
 
-    /// The budget that all repair of the node shares, for repair outside of exchanges.
+    /// The node's repair budget, for charging repair work outside of anti-entropy.
     pub fn budget_mut(&mut self) -> &mut RepairBudget {
         &mut self.budget
     }
 
-    /// Counters since the start of the node.
+    /// Counters since startup.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.counts
     }
 
-    /// Slots that differed in the last exchange with each peer, over the exchanges that this node initiated.
+    /// The number of slots that differed in the last session with each peer, counting only sessions that this
+    /// node initiated.
     #[must_use]
     pub fn slots_differing(&self) -> u64 {
         let current = self.initiator.as_ref().map_or(0, |initiator| {
@@ -560,9 +569,9 @@ impl AntiEntropy {
         current.max(self.schedule.differing())
     }
 
-    /// Slots of which this node's replica and that of another owner may differ: a write could not be delivered, or
-    /// they differed when last compared. Only the initiator of a pair counts the latter, so the cluster's figure is
-    /// the union over all nodes.
+    /// The slots that may differ between this node and another replica, because a write could not be
+    /// delivered or because they differed at the last comparison. Only the initiator of a pair knows the
+    /// latter, so the figure for the cluster is the union over all nodes.
     #[must_use]
     pub fn dirty(&self) -> BTreeSet<Slot> {
         self.schedule.dirty().chain(self.initiator.iter().flat_map(Initiator::dirty)).collect()
@@ -573,25 +582,26 @@ impl AntiEntropy {
         self.schedule.compared()
     }
 
-    /// Estimated number of records that the current exchange still has to move.
+    /// Estimates how many records the current session still has to transfer.
     #[must_use]
     pub fn debt_keys(&self) -> u64 {
         self.initiator.as_ref().map_or(0, Initiator::debt_keys)
     }
 
-    /// Estimated bytes of those records; 0 until the first record was moved.
+    /// Estimates the size of those records; 0 until the first record has been transferred.
     #[must_use]
     pub fn debt_bytes(&self) -> u64 {
         self.initiator.as_ref().map_or(0, Initiator::debt_bytes)
     }
 
-    /// The budget that all repair of the node shares.
+    /// The budget shared by all repair work on this node.
     #[must_use]
     pub fn budget(&self) -> &RepairBudget {
         &self.budget
     }
 
-    /// The current rate of repair in thousandths of the configured one; below 1,000 while clients have priority.
+    /// The current repair rate, per mille of the configured rate. It drops below 1,000 while repair is
+    /// yielding to clients.
     #[must_use]
     pub fn ease_per_mille(&self) -> u64 {
         self.budget.ease_per_mille()

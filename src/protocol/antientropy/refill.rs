@@ -1,31 +1,33 @@
-//! Copies the contents of slots from their other owners: of slots that this node has lost, and during a ring change of
-//! those whose owners change.
+//! Rebuilds ("refills") lost slots from the other replicas, and copies the slots that a ring change affects.
+//!
+//! Unlike a regular session, this has to know when it is finished, because only then may the slot count
+//! towards read quorums. The rule is to copy from enough replicas to intersect every quorum that may have
+//! acknowledged a write: both others out of three replicas, or any three of the four others out of five. In
+//! the joint stage of a ring change, this must hold for both the old and the new replica set.
 //!
 //! ```text
-//!   for each other owner, in parallel:                      for each slot:
-//!   compare many slots at a time ──▶ equal ──────────────────▶ copied from this owner ──┐
-//!         ▲                    └───▶ differs ──▶ pull, page by page ──▶ all merged ─────┤
-//!         └── what failed, after a pause                                                ▼
-//!                      copied from enough other owners ──▶ the slot votes again, or is synchronised
+//!   for each other replica, in parallel:                    for each slot:
+//!   compare many slots at a time ──▶ equal ──────────────────▶ copied from this replica ─┐
+//!         ▲                    └───▶ differs ──▶ pull, page by page ──▶ all merged ──────┤
+//!         └── retry failures after a pause                                               ▼
+//!                      copied from enough other replicas ──▶ the slot is readable, or synchronised
 //! ```
 //!
-//! *Enough* means that every quorum which ever acknowledged a write contains one of them: both others of three owners,
-//! any three of the four others of five. In the joint stage of a ring change that holds for the owners before and after
-//! the change.
+//! A replica that slots are copied from is a *source*. Each source is *fenced* first: it replies under a
+//! digest that covers the ring version and this node's new amnesia generation, which the source has stored
+//! durably. After that, its acknowledgements can never form a quorum with one that this node gave before the
+//! loss. Anything it acknowledged earlier is in its store, and gets copied.
 //!
-//! A *source* is another owner from which slots are copied. Each source is *fenced* first: it answers under a digest
-//! that covers this node's raised amnesia generation, which the source has on disk. From then on it never
-//! acknowledges a write together with an acknowledgement that this node gave before the loss. What it acknowledged
-//! earlier is in its store, and is copied. The digest covers the version of the ring, too.
+//! A slot is *copied* from a source once this node has merged everything that the source held at some moment
+//! after the fence. Later writes arrive through normal replication.
 //!
-//! An owner that does not vote for the slot itself does not count, since it may lack writes that it once
-//! acknowledged. But once *all* other owners were copied, nothing more can be recovered, and the slot is complete.
+//! A source on which the slot is not readable does not count, since it may have lost acknowledged writes too.
+//! But once *all* other replicas have been copied, there is nothing more to recover, and the slot is
+//! complete.
 //!
-//! A slot is copied from an owner when everything that the owner held at one moment after the fence has been merged
-//! here. Later writes arrive as at any owner.
-//!
-//! A slot is *synchronised* under a version of the ring when this node holds everything that a majority of the owners
-//! before the change can have acknowledged. This node counts as one of them if it is one, and votes for the slot.
+//! A slot is *synchronised* under a ring version once this node holds everything that a majority of the old
+//! replicas may have acknowledged. This node counts as one of them if it is an old replica and its copy is
+//! readable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,28 +51,29 @@ use crate::protocol::storage::op::Page;
 use crate::protocol::time::Moment;
 use crate::protocol::wire::exchange::{Item, QuestionId, Salt};
 
-/// The slots that are copied from their other owners, and how far each is.
+/// The slots that are being copied from other replicas, and their progress.
 #[derive(Debug, Default)]
 pub(super) struct Refill {
-    /// All slots without a vote, including those that must not be refilled yet.
+    /// All slots that are not readable, including those that cannot be rebuilt yet.
     voteless: SlotSet,
-    /// Those of them that are to be refilled.
+    /// The subset to rebuild.
     refillable: SlotSet,
-    /// The slots that are to be synchronised.
+    /// The slots to synchronise for a ring change.
     unsynchronised: SlotSet,
-    /// All slots that are to be copied: the refillable and the unsynchronised ones.
+    /// All slots to copy: the union of `refillable` and `unsynchronised`.
     wanted: SlotSet,
     sources: BTreeMap<NodeId, RefillSource>,
-    /// This node, and the ring; `None` before there is one.
+    /// This node's id and the ring; `None` until there is a ring.
     ring: Option<(NodeId, RingView)>,
-    /// The ring has changed since completeness was last checked: any slot may be complete now.
+    /// Whether the ring has changed since completeness was last checked, in which case any slot may now be
+    /// complete.
     has_ring_changed: bool,
-    /// Records received since the start of the node.
+    /// Records received since startup.
     pub(super) records: u64,
 }
 
 impl Refill {
-    /// What this node may answer about a slot to another owner that refills.
+    /// The status of a local slot, for replying to another replica that is rebuilding it.
     pub(super) fn slot_status(&self, slot: Slot) -> SlotStatus {
         match (self.voteless.contains(slot), self.refillable.contains(slot)) {
             (false, _) => SlotStatus::Votes,
@@ -89,20 +92,20 @@ impl Refill {
         &self.unsynchronised
     }
 
-    /// Whether records are being pulled: an exchange might bring the same ones.
+    /// Whether records are being pulled. A concurrent session might fetch the same ones.
     pub(super) fn is_pulling(&self) -> bool {
         self.sources.values().any(|source| matches!(source.step, Step::Pulling(_)))
     }
 
-    /// Sets the slots without a vote and those to be refilled. A slot that was lost again during its refill starts
-    /// over.
+    /// Sets the slots that are not readable and those to rebuild. A slot that loses data again during its
+    /// rebuild starts over.
     pub(super) fn set_slots(&mut self, now: Moment, voteless: SlotSet, refillable: SlotSet) {
         self.voteless = voteless;
         self.refillable = refillable;
         self.update_wanted(now);
     }
 
-    /// Sets the slots that are to be synchronised under the present version of the ring.
+    /// Sets the slots to synchronise under the current ring version.
     pub(super) fn synchronise(&mut self, now: Moment, slots: SlotSet) {
         self.unsynchronised = slots;
         self.update_wanted(now);
@@ -128,8 +131,8 @@ impl Refill {
         self.stop_unwanted_pulls(now);
     }
 
-    /// Stops to pull slots that are complete: nothing asks again for what is lost on the way once no slot is wanted, and
-    /// no exchange begins before the pull has ended.
+    /// Stops pulling slots that are already complete. Once no slot is wanted, lost messages are not retried,
+    /// so such a pull could hang and block all anti-entropy sessions.
     fn stop_unwanted_pulls(&mut self, now: Moment) {
         let wanted = &self.wanted;
         let unwanted = self
@@ -139,7 +142,7 @@ impl Refill {
         unwanted.for_each(|source| source.step = Step::Idle { until: now });
     }
 
-    /// The ring has changed, or may have.
+    /// Handles a possible ring change.
     pub(super) fn on_ring_change<'c>(
         &mut self,
         now: Moment,
@@ -147,7 +150,7 @@ impl Refill {
         view: &RingView,
         peers: impl Iterator<Item = (NodeId, &'c Arc<SharedSlots>)>,
     ) {
-        // What was copied under another version proves nothing about this one.
+        // Copies made under another ring version do not count for this one.
         let is_same_version =
             self.ring.as_ref().is_some_and(|(_, before)| before.version() == view.version());
         self.has_ring_changed = true;
@@ -155,7 +158,7 @@ impl Refill {
         for (node, shared) in peers {
             let source = match before.remove(&node) {
                 Some(source) if source.shared.digest() == shared.digest() => source,
-                // Slots that were copied under an earlier digest, and thus after an earlier fence, stay copied.
+                // Slots that were copied under an earlier digest, and so after an earlier fence, still count.
                 known => {
                     let copied = known.filter(|_| is_same_version).map(|source| source.copied);
                     let mut present = shared.slots().clone();
@@ -170,7 +173,7 @@ impl Refill {
         self.ring = Some((own, view.clone()));
     }
 
-    /// When [`tick`](Refill::tick) has something to do.
+    /// When to call [`tick`](Refill::tick).
     pub(super) fn due(&self, can_ask: impl Fn(NodeId) -> bool) -> Moment {
         if self.wanted.is_empty() {
             return Moment::NEVER;
@@ -181,7 +184,7 @@ impl Refill {
         self.sources.iter().map(due).min().unwrap_or(Moment::NEVER)
     }
 
-    /// Continues with each source that is due.
+    /// Advances each source that is due.
     pub(super) fn tick(&mut self, can_ask: impl Fn(NodeId) -> bool, env: &mut ExchangeEnv<'_>) {
         if self.wanted.is_empty() {
             return;
@@ -196,7 +199,7 @@ impl Refill {
         }
     }
 
-    /// Runs one step of a source, then reports the slots that became fenced or complete by it.
+    /// Runs one step for a source, then reports the slots that became fenced or complete as a result.
     fn with(
         &mut self,
         node: NodeId,
@@ -245,7 +248,7 @@ impl Refill {
         }
     }
 
-    /// The slots for which enough sources have confirmed the raised amnesia generation.
+    /// The slots for which enough sources have confirmed the new amnesia generation.
     fn fenced(&self) -> Vec<Slot> {
         let is_fence = |node: NodeId, slot: Slot| {
             self.sources.get(&node).is_some_and(|source| source.is_fenced && source.shared.has(slot))
@@ -258,8 +261,8 @@ impl Refill {
         self.refillable.iter().filter(is_fenced).collect()
     }
 
-    /// Whether a slot without a vote holds everything again that this node may have acknowledged, as far as any owner
-    /// has it.
+    /// Whether a lost slot again holds everything that this node may have acknowledged and any replica still
+    /// has.
     fn is_refilled(&self, slot: Slot) -> bool {
         let Some((own, view)) = self.ring.as_ref().filter(|_| self.refillable.contains(slot)) else {
             return false;
@@ -273,8 +276,7 @@ impl Refill {
                 || others.all(is_asked))
     }
 
-    /// Whether this node holds everything that a majority of the slot's owners before the ring change can have
-    /// acknowledged.
+    /// Whether this node holds everything that a majority of the slot's old replicas may have acknowledged.
     fn is_synchronised(&self, slot: Slot) -> bool {
         let Some((own, view)) = &self.ring else { return false };
         let holds_all = |node: NodeId| {
@@ -287,12 +289,12 @@ impl Refill {
         view.slot(slot).quorum_sets().next().is_some_and(|owners| has_enough(view, owners, holds_all))
     }
 
-    /// Whether the slot was copied from this owner while it voted for it.
+    /// Whether the slot was copied from this replica while it was readable there.
     fn is_copied(&self, node: NodeId, slot: Slot) -> bool {
         self.sources.get(&node).is_some_and(|source| source.copied.contains(slot))
     }
 
-    /// The own disk's sums, for the comparison with a source.
+    /// Handles the local sums for a comparison with a source.
     pub(super) fn on_sums(&mut self, token: Token, sums: &SlotSums, salt: Salt, env: &mut ExchangeEnv<'_>) {
         let awaits =
             |source: &RefillSource| matches!(&source.step, Step::ReadingSums { token: t, .. } if *t == token);
@@ -301,12 +303,12 @@ impl Refill {
         }
     }
 
-    /// Whether the reply with this token belongs to a refill.
+    /// Whether the disk reply with this token belongs to a rebuild.
     pub(super) fn awaits(&self, token: Token) -> bool {
         self.source_where(|source| source.is_listing(token)).is_some()
     }
 
-    /// A page of the own keys of a slot.
+    /// Handles a page of a slot's local keys.
     pub(super) fn on_page(
         &mut self,
         token: Token,
@@ -319,7 +321,7 @@ impl Refill {
         }
     }
 
-    /// A source's answer to a comparison.
+    /// Handles a source's reply to a comparison.
     pub(super) fn on_slots_compared(
         &mut self,
         from: NodeId,
@@ -330,7 +332,7 @@ impl Refill {
         self.with(from, env, |source, context, env| source.on_slots_compared(context, id, comparison, env));
     }
 
-    /// Records of a source. Returns how many are passed to the own disk.
+    /// Handles records from a source. Returns how many were submitted to the local disk.
     pub(super) fn on_records_pulled(
         &mut self,
         from: NodeId,
@@ -348,7 +350,7 @@ impl Refill {
         merges_in_flight
     }
 
-    /// The own disk has merged a record, or refused it.
+    /// Handles the result of merging a record.
     pub(super) fn on_merged(&mut self, token: Token, applied: &Applied, env: &mut ExchangeEnv<'_>) {
         let awaits = |source: &RefillSource| matches!(&source.step, Step::Pulling(pull) if pull.merges.contains(&token));
         if let Some(node) = self.source_where(awaits) {
@@ -356,7 +358,8 @@ impl Refill {
         }
     }
 
-    /// A source sees another ring. Gossip settles that; the source is asked again.
+    /// Handles a refusal, usually from a source with a different view of the ring. Gossip will resolve that,
+    /// so the request is retried.
     pub(super) fn on_refused(&mut self, from: NodeId, id: QuestionId, now: Moment) {
         if let Some(source) = self.sources.get_mut(&from)
             && source.question().is_some_and(|question| question.id == id)
@@ -370,7 +373,7 @@ impl Refill {
     }
 }
 
-/// Whether enough of these owners are counted; see [`enough_owners`].
+/// Whether enough of these replicas satisfy `is_counted`; see [`enough_owners`].
 fn has_enough(view: &RingView, owners: &[NodeId], is_counted: impl Fn(NodeId) -> bool) -> bool {
     let given_up = view.given_up();
     #[cfg(test)]
@@ -400,7 +403,7 @@ mod tests {
             let view = RingView::of_version(ClusterId(1), Replicas::THREE, &ring, |_| 0);
             has_enough(&view, &owners, |node| copied.contains(&node.0))
         };
-        // A majority may have been the lost owner and any one of the others.
+        // A write's majority may have been the lost replica plus any one of the others.
         assert!(!is_enough(&[1], &[2]) && is_enough(&[1], &[2, 3]));
         assert!(!is_enough(&[1, 2], &[]) && is_enough(&[1, 2], &[3]));
         assert!(is_enough(&[1, 2, 3], &[]), "nothing is left to be copied");

@@ -1,8 +1,9 @@
-//! Answers owners that refill slots which they have lost.
+//! The source's side of a rebuild: serves replicas that are copying slots from this node.
 //!
-//! Each question is answered from what the own store holds now; nothing is remembered between two questions.
-//! Accepting a question means that both nodes have the same amnesia generation of the other owner. From then on this
-//! node acknowledges no write under an older generation, and what it acknowledged before is in its store.
+//! Each request is answered from the current contents of the local store, and no state is kept between
+//! requests. Accepting a request implies that both nodes agree on the requester's amnesia generation. From
+//! then on this node acknowledges no write under an older generation, and everything it acknowledged before
+//! is in its store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::protocol::slots::table::SlotStatus;
 use crate::protocol::storage::op::{DiskRequest, Page, Stored};
 use crate::protocol::wire::exchange::{ContentHash, Exchange, Item, QuestionId, Salt};
 
-/// The answers in progress, by the token of the disk request that each waits for.
+/// The replies in progress, keyed by the disk request that each is waiting for.
 #[derive(Debug, Default)]
 pub(super) struct RefillSenders(BTreeMap<Token, RefillSender>);
 
@@ -39,23 +40,23 @@ enum Work {
 }
 
 impl RefillSenders {
-    /// Drops all answers in progress.
+    /// Drops all replies in progress.
     pub(super) fn clear(&mut self) {
         self.0.clear();
     }
 
-    /// Whether the reply with this token belongs to one of the answers.
+    /// Whether the disk reply with this token belongs to one of them.
     pub(super) fn awaits(&self, token: Token) -> bool {
         self.0.contains_key(&token)
     }
 
-    /// One question per owner is answered at a time: a new one means that the previous was given up.
+    /// Tracks one request per peer: a new request means that the previous one was abandoned.
     fn put(&mut self, token: Token, sender: RefillSender) {
         self.0.retain(|_, other| other.to != sender.to);
         self.0.insert(token, sender);
     }
 
-    /// Begins to compare slots.
+    /// Starts comparing slots.
     pub(super) fn compare_slots(
         &mut self,
         to: NodeId,
@@ -71,7 +72,7 @@ impl RefillSenders {
         self.put(token, RefillSender { to, id, work: Work::ComparingSlots { salt, shared, slots } });
     }
 
-    /// Begins to list a slot's records that the other owner lacks.
+    /// Starts listing the records of a slot that the requester is missing.
     #[expect(clippy::too_many_arguments, reason = "the parts of one message, and who sent it")]
     pub(super) fn pull(
         &mut self,
@@ -88,12 +89,12 @@ impl RefillSenders {
         self.put(token, RefillSender { to, id, work });
     }
 
-    /// Answers that this node cannot give the slot's contents.
+    /// Replies that this node cannot supply the slot's contents.
     pub(super) fn decline(to: NodeId, id: QuestionId, env: &mut ExchangeEnv<'_>) {
         env.send(to, Exchange::PulledRecords { id, items: Vec::new(), next: None, is_whole: false });
     }
 
-    /// The own disk's sums of the compared slots.
+    /// Handles the local sums of the compared slots.
     pub(super) fn on_sums(
         &mut self,
         token: Token,
@@ -125,7 +126,7 @@ impl RefillSenders {
         env.send(to, Exchange::SlotsCompared { id, differing, voteless, closed, epochs });
     }
 
-    /// A page of the slot's keys.
+    /// Handles a page of the slot's keys.
     pub(super) fn on_page(&mut self, token: Token, page: Option<Page>, env: &mut ExchangeEnv<'_>) {
         let Some(RefillSender { to, id, work: Work::Listing { salt, slot, held } }) = self.0.remove(&token)
         else {
@@ -148,7 +149,7 @@ impl RefillSenders {
         self.put(token, RefillSender { to, id, work: Work::ReadingRecords { slot, keys, next } });
     }
 
-    /// Records that the other owner lacks have been read.
+    /// Sends the records that the requester is missing, now that they have been read.
     pub(super) fn on_read(
         &mut self,
         token: Token,

@@ -1,4 +1,4 @@
-//! Copies slots from one other owner.
+//! The requester's side of a rebuild: copies slots from one other replica, the *source*.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -24,37 +24,37 @@ use crate::protocol::wire::exchange::{ContentHash, Exchange, Item, QuestionId, S
 /// Slots per comparison message: about ten kilobytes.
 const SLOTS_PER_MESSAGE: usize = 1_024;
 
-/// Hashes of records that this node still holds, per request. If there are more, the source sends some records in
-/// vain.
+/// The maximum number of hashes of local records per request. If there are more, the source sends some
+/// records unnecessarily.
 const HELD_HASHES_MAX: usize = 8_192;
 
-/// Delay before an unanswered question is repeated; doubles each time.
+/// The delay before an unanswered request is resent; doubles each time.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
-/// How often a question is sent before it is given up.
+/// How many times a request is sent before it is abandoned.
 const ATTEMPTS_MAX: u32 = 5;
 
-/// Delay before a source is asked again for what it did not answer or could not give.
+/// The delay before retrying slots that a source did not reply about or could not supply.
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 
-/// Delay if every slot that the source could give is being pulled from another source.
+/// The delay when every slot that this source could supply is already being pulled from another.
 const RETRY_TAKEN_SLOT_AFTER: Duration = Duration::from_millis(20);
 
-/// One other owner, as a source of slots.
+/// The progress of copying from one source.
 #[derive(Debug)]
 pub(super) struct RefillSource {
     pub(super) shared: Arc<SharedSlots>,
-    /// Those of the shared slots that the source owned before the ring change that is under way.
+    /// The shared slots that the source already stored before the current ring change.
     present: SlotSet,
-    /// Whether the source has answered under the current digest.
+    /// Whether the source has replied under the current digest.
     pub(super) is_fenced: bool,
-    /// Slots copied from the source while it voted for them.
+    /// Slots copied from the source while they were readable there.
     pub(super) copied: SlotSet,
-    /// Slots copied from the source while it did not vote for them.
+    /// Slots copied from the source while they were not readable there.
     pub(super) copied_without_vote: SlotSet,
-    /// Slots that were added to one of those sets since the last check.
+    /// Slots added to either set since the last completeness check.
     pub(super) newly_copied: Vec<Slot>,
-    /// Slots that the source does not vote for, by its last answer.
+    /// Slots that are not readable on the source, according to its last reply.
     pub(super) voteless: SlotSet,
     /// Slots that are still to be compared in this round.
     pub(super) to_compare: VecDeque<Slot>,
@@ -67,15 +67,15 @@ pub(super) struct RefillSource {
 pub(super) enum Step {
     /// Nothing to do before this moment.
     Idle { until: Moment },
-    /// Waits until the repair budget allows the next step.
+    /// Waiting for the repair budget to allow the next step.
     Throttled { until: Moment },
-    /// Waits for the own disk's sums.
+    /// Waiting for the local sums.
     ReadingSums { token: Token, slots: Vec<Slot> },
-    /// Waits for the source's comparison.
+    /// Waiting for the source's comparison.
     ComparingSlots { question: Question, slots: Vec<Slot> },
-    /// Lists what this node still holds in a slot.
+    /// Listing the records that this node still has in a slot.
     Listing { listing: Listing },
-    /// Pulls the records of a slot.
+    /// Pulling the records of a slot.
     Pulling(Pulling),
 }
 
@@ -94,14 +94,14 @@ pub(super) struct Pulling {
     has_failed: bool,
 }
 
-/// A source's answer to a comparison.
+/// A source's reply to a comparison.
 pub(super) struct SlotComparison<'a> {
     pub(super) differing: &'a [Slot],
     pub(super) voteless: &'a [Slot],
     pub(super) closed: &'a [Slot],
 }
 
-/// A message to the source that is repeated until it is answered.
+/// A request to the source, which is resent until a reply arrives.
 #[derive(Debug)]
 pub(super) struct Question {
     pub(super) id: QuestionId,
@@ -120,19 +120,20 @@ impl Question {
     }
 }
 
-/// What a step of one source needs to know about the whole refill.
+/// What one source's step needs to know about the rebuild as a whole.
 pub(super) struct Context<'a> {
     pub(super) node: NodeId,
-    /// The slots that are to be copied.
+    /// The slots to copy.
     pub(super) wanted: &'a SlotSet,
-    /// Those of them that this node has lost. The others are copied from their owners before a ring change only.
+    /// The subset that this node has lost. The rest are part of a ring change, and are copied only from their
+    /// old replicas.
     pub(super) refillable: &'a SlotSet,
     /// Slots that are being pulled from other sources.
     pub(super) taken: Vec<Slot>,
 }
 
 impl RefillSource {
-    /// A source from which the slots in `copied` were copied earlier.
+    /// `copied` holds the slots that were already copied from this source.
     pub(super) fn new(
         shared: Arc<SharedSlots>,
         present: SlotSet,
@@ -153,7 +154,7 @@ impl RefillSource {
         }
     }
 
-    /// The source sees another ring: it is asked again soon.
+    /// Schedules a quick retry after the source refused a request.
     pub(super) fn refused(&mut self, now: Moment) {
         self.step = Step::Idle { until: now + ROUND_PAUSE / 4 };
     }
@@ -212,7 +213,7 @@ impl RefillSource {
         }
         let Some(question) = self.question_mut() else { return };
         if question.attempts >= ATTEMPTS_MAX {
-            // What was not answered is asked for in the next round.
+            // The next round retries these slots.
             self.step = Step::Idle { until: env.now + ROUND_PAUSE };
             return;
         }
@@ -223,7 +224,7 @@ impl RefillSource {
         env.send(context.node, message);
     }
 
-    /// Begins the next step.
+    /// Starts the next step.
     fn advance(&mut self, context: &Context<'_>, env: &mut ExchangeEnv<'_>) {
         let open = env.budget.available_at(env.now);
         if open > env.now {
@@ -252,7 +253,7 @@ impl RefillSource {
         }
     }
 
-    /// Starts over with all slots that were not copied from this source. Returns whether there are any.
+    /// Starts a new round over the slots not yet copied from this source. Returns whether there are any.
     fn start_round(&mut self, context: &Context<'_>) -> bool {
         let is_left = |slot: &Slot| {
             let is_source = self.present.contains(*slot) || context.refillable.contains(*slot);
@@ -271,7 +272,7 @@ impl RefillSource {
     ) {
         let Step::ReadingSums { slots, .. } = &mut self.step else { return };
         let mut slots = std::mem::take(slots);
-        // A slot that the own disk does not trust yet cannot be compared.
+        // A slot that the local disk does not trust yet cannot be compared.
         slots.retain(|slot| sums.get(*slot).is_some());
         if slots.is_empty() {
             self.step = Step::Idle { until: env.now + ROUND_PAUSE };
@@ -318,7 +319,8 @@ impl RefillSource {
         self.step = Step::Idle { until: env.now + pause };
     }
 
-    /// Everything that the source holds in the slot has been merged. Returns whether that is new.
+    /// Records that all of the source's records in the slot have been merged. Returns false if that was
+    /// already known.
     fn mark_copied(&mut self, slot: Slot) -> bool {
         let is_voteless = self.voteless.contains(slot);
         #[cfg(test)]

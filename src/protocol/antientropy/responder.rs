@@ -1,7 +1,8 @@
-//! The responder's side of an exchange: answers each question of the initiator from what the own store holds now.
+//! The responder's side of an anti-entropy session: answers each request from the current contents of the
+//! local store.
 //!
-//! Between two questions it remembers only who initiated the exchange, so the initiator may stop, repeat a question
-//! or start again at any time.
+//! Between requests it remembers only who the initiator is, so the initiator may stop, repeat a request or
+//! start over at any time.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,13 +22,13 @@ use crate::protocol::storage::op::{DiskRequest, Page, Stored};
 use crate::protocol::time::Moment;
 use crate::protocol::wire::exchange::{ContentHash, Exchange, Parts, QuestionId, Salt, ShortHash};
 
-/// After this time without a question, another peer may initiate an exchange.
+/// After this long without a request, another peer may start a session.
 const INITIATOR_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Keys listed for one answer. Slots beyond that are returned as not compared.
+/// The limit on keys listed for one reply. The remaining slots are reported as not compared.
 const KEYS_LISTED_MAX: usize = 4_096;
 
-/// Bytes of records sent for one offer. Slots beyond that are returned as not finished.
+/// The limit on record bytes sent for one offer. The remaining slots are reported as unfinished.
 const BYTES_PER_OFFER_MAX: u64 = 8 << 20;
 
 /// A comparison of ranges of whole slots. It needs only the slots' sums, no listing.
@@ -41,7 +42,7 @@ pub(super) struct RangeComparison {
 }
 
 impl RangeComparison {
-    /// Requests the slots' sums from the own disk.
+    /// Requests the slots' sums from the local disk.
     pub(super) fn ask(&self, env: &mut ExchangeEnv<'_>) -> Option<Token> {
         let (first, last) = slots_touched(self.ranges.iter().map(|(range, _)| *range))?;
         Some(env.ask(DiskRequest::Sums { first, last }))
@@ -58,7 +59,8 @@ impl RangeComparison {
     }
 }
 
-/// The answer to one initiator. There is only one at a time: two peers might send the same records.
+/// The reply in progress to one initiator. There is only one at a time, because two peers might send the same
+/// records.
 #[derive(Debug)]
 pub(super) struct Responder {
     initiator_node: NodeId,
@@ -72,27 +74,27 @@ pub(super) struct Responder {
 
 #[derive(Debug)]
 enum Work {
-    /// The last question is answered.
+    /// The last request has been answered.
     Done,
-    /// Waits for the own disk's sums, to find the slots that differ.
+    /// Waiting for the local sums, to find the slots that differ.
     ReadingSums { token: Token, ranges: Vec<(HashRange, ContentHash)> },
-    /// Lists the slots that differ, to hash their buckets.
+    /// Listing the slots that differ, to hash their buckets.
     Marking { todo: VecDeque<Slot>, listing: Option<Listing>, differing: Vec<Parts>, listed: usize },
-    /// Lists the slots of an offer, to find what each side lacks.
+    /// Listing the slots in an offer, to find what each side is missing.
     Matching { todo: VecDeque<Offered>, listing: Option<Listing>, result: MatchResult },
-    /// Reads and sends the records that the initiator lacks.
+    /// Reading and sending the records that the initiator is missing.
     Sending { token: Option<Token>, sent_bytes: u64, result: MatchResult },
 }
 
 /// The offered ranges of one slot, with the hashes of the records that the initiator holds there.
 type Offered = (Slot, Vec<(HashRange, BTreeSet<ShortHash>)>);
 
-/// The result of matching an offer with the own store.
+/// The result of matching an offer against the local store.
 #[derive(Debug, Default)]
 struct MatchResult {
-    /// Keys that the initiator lacks.
+    /// Keys that the initiator is missing.
     send: VecDeque<Bytes>,
-    /// Hashes of records that this node lacks.
+    /// Hashes of the records that this node is missing.
     lacking: Vec<ShortHash>,
     /// Slots that were not finished.
     left: BTreeSet<Slot>,
@@ -110,7 +112,7 @@ impl Responder {
         Responder { initiator_node, id, salt, shared, last_heard: now, throttled_until: None, work }
     }
 
-    /// Begins to compare single slots.
+    /// Starts comparing individual slots.
     pub(super) fn compare(question: RangeComparison, env: &mut ExchangeEnv<'_>) -> Option<Responder> {
         let token = question.ask(env)?;
         let RangeComparison { initiator_node, id, salt, shared, ranges } = question;
@@ -118,7 +120,7 @@ impl Responder {
         Some(Responder::new(initiator_node, id, salt, shared, Work::ReadingSums { token, ranges }, env.now))
     }
 
-    /// Begins to match an offer with the own store.
+    /// Starts matching an offer against the local store.
     pub(super) fn match_offer(
         initiator_node: NodeId,
         id: QuestionId,
@@ -144,17 +146,17 @@ impl Responder {
         responder
     }
 
-    /// The peer that initiated the exchange.
+    /// The peer that initiated the session.
     pub(super) fn initiator_node(&self) -> NodeId {
         self.initiator_node
     }
 
-    /// Whether this question is being answered already: it was repeated.
+    /// Whether this is a retransmission of the request that is currently being answered.
     pub(super) fn is_answering(&self, initiator_node: NodeId, id: QuestionId) -> bool {
         self.initiator_node == initiator_node && self.id == id && !matches!(self.work, Work::Done)
     }
 
-    /// Whether the reply with this token belongs to this answer.
+    /// Whether the disk reply with this token belongs to this responder.
     pub(super) fn awaits(&self, token: Token) -> bool {
         match &self.work {
             Work::Done => false,
@@ -166,22 +168,22 @@ impl Responder {
         }
     }
 
-    /// When the initiator counts as gone.
+    /// When the initiator is presumed gone.
     pub(super) fn expires_at(&self) -> Moment {
         self.last_heard + INITIATOR_TIMEOUT
     }
 
-    /// Whether the exchange is over and the initiator gone.
+    /// Whether the last request has been answered and the initiator has gone quiet.
     pub(super) fn is_expired(&self, now: Moment) -> bool {
         matches!(self.work, Work::Done) && now >= self.expires_at()
     }
 
-    /// The initiator has sent something.
+    /// Records activity from the initiator.
     pub(super) fn note_message(&mut self, now: Moment) {
         self.last_heard = self.last_heard.max(now);
     }
 
-    /// When [`on_deadline`](Responder::on_deadline) has something to do.
+    /// When to call [`on_deadline`](Responder::on_deadline).
     pub(super) fn due(&self) -> Moment {
         match (&self.work, self.throttled_until) {
             (_, Some(expires_at)) => expires_at,
@@ -257,7 +259,7 @@ impl Responder {
         }
     }
 
-    /// The own disk's sums of the compared slots.
+    /// Handles the local sums of the compared slots.
     pub(super) fn on_sums(&mut self, token: Token, sums: &SlotSums, env: &mut ExchangeEnv<'_>) {
         let Work::ReadingSums { token: awaited, ranges } = &self.work else { return };
         if *awaited != token {
@@ -265,7 +267,7 @@ impl Responder {
         }
         let differs = |(range, theirs): &&(HashRange, ContentHash)| {
             let slot = range.slots().0;
-            // A slot that the own disk does not trust is left out, which is not the same as empty.
+            // Skip a slot that the local disk does not trust, rather than treat it as empty.
             self.shared.has(slot)
                 && sums.get(slot).is_some()
                 && sums.hash(*range, &self.shared, self.salt) != *theirs
@@ -275,7 +277,7 @@ impl Responder {
         self.advance(env);
     }
 
-    /// A page of a slot's keys.
+    /// Handles a page of a slot's keys.
     pub(super) fn on_page(&mut self, token: Token, page: Option<Page>, env: &mut ExchangeEnv<'_>) {
         let (Work::Marking { listing, .. } | Work::Matching { listing, .. }) = &mut self.work else { return };
         let Some(gathered) = listing.as_mut().map(|listing| listing.on_page(token, page, env)) else {
@@ -308,7 +310,7 @@ impl Responder {
         self.advance(env);
     }
 
-    /// Records that the initiator lacks have been read.
+    /// Sends the records that the initiator is missing, now that they have been read.
     pub(super) fn on_read(&mut self, token: Token, found: Vec<(Bytes, Stored)>, env: &mut ExchangeEnv<'_>) {
         let Work::Sending { token: awaited, sent_bytes, result } = &mut self.work else { return };
         if *awaited != Some(token) {

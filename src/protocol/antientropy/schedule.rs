@@ -1,4 +1,4 @@
-//! When this node compares itself with each of the other owners of its slots.
+//! Schedules anti-entropy sessions with the nodes that share slots with this one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,26 +13,27 @@ use crate::protocol::ring::slot::Slot;
 use crate::protocol::rng::Rng;
 use crate::protocol::time::Moment;
 
-/// Delay of the next exchange after one that moved records: it finds the writes that arrived too late for the last
-/// one.
+/// The delay before a follow-up to a session that transferred records. The follow-up catches writes that
+/// arrived too late for the first session.
 const AFTER_TRANSFER: Duration = Duration::from_secs(1);
 
-/// Delay of the exchange with a peer that has returned, in milliseconds: the other nodes first learn that it is back.
+/// The delay, in milliseconds, before a session with a peer that has come back. It gives the other nodes time
+/// to notice.
 const AFTER_RETURN_MS: (u64, u64) = (100, 400);
 
-/// Delay after a peer refused because it was busy, in milliseconds.
+/// The delay, in milliseconds, after a peer refused because it was busy.
 const AFTER_BUSY_MS: (u64, u64) = (300, 1_200);
 
-/// Delay after a failed exchange. Doubles with each further failure, up to the cycle.
+/// The backoff after a failed session. Doubles with each failure, up to one cycle.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 
-/// Undelivered writes are remembered for this many slots per peer; beyond that, comparing hashes finds them.
+/// The maximum number of slots with undelivered writes to remember per peer. Hash comparison finds the rest.
 const MISSED_MAX: usize = 1_024;
 
 /// Slots per [`Exchange::Nudge`](crate::protocol::wire::exchange::Exchange::Nudge).
 pub(super) const NUDGED_MAX: usize = 256;
 
-/// The peers that own slots together with this node, and when an exchange with each is due.
+/// The peers that share slots with this node, and when the next session with each is due.
 #[derive(Debug)]
 pub(super) struct ExchangeSchedule {
     peers: BTreeMap<NodeId, PeerState>,
@@ -42,23 +43,25 @@ pub(super) struct ExchangeSchedule {
 #[derive(Debug)]
 struct PeerState {
     shared: Arc<SharedSlots>,
-    /// Whether this node initiates exchanges with the peer: it has the lower id.
+    /// Whether this node has the lower id, and so initiates the sessions.
     is_initiator: bool,
     due: Moment,
     retry: Duration,
-    /// Whether the peer has returned or nudged since the last exchange began. That one may have compared too early.
+    /// Whether the peer has come back or sent a nudge since the last session started, which may therefore
+    /// have compared too early.
     is_requested: bool,
     /// The peer's incarnation if it is reachable.
     incarnation: Option<Incarnation>,
-    /// That incarnation, if an exchange has begun since the peer returned.
+    /// That incarnation, if a session has started since the peer came back.
     begun_with: Option<Incarnation>,
-    /// That incarnation, if such an exchange was completed.
+    /// That incarnation, if such a session has completed.
     compared_with: Option<Incarnation>,
-    /// Slots with a write that one of the two could not deliver to the other.
+    /// Slots with a write that one of the two nodes could not deliver to the other.
     missed: BTreeSet<Slot>,
-    /// Slots that differed in the last completed exchange.
+    /// The number of slots that differed in the last completed session.
     differing: u64,
-    /// Slots that may still differ: those of the last exchange, and those that a failed exchange did not reach.
+    /// Slots that may still differ: those that differed in the last session, and those that a failed session
+    /// did not reach.
     dirty: BTreeSet<Slot>,
 }
 
@@ -67,7 +70,7 @@ impl ExchangeSchedule {
         ExchangeSchedule { peers: BTreeMap::new(), cycle }
     }
 
-    /// Takes over the slots that are shared with each peer. Returns the peers for which they have changed.
+    /// Updates the slots shared with each peer. Returns the peers for which they changed.
     pub(super) fn on_ring_change(
         &mut self,
         own: NodeId,
@@ -87,7 +90,7 @@ impl ExchangeSchedule {
                     due: now,
                     retry: RETRY_MIN,
                     is_requested: false,
-                    // A reachable peer then counts as returned, and is compared soon.
+                    // A reachable peer will look as if it has just come back, and be compared soon.
                     incarnation: None,
                     begun_with: None,
                     compared_with: None,
@@ -109,7 +112,7 @@ impl ExchangeSchedule {
         self.peers.get(&node).map(|peer| &peer.shared)
     }
 
-    /// The slots shared with a peer that names this digest, if this node knows the same owners of them.
+    /// The slots shared with a peer, provided its digest matches this node's.
     pub(super) fn shared_under(&self, digest: PairDigest, node: NodeId) -> Option<Arc<SharedSlots>> {
         let shared = self.shared(node)?;
         let is_same_ring = shared.digest() == digest;
@@ -123,8 +126,8 @@ impl ExchangeSchedule {
         self.peers.iter().map(|(node, peer)| (*node, &peer.shared))
     }
 
-    /// Updates who is reachable. A peer that has returned or restarted may have missed writes: its exchange is due
-    /// soon.
+    /// Updates which peers are reachable. A peer that has come back or restarted may have missed writes, so a
+    /// session with it is scheduled soon.
     pub(super) fn update_reachability(
         &mut self,
         now: Moment,
@@ -150,7 +153,7 @@ impl ExchangeSchedule {
         self.peers.get(&node).is_some_and(|peer| peer.incarnation.is_some())
     }
 
-    /// A write to the slot could not be delivered to the peer.
+    /// Records that a write to the slot could not be delivered to the peer.
     pub(super) fn missed(&mut self, node: NodeId, slot: Slot) {
         if let Some(peer) = self.peers.get_mut(&node)
             && peer.missed.len() < MISSED_MAX
@@ -160,7 +163,7 @@ impl ExchangeSchedule {
         }
     }
 
-    /// The peer reports slots with undelivered writes: the exchange with it is due soon.
+    /// Handles a peer's report of slots with undelivered writes by scheduling a session soon.
     pub(super) fn on_nudge(&mut self, now: Moment, node: NodeId, slots: Vec<Slot>) {
         slots.into_iter().for_each(|slot| self.missed(node, slot));
         if let Some(peer) = self.peers.get_mut(&node) {
@@ -169,8 +172,8 @@ impl ExchangeSchedule {
         }
     }
 
-    /// The slots with undelivered writes of each reachable peer that initiates the exchanges itself. It has to be
-    /// told.
+    /// Takes the slots with undelivered writes for each reachable peer that is the initiator of its pair, and
+    /// so has to be nudged.
     pub(super) fn take_nudges(&mut self) -> Vec<(NodeId, Vec<Slot>)> {
         let mut take_nudges = Vec::new();
         for (node, peer) in &mut self.peers {
@@ -185,13 +188,13 @@ impl ExchangeSchedule {
         take_nudges
     }
 
-    /// The peer that has been due for longest.
+    /// The most overdue peer.
     pub(super) fn next(&self, now: Moment) -> Option<NodeId> {
         let due = self.initiated().filter(|(_, peer)| peer.due <= now);
         due.min_by_key(|(node, peer)| (peer.due, **node)).map(|(node, _)| *node)
     }
 
-    /// When the next exchange is due.
+    /// When the next session is due.
     pub(super) fn due(&self) -> Moment {
         self.initiated().map(|(_, peer)| peer.due).min().unwrap_or(Moment::NEVER)
     }
@@ -200,7 +203,7 @@ impl ExchangeSchedule {
         self.peers.iter().filter(|(_, peer)| peer.is_initiator && peer.incarnation.is_some())
     }
 
-    /// An exchange begins. Returns the shared slots and those with undelivered writes.
+    /// Starts a session. Returns the shared slots, and those with undelivered writes.
     pub(super) fn begin(&mut self, node: NodeId) -> Option<(Arc<SharedSlots>, BTreeSet<Slot>)> {
         let peer = self.peers.get_mut(&node)?;
         peer.begun_with = peer.incarnation;
@@ -208,7 +211,7 @@ impl ExchangeSchedule {
         Some((Arc::clone(&peer.shared), std::mem::take(&mut peer.missed)))
     }
 
-    /// An exchange has ended: sets the time of the next one.
+    /// Records the end of a session and schedules the next one.
     pub(super) fn end(
         &mut self,
         now: Moment,
@@ -233,7 +236,7 @@ impl ExchangeSchedule {
         let pause = match end {
             ExchangeResult::Equal | ExchangeResult::Unmoved if is_requested => AFTER_TRANSFER,
             ExchangeResult::Equal | ExchangeResult::Unmoved => {
-                // A random part, so that the pairs of a cluster do not run in step.
+                // Add jitter, so that different pairs of nodes do not run in lockstep.
                 let eighth = u64::try_from(self.cycle.as_millis()).unwrap_or(u64::MAX) / 8;
                 self.cycle - millis((0, eighth), rng)
             }
@@ -248,7 +251,8 @@ impl ExchangeSchedule {
         peer.due = now + pause;
     }
 
-    /// The peers with which this node initiates, each with its incarnation if an exchange was completed since it returned.
+    /// The peers for which this node is the initiator, each with its incarnation if a session has completed
+    /// since it came back.
     pub(super) fn compared(&self) -> impl Iterator<Item = (NodeId, Option<Incarnation>)> {
         self.peers
             .iter()
@@ -261,7 +265,8 @@ impl ExchangeSchedule {
         self.peers.values().flat_map(|peer| peer.missed.iter().chain(&peer.dirty).copied())
     }
 
-    /// Slots that differed in the last exchange, summed over the peers with which this node initiates.
+    /// The number of slots that differed in the last session, summed over the peers for which this node is
+    /// the initiator.
     pub(super) fn differing(&self) -> u64 {
         self.peers.values().map(|peer| peer.differing).sum()
     }

@@ -1,4 +1,4 @@
-//! Exchanges between nodes with real engines over a simulated network.
+//! Tests of anti-entropy sessions, with real storage engines and a simulated network.
 
 mod bytes;
 mod convergence;
@@ -45,7 +45,7 @@ fn entry(id: NodeId, incarnation: u64) -> Entry {
     }
 }
 
-/// A record with one value of that many bytes, by an actor of its own.
+/// A record with one value of `bytes` bytes, written by `actor`.
 fn record(actor: u64, at: u64, bytes: usize) -> Record {
     let put = Put {
         context: Default::default(),
@@ -84,7 +84,7 @@ impl Host {
         let mut replies = Vec::new();
         self.engine.submit(Ticket(0), request, &mut replies).unwrap();
         let mut reply = replies.remove(0);
-        // The real disk answers in the same way.
+        // The real disk replies in the same way.
         match &mut reply {
             DiskReply::Sums { first, last, sums, .. } => {
                 sums.retain(|(slot, _)| !self.untrusted.contains(slot));
@@ -108,8 +108,7 @@ impl Host {
         let change = Change::Merge { record: record.clone(), own: Actor(0), age: RecordAge::default() };
         let slot = Slot::of_key(key);
         self.execute(DiskRequest::Update { slot, key: key.clone(), change });
-        // Makes everything durable and feeds every second write into the store, so that listings meet both the store
-        // and the pending writes.
+        // Sync and flush after every second write, so that listings cover both the store and the memtable.
         if self.ticket.is_multiple_of(2) {
             self.flush();
         }
@@ -193,7 +192,7 @@ struct World {
     now: Moment,
     rng: Rng,
     sent: u64,
-    /// Messages per thousand that are lost, repeated or delayed.
+    /// The per-mille rate at which messages are dropped, duplicated or delayed.
     loss: u32,
     bytes: u64,
     longest: u64,
@@ -249,7 +248,7 @@ impl World {
         RingView::build(ClusterId(7), Replicas::default(), &entries).unwrap()
     }
 
-    /// Merges a record into the stores of some owners.
+    /// Merges a record into the stores of the given hosts.
     fn put(&mut self, hosts: &[usize], key: &Bytes, record: &Record) {
         for host in hosts {
             self.hosts[*host].put(key, record);

@@ -1,14 +1,15 @@
-//! The hash tree over the slots that two owners share: hashes of ranges, from the whole circle down to single
-//! records.
+//! The hash tree (Merkle tree) over the slots that two replicas share, from the whole circle down to
+//! individual records.
 //!
 //! ```text
 //! circle ── 16 parts ── 32 ── 32 = slots ── about √keys buckets ── records
-//! └────────── from the sums of the slots ───────────┘└── from a listing of one slot ──┘
+//! └───────── computed from the slot sums ────────────┘└── from a listing of one slot ──┘
 //! ```
 //!
-//! Only the slots' sums are stored, 24 bytes each, updated together with the log. All other levels are computed when
-//! two owners differ, so they cannot disagree with the data. A listing is cheap because slots are small: at 1,000,000
-//! keys a slot holds 61, one range of the store that is read in about 50 µs.
+//! The tree itself is not stored. Each slot has only a 24-byte *sum*, its record count and the sum of its
+//! record hashes, which is updated together with the log. All other levels are computed on demand, so they
+//! cannot disagree with the data. Listing a slot is cheap because slots are small: with 1,000,000 keys a slot
+//! holds 61, in one contiguous range of the store that takes about 50 µs to read.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -20,13 +21,14 @@ use crate::protocol::ring::slot::Slot;
 use crate::protocol::storage::sums::SlotSum;
 use crate::protocol::wire::exchange::{ContentHash, Salt, ShortHash};
 
-/// Depths at which the circle is cut, in bits; the last one is the slots.
+/// The depths of the tree's levels, in prefix bits. The last level is the slots.
 const LEVELS: [u32; 3] = [4, 9, 14];
 
-/// A slot with fewer keys is not cut into buckets: their hashes would be as long as those of its records.
+/// A slot with fewer keys is not split into buckets, because the bucket hashes would take as much space as
+/// the record hashes.
 const BUCKETS_FROM: u64 = 16;
 
-/// The first and the last slot that these ranges touch; `None` without ranges.
+/// The first and last slot that these ranges overlap; `None` if there are no ranges.
 pub(super) fn slots_touched(ranges: impl IntoIterator<Item = HashRange>) -> Option<(Slot, Slot)> {
     let slots = ranges.into_iter().map(HashRange::slots);
     slots.reduce(|(first, last), (begin, end)| (first.min(begin), last.max(end)))
@@ -37,7 +39,7 @@ pub(super) fn slots_touched(ranges: impl IntoIterator<Item = HashRange>) -> Opti
 pub(super) struct SlotSums {
     /// The first and the last slot that were requested.
     slots_touched: Option<(Slot, Slot)>,
-    /// The sums of slots that hold anything, in ascending order.
+    /// The sums of the non-empty slots, in ascending order.
     sums: Vec<(Slot, Option<SlotSum>)>,
 }
 
@@ -58,8 +60,8 @@ impl SlotSums {
         }
     }
 
-    /// The hash of a range of whole slots. A slot that the disk does not trust is hashed as a value that no real
-    /// contents have, so that it equals neither an empty slot nor the peer's.
+    /// The hash of a range of whole slots. A slot that the disk does not trust contributes an impossible
+    /// value, so that it matches neither an empty slot nor the peer's contents.
     pub(super) fn hash(&self, range: HashRange, shared: &SharedSlots, salt: Salt) -> ContentHash {
         let (first, last) = range.slots();
         let begin = self.sums.partition_point(|(slot, _)| *slot < first);
@@ -76,14 +78,14 @@ impl SlotSums {
     }
 }
 
-/// Into how many parts a range of several slots is cut, as a power of two.
+/// The log₂ of the number of parts that a multi-slot range is split into.
 pub(super) fn split_bits(range: HashRange) -> u32 {
     let depth = range.bits();
     LEVELS.iter().find(|level| **level > depth).map_or(0, |level| level - depth)
 }
 
-/// Into how many buckets a slot with this many keys is cut, as a power of two. About √keys: finding one record that
-/// differs costs the hashes of all buckets and of the keys in one.
+/// The log₂ of the number of buckets for a slot with this many keys. There are about √keys buckets, because
+/// finding one differing record costs the hashes of all buckets plus those of the keys in one.
 pub(super) fn bucket_bits(keys: u64) -> u32 {
     if keys < BUCKETS_FROM { 0 } else { keys.ilog2().div_ceil(2).min(10) }
 }

@@ -1,23 +1,28 @@
-//! Removes tombstones that no replica needs any more, and compacts contexts, in rounds that all owners agree to.
+//! Tombstone GC ("reaping"): removes tombstones that no replica needs any more, and compacts causal contexts.
+//!
+//! A tombstone must be kept until no older copy of the deleted value can come back. No timer can guarantee
+//! that, so the replicas of a slot agree on it in a two-phase *round*:
+//!
+//! 1. The slot's first replica, the *driver*, proposes a list of tombstones. Every replica reports which of
+//!    them it holds, byte for byte, and then durably raises its GC epoch.
+//! 2. The driver commits the round, and every replica removes the tombstones that all of them held.
+//!
+//! Records travel with the epoch under which they were read. If one from before the round arrives and finds
+//! its key absent, it is rejected, so late repairs, hints and retransmissions cannot resurrect the value (see
+//! [`RecordAge`](crate::protocol::causality::RecordAge)).
 //!
 //! ```text
-//! writes, sweep ─▶ candidates ─▶ Round (driver: the first owner of the slot)
+//! writes, sweep ─▶ candidates ─▶ Round (on the driver)
 //!                                 Reading ──▶ Proposed ───────────▶ Committing ─▶ done
-//!                                 own store    all owners raise      all owners
-//!                                              their epoch, compare  remove
+//!                                 local store  all replicas compare, all replicas
+//!                                              raise their epoch     remove
 //!                                                 │ Propose  ▲ Agreed   │ Commit
 //!                                                 ▼          │          ▼
-//!                                              RoundParticipant (every owner, the driver included)
+//!                                              RoundParticipant (every replica, including the driver)
 //! ```
 //!
-//! A tombstone must be kept until no older copy of the deleted value can return. No timer guarantees that, but a
-//! round does: every owner of the slot durably raises its reap epoch and tells which of the tombstones it held, byte
-//! for byte, before it did so. Those that all owners held are removed. A message that was read from a store before
-//! the round then meets an absent key and is refused, so late repairs, hints and retransmissions bring nothing back
-//! ([`RecordAge`](crate::protocol::causality::RecordAge)).
-//!
-//! A round needs *all* owners, and no registered hint for the slot. An owner that is away for a month keeps the
-//! tombstones of its slots for a month.
+//! A round needs *all* replicas, and no node may be listed as holding hints for the slot. If a replica is
+//! down for a month, the tombstones in its slots stay for a month.
 
 mod participant;
 mod round;
@@ -46,25 +51,25 @@ use crate::protocol::storage::op::{DiskReply, DiskRequest, Stored};
 use crate::protocol::time::{Moment, WallTime};
 use crate::protocol::wire::reap::{Obstacle, Reap, ReapCause, ReapWait};
 
-/// Rounds in progress at the same time, so that one sync of the log serves several.
+/// The maximum number of concurrent rounds. Running several lets them share a log sync.
 const ROUNDS_MAX: usize = 8;
 
-/// Delay after the first round of a slot that failed; doubles up to `RETRY_MAX`.
+/// The backoff after a slot's first failed round; doubles up to `RETRY_MAX`.
 const RETRY_MIN: Duration = Duration::from_secs(5);
 
-/// The longest delay.
+/// The maximum backoff.
 const RETRY_MAX: Duration = Duration::from_secs(120);
 
-/// Delay before an unreachable owner is checked again.
+/// The delay before checking an unreachable replica again.
 const RECHECK_AFTER: Duration = Duration::from_secs(1);
 
-/// The context of a record is compacted only if that removes more entries than this, plus one for each owner.
+/// A context is compacted only if that removes more entries than this plus the number of replicas.
 const SPARE_ENTRIES: usize = 8;
 
 /// Keys per page of a listing.
 const PAGE_KEYS: usize = 256;
 
-/// Soft limit of the records per request, in bytes.
+/// Soft limit on the record bytes per disk request.
 const READ_BYTES: u64 = 1 << 20;
 
 /// Requests a page of a slot's keys that begins after `after`.
@@ -77,29 +82,29 @@ fn read(keys: Vec<Bytes>) -> DiskRequest {
     DiskRequest::ReadMany { keys, bytes_max: READ_BYTES }
 }
 
-/// What the reaper may use of its node while one input is handled.
+/// The node state that tombstone GC can use while handling one input.
 pub struct ReaperEnv<'a> {
     /// The monotonic time.
     pub now: Moment,
     /// The time that operation ids are compared with: the median of the nodes' clocks.
     pub node_time: WallTime,
-    /// The owners of every slot.
+    /// The replicas of every slot.
     pub view: &'a RingView,
-    /// The reap state of this node's slots.
+    /// The GC epochs of this node's slots.
     pub epochs: &'a mut ReapTable,
     /// The other members.
     pub peers: &'a dyn Peers,
-    /// The actor under which this node issues dots. Its entries in contexts must stay.
+    /// The actor under which this node issues dots. Compaction must keep its context entries.
     pub writing: Actor,
     /// When the repair budget allows the next round.
     pub available_at: Moment,
-    /// Why this node cannot take part in a round of a slot now, if so.
+    /// Returns the reason why this node cannot take part in a round for a slot right now, if any.
     pub obstacle: &'a dyn Fn(Slot) -> Option<Obstacle>,
     /// Effects are appended here.
     pub out: &'a mut Vec<Effect>,
 }
 
-/// What the node has to carry out for the reaper.
+/// An action that the node executes on behalf of tombstone GC.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Send a message.
@@ -109,21 +114,21 @@ pub enum Effect {
         /// The message.
         message: Reap,
     },
-    /// Send a request to the own disk.
+    /// Send a request to the local disk.
     Disk {
-        /// Comes back with the reply.
+        /// Returned with the reply.
         token: u64,
         /// The request.
         request: DiskRequest,
     },
 }
 
-/// Counters since the start of the node.
+/// Counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Rounds that this node drove.
     pub rounds: u64,
-    /// Those of them that all owners agreed to.
+    /// Rounds driven by this node that all replicas agreed to.
     pub agreed: u64,
     /// Tombstones that this node removed.
     pub reaped: u64,
@@ -131,26 +136,25 @@ pub struct Counts {
     pub compacted: u64,
 }
 
-/// All rounds of one node: those that it drives, and those that it takes part in.
+/// One node's tombstone GC state, as both driver and participant.
 #[derive(Debug)]
 pub struct Reaper {
     own: NodeId,
     config: ReapConfig,
-    /// The slots that wait for a round that this node drives.
+    /// The slots that are waiting for this node to drive a round.
     candidates: BTreeMap<Slot, Candidate>,
-    /// The candidates without a round in progress, by the time of their next attempt.
+    /// The candidates with no round in progress, ordered by their next attempt.
     due: BTreeSet<(Moment, Slot)>,
     /// The rounds in progress that this node drives.
     rounds: BTreeMap<Slot, Round>,
-    /// The agreements of this node, as an owner, to rounds of any driver, itself included. Each is removed when it
-    /// is durable.
+    /// This node's agreements that are not durable yet, including those to its own rounds.
     participants: BTreeMap<Slot, RoundParticipant>,
-    /// The disk requests without a reply, by token.
+    /// Disk requests in flight, by token.
     disk_requests: BTreeMap<u64, RequestPurpose>,
     sweep: Sweep,
     /// When the repair budget allows the next round.
     available_at: Moment,
-    /// The newest number of a disk request (its token) or of a proposal.
+    /// The last number used as a disk request token or proposal id.
     last_number: u64,
     counts: Counts,
 }
@@ -158,31 +162,32 @@ pub struct Reaper {
 /// A slot with tombstones or long contexts.
 #[derive(Clone, Debug)]
 struct Candidate {
-    /// When a round is attempted.
+    /// When to attempt the next round.
     due: Moment,
-    /// The delay after the next failure.
+    /// The backoff after the next failure.
     pause: Duration,
-    /// Why there was no round yet, or why the last one failed.
+    /// Why no round has run yet, or why the last one failed.
     why: ReapCause,
 }
 
-/// Why the reaper made a disk request, which decides what happens with the reply.
+/// The purpose of a disk request, which determines how its reply is handled.
 #[derive(Clone, Copy, Debug)]
 enum RequestPurpose {
     /// The sweep looks for slots with tombstones.
     Sums,
     /// The driver of a round reads the slot, to find what can be removed or compacted.
     Read(Slot),
-    /// A participant of a round reads the records that the driver has proposed, to compare them.
+    /// A participant reads the proposed records to compare them.
     Compare(Slot),
-    /// The new reap state of the slot is written.
+    /// The slot's new GC epochs are written.
     ReapState(Slot, ReapState),
     /// A committed round removes or compacts a record.
     Commit,
 }
 
 impl Reaper {
-    /// A reaper without candidates. `number` is random: the first token, and where the sweep begins.
+    /// Starts with no candidates. `number` must be random; it selects the first token and the sweep's
+    /// starting point.
     #[must_use]
     pub fn new(own: NodeId, config: &ReapConfig, number: u64) -> Reaper {
         Reaper {
@@ -200,19 +205,19 @@ impl Reaper {
         }
     }
 
-    /// Counters since the start of the node.
+    /// Counters since startup.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.counts
     }
 
-    /// How many slots wait for a round.
+    /// How many slots are waiting for a round.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.candidates.len()
     }
 
-    /// What the next round of a slot waits for, on the node that drives it.
+    /// What a slot's next round is waiting for. Only meaningful on the driver.
     #[must_use]
     pub fn wait(&self, slot: Slot, now: Moment) -> ReapWait {
         let (cause, again_at) = match self.candidates.get(&slot) {
@@ -224,18 +229,18 @@ impl Reaper {
         ReapWait { cause, again_in_ms: u64::try_from(again_in).unwrap_or(u64::MAX) }
     }
 
-    /// The node has a ring: begins the sweep.
+    /// Starts the sweep. Call it once the node has a ring.
     pub fn begin(&mut self, now: Moment) {
         self.sweep.begin(now);
     }
 
-    /// Stops all rounds, for a node that shuts down.
+    /// Abandons all rounds, at shutdown.
     pub fn halt(&mut self) {
         let counts = self.counts;
         *self = Reaper { counts, ..Reaper::new(self.own, &self.config, self.last_number) };
     }
 
-    /// The latest moment for the next call of [`tick`](Reaper::tick).
+    /// When to call [`tick`](Reaper::tick) next.
     #[must_use]
     pub fn next_deadline(&self) -> Moment {
         let rounds = self.rounds.values().map(Round::due).min().unwrap_or(Moment::NEVER);
@@ -246,7 +251,8 @@ impl Reaper {
         rounds.min(next.min(self.sweep.due()).max(self.available_at))
     }
 
-    /// The own disk has changed a record. Makes its slot a candidate if there is something to reap.
+    /// Inspects a record that was just changed locally, and makes its slot a candidate if there is something
+    /// to collect.
     pub fn note(&mut self, slot: Slot, record: &Record, env: &ReaperEnv<'_>) {
         let will_be_gone = record.gone_from().is_some();
         if !will_be_gone && record.context().len() <= SPARE_ENTRIES {
@@ -257,8 +263,8 @@ impl Reaper {
         if !(will_be_gone || is_long) || !self.is_driver(slot, env) {
             return;
         }
-        // A long context is compacted while its key is still being written: a driver that restarts often would never
-        // see the key at rest.
+        // Compact a long context even while its key is still being written. Otherwise a driver that restarts
+        // often would never see the key idle.
         let is_due =
             !record.is_tombstone() && record.compactable(&[], env.node_time.minus(self.config.rest)) > spared;
         let wait = if is_due {
@@ -266,7 +272,7 @@ impl Reaper {
         } else {
             round::time_until_old_enough(record, self.config.rest, env.node_time)
         };
-        // A value that expires late must not hold up what can be reaped sooner.
+        // A value that expires far in the future must not delay tombstones that can be collected sooner.
         let due = env.now + wait;
         let is_sooner =
             |known: &Candidate| matches!(known.why, ReapCause::Young) && known.due > due + self.config.rest;
@@ -275,8 +281,8 @@ impl Reaper {
         }
     }
 
-    /// The first owner of a slot drives its rounds, so that owners do not compete. Safety does not depend on there
-    /// being only one driver.
+    /// The first replica of a slot drives its rounds, so that replicas do not compete. Safety does not depend
+    /// on there being only one driver.
     fn is_driver(&self, slot: Slot, env: &ReaperEnv<'_>) -> bool {
         env.view.slot(slot).read_set().first() == Some(&self.own)
     }
@@ -292,7 +298,7 @@ impl Reaper {
     fn retry_later(&mut self, slot: Slot, why: ReapCause, now: Moment) {
         let pause = self.candidates.get(&slot).map_or(RETRY_MIN, |candidate| candidate.pause);
         let (wait, pause) = match why {
-            // Checking again is cheap, and many slots may wait for the same owner.
+            // Checking again is cheap, and many slots may be waiting for the same replica.
             ReapCause::Unreachable(_) => (RECHECK_AFTER, RETRY_MIN),
             _ => (pause, (pause * 2).min(RETRY_MAX)),
         };
@@ -305,7 +311,7 @@ impl Reaper {
         }
     }
 
-    /// Does what is due. Calling it early is harmless.
+    /// Runs the timers that are due. Calling it early is harmless.
     pub fn tick(&mut self, env: &mut ReaperEnv<'_>) {
         let late: Vec<Slot> =
             self.rounds.iter().filter(|(_, round)| env.now >= round.due()).map(|(slot, _)| *slot).collect();
@@ -331,7 +337,7 @@ impl Reaper {
         }
     }
 
-    /// Begins a round, unless it is certain to fail.
+    /// Starts a round, unless it is certain to fail.
     fn attempt(&mut self, slot: Slot, env: &mut ReaperEnv<'_>) {
         if !self.is_driver(slot, env) {
             return self.forget(slot);
@@ -385,8 +391,8 @@ impl Reaper {
                     env.out.push(Effect::Send { to: node, message: message.clone() });
                 }
             }
-            // The slot may hold more than fits into one round, and writes during the round have scheduled none: the
-            // next one begins at once.
+            // The slot may hold more than fits in one round, and writes during the round did not schedule
+            // another, so start the next one immediately.
             Step::Done(Some(Duration::ZERO)) => {
                 self.rounds.remove(&slot);
                 self.schedule(slot, env.now, RETRY_MIN, ReapCause::Due);
@@ -406,7 +412,7 @@ impl Reaper {
         }
     }
 
-    /// Handles a message of an owner.
+    /// Handles a message from a replica.
     pub fn handle(&mut self, from: NodeId, message: Reap, env: &mut ReaperEnv<'_>) {
         match message {
             Reap::Propose { slot, digest, epoch, proposal, keys } => {
@@ -424,8 +430,8 @@ impl Reaper {
                 if let Some(why) = why {
                     return self.answer(from, Reap::Declined { slot, epoch, proposal, why }, env);
                 }
-                // The disk executes in order: these reads come before the epoch is raised, so they return what was
-                // held under the old one.
+                // The disk executes requests in order. These reads precede the epoch change, so they return
+                // what was stored under the old epoch.
                 let names = keys.iter().map(|(key, _)| key.clone()).collect();
                 self.participants
                     .insert(slot, RoundParticipant::new(from, (epoch, proposal), keys, env.writing));
@@ -441,11 +447,11 @@ impl Reaper {
                 if epoch <= env.epochs.durable(slot).committed {
                     return self.answer(from, Reap::Done { slot, epoch }, env);
                 }
-                // An owner that did not agree may not have held what the others held.
+                // A replica that did not agree may have held different records from the others.
                 if epoch <= state.committed || epoch > state.raised {
                     return;
                 }
-                // The epoch first: without it, the removed key would accept old messages.
+                // Write the epoch first. Otherwise a removed key would accept stale messages.
                 let forgotten = state.forgotten.max(marks_before);
                 self.set_state(slot, ReapState { committed: epoch, forgotten, ..state }, env);
                 for (key, hash) in removed {
@@ -479,13 +485,13 @@ impl Reaper {
                 let step = round.on_done(from, epoch);
                 self.step(slot, step, env);
             }
-            // The node answers these questions itself.
+            // The node handles these status queries itself.
             Reap::Ask { .. } | Reap::Told { .. } => {}
         }
     }
 
-    /// Another owner has sent its reap states of slots that this node refills. This node adopts them before it
-    /// merges any record of these slots, so that old messages cannot bring back what was reaped.
+    /// Adopts another replica's GC epochs for slots that this node is rebuilding. This must happen before any
+    /// of their records are merged, so that stale messages cannot resurrect collected keys.
     pub fn adopt(&mut self, states: &[(Slot, ReapState)], env: &mut ReaperEnv<'_>) {
         for (slot, theirs) in states {
             let own = env.epochs.newest(*slot);
@@ -519,7 +525,7 @@ impl Reaper {
         out.push(Effect::Disk { token: self.last_number, request });
     }
 
-    /// Handles a reply of the own disk.
+    /// Handles a reply from the local disk.
     pub fn on_disk(&mut self, token: u64, reply: DiskReply, env: &mut ReaperEnv<'_>) {
         let Some(purpose) = self.disk_requests.remove(&token) else { return };
         match (purpose, reply) {
@@ -556,7 +562,7 @@ impl Reaper {
         }
     }
 
-    /// The reap state of a slot is durable.
+    /// Reports that a slot's GC epochs are durable.
     pub fn on_durable(&mut self, token: u64, env: &mut ReaperEnv<'_>) {
         let Some(RequestPurpose::ReapState(slot, state)) = self.disk_requests.remove(&token) else { return };
         let before = env.epochs.durable(slot);
@@ -587,7 +593,7 @@ impl<K: Ord, V> RemoveIf<K, V> for BTreeMap<K, V> {
     }
 }
 
-/// The hash of a stored record, as rounds compare it; `None` without a readable record.
+/// The hash by which rounds compare a stored record; `None` if the record is absent or corrupt.
 fn stored_hash(stored: &Stored, key: &Bytes) -> Option<RecordHash> {
     match stored {
         Stored::Present(record) => Some(record.hash(key)),

@@ -1,4 +1,4 @@
-//! An owner's side of a round.
+//! A replica's side of a GC round.
 
 use bytes::Bytes;
 
@@ -8,10 +8,10 @@ use crate::protocol::ring::slot::Slot;
 use crate::protocol::storage::op::Stored;
 use crate::protocol::wire::reap::{CertifiedKey, Reap};
 
-/// An agreement to a round that is not durable yet.
+/// This node's agreement to a round, until it is durable.
 ///
-/// The order matters: the disk first reads the records that are compared, then raises the epoch, with no request in
-/// between. So whatever is read from the store under the new epoch is at least as recent as what was compared.
+/// The order matters: the disk reads the records to compare and then raises the epoch, with no other request
+/// in between. Anything read under the new epoch is therefore at least as recent as what was compared.
 #[derive(Debug)]
 pub(super) struct RoundParticipant {
     driver: NodeId,
@@ -23,7 +23,6 @@ pub(super) struct RoundParticipant {
 }
 
 impl RoundParticipant {
-    /// The agreement to a round about these keys.
     pub(super) fn new(
         driver: NodeId,
         (epoch, proposal): (ReapEpoch, u64),
@@ -34,19 +33,18 @@ impl RoundParticipant {
         RoundParticipant { driver, epoch, proposal, keys, equal, writing }
     }
 
-    /// The epoch of the round.
     pub(super) fn epoch(&self) -> ReapEpoch {
         self.epoch
     }
 
-    /// Compares the records of the own disk with the proposed ones. A record that was not read counts as different.
+    /// Compares the local records with the proposed ones. A record that was not read counts as different.
     pub(super) fn compare(&mut self, found: &[(Bytes, Stored)]) {
         for ((equal, (key, hash)), (read, stored)) in self.equal.iter_mut().zip(&self.keys).zip(found) {
             *equal = read == key && stored_hash(stored, key) == Some(*hash);
         }
     }
 
-    /// The agreement is durable. Returns the driver and the answer to it.
+    /// Returns the driver and the reply to send it. Call it once the agreement is durable.
     pub(super) fn agree(self, slot: Slot) -> (NodeId, Reap) {
         let RoundParticipant { driver, epoch, proposal, equal, writing, .. } = self;
         (driver, Reap::Agreed { slot, epoch, proposal, equal, writing })

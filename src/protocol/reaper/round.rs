@@ -1,4 +1,4 @@
-//! The driver's side of a round.
+//! The driver's side of a GC round.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -19,19 +19,20 @@ use crate::protocol::wire::reap::{CertifiedKey, Obstacle, Reap, ReapCause};
 /// Keys per round.
 const KEYS_MAX: usize = 256;
 
-/// Time limit for reading the own store, and for the owners' answers.
+/// The timeout for reading the local store, and for the replicas' replies.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How often a round is proposed if owners have raised their epochs beyond the proposed one.
+/// The maximum number of proposals per round. The driver proposes again if a replica already has a higher
+/// epoch.
 const PROPOSALS_MAX: u32 = 3;
 
-/// Delay before a commit is sent again to owners that have not confirmed it; doubles each time.
+/// The delay before resending a commit to replicas that have not confirmed it; doubles each time.
 const RESEND_AFTER: Duration = Duration::from_millis(300);
 
-/// How often a commit is sent again.
+/// The maximum number of times a commit is resent.
 const RESENDS_MAX: u32 = 4;
 
-/// One round of one slot, from reading the own store until every owner has confirmed the commit.
+/// One GC round for one slot, from reading the local store until every replica has confirmed the commit.
 #[derive(Debug)]
 pub(super) struct Round {
     slot: Slot,
@@ -39,19 +40,20 @@ pub(super) struct Round {
     digest: SlotDigest,
     /// The minimum age of operations that may be forgotten.
     min_age: Duration,
-    /// Operations that started before this node time may be forgotten, with their marks in records.
+    /// Operations that started before this node time may be forgotten, along with the marks that deduplicate
+    /// their retries.
     marks_before: WallTime,
     /// The records that the round proposes to remove or to compact.
     keys: Vec<(CertifiedKey, Kind)>,
-    /// How long until the first of the tombstones that are too recent for this round can be removed.
+    /// The time until the next tombstone that is too recent for this round becomes collectable.
     next_ready_in: Option<Duration>,
     /// Whether the slot may hold more than fits into one round.
     has_more: bool,
-    /// Whether an owner held another record for some of the keys.
+    /// Whether a replica held a different record for any of the keys.
     has_differences: bool,
-    /// How often the round was proposed.
+    /// How many times the round has been proposed.
     proposals: u32,
-    /// The highest reap epoch that any owner is known to have raised.
+    /// The highest GC epoch that any replica is known to have raised.
     highest_epoch: ReapEpoch,
     stage: Stage,
     /// When the current stage times out, or the commit is sent again.
@@ -60,19 +62,18 @@ pub(super) struct Round {
 
 #[derive(Debug)]
 enum Stage {
-    /// Reads the own store: `unread` are the listed keys whose records are still to be read, `next` is the key
-    /// after which the next page of the listing begins.
+    /// Reading the local store. `unread` holds the listed keys whose records have not been read yet, and the
+    /// next page starts after `next`.
     Reading { unread: VecDeque<Bytes>, next: Option<Bytes> },
-    /// Waits until all owners have agreed. `is_sent` tells whether the other owners were sent the proposal,
-    /// `agreed` has the present actor of each owner that agreed, and `certified` tells for each key whether all
-    /// of them held the same record.
+    /// Waiting for all replicas to agree. `is_sent` is true once the proposal has gone to the other replicas.
+    /// `agreed` holds the current actor of each replica that has agreed, and `certified` says for each key
+    /// whether all of them held the same record.
     Proposed { message: Reap, is_sent: bool, agreed: BTreeMap<NodeId, Actor>, certified: Vec<bool> },
-    /// Waits until all owners have confirmed the commit; those in `waiting` have not. `sent` counts the
-    /// repetitions.
+    /// Waiting for the replicas in `waiting` to confirm the commit. `sent` counts the retransmissions.
     Committing { epoch: ReapEpoch, message: Reap, waiting: BTreeSet<NodeId>, sent: u32 },
 }
 
-/// Why a key takes part in the round.
+/// Why a key is included in the round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Tombstone,
@@ -80,20 +81,20 @@ enum Kind {
     LongContext,
 }
 
-/// What the reaper has to do next.
+/// What the driver has to do next.
 #[derive(Debug)]
 pub(super) enum Step {
-    /// Wait for an answer or a deadline.
+    /// Wait for a reply or a deadline.
     Wait,
-    /// Send a request to the own disk.
+    /// Send a request to the local disk.
     Read(DiskRequest),
-    /// Propose the round to all owners.
+    /// Propose the round to all replicas.
     Propose,
-    /// All owners have agreed: send the commit.
+    /// All replicas have agreed: send the commit.
     Commit(Reap),
-    /// Send the commit again to the owners that have not confirmed it.
+    /// Resend the commit to the replicas that have not confirmed it.
     Resend(Reap),
-    /// The round is over. If there is more to reap, the next one begins after this delay.
+    /// The round is over. If there is more to collect, the next one starts after this delay.
     Done(Option<Duration>),
     /// The round has failed.
     Failed(ReapCause),
@@ -124,12 +125,12 @@ impl Round {
         }
     }
 
-    /// When [`on_deadline`](Round::on_deadline) has something to do.
+    /// When to call [`on_deadline`](Round::on_deadline).
     pub(super) fn due(&self) -> Moment {
         self.due
     }
 
-    /// The highest reap epoch that any owner is known to have raised.
+    /// The highest GC epoch that any replica is known to have raised.
     pub(super) fn highest_epoch(&self) -> ReapEpoch {
         self.highest_epoch
     }
@@ -138,7 +139,7 @@ impl Round {
         self.owners.iter().copied().filter(move |node| *node != own)
     }
 
-    /// The owners that have not confirmed the commit yet.
+    /// The replicas that have not confirmed the commit yet.
     pub(super) fn unconfirmed(&self) -> impl Iterator<Item = NodeId> + '_ {
         let waiting = match &self.stage {
             Stage::Committing { waiting, .. } => Some(waiting),
@@ -147,7 +148,7 @@ impl Round {
         waiting.into_iter().flatten().copied()
     }
 
-    /// A page of the slot's keys.
+    /// Handles a page of the slot's keys.
     pub(super) fn on_page(&mut self, page: Option<Page>) -> Step {
         let Stage::Reading { unread, next } = &mut self.stage else { return Step::Wait };
         let Some(page) = page else {
@@ -159,7 +160,7 @@ impl Round {
         self.read_next()
     }
 
-    /// The records of the first unread keys.
+    /// Handles the records read for the first unread keys.
     pub(super) fn on_read(&mut self, found: Vec<(Bytes, Stored)>, node_time: WallTime) -> Step {
         let Stage::Reading { unread, .. } = &mut self.stage else { return Step::Wait };
         unread.drain(..found.len().min(unread.len()));
@@ -175,7 +176,7 @@ impl Round {
 
     fn consider(&mut self, key: Bytes, stored: &Stored, node_time: WallTime) {
         let (Stored::Present(record), Some(hash)) = (stored, stored_hash(stored, &key)) else { return };
-        // As many actors may still write as there are owners, so their entries stay.
+        // Each replica may have one live actor, whose entry must stay.
         let spared = SPARE_ENTRIES + self.owners.len();
         let wait = record.gone_from().map(|_| time_until_old_enough(record, self.min_age, node_time));
         let kind = if wait == Some(Duration::ZERO) && record.is_register() {
@@ -186,7 +187,8 @@ impl Round {
             Kind::Tombstone
         } else {
             self.next_ready_in = wait.into_iter().chain(self.next_ready_in).min();
-            // A value that expires may be written again and again, and gets a long context like any other.
+            // A value with an expiry time can be rewritten many times, so its context can grow like any
+            // other.
             if record.is_tombstone() || record.compactable(&[], self.marks_before) <= spared {
                 return;
             }
@@ -207,7 +209,7 @@ impl Round {
         }
     }
 
-    /// Begins a proposal. The driver itself answers it first.
+    /// Starts a proposal. The driver handles it locally first.
     pub(super) fn propose(&mut self, epoch: ReapEpoch, proposal: u64, now: Moment) -> Reap {
         self.proposals += 1;
         let certified = vec![true; self.keys.len()];
@@ -219,8 +221,8 @@ impl Round {
         message
     }
 
-    /// The proposal for the other owners, once. They get it after the driver's own agreement is durable: then no
-    /// crash makes the driver use the number again.
+    /// Returns the proposal for the other replicas, at most once. It is sent only after the driver's own
+    /// agreement is durable, so that a crash cannot make the driver reuse the epoch.
     pub(super) fn take_proposal(&mut self, (round, proposal): (ReapEpoch, u64)) -> Option<Reap> {
         let is_current = self.is_current(round, proposal);
         let Stage::Proposed { message, is_sent, .. } = &mut self.stage else { return None };
@@ -228,7 +230,7 @@ impl Round {
         is_due.then(|| message.clone())
     }
 
-    /// Whether an answer belongs to the current proposal.
+    /// Whether a reply belongs to the current proposal.
     fn is_current(&self, round: ReapEpoch, named: u64) -> bool {
         matches!(
             &self.stage,
@@ -237,7 +239,7 @@ impl Round {
         )
     }
 
-    /// An owner has agreed and tells which of the records it held.
+    /// Handles a replica's agreement. `equal` says which of the proposed records it held.
     pub(super) fn on_agreed(
         &mut self,
         from: NodeId,
@@ -290,7 +292,7 @@ impl Round {
         Step::Commit(message)
     }
 
-    /// An owner has declined.
+    /// Handles a replica's refusal.
     pub(super) fn on_declined(
         &mut self,
         from: NodeId,
@@ -301,7 +303,7 @@ impl Round {
             return Step::Wait;
         }
         if let Obstacle::Raised(raised) = why {
-            // A repeated proposal met the agreement to its first copy.
+            // The replica received a duplicate of a proposal that it had already agreed to.
             if raised == round {
                 return Step::Wait;
             }
@@ -313,7 +315,7 @@ impl Round {
         Step::Failed(ReapCause::Declined(from, why))
     }
 
-    /// An owner has the commit in its log.
+    /// Handles a replica's confirmation that it has logged the commit.
     pub(super) fn on_done(&mut self, from: NodeId, round: ReapEpoch) -> Step {
         let Stage::Committing { epoch, waiting, .. } = &mut self.stage else { return Step::Wait };
         if *epoch == round {
@@ -330,7 +332,7 @@ impl Round {
         }
     }
 
-    /// The time limit of the current stage has passed.
+    /// Handles a timeout of the current stage.
     pub(super) fn on_deadline(&mut self, now: Moment) -> Step {
         match &mut self.stage {
             Stage::Reading { .. } => Step::Failed(ReapCause::Silent(self.owners[0])),
@@ -356,7 +358,8 @@ pub(super) fn time_until_old_enough(record: &Record, min_age: Duration, node_tim
     #[cfg(test)]
     let gone_from = if planted::is(Planted::ReapedBeforeExpiry) { WallTime::default() } else { gone_from };
     let newest = record.operations().newest().unwrap_or_default().max(gone_from);
-    // The ballots that follow have to be higher than the last one, although nobody remembers it.
+    // Later ballots must exceed the last one even after it has been forgotten, so wait until the clocks are
+    // past it.
     let promised = record.promised().map(|ballot| Timestamp(ballot.round).millis()).unwrap_or_default();
     let newest = newest.max(promised);
     let ready_at = if newest == WallTime::default() { 0 } else { newest.plus(min_age).0.saturating_add(1) };

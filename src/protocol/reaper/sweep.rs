@@ -1,5 +1,5 @@
-//! The sweep looks through all slots again and again for something to reap: a restart forgets which slots were
-//! candidates.
+//! A periodic sweep over all slots for tombstones to collect. It is needed because the candidate list is lost
+//! on restart.
 
 use std::time::Duration;
 
@@ -12,31 +12,31 @@ const SLOTS_PER_STEP: u16 = 64;
 /// Steps per pass over all slots.
 const STEPS_PER_PASS: u16 = SLOTS / SLOTS_PER_STEP;
 
-/// How many times faster the first pass is, since the restart has just forgotten the candidates.
+/// How much faster the first pass runs, to rediscover the candidates lost in the restart.
 const FIRST_PASS_SPEEDUP: u32 = 6;
 
 /// The position of the sweep.
 ///
-/// It begins at a random slot: if it began with the first one, a node that restarts more often than once per pass
-/// would never reach the last ones.
+/// The sweep starts at a random slot. If it always started at the first, a node that restarts more than once
+/// per pass would never reach the last slots.
 #[derive(Debug)]
 pub(super) struct Sweep {
     pass: Duration,
     cursor: Slot,
     at: Moment,
-    /// Steps that are left of the first pass.
+    /// The steps remaining in the first pass.
     first_pass_steps_left: u16,
 }
 
 impl Sweep {
-    /// A sweep that has not begun. One pass takes `pass`; the random `number` selects the first slot.
+    /// Creates an idle sweep. One pass takes `pass`, and the random `number` selects the first slot.
     pub(super) fn new(pass: Duration, number: u64) -> Sweep {
         let step = (number % u64::from(STEPS_PER_PASS)) as u16;
         let cursor = Slot::new(step * SLOTS_PER_STEP).unwrap_or_default();
         Sweep { pass, cursor, at: Moment::NEVER, first_pass_steps_left: STEPS_PER_PASS }
     }
 
-    /// Begins the first pass, unless it has begun.
+    /// Starts the first pass, if it has not started yet.
     pub(super) fn begin(&mut self, now: Moment) {
         if self.at == Moment::NEVER {
             self.at = now + self.pause(true);
@@ -48,14 +48,14 @@ impl Sweep {
         self.at
     }
 
-    /// About when the sweep reaches a slot.
+    /// Estimates when the sweep will reach a slot.
     pub(super) fn reaches_at(&self, slot: Slot) -> Moment {
         let steps = (slot.get() + SLOTS - self.cursor.get()) % SLOTS / SLOTS_PER_STEP;
         let fast = steps.min(self.first_pass_steps_left);
         self.at + self.pause(true) * u32::from(fast) + self.pause(false) * u32::from(steps - fast)
     }
 
-    /// The next slots to look through: the first and the last.
+    /// Advances the sweep and returns the inclusive range of slots to check.
     pub(super) fn step(&mut self, now: Moment) -> (Slot, Slot) {
         self.first_pass_steps_left = self.first_pass_steps_left.saturating_sub(1);
         self.at = now + self.pause(self.first_pass_steps_left > 0);

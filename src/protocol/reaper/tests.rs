@@ -1,4 +1,4 @@
-//! Rounds between owners with real engines over a simulated network: what they remove, and what they keep.
+//! Tests of what GC rounds remove and keep, with real storage engines and a simulated network.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -54,7 +54,7 @@ impl Peers for Up {
     }
 }
 
-/// Three nodes that own every slot.
+/// Three nodes that each store every slot.
 struct Owners {
     owners: Vec<Owner>,
     view: RingView,
@@ -106,7 +106,7 @@ impl Owners {
         }
     }
 
-    /// What the next round of a slot waits for.
+    /// What a slot's next round is waiting for.
     fn cause(&self, at: usize, slot: Slot) -> ReapCause {
         self.owners[at].reaper.wait(slot, self.now).cause
     }
@@ -167,7 +167,7 @@ impl Owners {
         }
     }
 
-    /// Syncs all logs and delivers the messages that `arrives` accepts, until nothing happens any more.
+    /// Syncs all logs and delivers the messages that `arrives` accepts, until the cluster is idle.
     fn settle(&mut self, mut arrives: impl FnMut(usize, usize, &Reap) -> bool) {
         loop {
             (0..3).for_each(|at| self.sync(at));
@@ -291,7 +291,7 @@ fn values_and_tombstones_that_an_owner_lacks_stay() {
     assert_eq!(owners.held(&other).iter().flatten().count(), 3);
     let driver = owners.driver(&other);
     assert_eq!(owners.cause(driver, Slot::of_key(&other)), ReapCause::Unequal);
-    // The owners converge, and then the tombstone is removed.
+    // The replicas converge, and then the tombstone is removed.
     (0..3).for_each(|at| owners.store(at, &other, &newer));
     owners.pass(LONG, |_, _, _| true);
     assert_eq!(owners.held(&other), [None, None, None]);
@@ -333,7 +333,7 @@ fn record_written_after_the_comparison_stays() {
     (0..3).for_each(|at| owners.store(at, &key(), &tombstone(BEGIN - 100_000)));
     let writer = (owners.driver(&key()) + 1) % 3;
     let again = write(&tombstone(BEGIN - 100_000), 9, Some("again"), BEGIN);
-    // All owners agree, but one of them takes a write before the commit arrives.
+    // All replicas agree, but one of them accepts a write before the commit arrives.
     let mut network = Vec::new();
     let due = owners.owners.iter().map(|owner| owner.reaper.next_deadline()).min().unwrap();
     owners.now = owners.now.max(due);
@@ -404,7 +404,7 @@ fn agreement_is_sent_once_durable_and_a_repeated_proposal_changes_nothing() {
     owners.owners[other].epochs = ReapTable::parse(owners.owners[other].engine.meta()).unwrap();
     owners.with(other, |reaper, env| reaper.handle(from, propose, env));
     assert!(matches!(owners.network.pop_front(), Some((_, _, Reap::Declined { .. }))));
-    // An owner that did not agree to a round does not execute it.
+    // A replica that did not agree to a round does not execute it.
     let commit = Reap::Commit {
         slot,
         digest,
@@ -418,8 +418,8 @@ fn agreement_is_sent_once_durable_and_a_repeated_proposal_changes_nothing() {
     assert_eq!(owners.held(&key())[other], Some(record));
 }
 
-/// A driver that crashes must not reuse the number of a round that another owner has agreed to: the old answer would
-/// count as one to the new proposal, which names other keys.
+/// After a crash, a driver must not reuse an epoch that another replica has agreed to. The old reply would
+/// count for the new proposal, which lists different keys.
 #[test]
 fn proposal_is_sent_once_durable_and_answers_to_older_ones_do_not_count() {
     let mut owners = Owners::new();
@@ -495,7 +495,7 @@ fn long_context_is_compacted_while_its_key_is_written() {
         owners.pass(Duration::from_secs(1), |_, _, _| true);
         let held = owners.held(&key());
         assert_eq!(held.iter().flatten().map(|record| record.context().len()).collect::<Vec<_>>(), [1; 3]);
-        // The marks that recognise recent retries stay.
+        // The marks that deduplicate recent retries are kept.
         assert!(held.iter().flatten().all(|record| record.operations().len() == 1));
     }
 }
@@ -518,7 +518,7 @@ fn value_that_expires_late_does_not_keep_the_tombstones_of_its_slot() {
 fn driver_that_restarts_often_still_removes_old_tombstones() {
     let mut rng = crate::protocol::rng::Rng::from_number(2);
     let mut owners = Owners::new();
-    // The last slot that such a driver would reach if each run began with the first one.
+    // Pick one of the last slots, which the driver would never reach if every sweep started at the first.
     let names = (0..).map(|number: u64| Bytes::from(number.to_be_bytes().to_vec()));
     let key = names.into_iter().find(|key| Slot::of_key(key).get() > 16_000).unwrap();
     (0..3).for_each(|at| owners.store(at, &key, &tombstone(BEGIN - 100_000)));

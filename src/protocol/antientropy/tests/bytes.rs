@@ -1,10 +1,10 @@
-//! The traffic of exchanges: at most three times the bytes that differ, and one hash per equal pair.
+//! Tests of anti-entropy traffic: at most three times the bytes that differ, and one hash for an equal pair.
 
 use super::*;
 use crate::protocol::wire::exchange::EXCHANGE_BYTES_MAX;
 
-/// Bytes for finding a single record: the hashes on the way down to it in five questions and answers, twice because
-/// an exchange follows every repair.
+/// The bytes needed to locate a single record: the hashes on its path, in five round trips. Doubled, because
+/// every repair is followed by another session.
 const PATH_BYTES: u64 = 1_600;
 
 /// How two nodes differ.
@@ -14,7 +14,7 @@ struct Shape {
     equal: usize,
     /// Keys that only the first, or only the second node holds.
     only: [usize; 2],
-    /// Keys of which one node holds an older record.
+    /// Keys for which one node holds an older record.
     stale: [usize; 2],
     /// Keys with concurrent values, one on each node.
     torn: usize,
@@ -60,7 +60,7 @@ fn measure(shape: &Shape) -> (u64, u64) {
         world.put(&[1], &key, &theirs);
     }
     world.run_until_equal(Duration::from_secs(120));
-    // The exchange that follows a repair counts, too.
+    // The follow-up session after a repair counts too.
     world.run(Duration::from_secs(3));
     assert!(
         world.longest <= EXCHANGE_BYTES_MAX as u64,
@@ -114,7 +114,7 @@ fn equal_replicas_exchange_one_hash_per_cycle() {
     let done = rounds_after.0 - rounds.0;
     assert!((6..=8).contains(&done), "{done} exchanges of three pairs in two cycles");
     assert_eq!(rounds_after.1 - rounds.1, done, "all of them were equal");
-    // A hash of eight bytes in a question with its digest, salt and number, and an empty answer.
+    // One request with an eight-byte hash, its digest, salt and id, and an empty reply.
     assert_eq!(after - before, done * (52 + 32));
     assert_eq!(world.moved(), 0);
 }

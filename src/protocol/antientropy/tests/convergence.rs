@@ -1,4 +1,4 @@
-//! Replicas converge, and nothing is sent any more once they are equal.
+//! Tests that replicas converge, and stop sending records once they are equal.
 
 use super::*;
 
@@ -14,7 +14,7 @@ fn returned_node_receives_each_missed_record_once() {
     world.run_until_equal(Duration::from_secs(10));
     world.run(Duration::from_secs(5));
     let moved = world.moved();
-    // Both other owners may offer everything at about the same time.
+    // Both other replicas may offer everything at about the same time.
     assert!((300..=330).contains(&moved), "{moved} records were sent to make up for 300");
     world.run(Duration::from_secs(120));
     assert_eq!(world.moved(), moved, "a further exchange moves nothing");
@@ -32,7 +32,7 @@ fn owners_that_share_only_some_slots_converge() {
             (0..6).filter(|host| view.slot(Slot::of_key(&key)).is_owner(world.hosts[*host].id)).collect();
         assert_eq!(owners.len(), 3);
         for host in owners {
-            // Any owner may hold a write that the others have not seen.
+            // Any replica may hold a write that the others have not seen.
             if rng.chance(600) {
                 world.put(&[host], &key, &record(1 + rng.below(3), rng.between(1, 5), 20));
             }
@@ -68,7 +68,8 @@ fn merged(world: &mut World, key: &Bytes) -> Option<(Bytes, Record)> {
     Some((key.clone(), all?))
 }
 
-/// While clients write, replicas always differ by the writes in flight. Exchanges do not send those again.
+/// While clients are writing, replicas always differ by the writes in flight. Anti-entropy must not resend
+/// those.
 #[test]
 fn writes_in_flight_are_not_sent_by_exchanges() {
     let config = ExchangeConfig { cycle: Duration::from_secs(1), ..ExchangeConfig::default() };
@@ -118,7 +119,7 @@ fn undelivered_write_starts_an_exchange_before_the_next_cycle() {
     }
 }
 
-/// A key in a slot with many records, and the pages in which they are listed.
+/// A slot with enough records to need several pages and messages.
 #[test]
 fn slot_with_many_keys_is_repaired_in_several_messages() {
     let mut world = World::new(2);

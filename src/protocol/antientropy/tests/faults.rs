@@ -1,4 +1,4 @@
-//! Exchanges under lost, delayed and repeated messages, restarts, and unreadable slots and records.
+//! Tests of anti-entropy with lost, delayed and duplicated messages, restarts, and corrupt slots and records.
 
 use super::*;
 use crate::protocol::planted::{self, Planted};
@@ -13,7 +13,7 @@ fn return_or_nudge_during_an_exchange_is_followed_by_another() {
             while world.flying.peek().is_none_or(|Reverse(flying)| flying.from == 0) {
                 world.run(Duration::from_micros(100));
             }
-            // The answer that both are equal arrives when they no longer are.
+            // The reply that both are equal arrives after they have diverged.
             world.flying.peek_mut().unwrap().0.at = world.now + Duration::from_millis(950);
             world.put(&[1], &key(1), &record(1, 1, 50));
             if restarts {

@@ -1,4 +1,4 @@
-//! Refill of lost slots: what completes it, and what does not.
+//! Tests of when the rebuild of a lost slot is complete.
 
 use super::*;
 use crate::protocol::ring::member::RingMember;
@@ -37,8 +37,8 @@ impl World {
     }
 }
 
-/// Two of the three other owners, chosen at random for each key, hold it: like committed writes whose third
-/// acknowledgement came from the lost disk.
+/// Each key is stored on two of its three replicas, chosen at random, like a write that reached a bare
+/// majority. Those that the lost disk held must be restored.
 #[test]
 fn refill_restores_every_acknowledged_write_despite_network_faults() {
     for seed in 0..8 {
@@ -116,12 +116,12 @@ fn source_without_a_vote_does_not_complete_a_refill() {
     world.lose_disk(0, &[1, 2]);
     let now = world.now;
     let lost: SlotSet = [slot].into_iter().collect();
-    // The source's own copy may still hold unreadable records.
+    // The source's copy may still contain corrupt records.
     world.hosts[2].exchanges.refill(now, lost, SlotSet::new());
     world.run(Duration::from_secs(30));
     assert_eq!(world.hosts[0].exchanges.refilling().0, 1);
     assert!(!world.hosts[0].refilled.contains(&slot));
-    // The source votes again.
+    // The slot becomes readable on the source again.
     world.hosts[2].exchanges.refill(now, SlotSet::new(), SlotSet::new());
     world.run_until_refilled(0, Duration::from_secs(5));
 }
@@ -167,8 +167,8 @@ fn refill_completes_after_all_other_owners_even_if_one_is_refilling() {
     }
 }
 
-/// Node 4 copies the slots that it is to own from nodes 2 and 3. When node 1 comes back, it has all that two owners can
-/// have acknowledged, and stops to copy what node 3 alone has.
+/// Node 4 copies the slots that it is gaining from nodes 2 and 3. Once node 1 is back, node 4 has everything
+/// that any two replicas may have acknowledged, and stops copying what only node 3 has.
 #[test]
 fn node_stops_to_pull_once_it_has_what_it_needs() {
     let members =
