@@ -1,14 +1,19 @@
-//! How a node gives up its vote for slots whose records it may lack, and gets it back.
+//! Recovery from data loss: takes slots out of read quorums when they may be missing records, and brings them
+//! back once that is safe.
+//!
+//! A replica that silently forgot an acknowledged write could form a read quorum with a replica that never
+//! saw it. That can happen in three ways: corrupt records, a lost disk, or a restart from a stale copy of the
+//! data directory.
 //!
 //! ```text
-//!  damage found ─▶ slot closed, saved ─▶ amnesia generation raised ─▶ disk mends ─▶ records refilled ─▶ slot votes
-//!  disk lost ────▶ all slots refilling, closed until the raised generation is known to enough other owners ──▲
-//!  restart ──────▶ all slots closed until the members have confirmed the directory (restart_check) ──────────▲
+//!  corruption ─▶ slot closed, saved ─▶ amnesia generation raised ─▶ corrupt records dropped ─▶ rebuilt ─▶ readable
+//!  lost disk ──▶ all slots rebuilding, and closed until enough replicas know the new generation ────────────▲
+//!  restart ────▶ all slots closed until the members confirm the data directory (restart_check) ─────────────▲
 //! ```
 //!
-//! The states of a slot, and what a *vote* is, are in [`slots::table`](crate::protocol::slots::table). The state
-//! machine [`Recovery`] decides when they change: it handles [events](Event) and appends [effects](Effect), which the
-//! node carries out in their order.
+//! [`slots::table`](crate::protocol::slots::table) defines the slot states. The [`Recovery`] state machine
+//! decides when they change: it consumes [events](Event) and emits [effects](Effect), which the node executes
+//! in order.
 
 mod refill_progress;
 mod restart_check;
@@ -32,122 +37,125 @@ use crate::protocol::slots::table::{SlotEvent, SlotTable};
 use crate::protocol::storage::op::DamageKind;
 use crate::protocol::time::Moment;
 
-/// The minimum time between two raised amnesia generations. Each one changes the digests of all slots that the node
-/// owns, so every node of the cluster computes digests anew and restarts its operations and exchanges on these slots.
-/// Slots that are damaged meanwhile are closed at once, and covered by the next generation.
+/// The minimum interval between raising the amnesia generation. Each raise changes the digests of all this
+/// node's slots, so every node recomputes digests and restarts its operations and anti-entropy sessions on
+/// those slots. Slots found corrupt in the meantime are closed immediately and covered by the next
+/// generation.
 const RAISE_PAUSE: Duration = Duration::from_secs(5);
 
-/// What the recovery reads of the node.
+/// The node state that recovery reads.
 pub struct RecoveryEnv<'a> {
     /// The configuration of the node.
     pub config: &'a NodeConfig,
-    /// The members.
+    /// The node's view of the cluster's members.
     pub membership: &'a Membership,
-    /// The owners of all slots, once the node knows a ring.
+    /// The current placement, once the node has a ring.
     pub view: Option<&'a RingView>,
-    /// Whether the node knows that it never owned slots under a version of the ring after `view`. After the loss of its
-    /// disk it has to find out.
+    /// Whether the node is sure that it never stored slots under a ring version later than `view`. After
+    /// losing its disk, it has to find that out.
     pub is_ring_known: bool,
-    /// Members that are lost for good, with what only they held. Nobody waits for their answers.
+    /// Members that an operator has given up as lost. Their replies are not waited for.
     pub given_up: Vec<NodeId>,
-    /// Whether the node serves requests. While it does not, no generation is raised and no member is asked.
+    /// Whether the node is serving. Until it is, recovery neither raises a generation nor contacts members.
     pub is_serving: bool,
-    /// Records that came for refills since the start of the node.
+    /// Records received for rebuilds since startup.
     pub records_refilled: u64,
 }
 
-/// An input of the recovery.
+/// An input to the recovery state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The disk has found damage in these slots.
+    /// The disk found corruption.
     DamageFound {
-        /// The slots.
+        /// The affected slots.
         slots: Vec<Slot>,
-        /// What is wrong with them.
+        /// The kind of corruption.
         why: DamageKind,
     },
-    /// The disk has carried out [`Effect::Mend`], in memory and in the log's next group.
+    /// The disk has applied [`Effect::Mend`] in memory and added it to the next log group.
     Mended {
-        /// The slot.
+        /// The affected slot.
         slot: Slot,
-        /// Records that could not be read and were dropped.
+        /// The number of corrupt records dropped.
         dropped: u64,
     },
-    /// The log is synced up to the mending of the slot.
+    /// The removal of the slot's corrupt records is durable.
     MendDurable(Slot),
-    /// The disk has carried out [`Effect::SaveSlots`], in memory and in the log's next group.
+    /// The disk has applied [`Effect::SaveSlots`] in memory and added it to the next log group.
     SlotsSaved,
-    /// The log is synced up to what was saved.
+    /// The saved slot table is durable.
     SlotsDurable,
-    /// Durable entries of members have changed, perhaps with this node's raised generation, but neither owners nor
-    /// digests of slots.
+    /// Durable member entries changed, possibly including this node's amnesia generation, but placement and
+    /// slot digests did not.
     MembersChanged,
-    /// Durable entries of members have changed, and with them owners or digests of slots.
+    /// Durable member entries changed, and so did placement or slot digests.
     RingChanged,
-    /// The refill has made progress.
+    /// The rebuild made progress.
     Refilled {
-        /// Slots whose raised generation enough other owners have seen.
+        /// Slots for which enough other replicas have seen the new generation.
         fenced: Vec<Slot>,
-        /// Slots of which all records are here that the other owners hold.
+        /// Slots that have been completely rebuilt.
         refilled: Vec<Slot>,
     },
-    /// A member remembers nothing of this node that the directory lacks.
+    /// A member has confirmed that this node's data directory is not stale.
     DirectoryConfirmed(NodeId),
-    /// It is durable that this start has a vote; see [`Effect::RecordVote`].
+    /// The confirmation of this run is durable; see [`Effect::RecordVote`].
     VoteDurable,
 }
 
-/// An action that the node carries out for the recovery.
+/// An action that the node executes on behalf of recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Report to operators.
     Notice(Notice),
-    /// Replace the actor if it has issued any dot: the node has lost records, perhaps with writes of that actor.
+    /// Replace the actor if it has issued any dots, because the lost records may include its writes.
     ReplaceActor,
-    /// Write the slot table to the log (`None` removes it), then tell [`Event::SlotsSaved`] and
+    /// Write the slot table to the log (`None` deletes it), then report [`Event::SlotsSaved`] and
     /// [`Event::SlotsDurable`].
     SaveSlots(Option<Bytes>),
     /// Raise the amnesia generation, and pass the new one to [`Recovery::generation_raised`].
     RaiseGeneration,
-    /// Have the disk drop what it cannot read in a slot, then tell [`Event::Mended`] and [`Event::MendDurable`].
+    /// Drop the corrupt records of a slot, then report [`Event::Mended`] and [`Event::MendDurable`].
     Mend(Slot),
-    /// The register of hint holders of these slots was lost with the disk: any other member may keep hints of them.
+    /// The hint-holder lists of these slots were lost with the disk, so assume that any other member may hold
+    /// hints for them.
     SuspectHintHolders(SlotSet),
-    /// Fetch the records of slots from the other owners.
+    /// Rebuild slots from the other replicas.
     Refill {
-        /// The slots that the node does not vote for.
+        /// The slots that are not readable on this node.
         without_vote: SlotSet,
-        /// Those of them whose records are to be fetched.
+        /// The subset that can be rebuilt now.
         refillable: SlotSet,
     },
-    /// Ask members whether they remember anything that the directory lacks.
+    /// Ask these members whether the data directory is stale.
     AskMembers(Vec<NodeId>),
-    /// Make it durable that this start of the node *has a vote*: it may acknowledge requests, and the other members
-    /// remember its log position from then on. Then tell [`Event::VoteDurable`].
+    /// Durably mark this run of the node as *confirmed* (identifiers say that it has a "vote"), then report
+    /// [`Event::VoteDurable`]. A confirmed run may acknowledge requests, and the other members track its log
+    /// position.
     RecordVote,
 }
 
-/// Counters since the start of the node.
+/// Counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Records that could not be read and were dropped.
+    /// Corrupt records dropped.
     pub records_dropped: u64,
-    /// Slots in which damage was found.
+    /// Slots in which corruption was found.
     pub slots_damaged: u64,
-    /// Slots that were refilled.
+    /// Slots rebuilt.
     pub slots_refilled: u64,
 }
 
-/// The states of this node's slots, and the steps under way by which the node regains its vote for all of them.
+/// The states of this node's slots, and the work in progress to make them all readable again.
 #[derive(Debug)]
 pub struct Recovery {
     slots: SlotTable,
-    /// Whether the slot table is on its way to the log. It is written once at a time.
+    /// Whether a write of the slot table is in flight. There is at most one.
     is_saving: bool,
     raise: Option<GenerationRaise>,
     /// No generation is raised before this time.
     next_raise_at: Moment,
-    /// Whether [`Effect::SuspectHintHolders`] was given since the start of the node.
+    /// Whether [`Effect::SuspectHintHolders`] has been emitted since startup.
     are_holders_suspected: bool,
     restart_check: RestartCheck,
     progress: Option<RefillProgress>,
@@ -157,14 +165,14 @@ pub struct Recovery {
 /// A raised amnesia generation that is not durable yet.
 #[derive(Debug)]
 struct GenerationRaise {
-    /// Its number; `None` until the node has told it.
+    /// The new generation; `None` until the node reports it.
     generation: Option<u32>,
-    /// The damaged slots that it covers.
+    /// The corrupt slots that it covers.
     slots: SlotSet,
 }
 
 impl Recovery {
-    /// The recovery of a node that starts with this table.
+    /// Starts from the given slot table.
     #[must_use]
     pub fn new(slots: SlotTable) -> Recovery {
         Recovery {
@@ -179,27 +187,27 @@ impl Recovery {
         }
     }
 
-    /// What each slot may be used for.
+    /// The state of every slot.
     #[must_use]
     pub fn slots(&self) -> &SlotTable {
         &self.slots
     }
 
-    /// Counters since the start of the node.
+    /// Counters since startup.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.counts
     }
 
-    /// Whether enough members have confirmed the directory for this node to keep hints, and to answer which ones it
-    /// keeps, once this start has a vote. An old copy of a directory lacks the newer hints.
+    /// Whether enough members have confirmed the data directory for this node to accept hints and report
+    /// which ones it holds, once its run is confirmed. A stale copy would be missing recent hints.
     #[must_use]
     pub fn is_directory_confirmed(&self) -> bool {
         self.slots.unconfirmed().is_empty() || self.restart_check.has_waited()
     }
 
-    /// Whether this node may vote on versions of the ring, and say what it holds of slots whose owners change. An old
-    /// copy of a directory lacks what was promised since.
+    /// Whether this node may vote on ring versions, and act as a source for slots that are changing replicas.
+    /// A stale copy would be missing recent Paxos promises.
     #[must_use]
     pub fn is_ring_confirmed(&self, membership: &Membership) -> bool {
         self.restart_check.is_ring_confirmed(membership)
@@ -224,7 +232,8 @@ impl Recovery {
             }
             Event::MendDurable(slot) => {
                 self.slots.apply(slot, SlotEvent::MendDurable);
-                // A lost record may have been a hint: in a slot of others there is nothing to refill.
+                // The lost record may have been a hint. If this node is not a replica, there is nothing to
+                // rebuild.
                 self.release_unowned(env);
                 #[cfg(test)]
                 if planted::is(Planted::VoteBeforeTheRefill) {
@@ -263,7 +272,7 @@ impl Recovery {
         }
     }
 
-    /// The time of [`next_deadline`](Recovery::next_deadline) may have come.
+    /// Runs the timers that are due; see [`next_deadline`](Recovery::next_deadline).
     pub fn tick(&mut self, now: Moment, env: &RecoveryEnv<'_>, out: &mut Vec<Effect>) {
         if now >= self.refill_deadline(env) {
             self.report_progress(now, env, out);
@@ -282,20 +291,20 @@ impl Recovery {
         self.refill_deadline(env).min(self.restart_check.next_deadline(&self.slots, env))
     }
 
-    /// The node has raised its amnesia generation to this, as [`Effect::RaiseGeneration`] says.
+    /// Reports the generation that the node raised in response to [`Effect::RaiseGeneration`].
     pub fn generation_raised(&mut self, generation: u32) {
         if let Some(raise) = &mut self.raise {
             raise.generation = Some(generation);
         }
     }
 
-    /// The members of the ring have changed, perhaps because this node's own raised generation is in force now.
+    /// Handles changed member entries. This node's new amnesia generation may have just become durable.
     fn on_members_change(&mut self, now: Moment, env: &RecoveryEnv<'_>, out: &mut Vec<Effect>) {
         self.release_unowned(env);
         let is_disk_lost = !self.slots.unfenced().is_empty();
         if is_disk_lost && !std::mem::replace(&mut self.are_holders_suspected, true) {
-            // As long as a slot is unfenced a crash brings the node here again, so this needs to be no more durable
-            // than what follows it in the log.
+            // While any slot is unfenced, a crash leads back here, so there is no need to wait for this to be
+            // durable. It only has to precede what follows it in the log.
             out.push(Effect::SuspectHintHolders(self.slots.unfenced().clone()));
         }
         let durable = env.membership.durable_amnesia();
@@ -311,7 +320,7 @@ impl Recovery {
         self.act_on_slots(now, env, out);
     }
 
-    /// Ends the recovery of slots that the ring gives to others.
+    /// Ends the recovery of slots for which this node is not a replica.
     fn release_unowned(&mut self, env: &RecoveryEnv<'_>) {
         if let Some(view) = env.view.filter(|_| env.is_ring_known) {
             let own = env.membership.own().id;
@@ -319,8 +328,8 @@ impl Recovery {
         }
     }
 
-    /// A slot with a single replica cannot be rebuilt. If the operator accepts the loss, it serves the remaining records as
-    /// soon as nothing else keeps it closed.
+    /// A slot with a single replica cannot be rebuilt. If the operator accepts the loss, it serves the
+    /// remaining records as soon as nothing else keeps it closed.
     fn accept_loss(&mut self, env: &RecoveryEnv<'_>) {
         let Some(view) = env.view.filter(|_| env.config.accept_loss) else { return };
         let incomplete = self.slots.incomplete();
@@ -329,7 +338,8 @@ impl Recovery {
         }
     }
 
-    /// Continues the recovery after a change of slots: saves the table, has records fetched, raises the generation.
+    /// Takes the next steps after slot states change: saves the table, updates the rebuild, and raises the
+    /// generation.
     fn act_on_slots(&mut self, now: Moment, env: &RecoveryEnv<'_>, out: &mut Vec<Effect>) {
         self.accept_loss(env);
         if !self.is_saving
@@ -345,8 +355,8 @@ impl Recovery {
     }
 
     fn can_raise(&self, env: &RecoveryEnv<'_>) -> bool {
-        // The log must hold the closed slots before the generation: a node that has heard of the generation relies on
-        // it that these slots stay closed.
+        // The closed slots must precede the generation in the log: a node that has seen the generation relies
+        // on these slots staying closed.
         env.is_serving && self.raise.is_none() && !self.is_saving && !self.slots.damaged().is_empty()
     }
 
@@ -363,7 +373,7 @@ impl Recovery {
         self.progress.as_ref().map_or(Moment::NEVER, RefillProgress::next_report).min(raise_at)
     }
 
-    /// Reports the progress of a long refill to operators.
+    /// Reports the progress of a long rebuild to operators.
     fn report_progress(&mut self, now: Moment, env: &RecoveryEnv<'_>, out: &mut Vec<Effect>) {
         if env.view.is_none() {
             return;
@@ -380,7 +390,7 @@ impl Recovery {
         }
     }
 
-    /// Reports to operators that no slot lacks records any more, once that is durable.
+    /// Reports to operators that all slots are rebuilt, once that is durable.
     fn report_end(&mut self, now: Moment, env: &RecoveryEnv<'_>, out: &mut Vec<Effect>) {
         let is_whole = self.slots.incomplete().is_empty() && !self.is_saving;
         if let Some(progress) = self.progress.take_if(|_| is_whole) {

@@ -1,21 +1,21 @@
-//! What people are told of a refill that takes long.
+//! Progress reports for long rebuilds.
 
 use std::time::Duration;
 
 use crate::protocol::output::Notice;
 use crate::protocol::time::Moment;
 
-/// How often people are told how far a refill is.
+/// The interval between progress reports.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
-/// A refill of one or more slots, from the first loss until all slots vote again.
+/// A rebuild of one or more slots, from the first loss until all of them are readable again.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RefillProgress {
     begun_at: Moment,
     next_report: Moment,
-    /// The most slots that had to be refilled at any time.
+    /// The peak number of slots waiting to be rebuilt.
     slots_max: usize,
-    /// Records that had come for earlier refills.
+    /// Records received for earlier rebuilds.
     records_before: u64,
 }
 
@@ -29,8 +29,8 @@ impl RefillProgress {
         self.next_report
     }
 
-    /// Takes note of the slots that are left and of all records that came since the start of the node. Gives back a
-    /// report if one is due.
+    /// Updates the progress and returns a report if one is due. `records` counts all records received since
+    /// startup.
     pub(super) fn report(&mut self, now: Moment, slots_left: usize, records: u64) -> Option<Notice> {
         self.slots_max = self.slots_max.max(slots_left);
         if now < self.next_report {
@@ -40,7 +40,7 @@ impl RefillProgress {
         let (elapsed_ms, records) =
             (now.since(self.begun_at).as_millis() as u64, records - self.records_before);
         let slots_done = (self.slots_max - slots_left) as u64;
-        // Estimated by the slots, which are of nearly equal size.
+        // Extrapolate from the number of slots, which are all about the same size.
         let left_ms = elapsed_ms.saturating_mul(slots_left as u64).checked_div(slots_done);
         let per_second = records * 1_000 / elapsed_ms.max(1);
         Some(Notice::Refilling {
@@ -51,7 +51,7 @@ impl RefillProgress {
         })
     }
 
-    /// All slots vote again.
+    /// The final report, once all slots are readable.
     pub(super) fn end(self, now: Moment, records: u64) -> Notice {
         Notice::Whole { records: records - self.records_before, took: now.since(self.begun_at) }
     }

@@ -1,30 +1,34 @@
-//! The check at a restart whether the disk is an old copy: a node that starts from a directory with data asks the
-//! other members whether the directory is an old copy.
+//! Detects a node that was restarted from a stale copy of its data directory.
 //!
-//! An old copy (a backup that was put back, a clone of the disk) lacks what the node has acknowledged since, and the
-//! node cannot know that. The others remember the last log position that they have heard of; see
-//! [`BootClaim`](crate::protocol::wire::boot::BootClaim). Until they have answered, all slots are closed.
+//! A restored backup or a cloned disk is missing whatever the node acknowledged after the copy was made, and
+//! the node cannot detect that by itself. The other members can, because they remember the last log position
+//! they heard from it; see [`BootClaim`](crate::protocol::wire::boot::BootClaim). So a node that starts with
+//! existing data keeps its slots closed until they have confirmed the directory.
 //!
-//! All members are asked, and not only the other owners of a slot: a member that has passed a client's request on to
-//! this node, or has had it keep a hint, relies on what this node acknowledged, and may own no slot together with it.
-//! A slot opens
+//! The node asks all members, not just the other replicas of each slot. A member that forwarded a request to
+//! this node, or sent it a hint, relies on its acknowledgements even if they share no slot. A slot opens as
+//! soon as one of these holds:
 //!
-//! * when all members have confirmed the directory;
-//! * once the question was repeated, also when all other owners of the slot have, if those members that are silent
-//!   are believed to be down. So a dead member costs every start half a heartbeat period;
-//! * after [`silence_max`](crate::protocol::config::MembershipConfig::silence_max), when so many of its owners have
-//!   that they are a majority together with this node. More cannot be waited for when some are down.
+//! * All members have confirmed the directory.
+//! * The request has been repeated, all other replicas of the slot have confirmed, and the silent members are
+//!   believed to be down. A dead member therefore delays every startup by half a heartbeat period.
+//! * [`silence_max`](crate::protocol::config::MembershipConfig::silence_max) has passed, and the replicas
+//!   that have confirmed form a majority together with this node. Waiting for more would block the slot while
+//!   replicas are down.
 //!
-//! Members that an operator has given up remember nothing any more: they count as if they had confirmed it.
+//! Members that an operator has given up count as having confirmed, since they no longer remember anything.
 //!
-//! The node takes part in ring changes once all members have confirmed the directory, or after [`RING_SILENCE_MAX`] when
-//! one has. Two rings could be chosen for one version if it had forgotten a promise, and nothing mends that.
+//! The rule for ring changes is stricter: the node takes part once all members have confirmed, or after
+//! [`RING_SILENCE_MAX`] if at least one has. A forgotten Paxos promise could let two rings be chosen for one
+//! version, which cannot be repaired.
 //!
-//! Before the first slots open, the node makes durable that this start *has a vote*: from then on it acknowledges
-//! requests, and the other members remember its log position. That concerns the start as a whole; for which slots the
-//! node votes is in [`slots::table`](crate::protocol::slots::table). A member that was not asked says what it
-//! remembers when it next hears from the node. A member that remembers more than the directory holds stops the node;
-//! see [`Notice::Denied`](crate::protocol::output::Notice::Denied).
+//! Before the first slot opens, the node durably marks this run as *confirmed* (identifiers say that it has a
+//! "vote"). From then on it acknowledges requests, and the other members track its log position. This applies
+//! to the run as a whole; [`slots::table`](crate::protocol::slots::table) tracks which slots are readable.
+//!
+//! A member that missed the check performs it when it next hears from the node. If any member remembers more
+//! than the directory contains, the node exits; see
+//! [`Notice::Denied`](crate::protocol::output::Notice::Denied).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,32 +41,32 @@ use crate::protocol::ring::slot_set::SlotSet;
 use crate::protocol::slots::table::SlotTable;
 use crate::protocol::time::Moment;
 
-/// How long the node has no part in ring changes if some members do not answer.
+/// How long the node stays out of ring changes if some members do not reply.
 const RING_SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// The answers of the members since the start of the node.
+/// The state of the check for this run.
 #[derive(Debug)]
 pub(super) struct RestartCheck {
-    /// The members that remember nothing that the directory lacks.
+    /// The members that have confirmed the directory.
     confirmed_by: BTreeSet<NodeId>,
-    /// When the check began: as soon as the ring was known.
+    /// When the check started, which is as soon as the ring was known.
     begun_at: Option<Moment>,
-    /// Whether `silence_max` has not passed since the check began: a majority of a slot's owners is not enough yet.
+    /// True until `silence_max` has passed. Until then, a majority of a slot's replicas is not enough.
     waits_for_all: bool,
-    /// Whether so many members have confirmed the directory that the node takes part in ring changes.
+    /// Whether enough members have confirmed for the node to take part in ring changes.
     is_ring_confirmed: bool,
-    /// When the members that have not answered are asked again.
+    /// When to ask the silent members again.
     ask_at: Moment,
 }
 
-/// What the answers allow.
+/// What the confirmations received so far permit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Nothing changes: answers are missing, or the check is over.
+    /// Nothing: more replies are needed, or the check is over.
     Wait,
-    /// This start of the node gets its vote. That has to be durable before the first slots open.
+    /// Mark this run as confirmed. That must be durable before any slot opens.
     Vote,
-    /// These slots open.
+    /// Open these slots.
     Open(SlotSet),
 }
 
@@ -74,25 +78,24 @@ impl Default for RestartCheck {
 }
 
 impl RestartCheck {
-    /// A member remembers nothing that the directory lacks. Returns whether that is the first such answer of the
-    /// member.
+    /// Records a member's confirmation. Returns false for a duplicate.
     pub(super) fn confirm(&mut self, by: NodeId) -> bool {
         self.confirmed_by.insert(by)
     }
 
-    /// Whether all members were waited for long enough, and at least one has confirmed the directory.
+    /// Whether the wait for all members has timed out, and at least one has confirmed the directory.
     pub(super) fn has_waited(&self) -> bool {
         !self.waits_for_all && !self.confirmed_by.is_empty()
     }
 
-    /// Whether what the directory says of the ring counts. A new directory has nothing to forget.
+    /// Whether the directory's ring state can be trusted. A new directory cannot be stale.
     pub(super) fn is_ring_confirmed(&self, membership: &Membership) -> bool {
         let claim = membership.claim();
         claim.votes && (self.is_ring_confirmed || claim.now.begins_directory())
     }
 
-    /// When [`evaluate`](RestartCheck::evaluate) and [`ask_if_due`](RestartCheck::ask_if_due) have to be called
-    /// again; never when the check is over, or before the node serves.
+    /// When to call [`evaluate`](RestartCheck::evaluate) and [`ask_if_due`](RestartCheck::ask_if_due) next.
+    /// Never if the check is over or the node is not serving yet.
     pub(super) fn next_deadline(&self, slots: &SlotTable, env: &RecoveryEnv<'_>) -> Moment {
         if !self.is_under_way(slots, env) {
             return Moment::NEVER;
@@ -101,7 +104,7 @@ impl RestartCheck {
         begun_at.map_or(self.ask_at, |begun_at| self.ask_at.min(begun_at + env.config.membership.silence_max))
     }
 
-    /// The members to ask now, if it is time.
+    /// The members to ask now, if a request is due.
     pub(super) fn ask_if_due(
         &mut self,
         now: Moment,
@@ -115,7 +118,7 @@ impl RestartCheck {
         Some(self.silent_members(env))
     }
 
-    /// What the answers so far allow.
+    /// Decides what the confirmations received so far permit.
     pub(super) fn evaluate(&mut self, now: Moment, slots: &SlotTable, env: &RecoveryEnv<'_>) -> Verdict {
         let Some(view) = env.view.filter(|_| self.is_under_way(slots, env)) else { return Verdict::Wait };
         let waited = now.since(*self.begun_at.get_or_insert(now));
@@ -123,9 +126,8 @@ impl RestartCheck {
         let silent = self.silent_members(env);
         self.is_ring_confirmed |= env.membership.claim().votes
             && (silent.is_empty() || (waited >= RING_SILENCE_MAX && !self.confirmed_by.is_empty()));
-        // A member that is believed to be down may be so for this node alone: what the directory says of the others
-        // is as old as the directory. By the second question the node has heard of them anew, and from those that are
-        // up.
+        // At first, this node's beliefs about who is down are as old as its directory. By the time the
+        // request is repeated, it has fresh gossip and has heard from the members that are up.
         let are_others_down =
             waited >= ask_again_after(env) && silent.iter().all(|node| env.membership.is_gone(*node));
         let has_all_answers = silent.is_empty() || are_others_down;
@@ -148,12 +150,13 @@ impl RestartCheck {
         if env.membership.claim().votes {
             return if open.is_empty() { Verdict::Wait } else { Verdict::Open(open) };
         }
-        // A node that owns no slot has a vote, too: others have it keep hints.
+        // A node without slots needs a confirmed run too, because it may be asked to hold hints.
         let owns_nothing = has_all_answers && unconfirmed.is_empty();
         if !open.is_empty() || self.has_waited() || owns_nothing { Verdict::Vote } else { Verdict::Wait }
     }
 
-    /// Whether some slots, the vote of this start, or its part in ring changes wait for answers.
+    /// Whether any slot, the run's confirmation, or participation in ring changes is still waiting for
+    /// replies.
     fn is_under_way(&self, slots: &SlotTable, env: &RecoveryEnv<'_>) -> bool {
         env.is_serving && !(self.is_ring_confirmed(env.membership) && slots.unconfirmed().is_empty())
     }

@@ -8,7 +8,7 @@ use crate::protocol::slots::table::{RecoveryStage, SlotStatus};
 
 const DAMAGED: DamageKind = DamageKind::Damaged;
 
-/// A recovery, and a membership whose durable amnesia generation the test decides.
+/// A `Recovery` with a membership whose durable amnesia generation the test controls.
 struct Harness {
     recovery: Recovery,
     config: NodeConfig,
@@ -41,7 +41,7 @@ impl Harness {
         (env, &mut self.recovery)
     }
 
-    /// Handles an event and gives back the effects, without those that only repeat what is to be refilled.
+    /// Handles an event and returns its effects, except those that merely restate which slots to rebuild.
     fn handle(&mut self, event: Event) -> Vec<Effect> {
         let (now, mut effects) = (self.now, Vec::new());
         let (env, recovery) = self.env_and_recovery();

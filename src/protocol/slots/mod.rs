@@ -1,4 +1,5 @@
-//! The states of this node's slots: what each may be used for ([`table`]), and its rounds of reaping ([`reap`]).
+//! Per-slot state of this node: whether a slot can serve reads and writes ([`table`]), and its tombstone GC
+//! epochs ([`reap`]).
 
 pub mod reap;
 pub mod table;

@@ -1,4 +1,8 @@
-//! The rounds of reaping that the slots of this node have gone through.
+//! Per-slot epochs for tombstone GC ("reaping").
+//!
+//! Once a tombstone has been removed, a delayed message could bring the deleted value back. To prevent that,
+//! GC rounds are numbered, and every record that a node sends carries the epoch under which it was read. A
+//! replica that no longer has the key rejects any record from before its last completed round.
 
 use std::collections::BTreeMap;
 
@@ -11,35 +15,34 @@ use crate::protocol::ring::slot::Slot;
 use crate::protocol::storage::op::MetaKey;
 use crate::protocol::time::WallTime;
 
-/// The rounds of reaping of one slot.
+/// The GC epochs of one slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReapState {
-    /// The newest round that this node has agreed to. Every record that is read from the store is sent with this
-    /// epoch.
+    /// The latest round that this node has agreed to. Records read from the store are sent with this epoch.
     pub raised: ReapEpoch,
-    /// The newest round whose removals this node has executed. A key that is absent here takes no record that was
-    /// read under an earlier epoch.
+    /// The latest round whose removals this node has applied. For an absent key, records read under an
+    /// earlier epoch are rejected.
     pub committed: ReapEpoch,
-    /// Operations that started before this, in node time, may have been forgotten together with their keys: a further
-    /// attempt of one of them cannot be told from a new operation.
+    /// Operations that started before this node time may have been removed along with their keys, so a retry
+    /// of one cannot be distinguished from a new operation.
     pub forgotten: WallTime,
 }
 
-/// The reap states of all slots that ever went through a round: a Generation Clock for each slot (*Patterns of
+/// The GC epochs of every slot that has been through a round: one Generation Clock per slot (*Patterns of
 /// Distributed Systems*).
 ///
-/// There are two states for each slot. What is told to other nodes must be durable first. What is refused because of
-/// a round must be refused as soon as the removals are on their way to the log.
+/// Each slot has two states. An epoch may be sent to other nodes only once it is durable, but stale records
+/// must be rejected as soon as the removals have been submitted to the log.
 #[derive(Clone, Debug, Default)]
 pub struct ReapTable {
-    /// As the synced log has them.
+    /// The states in the synced log.
     durable: BTreeMap<Slot, ReapState>,
-    /// As of the newest request to the disk, which may not be synced yet.
+    /// The states as of the latest disk request, which may not be synced yet.
     newest: BTreeMap<Slot, ReapState>,
 }
 
 impl ReapTable {
-    /// The table that the disk holds.
+    /// Loads the table from the disk's metadata.
     pub fn parse(meta: &BTreeMap<MetaKey, Bytes>) -> Result<ReapTable, codec::DecodeError> {
         let mut durable = BTreeMap::new();
         for (key, bytes) in meta {
@@ -50,26 +53,27 @@ impl ReapTable {
         Ok(ReapTable { newest: durable.clone(), durable })
     }
 
-    /// The durable state of a slot, which may be told to other nodes.
+    /// The durable state of a slot, which is safe to send to other nodes.
     #[must_use]
     pub fn durable(&self, slot: Slot) -> ReapState {
         self.durable.get(&slot).copied().unwrap_or_default()
     }
 
-    /// The newest state of a slot: requests to the disk are made under it.
+    /// The latest state of a slot, which applies to new disk requests.
     #[must_use]
     pub fn newest(&self, slot: Slot) -> ReapState {
         self.newest.get(&slot).copied().unwrap_or_default()
     }
 
-    /// Changes the state of a slot. Returns the entry that the disk has to write.
+    /// Updates the state of a slot. Returns the metadata entry to write.
     #[must_use]
     pub fn set(&mut self, slot: Slot, state: ReapState) -> (MetaKey, Option<Bytes>) {
         self.newest.insert(slot, state);
         (MetaKey::Reaping(slot), Some(codec::encode(&state).into()))
     }
 
-    /// The entry of [`set`](ReapTable::set) is synced. Requests are synced in order, so the state never goes back.
+    /// Records that the entry from [`set`](ReapTable::set) is synced. Writes are synced in order, so the
+    /// state never goes backwards.
     pub fn became_durable(&mut self, slot: Slot, state: ReapState) {
         self.durable.insert(slot, state);
     }

@@ -1,36 +1,39 @@
-//! What each slot of this node may be used for: one state for each slot, changed by events only.
+//! The recovery state of each slot on this node, which decides whether the slot can serve reads and writes.
 //!
-//! A node *votes* for a slot when its replies to reads of the slot count towards quorums. A node that has lost a
-//! record no longer knows what it has acknowledged. It gives up its vote for the slot, raises its *amnesia generation*
-//! (part of the digest of every slot that it owns), and gets the records back from the other owners. A slot goes
-//! through these [stages](RecoveryStage), and each event changes the stage as follows (`·`: no change):
+//! Quorums only work if replicas remember what they have acknowledged. A node that has lost a record breaks
+//! that assumption, so it must stop counting towards read quorums for the slot. It raises its *amnesia
+//! generation*, which changes the digest of all its slots and so invalidates its earlier acknowledgements,
+//! and rebuilds the slot from the other replicas. Only then is the slot *readable* again (identifiers say
+//! that the node *votes* for it).
 //!
-//! | event | whole | damaged | announced | mended | refilling |
+//! A slot moves through these [stages](RecoveryStage) in response to events (`·` means no change):
+//!
+//! | event | `Whole` | `Damaged` | `Announced` | `Mended` | `Refilling` |
 //! | --- | --- | --- | --- | --- | --- |
-//! | `DamageFound` by the disk | damaged | · | · | damaged | damaged |
-//! | `GenerationDurable`: the raised generation covers the loss | · | announced | · | · | · |
-//! | `MendLogged`: the disk has dropped what it cannot read | · | · | mended | · | · |
-//! | `MendDurable` | · | · | · | refilling | · |
-//! | `Refilled` from the other owners, while the slot is not closed | · | · | · | · | whole |
-//! | `NotOwned`: the ring gives the slot to others | · | · | · | · | whole |
+//! | `DamageFound`: the disk reports corruption | `Damaged` | · | · | `Damaged` | `Damaged` |
+//! | `GenerationDurable`: a new generation covers the loss | · | `Announced` | · | · | · |
+//! | `MendLogged`: corrupt records were dropped | · | · | `Mended` | · | · |
+//! | `MendDurable` | · | · | · | `Refilling` | · |
+//! | `Refilled`: rebuilt, and the slot is not closed | · | · | · | · | `Whole` |
+//! | `NotOwned`: this node is not a replica | · | · | · | · | `Whole` |
 //!
-//! A restart takes announced and mended slots back to *damaged*, since the generation may not have become durable. The
-//! other stages survive it.
+//! A restart resets `Announced` and `Mended` to `Damaged`, since the generation may not have become durable.
+//! The other stages survive a restart.
 //!
-//! Two conditions close a slot whatever its stage is:
+//! Two conditions close a slot regardless of its stage:
 //!
-//! | condition | begins | ends with |
+//! | condition | set by | cleared by |
 //! | --- | --- | --- |
-//! | *unfenced*: an older process of this identity may still have the lost disk, and count as the same owner under the old generation | with a recovery without the disk | `Fenced`: so many other owners have seen the new generation that the old process reaches no quorum |
-//! | *unconfirmed*: the directory may be an old copy | with a start from a directory with data | `Confirmed`: enough members remember nothing that the directory lacks |
+//! | *unfenced*: an old process of this node may still be running on the lost disk, and acting as the same replica under the old generation | recovering without the disk | `Fenced`: enough other replicas have seen the new generation that the old process cannot reach a quorum |
+//! | *unconfirmed*: the data directory may be a stale copy | starting from an existing data directory | `Confirmed`: enough members have confirmed that the directory is up to date |
 //!
-//! Stage and conditions decide what requests get:
+//! The stage and the conditions together determine how requests are handled:
 //!
 //! | [status](SlotStatus) | stage | reads | writes |
 //! | --- | --- | --- | --- |
-//! | votes | whole | answered | merged and acknowledged |
-//! | refilling | refilling | refused: a missing record is not an *absent* one | merged and acknowledged: what is acknowledged from now on is there |
-//! | closed | damaged, announced, mended, or any with a condition | refused | refused: an acknowledgement would be worth nothing |
+//! | `Votes` | `Whole` | served | merged and acknowledged |
+//! | `Refilling` | `Refilling` | refused: a missing record does not mean that the key is absent | merged and acknowledged: new writes are safe here |
+//! | `Closed` | `Damaged`, `Announced`, `Mended`, or either condition | refused | refused: an acknowledgement could not be trusted |
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -40,71 +43,72 @@ use crate::protocol::codec::{self, DecodeError};
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::ring::slot_set::SlotSet;
 
-/// The version of the durable form; its first byte.
+/// The on-disk format version, stored as the first byte.
 const VERSION: u8 = 1;
 
-/// What a slot may be used for.
+/// Which requests a slot can serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SlotStatus {
-    /// Reads and writes.
+    /// Readable: serves reads and writes.
     Votes,
-    /// Writes only: they are merged and acknowledged. Reads are refused.
+    /// Being rebuilt: merges and acknowledges writes, but refuses reads.
     Refilling,
-    /// Neither reads nor writes, for the moment.
+    /// Temporarily refuses both reads and writes.
     Closed,
 }
 
-/// How far a slot has got from the loss of a record until the node votes for it again.
+/// How far a slot has recovered from losing records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RecoveryStage {
     /// The slot holds every record that the node has acknowledged.
     #[default]
     Whole,
-    /// Records are lost, and no amnesia generation that was raised for the loss is durable yet.
+    /// Records were lost, and no durable amnesia generation covers the loss yet.
     Damaged,
-    /// The raised generation is durable, so the other owners learn of it. The disk is asked to drop what it cannot
-    /// read.
+    /// The new generation is durable and is being gossiped to the other replicas. The disk has been asked to
+    /// drop the corrupt records.
     Announced,
-    /// The disk has done so, and that is not durable yet.
+    /// The corrupt records were dropped ("mended"), but that is not durable yet.
     Mended,
-    /// All records in the slot can be read. The missing ones are fetched from the other owners.
+    /// All remaining records are intact. The missing ones are being rebuilt ("refilled") from the other
+    /// replicas.
     Refilling,
 }
 
-/// What changes the state of a slot.
+/// An event that changes the state of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SlotEvent {
-    /// The disk has found that records of the slot are damaged or missing.
+    /// The disk found corrupt or missing records in the slot.
     DamageFound,
-    /// An amnesia generation that was raised after the damage was found is durable.
+    /// An amnesia generation raised after the corruption was found is now durable.
     GenerationDurable,
-    /// The disk has dropped what cannot be read, in memory and in the log's next group.
+    /// The disk has dropped the corrupt records from memory and added that change to the next log group.
     MendLogged,
-    /// The log is synced that far.
+    /// That log group is synced.
     MendDurable,
-    /// All records that other owners hold of the slot are here.
+    /// The slot has been rebuilt from the other replicas.
     Refilled,
-    /// The node does not own the slot: there is nothing to vote for, and nothing to refill.
+    /// This node is not a replica of the slot, so there is nothing to rebuild.
     NotOwned,
-    /// An older process of this identity cannot reach a quorum of the slot's owners any more.
+    /// An old process of this node can no longer reach a quorum of the slot's replicas.
     Fenced,
-    /// Enough members have confirmed that the directory is not an old copy.
+    /// Enough members have confirmed that the data directory is not a stale copy.
     Confirmed,
 }
 
 /// The state of one slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotState {
-    /// How far it has recovered from a loss.
+    /// How far the slot has recovered from a loss.
     pub stage: RecoveryStage,
-    /// An older process of this identity might still answer for the slot. Never true of a whole slot.
+    /// An old process of this node might still be serving the slot. Never true in stage `Whole`.
     pub is_unfenced: bool,
-    /// The members have not confirmed yet that the directory is not an old copy.
+    /// The members have not yet confirmed that the data directory is up to date.
     pub is_unconfirmed: bool,
 }
 
 impl SlotState {
-    /// What the slot may be used for.
+    /// Which requests the slot can serve.
     #[must_use]
     pub fn status(self) -> SlotStatus {
         match self.stage {
@@ -115,7 +119,7 @@ impl SlotState {
         }
     }
 
-    /// The state after an event: the tables of the [module](self).
+    /// The state after an event, according to the tables in the [module documentation](self).
     #[must_use]
     pub fn after(mut self, event: SlotEvent) -> SlotState {
         use RecoveryStage::{Announced, Damaged, Mended, Refilling, Whole};
@@ -133,17 +137,17 @@ impl SlotState {
         self
     }
 
-    /// What of the state survives a crash: whether the slot has lost records, may hold unreadable ones, and is
-    /// unfenced. After a crash a slot that was not mended durably is damaged: the generation may not have become
-    /// durable.
+    /// The part of the state that survives a crash: whether the slot has lost records, whether it may contain
+    /// corrupt ones, and whether it is unfenced. Unless the corrupt records were dropped durably, the slot
+    /// restarts as `Damaged`, because the generation may not have become durable.
     fn durable(self) -> (bool, bool, bool) {
         let is_whole = self.stage == RecoveryStage::Whole;
         (!is_whole, !is_whole && self.stage != RecoveryStage::Refilling, self.is_unfenced)
     }
 }
 
-/// The states of all slots, kept as one set of slots for each stage and each condition. Of a new node, which has
-/// never held anything, all slots vote.
+/// The states of all slots, stored as one slot set per stage and per condition. The default is for a new
+/// node, which has nothing to lose: every slot is readable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotTable {
     damaged: SlotSet,
@@ -152,40 +156,40 @@ pub struct SlotTable {
     refilling: SlotSet,
     unfenced: SlotSet,
     unconfirmed: SlotSet,
-    /// Whether the durable form has to be written since [`save`](SlotTable::save) last returned it.
+    /// Whether the table needs writing since the last call to [`save`](SlotTable::save).
     is_unsaved: bool,
 }
 
-/// The durable form of a [`SlotTable`].
+/// The on-disk form of a [`SlotTable`].
 #[derive(Serialize, Deserialize)]
 struct StoredTable {
-    /// The slots that are not whole. The other sets are subsets of this one.
+    /// The slots that are not `Whole`. The other sets are subsets of this one.
     incomplete: SlotSet,
-    /// The slots that may hold unreadable records.
+    /// The slots that may contain corrupt records.
     unmended: SlotSet,
     unfenced: SlotSet,
 }
 
-/// The durable form cannot be read. Nothing was changed.
+/// The stored table cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum SlotTableError {
-    /// It is of another version of the software, or empty.
+    /// It has an unknown format version, or is empty.
     #[error("it is of format {0:?}, this version reads {VERSION}")]
     Version(Option<u8>),
-    /// It is damaged.
+    /// It is corrupt.
     #[error("it is damaged: {0}")]
     Damaged(DecodeError),
 }
 
 impl SlotTable {
-    /// The table of a node that comes back without its disk.
+    /// The table for a node that is recovering from a lost disk.
     #[must_use]
     pub fn lost() -> SlotTable {
         let (refilling, unfenced) = (SlotSet::all(), SlotSet::all());
         SlotTable { refilling, unfenced, is_unsaved: true, ..SlotTable::default() }
     }
 
-    /// The table of a node that starts from what its disk holds; `None` if no slot has ever lost anything.
+    /// Loads the stored table. `bytes` is `None` if no slot is recovering.
     pub fn recover(bytes: Option<&Bytes>) -> Result<SlotTable, SlotTableError> {
         let Some(bytes) = bytes else { return Ok(SlotTable::default()) };
         match bytes.split_first() {
@@ -200,8 +204,8 @@ impl SlotTable {
         }
     }
 
-    /// The durable form, if it has to be written since the last call; `None` if not. `Some(None)` if all slots are
-    /// whole, so that the stored table can be removed.
+    /// Encodes the table if it needs writing, and returns `None` otherwise. `Some(None)` means that every
+    /// slot is `Whole` and the stored table can be deleted.
     pub fn save(&mut self) -> Option<Option<Bytes>> {
         if !std::mem::take(&mut self.is_unsaved) {
             return None;
@@ -237,13 +241,13 @@ impl SlotTable {
         }
     }
 
-    /// What a slot may be used for.
+    /// Which requests a slot can serve.
     #[must_use]
     pub fn status(&self, slot: Slot) -> SlotStatus {
         self.state(slot).status()
     }
 
-    /// Changes the state of a slot by an event. Returns whether the state is a different one now.
+    /// Applies an event to a slot. Returns whether its state changed.
     pub fn apply(&mut self, slot: Slot, event: SlotEvent) -> bool {
         let before = self.state(slot);
         let after = before.after(event);
@@ -251,7 +255,7 @@ impl SlotTable {
             return false;
         }
         let is_new_damage = after.stage == RecoveryStage::Damaged && after.stage != before.stage;
-        // Every damage is written down anew, so that it is in the log before the generation that is raised for it.
+        // Save on every new corruption, so that it precedes the generation raised for it in the log.
         self.is_unsaved |= is_new_damage || after.durable() != before.durable();
         let sets = [
             (&mut self.damaged, after.stage == RecoveryStage::Damaged),
@@ -271,7 +275,7 @@ impl SlotTable {
         true
     }
 
-    /// Closes all slots until the members have confirmed that the directory is not an old copy.
+    /// Closes all slots until the members confirm that the data directory is not a stale copy.
     pub fn close_until_confirmed(&mut self) {
         self.unconfirmed = SlotSet::all();
     }
@@ -285,7 +289,7 @@ impl SlotTable {
         }
     }
 
-    /// The slots that have lost records: all whose stage is not *whole*.
+    /// The slots that have lost records: all whose stage is not `Whole`.
     #[must_use]
     pub fn incomplete(&self) -> SlotSet {
         let mut incomplete = self.refilling.clone();
@@ -295,25 +299,25 @@ impl SlotTable {
         incomplete
     }
 
-    /// The slots with damage that no durable amnesia generation covers yet.
+    /// The corrupt slots that no durable amnesia generation covers yet.
     #[must_use]
     pub fn damaged(&self) -> &SlotSet {
         &self.damaged
     }
 
-    /// The slots for which an older process of this identity might still answer.
+    /// The slots that an old process of this node might still be serving.
     #[must_use]
     pub fn unfenced(&self) -> &SlotSet {
         &self.unfenced
     }
 
-    /// The slots that wait for the members to confirm that the directory is not an old copy.
+    /// The slots that are waiting for the members to confirm the data directory.
     #[must_use]
     pub fn unconfirmed(&self) -> &SlotSet {
         &self.unconfirmed
     }
 
-    /// The slots that the node does not vote for: the incomplete and the unconfirmed ones.
+    /// The slots that are not readable: the incomplete and the unconfirmed ones.
     #[must_use]
     pub fn without_vote(&self) -> SlotSet {
         let mut slots = self.incomplete();
@@ -321,8 +325,8 @@ impl SlotTable {
         slots
     }
 
-    /// The slots whose records may be fetched from the other owners. Unfenced ones are among them: their writes must
-    /// not be acknowledged, but what is fetched meanwhile is good.
+    /// The slots that can be rebuilt now. This includes unfenced slots, which must not acknowledge writes but
+    /// can safely fetch records.
     #[must_use]
     pub fn refillable(&self) -> SlotSet {
         let mut slots = self.refilling.clone();

@@ -33,7 +33,7 @@ fn states() -> impl Iterator<Item = SlotState> {
     states.filter(|state| !(state.stage == RecoveryStage::Whole && state.is_unfenced))
 }
 
-/// A table in which slot 5 is in a state, and nothing waits to be saved.
+/// A table with slot 5 in the given state and no unsaved changes.
 fn table_with(state: SlotState) -> SlotTable {
     let mut table = SlotTable::default();
     let slots = || [slot(5)].into_iter().collect();
@@ -56,7 +56,7 @@ fn table_with(state: SlotState) -> SlotTable {
 #[test]
 fn every_state_and_event_lead_to_the_state_of_the_table() {
     use RecoveryStage::{Announced, Damaged, Mended, Refilling, Whole};
-    // The stage after each event, from the stages in the order of `STAGES`.
+    // The stage after each event, for each starting stage in `STAGES`.
     let table = [
         (SlotEvent::DamageFound, [Damaged, Damaged, Announced, Damaged, Damaged]),
         (SlotEvent::GenerationDurable, [Whole, Announced, Announced, Mended, Refilling]),
@@ -168,7 +168,7 @@ fn all_slots_are_closed_until_the_directory_is_confirmed() {
     assert_eq!(table, SlotTable::default());
 }
 
-/// What is stored opens in every later version.
+/// Every later release must be able to read the stored table.
 #[test]
 fn durable_form_is_the_pinned_one() {
     let mut table = SlotTable::lost();
