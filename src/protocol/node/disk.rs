@@ -1,4 +1,4 @@
-//! Replies of the disk, on their way to the part that made the request.
+//! Routes each disk reply to the component that made the request.
 
 use super::{Node, RunState};
 use crate::protocol::antientropy::Token;
@@ -119,7 +119,7 @@ impl Node {
                 {
                     match key_pages::on_read(from, request, page, &env) {
                         Ok(waiter) => self.wait_for_sync(now, lsn, waiter, out),
-                        // This node's own listing asks again.
+                        // A listing coordinated by this node retries by itself.
                         Err(reason) if from != self.id() => {
                             self.send(from, PeerMessage::Refused { request, reason }, out);
                         }
@@ -157,7 +157,7 @@ impl Node {
         }
     }
 
-    /// A change of a record was carried out.
+    /// Handles the result of applying a change to a record.
     fn on_applied(
         &mut self,
         now: Now,
@@ -207,7 +207,7 @@ impl Node {
         }
     }
 
-    /// A record that an operation of this node asked for was read.
+    /// Handles a local read made by an operation that this node coordinates.
     fn on_own_read(
         &mut self,
         now: Now,
@@ -234,7 +234,7 @@ impl Node {
         }
     }
 
-    /// State that is not per key was replaced.
+    /// Handles a completed metadata update.
     fn on_meta_applied(&mut self, now: Now, purpose: Option<DiskPurpose>, lsn: Lsn, out: &mut Vec<Output>) {
         if !matches!(purpose, Some(DiskPurpose::Membership(_))) {
             self.membership.on_own_write(lsn);
@@ -255,14 +255,14 @@ impl Node {
         self.wait_for_sync(now, lsn, waiter, out);
     }
 
-    /// Serves the waiter once the log is synced up to `lsn`, or at once if it is.
+    /// Resumes the waiter once the log is synced up to `lsn`, which may be immediately.
     fn wait_for_sync(&mut self, now: Now, lsn: Lsn, waiter: SyncWaiter, out: &mut Vec<Output>) {
         if let Some(waiter) = self.disk_tracker.wait(lsn, waiter) {
             self.on_synced(now, waiter, out);
         }
     }
 
-    /// The log is synced as far as the waiter needs it.
+    /// Resumes a waiter whose log position is now durable.
     fn on_synced(&mut self, now: Now, waiter: SyncWaiter, out: &mut Vec<Output>) {
         match waiter {
             SyncWaiter::OwnWrite(request) => self.tell_operation(now, request, Event::Logged, out),

@@ -1,4 +1,4 @@
-//! What the exchanges between owners want done.
+//! Connects anti-entropy to the rest of the node.
 
 use super::{Node, RunState};
 use crate::protocol::antientropy::{AntiEntropy, Effect};
@@ -26,8 +26,8 @@ impl Node {
                 membership.merge_entries(now, entries.clone(), effects);
             });
         }
-        // Whoever synchronises slots relies on what this node holds of them, and on its taking no part under an earlier
-        // version of the ring any more.
+        // A peer that is synchronising slots relies on this node's data, and on this node no longer acting
+        // under an earlier ring version. A stale copy of the data directory could guarantee neither.
         if let Exchange::CompareSlots { id, .. } = &message
             && !self.is_ring_confirmed()
             && self.view.as_ref().is_some_and(RingView::is_joint)
@@ -43,7 +43,7 @@ impl Node {
         });
     }
 
-    /// Calls the anti-entropy and carries out its effects.
+    /// Calls into anti-entropy and executes its effects.
     pub(super) fn with_antientropy(
         &mut self,
         now: Now,
@@ -65,7 +65,7 @@ impl Node {
                     self.disk_tracker.ask(DiskPurpose::Exchange(token.0), request, out);
                 }
                 Effect::Merge { token, key, record, epoch } => {
-                    // As for every record of another node: its timestamps advance this node's clock.
+                    // As with any record from another node, its timestamps advance the local clock.
                     if let Some(newest) = record.siblings().iter().map(|sibling| sibling.dot.at).max() {
                         self.dot_issuer.observe(newest, now.wall);
                     }
@@ -80,8 +80,8 @@ impl Node {
         self.finish_synchronisation(out);
     }
 
-    /// Writes the reap epochs of the slots into a message. Its records were read in the same step, so they are as old
-    /// as these epochs say.
+    /// Fills in the GC epochs of an outgoing message. Its records were read in the same step, so the current
+    /// epochs apply to them.
     fn stamp(&self, message: &mut Exchange) {
         match message {
             Exchange::Records { items, .. } | Exchange::PulledRecords { items, .. } => {

@@ -1,4 +1,4 @@
-//! Messages and deadlines of hinted handoff.
+//! Routes messages and timers to hinted handoff.
 
 use super::{Node, RunState};
 use crate::protocol::hints::env::HintsEnv;
@@ -12,7 +12,7 @@ use crate::protocol::time::{Moment, Now};
 use crate::protocol::wire::peer::PeerMessage;
 
 impl Node {
-    /// When [`tick_hints`](Node::tick_hints) has something to do; never while the node may not keep hints.
+    /// When to call [`tick_hints`](Node::tick_hints); never while the node may not hold hints.
     pub(super) fn hints_deadline(&self) -> Moment {
         if !self.is_serving() || !self.may_keep_hints() {
             return Moment::NEVER;
@@ -20,8 +20,8 @@ impl Node {
         self.hints.next_deadline().min(self.hint_holders.next_deadline())
     }
 
-    /// Whether the node may keep hints, and answer which ones it keeps: not before the members have confirmed its
-    /// directory, since an old copy does not know that.
+    /// Whether the node may accept hints and report which ones it holds. The members must confirm its data
+    /// directory first, because a stale copy would be missing hints.
     fn may_keep_hints(&self) -> bool {
         self.membership.claim().votes && self.recovery.is_directory_confirmed()
     }
@@ -69,7 +69,7 @@ impl Node {
         }
     }
 
-    /// What hinted handoff may use of this node; `None` until a ring is known.
+    /// The node state that hinted handoff can use; `None` until there is a ring.
     pub(super) fn hinted_handoff<'a>(
         &'a mut self,
         now: Now,

@@ -1,4 +1,4 @@
-//! What the membership wants done, and what a change of the ring means for the other parts.
+//! Executes membership's effects, and propagates ring updates to the other components.
 
 use super::{Node, RunState};
 use crate::protocol::disk_tracker::DiskPurpose;
@@ -13,7 +13,7 @@ use crate::protocol::wire::client::Health;
 use crate::protocol::wire::peer::PeerMessage;
 
 impl Node {
-    /// Calls the membership and carries out its effects.
+    /// Calls into membership and executes its effects.
     pub(super) fn with_membership<R>(
         &mut self,
         now: Now,
@@ -57,21 +57,21 @@ impl Node {
             Effect::NameTaken(member) => self.stop_with(Notice::NameTaken { member: member.id }, out),
             Effect::ClaimConfirmed(member) => self.tell_recovery(now, Event::DirectoryConfirmed(member), out),
             Effect::VoteDurable => self.tell_recovery(now, Event::VoteDurable, out),
-            // Before the cluster is founded some of the members may be unknown, and the ring of the others would be
-            // another one.
+            // Until bootstrap completes, some members may be unknown, and a ring built without them would be
+            // wrong.
             Effect::Changed if self.view.is_none() => {}
             Effect::Changed | Effect::Founded => self.update_ring(now, out),
         }
     }
 
-    /// Computes the ring from what is known of the members, and tells the other parts if it is another one.
+    /// Recomputes the ring view, and notifies the other components if it changed.
     pub(super) fn update_ring(&mut self, now: Now, out: &mut Vec<Output>) {
         self.begin_agreement();
         self.end_if_released(out);
-        // A known ring is kept if none can be built: operations under way need one to end.
+        // If no view can be built, keep the current one: operations in flight need it to finish.
         let Some(view) = self.present_view() else { return };
         if self.view.as_ref() == Some(&view) {
-            // Most changes of entries, of addresses for example, change neither owners nor digests.
+            // Most entry changes, such as new addresses, affect neither placement nor digests.
             return self.tell_recovery(now, Event::MembersChanged, out);
         }
         let was_serving = self.is_serving();

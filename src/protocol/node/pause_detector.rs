@@ -1,32 +1,32 @@
-//! How long the clients of queued requests still wait after the process was paused.
+//! Detects process pauses, and shortens the deadlines of requests that were queued during them.
 
 use std::time::Duration;
 
 use crate::protocol::time::Moment;
 
-/// An input that comes later than this after the node's deadline shows that the process was paused, or got no CPU
-/// time. A node that runs always has a nearer deadline.
+/// An input that arrives this long after the node's deadline means that the process was paused or starved of
+/// CPU. A running node always has an earlier deadline.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 
 /// Requests that arrive within this time after a pause may have been queued during it.
 const BACKLOG: Duration = Duration::from_secs(1);
 
-/// The last pause of the process.
+/// The most recent pause of the process.
 ///
-/// A request carries how long its client waits, *at the time of sending*. A node that was paused finds requests in
-/// its queues and takes them for new ones. Their clients have given up long ago, and may have done the same thing
-/// through another node; the marks that would show it may have been reaped together with the key. So a request that
-/// is found after a pause is taken to have waited for all of it.
+/// A request carries its client's timeout *as of when it was sent*. After a pause, the requests in the node's
+/// queues would look new, although their clients may have given up long ago and retried through another node.
+/// Tombstone GC may since have removed the key, and with it the marks that would identify the duplicate. So a
+/// request that is found just after a pause is assumed to have waited through all of it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PauseDetector {
-    /// When the next input was due, as of the last one.
+    /// When the next input was due, as of the previous input.
     due_at: Option<Moment>,
     ended_at: Moment,
     lasted: Duration,
 }
 
 impl PauseDetector {
-    /// An input has arrived.
+    /// Records the arrival of an input.
     pub(super) fn on_input(&mut self, now: Moment) {
         let late = self.due_at.map(|due_at| now.since(due_at)).unwrap_or_default();
         if late > PAUSE_MIN {
@@ -34,12 +34,13 @@ impl PauseDetector {
         }
     }
 
-    /// The input is handled; the next one is due at the deadline. A deadline that has passed already counts as now.
+    /// Records that the input has been handled and that the next one is due by `deadline`, or now if that has
+    /// passed.
     pub(super) fn on_idle(&mut self, now: Moment, deadline: Moment) {
         self.due_at = Some(deadline.max(now));
     }
 
-    /// How long the client of a request still waits that was sent with this deadline.
+    /// The time remaining for a request that was sent with this timeout.
     pub(super) fn time_left(&self, now: Moment, deadline_ms: u32) -> Duration {
         let time_left = Duration::from_millis(u64::from(deadline_ms));
         let is_backlog = !self.lasted.is_zero() && now < self.ended_at + BACKLOG;
@@ -62,7 +63,7 @@ mod tests {
             detector.on_input(Moment(at * SECOND));
             detector.on_idle(Moment(at * SECOND), deadline);
         };
-        // A node that starts is not late, whenever its deadlines were.
+        // A node that has just started is not late, whatever its deadlines were.
         run(&mut detector, 20, Moment::default());
         run(&mut detector, 21, Moment(22 * SECOND));
         run(&mut detector, 23, Moment(24 * SECOND));

@@ -1,4 +1,4 @@
-//! What the rounds of reaping want done.
+//! Connects tombstone GC to the rest of the node.
 
 use super::{Node, RunState};
 use crate::protocol::disk_tracker::DiskPurpose;
@@ -18,7 +18,7 @@ use crate::protocol::time::{Moment, Now};
 use crate::protocol::wire::peer::PeerMessage;
 use crate::protocol::wire::reap::{Obstacle, Reap, ReapWait};
 
-/// The most hint holders that a refusal of a round names.
+/// The maximum number of hint holders listed when declining a round.
 const HOLDERS_NAMED_MAX: usize = 8;
 
 impl DrivenReapRounds for Reaper {
@@ -28,7 +28,7 @@ impl DrivenReapRounds for Reaper {
 }
 
 impl Node {
-    /// When the reaper has something to do; never while the node does not serve.
+    /// When tombstone GC next needs a tick; never while the node is not serving.
     pub(super) fn reaper_deadline(&self) -> Moment {
         if self.is_serving() { self.reaper.next_deadline() } else { Moment::NEVER }
     }
@@ -54,7 +54,7 @@ impl Node {
         }
     }
 
-    /// Charges what it cost to look through a slot to the repair budget, and hands the reply to the reaper.
+    /// Charges a slot scan to the repair budget, and passes the disk's reply to tombstone GC.
     pub(super) fn on_reap_reply(&mut self, now: Now, token: u64, reply: DiskReply, out: &mut Vec<Output>) {
         let budget = self.antientropy.budget_mut();
         match &reply {
@@ -74,8 +74,8 @@ impl Node {
         self.with_reaper(now, out, |reaper, env| reaper.on_disk(token, reply, env));
     }
 
-    /// Another owner has told its reap states. Those of slots without a vote, and of slots that this node gains,
-    /// are adopted: their records come from the other owners.
+    /// Adopts another replica's GC epochs for the slots that this node is rebuilding or acquiring, since
+    /// their records come from the other replicas too.
     pub(super) fn adopt_reap_states(
         &mut self,
         now: Now,
@@ -88,7 +88,7 @@ impl Node {
         self.with_reaper(now, out, |reaper, env| reaper.adopt(&adopted, env));
     }
 
-    /// Calls the reaper, once a ring is known, and carries out its effects.
+    /// Calls into tombstone GC and executes its effects. Does nothing until there is a ring.
     pub(super) fn with_reaper(
         &mut self,
         now: Now,

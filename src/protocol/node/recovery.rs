@@ -1,4 +1,4 @@
-//! What the recovery of slots wants done.
+//! Connects slot recovery to the rest of the node.
 
 use super::Node;
 use crate::protocol::disk_tracker::DiskPurpose;
@@ -10,7 +10,7 @@ use crate::protocol::storage::op::{DiskRequest, MetaKey};
 use crate::protocol::time::Now;
 
 impl Node {
-    /// The recovery, and what it reads of the node.
+    /// The recovery state machine and the node state that it reads.
     pub(super) fn recovery(&mut self) -> (&mut Recovery, RecoveryEnv<'_>) {
         let given_up = self.ring().into_iter().flat_map(|ring| ring.given_up().iter().copied());
         let env = RecoveryEnv {
@@ -31,7 +31,7 @@ impl Node {
         });
     }
 
-    /// Calls the recovery and carries out its effects.
+    /// Calls into recovery and executes its effects.
     pub(super) fn with_recovery(
         &mut self,
         now: Now,
@@ -49,7 +49,7 @@ impl Node {
                     if planted::is(Planted::ActorKept) {
                         continue;
                     }
-                    // An actor that is not durable yet has issued nothing.
+                    // An actor that is not durable yet has issued no dots.
                     if self.dot_issuer.has_issued() {
                         self.replace_actor(out);
                     }

@@ -1,4 +1,4 @@
-//! Routes the messages of peers and the requests of clients to the parts that answer them.
+//! Routes peer messages and client requests to the components that handle them.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
 
 impl Node {
     pub(super) fn on_peer(&mut self, now: Now, from: NodeId, message: PeerMessage, out: &mut Vec<Output>) {
-        // Nothing is sent before the new incarnation is durable, answers included.
+        // Nothing may be sent, not even a reply, until the new incarnation is durable.
         if matches!(self.run_state, RunState::Starting | RunState::Stopped) || from == self.id() {
             return;
         }
@@ -66,8 +66,8 @@ impl Node {
                 if self.run_state != RunState::Running
                     && self.coordinator.was_forwarded_before(from, request, &operation)
                 {
-                    // A repeated message: the first copy has started the operation. A refusal would tell
-                    // the sender that nothing was done.
+                    // This is a duplicate, and the first copy has started the operation. A refusal would
+                    // wrongly tell the sender that nothing was applied.
                     return;
                 }
                 match self.replication_if_running(now, out) {
@@ -82,7 +82,8 @@ impl Node {
                     None => self.refuse(from, request, out),
                 }
             }
-            // The answer of an owner for which the key is a register now: it takes no plain values any more.
+            // On that replica the key has become a register, which no longer accepts plain values. The hint
+            // counts as delivered.
             PeerMessage::Fetched { request, .. } if is_replay(request) => {
                 self.on_replay_stored(now, from, request, out);
             }
@@ -175,7 +176,7 @@ impl Node {
             });
         }
         match reason {
-            // The owner has had the hinted record, and has removed it in a round of reaping.
+            // The replica already had the hinted record and has since garbage-collected it.
             PeerRefusal::Reaped if is_replay(request) => self.on_replay_stored(now, from, request, out),
             reason => self.tell_operation(now, request, Event::Refused { from, reason }, out),
         }
@@ -241,7 +242,7 @@ impl Node {
         out.push(Output::Respond { session, id, answer });
     }
 
-    /// Hands an event to the operation that this node coordinates under the number `request`.
+    /// Passes an event to the operation that this node coordinates under the id `request`.
     pub(super) fn tell_operation(
         &mut self,
         now: Now,
@@ -254,8 +255,8 @@ impl Node {
         }
     }
 
-    /// Refuses a peer's request as `NotReady`: the node is stopping, knows no ring yet, or may not keep
-    /// hints yet.
+    /// Refuses a peer's request with `NotReady`: the node is stopping, has no ring yet, or may not hold hints
+    /// yet.
     pub(super) fn refuse(&self, to: NodeId, request: RequestId, out: &mut Vec<Output>) {
         let message = PeerMessage::Refused { request, reason: PeerRefusal::NotReady };
         self.send(to, message, out);

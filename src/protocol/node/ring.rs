@@ -1,5 +1,5 @@
-//! Ring changes: passes messages, deadlines and writes to the parts that [change the
-//! ring](crate::protocol::ring_change), and tells the other parts of new owners.
+//! Connects [ring changes](crate::protocol::ring_change) to the rest of the node: routes their messages,
+//! timers and writes, and notifies the other components when placement changes.
 
 use std::time::Duration;
 
@@ -27,30 +27,31 @@ use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
 use crate::protocol::wire::ring::{RingMessage, RingWait};
 use crate::protocol::wire::ring_request::{EDITS_MAX, RingAnswer, RingRequest};
 
-/// How often a node that is no member asks the members to let it join, or for newer versions of the ring.
+/// How often a node outside the ring asks to join, or polls for newer ring versions.
 const JOIN_EVERY: Duration = Duration::from_secs(1);
 
-/// How often it tells its operator what it waits for.
+/// How often such a node tells its operator what it is waiting for.
 const WAIT_NOTICE_EVERY: Duration = Duration::from_secs(60);
 
-/// How many members it asks: the first of them leads ring changes, unless this node is wrong about who is down.
+/// How many members it asks. The first of them is the leader, unless this node is wrong about who is down.
 const ASKED_TO_JOIN: usize = 3;
 
 impl Node {
-    /// The version of the ring that is in force here; `None` until the cluster is founded and known.
+    /// The ring version in effect on this node; `None` until it belongs to a cluster.
     #[must_use]
     pub fn ring(&self) -> Option<&VersionedRing> {
         self.agreement.as_ref().map(Agreement::newest)
     }
 
-    /// Whether this node has lost its disk, and does not yet know what it may have promised about the next version.
+    /// Whether this node has lost its disk and has not yet recovered its Paxos promises for the next ring
+    /// version.
     #[must_use]
     pub fn has_forgotten_votes(&self) -> bool {
         self.agreement.as_ref().map_or(self.saved_ring.has_forgotten, Agreement::has_forgotten_votes)
     }
 
-    /// Whether this node takes part in ring changes: the other members have confirmed that its directory is no old copy,
-    /// which would lack what it has promised since.
+    /// Whether this node may take part in ring changes. The other members must first confirm that its data
+    /// directory is not a stale copy, which would be missing recent promises.
     #[must_use]
     pub fn is_ring_confirmed(&self) -> bool {
         #[cfg(test)]
@@ -60,13 +61,13 @@ impl Node {
         self.recovery.is_ring_confirmed(&self.membership)
     }
 
-    /// Whether this node has proposed a version of the ring, and none is chosen yet.
+    /// Whether this node has a ring proposal in flight.
     #[must_use]
     pub fn is_proposing_ring(&self) -> bool {
         self.agreement.as_ref().is_some_and(Agreement::is_proposing)
     }
 
-    /// Begins to agree on versions of the ring, once the founders are known.
+    /// Starts the ring agreement, once the initial members are known.
     pub(super) fn begin_agreement(&mut self) {
         let Some(cluster) = self.membership.cluster().filter(|_| self.agreement.is_none()) else { return };
         let Ok(founders) = cluster.founders.ring_members() else { return };
@@ -77,7 +78,7 @@ impl Node {
         self.agreement = Some(Agreement::new(self.id(), first, saved, actor, rng));
     }
 
-    /// The owners of all slots under the version in force; `None` if some founders are not known yet.
+    /// The view of the ring version in effect; `None` until all initial members are known.
     pub(super) fn present_view(&self) -> Option<RingView> {
         let cluster = self.membership.cluster()?;
         let ring = self.ring().filter(|ring| ring.version() > RingVersion::FIRST);
@@ -88,7 +89,7 @@ impl Node {
         Some(RingView::of_version(cluster.id, cluster.replicas, ring, amnesia))
     }
 
-    /// Tells the other parts which slots this node has gained and lost. `before` is the view until now.
+    /// Tells the other components which slots this node has gained and lost. `before` is the previous view.
     pub(super) fn on_new_owners(&mut self, now: Now, before: Option<&RingView>, out: &mut Vec<Output>) {
         let Some(view) = self.view.clone() else { return };
         if view.version() == RingVersion::FIRST
@@ -106,8 +107,9 @@ impl Node {
         entries.extend(self.hints.on_ring_change(own, &view, before));
         self.hint_holders.ignore_earlier_answers();
         if view.is_changing() {
-            // During the change nodes gain and lose copies. Afterwards no tombstone of these slots is removed before
-            // each of them has told that it keeps nothing that it does not own.
+            // Nodes gain and lose copies of these slots during the change. Treat every member as a hint
+            // holder, so that no tombstone is collected until each has confirmed that it holds no leftover
+            // records.
             let mut slots = view.changed_slots();
             slots.retain(|slot| view.ring().owns(own, slot) || view.next_owners(slot).contains(&own));
             entries.push(self.hint_holders.suspect_members(&slots, &view));
@@ -118,8 +120,9 @@ impl Node {
             self.disk_tracker.ask(DiskPurpose::RemoveHintHolders, DiskRequest::Meta { entries }, out);
         }
         self.antientropy.synchronise(now.monotonic, to_synchronise);
-        // The node may have written to such a slot when it owned it before, and has removed that since. Under the same
-        // actor its next write would cover those writes, and erase them at the other owners.
+        // This node may have written to a gained slot when it last stored it, and has since dropped those
+        // records. Under the same actor, its next write would supersede those writes and erase them on the
+        // other replicas.
         let is_copying =
             before.is_some_and(|before| before.is_changing() && before.version().next() == view.version());
         if view.is_changing()
@@ -143,7 +146,7 @@ impl Node {
         self.finish_synchronisation(out);
     }
 
-    /// Ends this node if the others need nothing of it any more.
+    /// Stops this node if it has left the ring and its data is no longer needed.
     pub(super) fn end_if_released(&mut self, out: &mut Vec<Output>) {
         let ring = self.ring().filter(|ring| ring.is_released(self.id()));
         if let Some(is_lost) = ring.map(|ring| ring.is_lost(self.id())) {
@@ -151,7 +154,7 @@ impl Node {
         }
     }
 
-    /// How far this node is with the change of the ring: the version in force, and whether it has done its part.
+    /// This node's progress report: its ring version, and whether it has finished its work for that version.
     fn ring_progress(&mut self, out: &mut Vec<Output>) -> Option<(RingVersion, bool)> {
         let version = self.view.as_ref()?.version();
         if self.ring().is_some_and(|ring| ring.is_retired(self.id())) {
@@ -163,7 +166,7 @@ impl Node {
         Some((version, is_done && self.is_ring_confirmed()))
     }
 
-    /// Notes durably that this node has synchronised its slots, once it has.
+    /// Durably records that this node has synchronised its slots, if it has.
     pub(super) fn finish_synchronisation(&mut self, out: &mut Vec<Output>) {
         let Some(view) = &self.view else { return };
         if let Some((number, entry)) = self.synchronisation.finish(view, self.antientropy.unsynchronised()) {
@@ -172,7 +175,7 @@ impl Node {
         }
     }
 
-    /// When [`tick_ring_change`](Node::tick_ring_change) has something to do.
+    /// When to call [`tick_ring_change`](Node::tick_ring_change).
     pub(super) fn ring_change_deadline(&self) -> Moment {
         let Some(ring) = self.ring().filter(|_| self.run_state == RunState::Running) else {
             return Moment::NEVER;
@@ -185,7 +188,7 @@ impl Node {
         self.wants_to_join && !ring.concerns(self.id()) && !ring.is_retired(self.id())
     }
 
-    /// Asks to join, or takes a ring change further if this node leads it.
+    /// Asks to join, or advances the ring change if this node is the leader.
     pub(super) fn tick_ring_change(&mut self, now: Now, out: &mut Vec<Output>) {
         let progress = self.ring_progress(out);
         let (Some(ring), Some(view)) = (self.ring().cloned(), self.view.clone()) else { return };
@@ -199,7 +202,7 @@ impl Node {
             if !self.wants_to_join && !ring.is_retired(self.id()) && !self.has_forgotten_votes() {
                 self.on_wait(now, &RingWait::Command, out);
             }
-            // The members that this node knows from the ring may all have left since.
+            // Use the gossiped entries: the members of this node's ring version may all have left since.
             let is_active = |entry: &&Entry| entry.phase.stage == Stage::Active;
             let active = self.membership.entries().filter(is_active).map(|entry| entry.id);
             let others = active.filter(|node| *node != self.id() && !self.membership.is_gone(*node));
@@ -238,8 +241,8 @@ impl Node {
         }
     }
 
-    /// Retires nodes that are down and have never joined, if a member has their name: they have lost their disks, and
-    /// come back as other nodes.
+    /// Retires down nodes that never joined the ring and whose name now belongs to a member. Such a node lost
+    /// its disk and came back with a new id.
     pub(super) fn retire_namesakes(&mut self, now: Now, out: &mut Vec<Output>) {
         let Some(ring) = self.ring().filter(|ring| ring.version() > RingVersion::FIRST) else { return };
         let membership = &self.membership;
@@ -269,7 +272,7 @@ impl Node {
                     let message = RingMessage::Progress { version, is_done, progress };
                     self.send(from, PeerMessage::Ring(message), out);
                 }
-                // One of the two may have missed versions.
+                // Either node may have missed ring versions.
                 self.with_agreement(now, out, |agreement, effects| {
                     let message = RingMessage::Newest { version: asked };
                     agreement.handle(now.monotonic, from, message, effects);
@@ -302,7 +305,7 @@ impl Node {
         }
     }
 
-    /// A node wants to join: this node remembers that, and says what it waits for.
+    /// Records a node's request to join, and tells it what the change is waiting for.
     fn on_join(&mut self, now: Now, from: NodeId, out: &mut Vec<Output>) {
         self.ring_leader.on_join(now.monotonic, from);
         let Some(ring) = self.ring().filter(|ring| !ring.concerns(from)) else { return };
@@ -312,11 +315,11 @@ impl Node {
         }
     }
 
-    /// Tells the operator why this node owns no slots yet.
+    /// Tells the operator why this node stores no slots yet.
     fn on_wait(&mut self, now: Now, reason: &RingWait, out: &mut Vec<Output>) {
         let is_brief = matches!(reason, RingWait::FurtherNewcomers | RingWait::Copying(_));
         if !is_brief && now.monotonic >= self.next_wait_notice {
-            // What was configured needs no second notice.
+            // The operator configured this behaviour, so one notice is enough.
             let is_wanted = *reason == RingWait::Command;
             self.next_wait_notice = if is_wanted { Moment::NEVER } else { now.monotonic + WAIT_NOTICE_EVERY };
             let name =
@@ -326,7 +329,7 @@ impl Node {
         }
     }
 
-    /// Answers a client that asks for the ring. If this node leads ring changes, it does what an operator wants changed.
+    /// Answers a client's ring request. If this node is the leader, it also accepts the operator's edits.
     pub(super) fn answer_ring_request(
         &mut self,
         now: Now,
@@ -383,8 +386,8 @@ impl Node {
         self.agreement.as_ref().map_or(Moment::NEVER, Agreement::next_deadline)
     }
 
-    /// Tells a node whose request was refused for another digest which version this node has: one of the two may have
-    /// missed some.
+    /// Sends this node's ring version to a peer whose request was refused for a digest mismatch, since either
+    /// node may have missed versions.
     pub(super) fn tell_ring_version(&self, to: NodeId, answers_from: usize, out: &mut Vec<Output>) {
         let is_other_ring = |output: &Output| {
             let Output::Send { message: PeerMessage::Refused { reason, .. }, .. } = output else {
@@ -400,15 +403,15 @@ impl Node {
         }
     }
 
-    /// Tells a removed node that has come back which version this node has. The members do not speak to it otherwise, so
-    /// it would not learn that it was removed.
+    /// Sends this node's ring version to a removed node that has come back. Members do not otherwise contact
+    /// it, so it would never learn of its removal.
     pub(super) fn tell_removed_node(&self, from: NodeId, out: &mut Vec<Output>) {
         if let Some(ring) = self.ring().filter(|ring| ring.is_released(from)) {
             self.send(from, PeerMessage::Ring(RingMessage::Newest { version: ring.version() }), out);
         }
     }
 
-    /// Calls the agreement, once there is one, and carries out its effects.
+    /// Calls into the ring agreement, if it has started, and executes its effects.
     pub(super) fn with_agreement(
         &mut self,
         now: Now,
@@ -433,20 +436,21 @@ impl Node {
     }
 }
 
-/// Whether a node is down that was no member before. A member may be known from the ring before its own entry says so.
+/// Whether a node is down and has never been in the ring. The ring may list a member before its gossiped
+/// entry says so.
 fn has_never_joined(ring: &VersionedRing, entry: &Entry, health: Option<Health>) -> bool {
     let is_down = matches!(health, Some(Health::Down | Health::Stopped));
     is_down && entry.phase < Phase::FOUNDED && !ring.concerns(entry.id)
 }
 
-/// What the ring has to know of a node that joins; `None` if it may not.
+/// The placement data for a joining node; `None` if it may not join.
 fn newcomer(membership: &Membership, ring: &VersionedRing, node: NodeId) -> Option<RingMember> {
     let entry = membership.entry(node).filter(|_| !ring.is_retired(node))?;
     namesake(membership, ring, &entry.name).is_none().then(|| RingMember::from(entry))
 }
 
-/// The member that has this name. A node that has just come may know an old version of the ring, with members that have
-/// left since.
+/// The ring member with this name. Retired entries are skipped, because a new node may have an old ring
+/// version whose members have since left.
 fn namesake(membership: &Membership, ring: &VersionedRing, name: &Name) -> Option<NodeId> {
     let has_name = |member: &NodeId| {
         let entry = membership.entry(*member);

@@ -1,4 +1,4 @@
-//! The start of a node: from what its disk holds, or without its disk.
+//! Node startup, either from the data on disk or after losing the disk.
 
 use std::collections::BTreeMap;
 
@@ -34,35 +34,35 @@ use crate::protocol::slots::table::SlotTable;
 use crate::protocol::storage::op::{DiskRequest, Lsn, MetaKey};
 use crate::protocol::time::{Moment, Now};
 
-/// A recovery without the disk raises the incarnation by at least this much above the one that the other members
-/// know: no node starts more often than that without any of them hearing of it.
+/// Recovery from a lost disk raises the incarnation by at least this much above the one that the members
+/// know. No node is expected to restart this often without any of them noticing.
 const UNHEARD_STARTS_MAX: u64 = 1_000;
 
-/// A recovery without the disk raises the amnesia generation by 1 to this much.
+/// Recovery from a lost disk raises the amnesia generation by a random step from 1 up to this.
 const GENERATION_STEP_MAX: u64 = 256;
 
-/// What identifies a node, from its very first start on.
+/// A node's permanent identity, chosen when it first starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// The id of the node.
+    /// The node's random id.
     pub node: NodeId,
-    /// The name of the node, which its certificate carries.
+    /// The node's name, which also appears in its certificate.
     pub name: Name,
 }
 
-/// What is new at every start of a node.
+/// The values that change every time a node starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Start {
-    /// Raised by every start.
+    /// Increases at every start.
     pub incarnation: Incarnation,
-    /// The actor under which this start issues dots.
+    /// The actor under which this run issues dots.
     pub actor: Actor,
 }
 
-/// Why a node cannot start from what its disk holds. Nothing was changed.
+/// Why a node cannot start from the data on its disk. The data is left unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum StartError {
-    /// The data belongs to a node of another name.
+    /// The data belongs to a node with a different name.
     #[error(
         "the data belongs to node {found}, not to {wanted}: start it as {found}, or give {wanted} a directory of its own"
     )]
@@ -91,12 +91,12 @@ struct DurableState {
 }
 
 impl Node {
-    /// A node that starts from the durable state `meta` (empty at its very first start) and a log that ends at `end`.
+    /// Starts a node from the durable state `meta` (empty on the first start) and a log that ends at `end`.
     ///
-    /// The outputs of the start are appended to `out`: nothing but a disk request and notices, until the new
-    /// incarnation and the new actor are durable. Both are new at *every* start, so that no crash, backup or clone of
-    /// the directory can make a dot be issued twice. All slots are closed until the other members have confirmed that
-    /// the directory is not an old copy.
+    /// Outputs are appended to `out`. Until the new incarnation and actor are durable, they consist only of
+    /// one disk request and notices. Both change at *every* start, so that no crash, restored backup or
+    /// cloned directory can cause a dot to be issued twice. After a restart, all slots stay closed until the
+    /// other members confirm that the directory is not a stale copy.
     pub fn start(
         config: NodeConfig,
         meta: &BTreeMap<MetaKey, Bytes>,
@@ -116,8 +116,8 @@ impl Node {
         let previous: Option<Start> = read(meta, &MetaKey::Start)?;
         let recovered = Recovered::parse(meta).map_err(|error| StartError::Unreadable(error.to_string()))?;
         let start = Start {
-            // Gossip may have raised the incarnation above that of the previous start, to refute an entry that
-            // claimed more.
+            // The previous run may have raised its incarnation to supersede a gossiped entry with a higher
+            // one.
             incarnation: previous
                 .map_or(Incarnation::default(), |start| start.incarnation)
                 .max(recovered.incarnation_of(identity.node).unwrap_or_default())
@@ -168,13 +168,15 @@ impl Node {
         Ok(Node::assemble(config, start, (own, boot_record), state, disk_tracker, now, rng))
     }
 
-    /// A node that comes back without its disk: the member that is `known` to the others, under its own id.
+    /// Starts a node that has lost its disk, under its old id. `known` is the entry that the other members
+    /// have for it.
     ///
-    /// Its incarnation and its amnesia generation are above those that are known: from now on all others refuse what
-    /// an older process of this identity asks or acknowledges. No slot votes before it is refilled from the other
-    /// owners; see [`SlotTable`]. All of this is durable before the node sends anything.
+    /// The new incarnation and amnesia generation exceed the known ones, so the other nodes will reject
+    /// requests and acknowledgements from any older process with this identity. No slot is readable until it
+    /// has been rebuilt from the other replicas; see [`SlotTable`]. All of this is durable before the node
+    /// sends anything.
     ///
-    /// The caller has made sure that no process runs under this identity, and that the disk is empty.
+    /// The caller must ensure that the disk is empty and that no process is running under this identity.
     pub fn recover(
         mut config: NodeConfig,
         known: &Entry,
@@ -186,18 +188,18 @@ impl Node {
             let (found, wanted) = (known.name.to_string(), config.name.to_string());
             return Err(StartError::AnotherName { found, wanted });
         }
-        // The node belongs to a cluster already, and learns it from the first member that it hears.
+        // The node already belongs to a cluster, and learns about it from the first member it hears from.
         config.found = None;
         let identity = Identity { node: known.id, name: known.name.clone() };
-        // There may have been starts that no other member has heard of, recoveries among them: the time of day is
-        // above the incarnations of those, too.
+        // There may have been starts, even recoveries, that no member heard of. The wall clock exceeds their
+        // incarnations too.
         let least = known.incarnation.0.saturating_add(UNHEARD_STARTS_MAX).max(now.wall.0);
-        // The random part tells two recoveries apart between which the clock was set back.
+        // The random offset distinguishes two recoveries if the clock was set back between them.
         let incarnation = Incarnation(least.saturating_add(rng.below(UNHEARD_STARTS_MAX)));
         let start = Start { incarnation, actor: Actor(rng.bits()) };
         let mut own = own_entry(&config, &identity, start.incarnation, Some(known), out);
-        // Two recoveries that begin from the same known entry must not share a generation: each would take the
-        // other's acknowledgements for its own. The random step tells them apart.
+        // Two recoveries from the same known entry must not share a generation, or each one's
+        // acknowledgements would count for the other. The random step distinguishes them.
         own.amnesia = known.amnesia.saturating_add(rng.between(1, GENERATION_STEP_MAX) as u32);
         let boot_record = OwnBootRecord::first(incarnation, rng.bits());
         let mut slots = SlotTable::lost();
@@ -282,8 +284,8 @@ impl Node {
     }
 }
 
-/// The entry that the node spreads about itself. What placement reads (place, zone, weight) stays as it was when the
-/// node became a member: a change of the ring in one step would let a read quorum miss a committed write.
+/// Builds the entry that this node gossips about itself. A member's stored place, zone and weight override
+/// the configuration: changing placement in one step could let a read quorum miss a committed write.
 fn own_entry(
     config: &NodeConfig,
     identity: &Identity,

@@ -1,4 +1,4 @@
-//! What a node tells of itself.
+//! Status, readiness and topology reporting.
 
 use std::time::Duration;
 
@@ -12,21 +12,21 @@ use crate::protocol::ring::version::{RingStage, RingVersion, VersionedRing};
 use crate::protocol::time::Now;
 use crate::protocol::wire::client::{Status, Topology};
 
-/// What a node holds in memory at the moment: each of these has to stay below a cap.
+/// A node's current memory usage. Each figure must stay below a cap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResourceUsage {
-    /// Operations that the node runs or has passed on.
+    /// Operations that the node is coordinating or has forwarded.
     pub requests: usize,
-    /// Disk requests without a reply, and replies that are not durable yet.
+    /// Disk requests in flight, plus those waiting for a log sync.
     pub disk_waiters: usize,
-    /// Members that the node knows, itself included.
+    /// Known members, including this node.
     pub members: usize,
-    /// Bytes of the hints that the node keeps, with what they cost in memory.
+    /// The bytes of the hints that the node holds, including their memory overhead.
     pub hint_bytes: u64,
 }
 
 impl Node {
-    /// What the node holds in memory at the moment.
+    /// The node's current memory usage.
     #[must_use]
     pub fn resource_usage(&self) -> ResourceUsage {
         ResourceUsage {
@@ -37,13 +37,13 @@ impl Node {
         }
     }
 
-    /// Counts of the exchanges with other owners since the start of the node.
+    /// Anti-entropy counters since startup.
     #[must_use]
     pub fn exchanges(&self) -> Counts {
         self.antientropy.counts()
     }
 
-    /// Why the node refuses requests, for people.
+    /// A human-readable reason why the node is refusing requests.
     pub(super) fn why_not_ready(&self) -> String {
         match self.run_state {
             RunState::Starting => "the node is starting".to_owned(),
@@ -55,7 +55,7 @@ impl Node {
         }
     }
 
-    /// Why clients should rather use another node, for people; `None` if they need not.
+    /// A human-readable reason why clients should prefer another node; `None` if the node is ready.
     #[must_use]
     pub fn why_unready(&self) -> Option<String> {
         let Some(view) = self.view.as_ref().filter(|_| self.is_serving()) else {
@@ -72,7 +72,7 @@ impl Node {
             .then(|| format!("the other owners have yet to confirm or refill {slots} slots of the node"))
     }
 
-    /// The slots of which this node cannot reach a majority of the owners.
+    /// The number of slots for which this node cannot reach a majority of the replicas.
     fn slots_without_quorum(&self) -> u64 {
         let unreachable = self.unreachable_members();
         let Some(view) = self.view.as_ref().filter(|_| !unreachable.is_empty()) else { return 0 };
@@ -85,7 +85,7 @@ impl Node {
     pub(super) fn topology(&self, now: Now) -> Topology {
         let (mut members, mut version) = (self.membership.members(), self.membership.version());
         if let Some(ring) = self.ring().filter(|ring| ring.version() > RingVersion::FIRST) {
-            // Both only grow.
+            // Both versions only increase, so their sum changes whenever either does.
             version += ring.version().0;
             members.retain(|member| !ring.is_released(member.entry.id));
             members.iter_mut().for_each(|member| describe_in_ring(&mut member.entry, ring));
@@ -100,7 +100,7 @@ impl Node {
         }
     }
 
-    /// The state of the node.
+    /// The node's status and counters.
     #[must_use]
     pub fn status(&self, now: Now) -> Status {
         let slots_owned = self.view.as_ref().map_or(0, |view| view.ring().load(self.id()));
@@ -179,15 +179,16 @@ impl Node {
         };
         status.add_dirty(self.antientropy.dirty());
         if let Some(view) = &self.view {
-            // Slots of others are among those without a vote as long as the disk has to mend them.
+            // The set also contains slots that this node is not a replica of, until their corrupt records
+            // have been dropped.
             let without_vote = slots.without_vote();
             status.add_dirty(without_vote.iter().filter(|slot| view.slot(*slot).is_owner(self.id())));
         }
         status
     }
 
-    /// Charges bytes that the scrub has read from the store to the repair budget. Gives back how long the scrub has
-    /// to wait before it reads on.
+    /// Charges the bytes read by the scrub to the repair budget. Returns how long the scrub must wait before
+    /// reading more.
     pub fn charge_scrub(&mut self, now: Now, bytes: u64) -> Duration {
         let budget = self.antientropy.budget_mut();
         if bytes > 0 {
@@ -196,7 +197,7 @@ impl Node {
         budget.available_at(now.monotonic).since(now.monotonic)
     }
 
-    /// The members that own slots and that this node cannot reach now.
+    /// The ring members that this node cannot currently reach.
     fn unreachable_members(&self) -> Vec<NodeId> {
         let Some(view) = &self.view else { return Vec::new() };
         let members = view.ring().members().iter().map(|member| member.node);
@@ -204,7 +205,8 @@ impl Node {
     }
 }
 
-/// Makes an entry say of a node what the ring does: clients compute the owners of keys from the entries.
+/// Overwrites an entry's placement fields with those from the ring, because clients compute placement from
+/// the entries.
 fn describe_in_ring(entry: &mut Entry, ring: &VersionedRing) {
     let member = ring.members().get(entry.id);
     entry.phase.stage = if member.is_some() { Stage::Active } else { Stage::Learning };

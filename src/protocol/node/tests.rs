@@ -1,4 +1,4 @@
-//! A node of a cluster of one against a disk that the test controls.
+//! Tests of a single-node cluster, with a disk that the test controls.
 
 mod restart_check;
 
@@ -25,7 +25,7 @@ use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
 const WALL: WallTime = WallTime(1_000_000_000);
 const PEER: NodeId = NodeId(42);
 
-/// A node that founds a cluster of one, and the disk that it asks.
+/// A node that bootstraps a single-node cluster, and its disk.
 struct Harness {
     node: Node,
     now: Now,
@@ -52,7 +52,7 @@ impl Harness {
         harness.collect(out);
         for _ in 0..100 {
             if harness.node.is_serving() {
-                // Requests that the disk has not answered yet.
+                // Complete the outstanding disk requests.
                 harness.run_disk();
                 return harness;
             }
@@ -64,7 +64,7 @@ impl Harness {
         panic!("it never serves: {:?}", harness.node.why_not_ready());
     }
 
-    /// Takes the disk requests out of the outputs and gives back the others.
+    /// Queues the disk requests from the outputs and returns the rest.
     fn collect(&mut self, out: Vec<Output>) -> Vec<Output> {
         let mut rest = Vec::new();
         for output in out {
@@ -83,7 +83,7 @@ impl Harness {
         self.collect(out)
     }
 
-    /// The disk carries out all requests and syncs nothing.
+    /// Executes all disk requests without syncing.
     fn execute(&mut self) -> Vec<Output> {
         let mut out = Vec::new();
         while !self.disk.is_empty() {
@@ -140,7 +140,7 @@ impl Harness {
         self.handle(Input::Disk(DiskReply::Durable { through }))
     }
 
-    /// The disk carries out all requests and syncs them, until there are no more.
+    /// Executes and syncs disk requests until none are left.
     fn run_disk(&mut self) -> Vec<Output> {
         let mut out = Vec::new();
         while !self.disk.is_empty() {
@@ -414,10 +414,10 @@ fn damaged_slot_is_closed_then_announced_then_mended() {
     assert!(harness.disk.iter().any(|(_, request)| matches!(request, DiskRequest::Mend { .. })));
     harness.run_disk();
     assert_eq!(harness.node.slots().status(slot), SlotStatus::Refilling);
-    // Damage that is found after the mending is a new loss.
+    // Corruption found after the corrupt records were dropped is a new loss.
     assert!(!find_damage(&mut harness, slot).is_empty());
     assert_eq!(harness.node.slots().status(slot), SlotStatus::Closed);
-    // That survives a crash.
+    // The new loss survives a crash.
     harness.run_disk();
     let (again, _) = Harness::start(harness.meta.clone(), 2);
     assert_eq!(again.node.slots().status(slot), SlotStatus::Closed);
@@ -441,8 +441,8 @@ fn reap_states_of_others_are_adopted_for_slots_without_vote_only() {
         ReapState::default(),
         "and not told before it is durable"
     );
-    // For a slot that votes only the rounds count that the node itself has agreed to: it may lack what the others
-    // had.
+    // For a readable slot, only the rounds that this node agreed to count, since it may be missing records
+    // that the others had.
     assert_eq!(harness.node.reap_table.newest(whole), ReapState::default());
     harness.run_disk();
     assert_eq!(harness.node.reap_table.durable(lost), of_others);
@@ -494,7 +494,7 @@ fn process_stops_when_its_identity_was_recovered_elsewhere() {
         let message = PeerMessage::Gossip(Gossip { cluster, body: Body::Items { updates } });
         Input::Peer { from: PEER, message }
     };
-    // An entry with a higher incarnation and the same generation is one of an earlier start.
+    // An entry with a higher incarnation but the same generation is left over from an earlier run.
     harness.handle(tell(later.clone()));
     harness.run_disk();
     assert!(harness.node.is_serving());

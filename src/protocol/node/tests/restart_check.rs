@@ -1,4 +1,4 @@
-//! The check for old copies of a directory, at the start of a node and as a member that is asked.
+//! Tests of the stale-directory check, from the side of both the starting node and the member that it asks.
 
 use super::*;
 use crate::protocol::causality::ClusterSecret;
@@ -31,12 +31,12 @@ fn entry(id: NodeId, name: &str) -> Entry {
     }
 }
 
-/// The disk of a member of a cluster of three, in which each member owns every slot.
+/// The disk of one member of a three-node cluster, in which every member stores every slot.
 fn member_of_three() -> BTreeMap<MetaKey, Bytes> {
     member_of(&[entry(OWN, "n1"), entry(PEER, "n2"), entry(THIRD, "n3")])
 }
 
-/// The disk of a member of a cluster of five, in which each slot has three owners.
+/// The disk of one member of a five-node cluster with three replicas per slot.
 fn member_of_five() -> BTreeMap<MetaKey, Bytes> {
     let others = [entry(NodeId(44), "n4"), entry(NodeId(45), "n5")];
     let [fourth, fifth] = others;
@@ -66,7 +66,7 @@ fn member_of(founders: &[Entry]) -> BTreeMap<MetaKey, Bytes> {
 }
 
 impl Harness {
-    /// A member of a cluster of three that has started and asks the others.
+    /// A member of a three-node cluster that has just started and is running the check.
     fn checking() -> Harness {
         Harness::checking_from(member_of_three())
     }
@@ -79,7 +79,7 @@ impl Harness {
         harness
     }
 
-    /// Time passes. Gives back the members that were asked meanwhile.
+    /// Advances time. Returns the members that were asked in the meantime.
     fn pass_time(&mut self, span: Duration) -> Vec<NodeId> {
         let until = self.now.monotonic + span;
         let mut asked = Vec::new();
@@ -101,7 +101,7 @@ impl Harness {
         asked
     }
 
-    /// A member answers the claim.
+    /// Delivers a member's reply to the boot claim.
     fn answer(&mut self, from: NodeId, boot_record: Option<BootRecord>) -> Vec<Output> {
         let nonce = self.node.membership().claim().now.nonce;
         let gossip = Gossip { cluster: Some(CLUSTER), body: Body::Known { nonce, boot_record } };
@@ -114,7 +114,7 @@ impl Harness {
         self.node.slots().status(Slot::of_key(b"k"))
     }
 
-    /// A slot of the node, its other owners, and the members that do not own it.
+    /// One of the node's slots, its other replicas, and the members that are not replicas.
     fn slot_owners_and_strangers(&self) -> (Slot, Vec<NodeId>, Vec<NodeId>) {
         let view = self.node.ring_view().unwrap();
         let slot = Slot::all().find(|slot| view.slot(*slot).is_owner(OWN)).unwrap();
@@ -123,7 +123,7 @@ impl Harness {
         (slot, owners, strangers)
     }
 
-    /// Why the node refuses to keep a hint; `None` if it does not.
+    /// Why the node refuses a hint; `None` if it accepts it.
     fn refusal_of_hint(&mut self) -> Option<PeerRefusal> {
         let message = PeerMessage::Hint {
             request: RequestId(5),
@@ -140,7 +140,7 @@ impl Harness {
     }
 }
 
-/// How long all members are waited for.
+/// How long the check waits for all members.
 fn silence_max() -> Duration {
     crate::protocol::config::MembershipConfig::default().silence_max
 }
@@ -217,7 +217,7 @@ fn member_that_is_down_is_waited_for_until_the_question_is_repeated() {
     assert_eq!(harness.node.slots().status(slot), SlotStatus::Votes);
 }
 
-/// An old copy has forgotten which versions of the ring the node has promised or accepted.
+/// A stale copy has forgotten which ring versions the node promised or accepted.
 #[test]
 fn node_has_no_part_in_ring_changes_before_its_directory_is_confirmed() {
     let ring_messages = |harness: &mut Harness, input: Input| -> Vec<RingMessage> {
@@ -257,7 +257,7 @@ fn silent_member_keeps_the_node_out_of_ring_changes_for_longer_than_it_keeps_slo
     assert!(harness.node.is_ring_confirmed());
 }
 
-/// A member that knows the boot record of a peer, and has an open directory itself.
+/// A member whose own directory is confirmed, and that knows a peer's boot record.
 fn confirmed_with_peer_of(peer: &OwnBootRecord) -> Harness {
     let mut harness = Harness::checking();
     harness.pass_time(Duration::from_millis(100));
@@ -268,7 +268,7 @@ fn confirmed_with_peer_of(peer: &OwnBootRecord) -> Harness {
 }
 
 impl Harness {
-    /// What the node answers to a peer that asks with this boot record.
+    /// The node's reply to a peer's claim with this boot record.
     fn answer_to_claim_of(&mut self, peer: &OwnBootRecord) -> Option<BootRecord> {
         let gossip = Gossip { cluster: Some(CLUSTER), body: Body::BootClaim(peer.claim().clone()) };
         let out = self.handle(Input::Peer { from: PEER, message: PeerMessage::Gossip(gossip) });
