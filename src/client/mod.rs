@@ -293,6 +293,9 @@ impl Client {
     /// must be idempotent, like adding to a set. For a change that is not, such as appending to a list, use
     /// [`update_merging`](Client::update_merging). For counters, use [`increment`](Client::increment).
     ///
+    /// On a key that has had a conditional write, a concurrent change makes the write fail instead, and the
+    /// update starts over with the new value until the request deadline.
+    ///
     /// # Errors
     ///
     /// An error does not always mean that the change failed. [`CommittedWithConflict`] means that it **is
@@ -337,6 +340,9 @@ impl Client {
     /// # Errors
     ///
     /// As with [`update`](Client::update), the change may be committed even though an error is returned.
+    ///
+    /// On a key that has had a conditional write, a concurrent change fails the update with
+    /// [`NotApplied`](WriteError::NotApplied), because `change` cannot be called again.
     #[must_use = "an error may say that the change is committed: see `UpdateError::committed`"]
     pub async fn update_merging<M: Into<Bytes>, E: Into<Edit>>(
         &self,
