@@ -1,4 +1,4 @@
-//! Real nodes in the test's process: with QUIC and sled, without the binary.
+//! Runs real nodes, with QUIC and sled, inside the test process instead of through the binary.
 #![allow(clippy::disallowed_methods, reason = "tests wait with real deadlines")]
 #![allow(clippy::unwrap_used, reason = "a test ends at the first surprise")]
 

@@ -13,7 +13,7 @@ fn deploy_file(file: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("deploy").join(file)
 }
 
-/// The example with all commented defaults activated: `#name = value` without the `#`.
+/// The example with every commented-out default (`#name = value`) uncommented.
 fn with_defaults_uncommented(example: &str) -> String {
     let uncommented = |line: &str| {
         let named = line.strip_prefix('#').filter(|rest| rest.starts_with(|c: char| c.is_ascii_lowercase()));
@@ -47,7 +47,7 @@ fn example_configuration_loads_and_comments_state_the_defaults() {
         - format!("{example:#?}").lines().filter(|line| line.contains(": Some(")).count();
     assert!(defaults > 20, "only {defaults} defaults are in comments: this test would prove little");
 
-    // `status` compares every setting of a table between the nodes.
+    // `status` must compare every setting in these tables across nodes.
     let config = full.clone().resolve().unwrap();
     let (live, at_start) = (config.live_settings(), config.start_settings());
     let tables: toml::Table = fs::read_to_string(dir.path().join("full.toml")).unwrap().parse().unwrap();
@@ -57,7 +57,7 @@ fn example_configuration_loads_and_comments_state_the_defaults() {
         }
     }
 
-    // Activating the defaults changes nothing.
+    // Uncommenting the defaults changes nothing.
     let (example, full) = (example.resolve().unwrap(), full.resolve().unwrap());
     assert_eq!(format!("{example:#?}"), format!("{full:#?}"));
     assert_eq!(example.node.name.as_str(), "n1");
@@ -85,13 +85,13 @@ fn systemd_unit_is_valid() {
         eprintln!("there is no systemd-analyze here: the unit is not verified");
         return;
     }
-    // The check requires the program to exist, so the unit gets the path of the test build.
+    // `systemd-analyze` requires the binary to exist, so point the unit at the test build.
     let dir = tempfile::tempdir().unwrap();
     let copy = dir.path().join("starling.service");
     fs::write(&copy, unit.replace(program, env!("CARGO_BIN_EXE_starling"))).unwrap();
     let ran = Command::new("systemd-analyze").arg("verify").arg("--man=no").arg(&copy).output().unwrap();
     let said = String::from_utf8_lossy(&ran.stderr);
-    // Messages about other units of the machine are ignored.
+    // Ignore messages about the machine's other units.
     let ours: Vec<&str> = said.lines().filter(|line| line.contains("starling")).collect();
     assert!(ran.status.success() && ours.is_empty(), "{said}");
 }

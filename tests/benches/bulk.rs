@@ -1,12 +1,13 @@
-//! Latency of requests while bulk is sent on the same link: in the same stream, and in the separate bulk stream.
+//! Request latency during a bulk transfer on the same link, with the bulk data either on the request stream
+//! or on the separate bulk stream.
 //!
 //! ```text
 //! cargo bench --no-default-features --features transport --bench bulk
 //! ```
 //!
-//! One request per millisecond is echoed. Meanwhile 256 KiB of bulk are sent 64 times per second: 16 MiB/s, the
-//! default limit of repair traffic. All modes are measured in turn in one run, on an undisturbed loopback link, and on
-//! one with a delay of 5 ms and 1 % loss.
+//! One request per millisecond is echoed while 256 KiB of bulk data is sent 64 times per second. That is 16
+//! MiB/s, the default limit for repair traffic. One run measures every mode, both on a clean loopback link
+//! and on one with 5 ms of delay and 1 % loss.
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot run has nothing better to say")]
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 
@@ -23,7 +24,7 @@ const BULK_BYTES: usize = 256 << 10;
 const BULK_INTERVAL: Duration = Duration::from_micros(15_625);
 const REQUEST_INTERVAL: Duration = Duration::from_millis(1);
 
-/// How the bulk is sent.
+/// How the bulk data is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BulkMode {
     None,
@@ -32,7 +33,7 @@ enum BulkMode {
 }
 
 fn main() {
-    // `cargo test --benches` runs this as a short trial.
+    // `cargo test --benches` runs this as a short smoke test.
     let is_trial = !std::env::args().any(|argument| argument == "--bench");
     let (measured, rounds) =
         if is_trial { (Duration::from_millis(50), 1) } else { (Duration::from_secs(4), 3) };
@@ -99,7 +100,7 @@ async fn run(mode: BulkMode, fault: Option<Fault>, measured: Duration) -> Vec<Du
     latencies
 }
 
-/// Echoes requests, and discards bulk.
+/// Echoes requests and discards bulk data.
 async fn answer(mut link: Link) {
     let bulk = link.receiver.bulk();
     task::spawn(async move {

@@ -1,8 +1,8 @@
-//! Durable updates per second of one disk, and their CPU time.
+//! Throughput and CPU cost of durable updates on one disk.
 //!
-//! `cargo bench --bench disk` takes a few seconds. One thread keeps N updates in flight, each of a random key of 16
-//! bytes, and counts those that are reported durable. This is the whole path of a replica below the protocol: the log
-//! is synced for each group, and sled is fed after it.
+//! `cargo bench --bench disk` takes a few seconds. One thread keeps N updates in flight, each to a random
+//! 16-byte key, and counts those reported as durable. This covers a replica's whole write path below the
+//! protocol: group commit to the log, then the memtable flush to sled.
 
 #![expect(clippy::unwrap_used, reason = "a benchmark ends at the first surprise")]
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
@@ -40,7 +40,7 @@ fn main() {
     }
 }
 
-/// A generator of puts of incompressible values under random keys.
+/// Generates puts of incompressible values to random keys.
 struct Load {
     rng: Rng,
     number: u64,
@@ -90,7 +90,7 @@ fn measure_throughput(value_bytes: usize, in_flight: usize) {
                 Some(DiskReply::Applied { lsn, applied: Applied::Changed { .. }, .. }) => {
                     waiting.push_back((lsn, Instant::now()));
                 }
-                // Refused as overloaded: the backlog of the store is at its limit.
+                // Rejected as overloaded: the store's backlog is full.
                 _ => break,
             }
         }

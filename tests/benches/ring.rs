@@ -1,7 +1,7 @@
-//! Benchmarks of placement: balance, movement, and the time to build a ring and to look up owners.
+//! Placement benchmarks: balance, data movement, and the time to build a ring and look up replicas.
 //!
-//! `cargo bench --bench ring` first prints balance and movement of our placement beside those of the control, a ring
-//! of virtual nodes with the same cap, then measures building and looking up.
+//! `cargo bench --bench ring` first compares the balance and movement of our placement with a baseline, a
+//! virtual-node ring with the same load cap. It then times building and lookups.
 
 #[path = "../support/ring.rs"]
 pub mod support;
@@ -13,9 +13,9 @@ use starling::protocol::ring::{Replicas, Ring, RingMember, SLOTS, Slot};
 use support::{equal, members, movement, overload};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The control: 64 virtual nodes for each member on the hash circle. A slot goes clockwise from its start and takes
-/// the first N distinct members below the cap. It supports equal members in one zone only and exists for this
-/// comparison.
+/// The baseline: 64 virtual nodes per member on a hash ring. Each slot walks clockwise from its start and
+/// takes the first N distinct members that are below the cap. Supports only equal members in one zone, which
+/// is all this comparison needs.
 struct VirtualNodes {
     owners: Vec<[usize; 3]>,
     loads: Vec<u32>,
@@ -24,7 +24,7 @@ struct VirtualNodes {
 impl VirtualNodes {
     const TOKENS: u64 = 64;
 
-    /// `cap` is the largest load of each member.
+    /// `cap` is the maximum load per member.
     fn build(members: &[RingMember], cap: u32) -> VirtualNodes {
         let token = |place: u64, number: u64| xxh3_64(&[place.to_le_bytes(), number.to_le_bytes()].concat());
         let tokens_of = |index: usize| {
@@ -40,7 +40,7 @@ impl VirtualNodes {
             let start = tokens.partition_point(|(position, _)| *position < u64::from(slot.get()) << 50);
             let clockwise = tokens[start..].iter().chain(&tokens[..start]).map(|(_, member)| *member);
             let mut chosen = Vec::new();
-            // Twice around: the second time without a cap, should all be full.
+            // Go round twice, the second time ignoring the cap in case every member is full.
             for (step, member) in clockwise.clone().chain(clockwise).enumerate() {
                 if (ring.loads[member] < cap || step >= tokens.len()) && !chosen.contains(&member) {
                     chosen.push(member);
@@ -60,7 +60,7 @@ impl VirtualNodes {
         self.loads.iter().map(|load| f64::from(*load) / fair).fold(0.0, f64::max)
     }
 
-    /// The movement to a ring with one member more at the end of the list.
+    /// The movement to `after`, which has one more member at the end of the list.
     fn movement(&self, after: &VirtualNodes) -> f64 {
         let pairs = self.owners.iter().zip(&after.owners);
         let gained: usize =

@@ -1,9 +1,9 @@
-//! Measures simulated seconds per second of CPU time: 5 nodes, about 50 operations a second, with faults and
+//! Measures simulated seconds per CPU second, with 5 nodes, about 50 operations a second, faults and
 //! checkers.
 //!
-//! `cargo bench --bench sim` takes about a minute; `cargo bench --bench sim -- 10` runs 10 seeds, whose speeds
-//! differ a lot. The goal is 500. The CPU time of this thread is measured where the system provides it, so that a
-//! busy machine does not distort the result.
+//! `cargo bench --bench sim` takes about a minute. `cargo bench --bench sim -- 10` runs only 10 seeds; speed
+//! varies a lot between seeds. The goal is 500. Where the system supports it, we measure this thread's CPU
+//! time, so that a busy machine does not distort the result.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 
@@ -13,7 +13,7 @@ use starling::protocol::ring::replicas::Replicas;
 use starling::sim::report::Counts;
 use starling::sim::{Options, run};
 
-/// The allocator of the program.
+/// The same allocator as the binary.
 #[cfg(feature = "cli")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -32,7 +32,7 @@ fn main() {
             replicas: Some(Replicas::THREE),
             clients: Some(20),
             keys: Some(40),
-            // Clients wait for answers and pause now and then, so about 50 operations a second result.
+            // Clients wait for responses and sometimes pause, so this yields about 50 operations a second.
             rate: Some(320),
             duration: Duration::from_secs(300),
             ..Options::new(seed)

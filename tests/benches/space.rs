@@ -1,10 +1,13 @@
-//! Disk usage of a store under repeated updates, compared with its live data.
+//! Space amplification: a store's disk usage under repeated updates, compared with its live data.
 //!
 //! `cargo bench --bench space` takes two minutes. `STARLING_KEYS` (100,000), `STARLING_ROUNDS` (10) and
-//! `STARLING_VALUE_BYTES` (100) set the size; `STARLING_COMPACT_PERCENT=0` disables compaction; `STARLING_MODE` is
-//! `overwrite` or `remove`. In the first mode all keys are written once, and then overwritten in each round. In the
-//! second mode, in another directory, they are written and removed again in each round, as by reaps. After each round
-//! the sizes of log and store are printed, next to the live data.
+//! `STARLING_VALUE_BYTES` (100) set the size, and `STARLING_COMPACT_PERCENT=0` disables compaction.
+//! `STARLING_MODE` selects one of two modes, each of which runs in its own directory:
+//!
+//! * `overwrite` writes all keys once, then overwrites them in each round.
+//! * `remove` writes and removes all keys in each round, as tombstone GC does.
+//!
+//! After each round, the sizes of the log and the store are printed next to the live data.
 
 #![expect(clippy::unwrap_used, reason = "a benchmark ends at the first surprise")]
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
@@ -33,7 +36,7 @@ fn main() {
     let value_bytes = setting("STARLING_VALUE_BYTES", 100) as usize;
     let default = DiskOptions::default();
     let compact_percent = setting("STARLING_COMPACT_PERCENT", default.compact_percent);
-    // Each version goes to the store, as with more keys than fit into the memory for new records.
+    // Flush every version to the store, as happens when the keys do not fit in the memtable.
     let options = DiskOptions { compact_percent, memtable_bytes: 0, ..default };
     println!(
         "{keys} keys of 16 bytes, values of {value_bytes} bytes. In MiB: keys and values, what the store holds for them, \
@@ -118,8 +121,8 @@ impl Churn {
             context,
             dot: Dot { actor: Actor(1), at: Timestamp(self.version) },
             value: Some(value.into()),
-            // Far enough apart that a record contains only one operation, like one that is not written every few
-            // seconds.
+            // Space the operations out so that a record remembers only one, like a key that is rarely
+            // written.
             operation: OperationId { started: WallTime(self.version * 100), nonce: self.version },
             base: None,
             age: Default::default(),
@@ -233,7 +236,7 @@ fn churn(keys: u64, rounds: u64, value_bytes: usize, removes: bool, options: Dis
             churn.print_row(&format!("round {round}, removed"), 0, keys, begun);
         }
     }
-    // Includes a compaction that is due after the next checkpoint.
+    // Wait long enough to include the compaction that follows the next checkpoint.
     let begun = Instant::now();
     churn.run_until(|_| begun.elapsed() > Duration::from_secs(45));
     churn.print_row("45 s later", if removes { 0 } else { live }, 0, begun);
@@ -244,13 +247,13 @@ fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
-/// Size of a directory with all files in it, in bytes on disk.
+/// The bytes on disk of a directory and everything in it.
 fn disk_usage(folder: &Path) -> u64 {
     let mut bytes = 0;
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         match entry.metadata() {
             Ok(file) if file.is_dir() => bytes += disk_usage(&entry.path()),
-            // Files that sled removes meanwhile count as zero.
+            // Files that sled has just removed count as zero.
             file => bytes += file.map_or(0, |file| file.blocks() * 512),
         }
     }

@@ -1,12 +1,13 @@
-//! Throughput of requests on a link, and their CPU time on both ends together, on loopback.
+//! Request throughput on a loopback link, and the CPU cost for both ends together.
 //!
 //! ```text
 //! cargo bench --no-default-features --features transport --bench transport
-//! ASYNC_STD_THREAD_COUNT=1 cargo bench ...       one executor thread, as a node runs
+//! ASYNC_STD_THREAD_COUNT=1 cargo bench ...       one executor thread, as in a node
 //! ```
 //!
-//! A closed loop with a fixed number of requests in flight: the server answers each batch inline, and the client sends
-//! a new request for every answer. The CPU time is that of the process, which runs both ends.
+//! A closed loop with a fixed number of requests in flight: the server responds to each batch inline, and the
+//! client sends a new request for every response. CPU time is measured for the whole process, which runs both
+//! ends.
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot run has nothing better to say")]
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 
@@ -22,7 +23,7 @@ const MEASURED: Duration = Duration::from_millis(800);
 const RUNS: usize = 3;
 
 fn main() {
-    // `cargo test --benches` runs this as a short trial.
+    // `cargo test --benches` runs this as a short smoke test.
     let is_trial = !std::env::args().any(|argument| argument == "--bench");
     let (warm_up, measured, runs) =
         if is_trial { (Duration::ZERO, Duration::from_millis(50), 1) } else { (WARM_UP, MEASURED, RUNS) };
@@ -80,7 +81,8 @@ async fn run(
     });
 
     let link = client.connect(address, Protocol::Client).await.unwrap();
-    // The loop runs on the executor's threads, as in a program, and not on the thread that blocks on the result.
+    // Run the loop on the executor, as an application would, rather than on the thread that blocks on the
+    // result.
     let result = task::spawn(send_requests(link, request_bytes, in_flight, warm_up, measured)).await;
     serving.await;
     client.close("measured").await;

@@ -120,7 +120,7 @@ fn connect_does_not_wait_for_a_frozen_seed() {
     options.seeds.pop();
     options.deadlines.connect = SHORT;
     let error = block_on(Client::connect(options)).unwrap_err();
-    // Any of three timeouts may end first: of the handshake, of the request or of the whole connect.
+    // Any of three timeouts may fire first: the handshake's, the request's or the overall one.
     let text = error.to_string();
     let ends = ["no answer within 0.3 s", "nobody answers at", "accepted the connection and never answered"];
     assert!(ends.iter().any(|end| text.contains(end)), "{text}");
@@ -129,7 +129,7 @@ fn connect_does_not_wait_for_a_frozen_seed() {
 #[test]
 fn connect_reports_a_certificate_of_another_authority() {
     let cluster = Cluster::start(1, |_, _| Reaction::Silence);
-    // The client trusts the cluster's authority, but has a certificate of another one.
+    // The client trusts the cluster's CA, but its own certificate comes from another one.
     let (ours, other) = (cluster.authority.certificate_pem(), Authority::create("test").unwrap());
     let foreign = other.issue_client("stranger", Role::Admin).unwrap();
     let both = format!("{ours}\n{}", foreign.ca);

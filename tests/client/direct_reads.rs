@@ -1,4 +1,4 @@
-//! Reads that the client coordinates itself, and when it leaves them to a node.
+//! Direct reads, and when the client falls back to a coordinator.
 
 use std::sync::Mutex;
 
@@ -9,7 +9,7 @@ use starling::protocol::wire::direct_read::{DirectReply, Shown};
 
 use super::*;
 
-/// What an owner does with a direct read.
+/// How a replica reacts to a direct read.
 #[derive(Clone, Copy)]
 enum Owner {
     Has(u128),
@@ -19,7 +19,8 @@ enum Owner {
     IsSilent,
 }
 
-/// Three owners, and a client that reads from them directly. The value of a read says how it was done.
+/// Three replicas and a client that reads from them directly. The value returned shows which path a read
+/// took.
 struct Setup {
     cluster: Cluster,
     client: Client,
@@ -27,7 +28,8 @@ struct Setup {
 }
 
 impl Setup {
-    /// The client hedges after `hedge_after`. Coordinators answer the key `k`, refuse `refused`, and ignore others.
+    /// The client hedges after `hedge_after`. Coordinators serve the key `k`, reject `refused`, and ignore
+    /// all others.
     fn new(hedge_after: Duration) -> Setup {
         let owners = Arc::new(Mutex::new([Owner::Has(1); 3]));
         let script = Arc::clone(&owners);
@@ -71,7 +73,7 @@ impl Setup {
         *self.owners.lock().unwrap() = owners;
     }
 
-    /// The result of a read, and the requests that nodes got meanwhile.
+    /// Runs a read, and returns its result with the requests that the nodes received during it.
     fn watch(&self, get: Get) -> (Reading, Vec<(usize, Request)>) {
         let before = self.cluster.seen().len();
         let reading = read(get);
@@ -79,7 +81,7 @@ impl Setup {
     }
 }
 
-/// Never, within the time of a test.
+/// Longer than any test runs.
 const NO_HEDGING: Duration = Duration::from_secs(60);
 
 fn reply(node: usize, hash: u128, wants_values: bool) -> Answer {
@@ -147,7 +149,7 @@ fn coordinator_is_asked_at_once_if_owners_differ_decline_or_hang_up() {
     for owners in [[1, 2, 3].map(Owner::Has), [Owner::Declines; 3], [Owner::HangsUp; 3]] {
         let setup = Setup::new(NO_HEDGING);
         setup.set(owners);
-        // Without a failure, the coordinator would be asked after half of this time.
+        // If the failure went unnoticed, the coordinator would be asked only after half of this deadline.
         let get = setup.get().deadline(Duration::from_secs(120)).into_future();
         let reading = block_on(async_std::future::timeout(Duration::from_secs(30), get)).unwrap().unwrap();
         assert_eq!(reading.values(), ["coordinated"]);

@@ -27,7 +27,7 @@ fn insert_with_an_unknown_outcome_is_repeated_as_the_same_operation() {
         .unwrap()
         .save(folder.path(), "importer")
         .unwrap();
-    // One file for each outcome, since the importer decides which records share a batch.
+    // One file per outcome, since the importer decides which records share a batch.
     for (key, are_writes_repetitions) in [("committed", &[][..]), ("unknown", &[true]), ("refused", &[false])]
     {
         let file = folder.path().join(format!("{key}.tsv"));

@@ -1,4 +1,4 @@
-//! Tests the client library against scripted nodes: slow, faulty and lost ones.
+//! Tests the client library against scripted nodes that are slow, faulty or down.
 #![cfg(feature = "client")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -48,7 +48,7 @@ fn write_of(frame: &ClientFrame) -> &Write {
     }
 }
 
-/// A typical program; it must work on every runtime.
+/// A typical application. It must work on every runtime.
 async fn read_and_write(options: ConnectOptions) {
     let client = Client::connect(options).await.unwrap();
     client.put_blind("k", "a").await.unwrap();

@@ -1,8 +1,8 @@
-//! The outcome that the client reports for a write, for all outcomes of its attempts.
+//! The outcome that the client reports for a write, for every combination of attempt outcomes.
 
 use super::*;
 
-/// Answers the attempts of a write in this order. The last entry is repeated.
+/// Replies to a write's attempts in this order, repeating the last entry.
 fn reply_in_order(replies: Vec<ScriptedReply>) -> impl Fn(usize, &ClientFrame) -> Reaction + Send + Sync {
     move |_, frame| {
         let index = (write_of(frame).attempt as usize - 1).min(replies.len() - 1);
@@ -13,19 +13,19 @@ fn reply_in_order(replies: Vec<ScriptedReply>) -> impl Fn(usize, &ClientFrame) -
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ScriptedReply {
     Committed,
-    /// Some replica may hold the write; it may be retried.
+    /// Some replica may have the write. Retryable.
     Unknown,
-    /// The write was not applied; it may be retried.
+    /// The write was not applied. Retryable.
     NotApplied,
-    /// The request was refused; it may be retried.
+    /// The request was rejected. Retryable.
     Overloaded,
-    /// The request was refused, and a retry would be, too.
+    /// The request was rejected. Not retryable.
     TooManySiblings,
     /// The connection breaks.
     HangUp,
-    /// An answer that does not decode.
+    /// A response that does not decode.
     Garbage,
-    /// An answer of another kind than the request asks for.
+    /// A response of the wrong type.
     WrongKind,
 }
 
@@ -90,8 +90,8 @@ fn retried_write_keeps_its_operation_id_and_counts_attempts() {
     assert_ne!(cluster.writes().last().unwrap().1.operation, operation, "another write is another operation");
 }
 
-/// For every sequence of up to three attempts: *committed* if one was, *not applied* only if each of them was
-/// explicitly refused, *unknown* otherwise.
+/// For every sequence of up to three attempts, the outcome is *committed* if any attempt was, *not applied*
+/// only if all were explicitly rejected, and *unknown* otherwise.
 #[test]
 fn write_outcome_is_correct_for_every_sequence_of_attempts() {
     let reactions: Arc<std::sync::Mutex<Vec<ScriptedReply>>> = Arc::default();
@@ -138,7 +138,7 @@ fn check_outcome(
         Err(error @ WriteError::Unknown(_)) => {
             assert!(!arrived.contains(&ScriptedReply::Committed), "{replies:?}");
             assert!(!all_refused || !all_arrived, "{replies:?}: {arrived:?}");
-            // The outcome of the last attempt must not be stated as the outcome of the write.
+            // The message must not present the last attempt's outcome as that of the whole write.
             let text = error.to_string();
             let of_the_write = text.split(" attempts ended with: ").next().unwrap();
             assert!(of_the_write.contains("not known") && !of_the_write.contains("nothing was"), "{text}");
@@ -193,7 +193,7 @@ fn sent_write_is_awaited_even_if_owners_are_missing() {
         _ => Reaction::Answer(not_applied(Code::Unavailable)),
     });
     let mut options = cluster.options();
-    // After this time another node is asked, which answers that owners are missing.
+    // After this delay the client tries another node, which reports missing replicas.
     options.deadlines.patience = Duration::from_secs(2);
     let client = block_on(Client::connect(options)).unwrap();
     let put = client.put_blind("k", "v").wait_for_owners(Duration::ZERO);

@@ -1,4 +1,4 @@
-//! A program that names every type it gets from the client, and imports all of them from `starling::client`.
+//! Checks that an application can name every type that the client returns, using only `starling::client`.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use starling::client::{
 
 use super::{Cluster, Reaction, ScriptedStore, block_on, status};
 
-/// Connects as a program does, given what it would read from its configuration.
+/// Connects as an application would, from values that it would read from its configuration.
 async fn connect(authority: &Authority, seed: std::net::SocketAddr) -> Result<Client, ConnectError> {
     let issued: Issued = authority.issue_client("app", Role::Admin).unwrap();
     let credentials: Credentials = issued.credentials().unwrap();
@@ -79,7 +79,7 @@ fn program_needs_only_the_client_module() {
     });
 }
 
-/// Programs that were written before the type was renamed still compile.
+/// Code written before the type was renamed still compiles.
 #[test]
 #[allow(deprecated, reason = "tests the deprecated alias")]
 fn deprecated_names_still_work() {

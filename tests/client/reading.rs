@@ -63,7 +63,7 @@ fn slow_read_is_hedged_and_the_first_answer_wins() {
     slow.store(cluster.owners("k")[0], Ordering::SeqCst);
     let before = cluster.seen().len();
     for _ in 0..20 {
-        // The deadline is shorter than the patience of 1.5 s, so only hedged reads succeed.
+        // The deadline is shorter than the 1.5 s `patience`, so only hedged reads can succeed.
         let reading =
             block_on(client.get("k").coordinated().deadline(Duration::from_secs(1)).into_future()).unwrap();
         assert_ne!(reading.coordinator().0 as usize - 1, slow.load(Ordering::SeqCst));
@@ -77,7 +77,7 @@ fn many_requests_share_a_connection_and_a_dropped_one_harms_none() {
         Request::Read(read) if read.key.starts_with(b"slow") => Reaction::Silence,
         Request::Read(read) => {
             let sibling = Sibling { dot: dot(1), value: Some(read.key.clone()) };
-            // The delay makes answers arrive in another order than their requests.
+            // The delay makes responses arrive out of order.
             Reaction::Later(Duration::from_millis(u64::from(read.key[0]) % 7), found(&[sibling]))
         }
         other => panic!("{other:?}"),

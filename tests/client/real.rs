@@ -54,7 +54,7 @@ async fn start_three(authority: &Authority, dir: &Path) -> [Running; 3] {
     [n1, n2, n3]
 }
 
-/// Cuts the links between `one` and `others`, or restores them.
+/// Partitions `one` from `others`, or heals the partition.
 async fn cut(client: &Client, one: (&str, SocketAddr), others: &[(&str, SocketAddr)], is_cut: bool) {
     let fault = Fault { cut: is_cut, ..Fault::default() };
     let towards = |peer| AdminRequest::SetFault { peer, outbound: fault, inbound: fault };
@@ -64,7 +64,7 @@ async fn cut(client: &Client, one: (&str, SocketAddr), others: &[(&str, SocketAd
     }
 }
 
-/// The sum of a count over the three nodes.
+/// The sum of a status counter over the three nodes.
 async fn total(client: &Client, count: &str) -> u64 {
     let mut total = 0;
     for node in ["n1", "n2", "n3"] {
@@ -74,8 +74,8 @@ async fn total(client: &Client, count: &str) -> u64 {
     total
 }
 
-/// Reads the cart, a hundred times at least, until the nodes have counted some direct reads. A client makes none before it
-/// is connected to all owners, nor for a while after one has declined.
+/// Reads the cart at least a hundred times, until the nodes have counted some direct reads. A client sends
+/// none until it is connected to all replicas, or for a while after one has declined.
 async fn read_until_direct(client: &Client, check: impl Fn(Reading)) {
     let before = total(client, "direct_reads").await;
     let reads = async {
@@ -130,7 +130,7 @@ fn values_written_on_both_sides_of_a_partition_are_merged_after_it() {
             ConnectOptions::new([seed.address], credentials)
         };
         let client = Client::connect(options(&n1)).await.unwrap();
-        // Until the cluster is founded, nodes answer that they are not ready, and the client retries.
+        // Until the cluster has bootstrapped, nodes report that they are not ready and the client retries.
         client.put_blind("cart", "milk").w(Level::All).deadline(Duration::from_secs(30)).await.unwrap();
         assert_eq!(client.get("cart").await.unwrap().values(), ["milk"]);
 

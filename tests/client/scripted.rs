@@ -1,4 +1,4 @@
-//! A cluster of scripted nodes: real endpoints on loopback, whose answers come from a function.
+//! A cluster of scripted nodes: real endpoints on loopback whose responses come from a closure.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -26,25 +26,24 @@ use starling::transport::{
 
 /// How a node reacts to a request.
 pub(crate) enum Reaction {
-    /// Send this answer.
+    /// Send this response.
     Answer(Answer),
-    /// Send this answer after a delay.
+    /// Send this response after a delay.
     Later(Duration, Answer),
-    /// Send no answer.
+    /// Do not respond.
     Silence,
     /// Close the connection.
     HangUp,
-    /// Send bytes that do not decode as an answer.
+    /// Send bytes that do not decode as a response.
     Garbage,
 }
 
-/// Determines the reactions of all nodes. Called with the index of the node and the request.
+/// Decides how every node reacts. Called with the node's index and the request.
 pub(crate) type Script = dyn Fn(usize, &ClientFrame) -> Reaction + Send + Sync;
 
 /// The wall clock time that scripted nodes report.
 pub(crate) const NODE_TIME: WallTime = WallTime(1_000_000);
 
-/// A cluster of scripted nodes.
 pub(crate) struct Cluster {
     pub(crate) authority: Authority,
     shared: Arc<Shared>,
@@ -54,10 +53,10 @@ pub(crate) struct Cluster {
 struct Shared {
     script: Box<Script>,
     members: Mutex<Vec<MemberView>>,
-    /// Every request except those for the topology
+    /// Every request except topology requests.
     seen: Mutex<Vec<(usize, ClientFrame)>>,
     topology_requests: AtomicU64,
-    /// The clients' identities on the links that are open.
+    /// The client identity on each open link.
     clients: Mutex<Vec<String>>,
     cluster: AtomicU64,
 }
@@ -71,7 +70,7 @@ struct Node {
 }
 
 impl Cluster {
-    /// Starts `count` nodes, n1, n2, ..., of a cluster with three replicas.
+    /// Starts `count` nodes, named n1, n2 and so on, with a replication factor of three.
     pub(crate) fn start(
         count: usize,
         script: impl Fn(usize, &ClientFrame) -> Reaction + Send + Sync + 'static,
@@ -102,12 +101,11 @@ impl Cluster {
         cluster
     }
 
-    /// The address of a node.
     pub(crate) fn address(&self, index: usize) -> SocketAddr {
         self.nodes[index].address
     }
 
-    /// A client's credentials under the authority of this cluster.
+    /// Client credentials issued by this cluster's CA.
     pub(crate) fn credentials(&self) -> Credentials {
         self.authority.issue_client("tester", Role::Admin).unwrap().credentials().unwrap()
     }
@@ -120,12 +118,13 @@ impl Cluster {
         options
     }
 
-    /// A client with these options.
+    /// A client with the default test options.
     pub(crate) fn client(&self) -> Client {
         task::block_on(Client::connect(self.options())).unwrap()
     }
 
-    /// A client that is connected to every node already, so that no handshake counts against a short time limit.
+    /// A client that is already connected to every node, so that no handshake counts against a short
+    /// deadline.
     pub(crate) fn dialled_client(&self, options: ConnectOptions) -> Client {
         let client = task::block_on(Client::connect(options)).unwrap();
         for number in 1..=self.nodes.len() {
@@ -134,7 +133,7 @@ impl Cluster {
         client
     }
 
-    /// The indices of the owners of a key.
+    /// The node indices of a key's replicas.
     pub(crate) fn owners(&self, key: &str) -> Vec<usize> {
         let members = self.shared.members.lock().unwrap();
         let members: Vec<RingMember> = members.iter().map(|member| ring_member(&member.entry)).collect();
@@ -142,7 +141,7 @@ impl Cluster {
         ring.owners(Slot::of_key(key.as_bytes())).iter().map(|node| node.0 as usize - 1).collect()
     }
 
-    /// Every request so far but those for the topology, with the index of the node that got it.
+    /// Every request so far except topology requests, with the index of the node that received it.
     pub(crate) fn seen(&self) -> Vec<(usize, ClientFrame)> {
         self.shared.seen.lock().unwrap().clone()
     }
@@ -156,7 +155,6 @@ impl Cluster {
         self.seen().into_iter().filter_map(write).collect()
     }
 
-    /// The number of requests for the topology.
     pub(crate) fn topology_requests(&self) -> u64 {
         self.shared.topology_requests.load(Ordering::SeqCst)
     }
@@ -171,7 +169,7 @@ impl Cluster {
         change(&mut self.shared.members.lock().unwrap());
     }
 
-    /// Changes the cluster id that the nodes report. At first it is 1.
+    /// Changes the cluster id that the nodes report, initially 1.
     pub(crate) fn change_cluster(&self, cluster: u64) {
         self.shared.cluster.store(cluster, Ordering::SeqCst);
     }
@@ -187,7 +185,7 @@ impl Cluster {
         }
     }
 
-    /// Starts a stopped node again, at the same address.
+    /// Restarts a stopped node at the same address.
     pub(crate) fn restart(&mut self, index: usize) {
         let shared = Arc::clone(&self.shared);
         poll("the port to be free", || self.nodes[index].try_listen(index, &shared).then_some(()));
@@ -306,8 +304,8 @@ fn ring_member(entry: &Entry) -> RingMember {
     RingMember { node: entry.id, place: entry.place, zone: entry.zone.clone(), weight: entry.weight }
 }
 
-/// Stores every write as a sibling of its key. A write with a context replaces all siblings. Enough to read and
-/// write; no model of real replicas.
+/// A minimal store, not a model of real replicas. Every write adds a sibling, and a write with a context
+/// first removes all existing ones.
 #[derive(Default)]
 pub(crate) struct ScriptedStore(Mutex<BTreeMap<Bytes, Vec<Sibling>>>);
 
@@ -417,7 +415,7 @@ pub(crate) fn status(index: usize) -> Answer {
     })
 }
 
-/// Calls `look` until it returns a value, for ten seconds at most.
+/// Calls `look` until it returns a value, for up to ten seconds.
 #[expect(clippy::disallowed_methods, reason = "a test that waits for the real world needs a real clock")]
 pub(crate) fn poll<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();

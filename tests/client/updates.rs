@@ -81,7 +81,7 @@ fn update_under_endless_contention_ends_as_committed_with_conflict() {
     assert_eq!(cluster.writes().len(), 5);
 }
 
-/// `CommittedWithConflict` and `Unmerged` are one variant: this `match` needs no further arm.
+/// `CommittedWithConflict` and `Unmerged` are the same variant, so this `match` is exhaustive.
 #[test]
 fn committed_update_never_looks_like_a_failed_one() {
     let first_names = |error: &UpdateError| match error {

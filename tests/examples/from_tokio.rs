@@ -1,4 +1,4 @@
-//! The client from a program on tokio: many requests at once, over one connection per node.
+//! Using the client from tokio: many concurrent requests over one connection per node.
 //!
 //! ```text
 //! cargo run --example from_tokio -- 127.0.0.1:PORT
@@ -8,7 +8,7 @@ use std::error::Error;
 
 use starling::client::{Authority, Client, ConnectOptions, Level, Role, WriteError};
 
-// The client uses its own timers and sockets, on threads of async-std's, so tokio's need not be enabled.
+// The client runs its own timers and sockets on async-std's threads, so tokio's drivers need not be enabled.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
     let address = std::env::args().nth(1).ok_or("usage: from_tokio ADDRESS")?;
@@ -16,7 +16,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let credentials = authority.issue_client("example", Role::Writer)?.credentials()?;
     let client = Client::connect(ConnectOptions::new([address.parse()?], credentials)).await?;
 
-    // `put_blind` is right for keys that are written once, like these measurements. A client is cheap to clone.
+    // `put_blind` suits keys that are written only once, like these measurements. A client is cheap to clone.
     let writers: Vec<_> = (0..100)
         .map(|number| {
             let client = client.clone();
@@ -29,7 +29,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     for writer in writers {
         match writer.await? {
             Ok(_) => {}
-            // Nothing was written and nothing will be: it is safe to repeat the write, or to drop it.
+            // The write had no effect and never will, so it is safe to retry it or to drop it.
             Err(WriteError::NotApplied { problem }) => println!("not written: {problem}"),
             // The write may or may not take effect. Read the key to find out.
             Err(WriteError::Unknown(unknown)) => println!("perhaps written: {}", unknown.problem),

@@ -1,5 +1,7 @@
-//! Checks that deleting keys frees disk space on real nodes. Takes some minutes: `cargo test --release --test
-//! long_deletes -- --nocapture` shows the figures. `STARLING_KEYS` is the number of keys, 200,000 by default.
+//! Checks that deleting keys frees disk space on real nodes. Takes several minutes.
+//!
+//! `cargo test --release --test long_deletes -- --nocapture` prints the figures. `STARLING_KEYS` sets the
+//! number of keys (default 200,000).
 #![cfg(feature = "cli")]
 #![allow(clippy::disallowed_methods, reason = "tests wait with real deadlines")]
 #![allow(clippy::unwrap_used, reason = "a test that panics has failed, which is what it is for")]
@@ -20,27 +22,27 @@ use starling::client::{Client, Level};
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const VALUE_BYTES: usize = 1_024;
 
-/// Operations at the same time.
+/// Concurrent operations.
 const WORKERS: usize = 64;
 
-/// The size of a node's log: two segments, whatever the store holds.
+/// The size of a node's log: two segments, regardless of the store's size.
 const LOG_BYTES: u64 = 128 << 20;
 
-/// Smaller stores are not rewritten; this is the default of `compact_floor_bytes`. A rewritten store still has some
-/// segments of sled.
+/// The default `compact_floor_bytes`: smaller stores are not compacted. Even a compacted store keeps a few
+/// sled segments.
 const FLOOR_BYTES: u64 = 64 << 20;
 
-/// The interval of the measurements.
+/// The interval between measurements.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
-/// How long owners may take to forget all deletions, and to rewrite their stores.
+/// How long the replicas may take to garbage-collect all tombstones and compact their stores.
 const PATIENCE: Duration = Duration::from_secs(900);
 
 fn all_keys() -> usize {
     std::env::var("STARLING_KEYS").map_or(200_000, |text| text.parse().expect("STARLING_KEYS is a number"))
 }
 
-/// Calls `act` for each key, many at the same time.
+/// Calls `act` for every key, concurrently.
 fn each(client: &Client, what: &str, act: fn(Client, usize) -> async_std::task::JoinHandle<()>) {
     let began = Instant::now();
     let worker = |offset: usize| {
@@ -66,13 +68,13 @@ fn bytes_in(folder: &Path) -> u64 {
     let sizes = entries.flatten().map(|entry| match entry.metadata() {
         Ok(found) if found.is_dir() => bytes_in(&entry.path()),
         Ok(found) => std::os::unix::fs::MetadataExt::blocks(&found) * 512,
-        // The file was removed meanwhile.
+        // The file has just been removed.
         Err(_) => 0,
     });
     sizes.sum()
 }
 
-/// Prints and returns the number of keys on all nodes, and the bytes of the node that uses most.
+/// Prints and returns the total number of keys on all nodes, and the largest disk usage of any node.
 fn look(lab: &TestLab, client: &Client, when: &str) -> (u64, u64) {
     let keys = NODES.iter().map(|node| count(client, node, "keys").unwrap()).sum();
     let sizes = NODES.map(|node| bytes_in(&lab.dir().join(node).join("data")));
@@ -108,7 +110,7 @@ fn deleting_keys_frees_disk_space() {
                 break;
             }
             assert!(began.elapsed() < PATIENCE, "{keys} keys are left, and {bytes} bytes taken");
-            // The interval is part of the measurement, whose lines are printed.
+            // A fixed sleep, so that the printed measurements are evenly spaced.
             std::thread::sleep(LOOK_EVERY);
         }
     }

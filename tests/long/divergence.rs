@@ -1,6 +1,8 @@
-//! Measures how soon a node that missed writes is equal again, and how that affects clients: three real nodes with
-//! many keys, and clients that never stop. `cargo test --release --test long_divergence -- --nocapture` shows the
-//! figures. `STARLING_KEYS` is the number of keys, 1,000,000 by default; one in a hundred is missed.
+//! Measures how fast a node that missed writes catches up, and the effect on clients. Uses three real nodes
+//! with many keys, under continuous load.
+//!
+//! `cargo test --release --test long_divergence -- --nocapture` prints the figures. `STARLING_KEYS` sets the
+//! number of keys (default 1,000,000); the node misses one in a hundred.
 #![cfg(feature = "cli")]
 #![allow(clippy::disallowed_methods, reason = "it measures, and waits with real deadlines")]
 #![allow(clippy::unwrap_used, reason = "a test that panics has failed, which is what it is for")]
@@ -22,27 +24,27 @@ use starling::protocol::rng::Rng;
 
 const VALUE_BYTES: usize = 100;
 
-/// One key in so many is rewritten while a node is down.
+/// Every nth key is rewritten while the node is down.
 const MISSED_EACH: usize = 100;
 
-/// Clients that read and write without pauses.
+/// Clients that read and write continuously.
 const CLIENTS: u64 = 8;
 
-/// Writes at the same time while the keys are loaded.
+/// Concurrent writes during the initial load.
 const WORKERS: usize = 64;
 
-/// How long clients are measured before the node is killed.
+/// How long to measure the baseline before the node is killed.
 const CALM: Duration = Duration::from_secs(30);
 
-/// The number of missed keys that are compared repeatedly until all owners hold the same. While clients write, some
-/// slots always may differ, so the nodes' own counts do not show when the missed writes are repaired; these reads
-/// cause hardly any load.
+/// How many of the missed keys to sample until all replicas agree. Under write load some slots may always
+/// differ, so the nodes' own counters do not show when the missed writes have been repaired. Sampling adds
+/// hardly any load.
 const LOOKED_AT: usize = 200;
 
-/// The interval of these comparisons.
+/// The interval between samples.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// How long the owners may take to become equal.
+/// How long the replicas may take to converge.
 const PATIENCE: Duration = Duration::from_secs(900);
 
 fn all_keys() -> usize {
@@ -103,7 +105,7 @@ fn keep_busy(client: Client, number: u64, stop: &Arc<AtomicBool>) -> JoinHandle<
     })
 }
 
-/// Prints the latencies of the operations that began in each of the windows.
+/// Prints the latencies of the operations that started in each window.
 fn tell(what: &str, all: &[Done], is_put: bool, windows: [(Instant, Instant); 2]) {
     let columns = windows.map(|(from, until)| {
         let is_in = |done: &&Done| done.is_put == is_put && (from..until).contains(&done.began);

@@ -1,5 +1,5 @@
-//! Rings of up to 1,000 nodes: too slow for every `cargo test`. Run with `cargo test --release --test long_ring`, and
-//! with `-- --nocapture --test-threads 1` to see the figures as a table.
+//! Rings of up to 1,000 nodes, too slow for every `cargo test`. Run `cargo test --release --test long_ring`,
+//! and add `-- --nocapture --test-threads 1` to see the figures as a table.
 
 #[path = "../support/ring.rs"]
 pub mod support;
@@ -16,13 +16,15 @@ struct Figures {
 }
 
 impl Figures {
-    /// Joins and removals of one member. They mirror each other: what a join gains, the removal gives back.
+    /// Measures the join and the removal of one member. They mirror each other: the removal gives back what
+    /// the join gained.
     fn measure(families: u64, build: impl Fn(u64) -> Vec<RingMember>) -> Figures {
         let mut figures = Figures::default();
         for family in 0..families {
             let all = build(family);
             let with = Ring::build(&all, Replicas::THREE);
-            // The first, not the last: with zones dealt out in turn, that one is no special case.
+            // Remove the first member rather than the last, so that round-robin zones do not make it a
+            // special case.
             let without = Ring::build(&all[1..], Replicas::THREE);
             figures.overload = figures.overload.max(overload(&with)).max(overload(&without));
             figures.ratios.push(movement(&without, &with));
@@ -50,7 +52,7 @@ impl Figures {
 fn check_caps(ring: &Ring) {
     for member in ring.members() {
         let (load, most) = (ring.load(member.node), ring.load_max(member.node));
-        // A few slots may find all who could complete them full.
+        // A few slots may find that every eligible member is already full.
         assert!(load <= most + most / 50, "{load} slots where {most} should be the most");
     }
 }
@@ -73,7 +75,8 @@ fn equal_nodes_from_200_to_1000() {
     }
 }
 
-/// The cap in whole slots has steps, so this looks at a stretch of sizes instead of one: the step falls into it.
+/// The cap is a whole number of slots, so it moves in steps. Test a range of sizes that is wide enough to
+/// contain one.
 #[test]
 fn a_thousand_equal_nodes() {
     let all = equal(1_024, 1);
@@ -119,8 +122,8 @@ fn weights_and_zones() {
     }
 }
 
-/// Grows a cluster from 3 to 100 nodes one by one and shrinks it again in another order: compares everything that
-/// moves with the minimum.
+/// Grows a cluster from 3 to 100 nodes one at a time, shrinks it again in a different order, and compares the
+/// total movement with the minimum.
 #[test]
 fn growing_and_shrinking_a_cluster_step_by_step() {
     let all = equal(100, 77);
@@ -138,8 +141,9 @@ fn growing_and_shrinking_a_cluster_step_by_step() {
     assert!(ratio <= 1.05, "{ratio:.3}");
 }
 
-/// Random zones, weights and replicas: no membership may make caps and zones move many times the minimum. Movement
-/// beyond the minimum is compared with all data, since the minimum itself can be close to zero.
+/// With random zones, weights and replication factors, caps and zone constraints must never move many times
+/// the minimum. Excess movement is measured relative to all data, since the minimum itself can be close to
+/// zero.
 #[test]
 fn no_membership_makes_a_change_costly() {
     let (mut excess_worst, mut excess_sum, mut overload_worst) = (0.0_f64, 0.0, 0.0_f64);
@@ -159,7 +163,7 @@ fn no_membership_makes_a_change_costly() {
         let excess = (f64::from(moved) - least) / data;
         excess_worst = excess_worst.max(excess);
         excess_sum += excess;
-        // Below 50 slots rounding to whole ones weighs more than the cap.
+        // Below 50 slots, rounding to whole slots matters more than the cap.
         for member in with.members().iter().filter(|member| with.fair_share(member.node) >= 50.0) {
             let relative = f64::from(with.load(member.node)) / with.fair_share(member.node);
             overload_worst = overload_worst.max(relative);

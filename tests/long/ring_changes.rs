@@ -1,6 +1,7 @@
-//! Members leave, are removed, are replaced by new nodes and get other weights, one change after another, while clients
-//! write and other nodes are killed or suspended:
-//! `STARLING_CHANGES=200 cargo test --release --test long_ring_changes -- --nocapture`.
+//! A long series of ring changes (leave, remove, replace, reweight) while clients write and other nodes are
+//! killed or suspended.
+//!
+//! `STARLING_CHANGES=200 cargo test --release --test long_ring_changes -- --nocapture`
 #![cfg(feature = "cli")]
 #![allow(
     clippy::unwrap_used,
@@ -23,7 +24,7 @@ use starling::protocol::rng::Rng;
 
 const NODES: usize = 5;
 
-/// Disturbs a node while the members change: kills it and starts it again, or suspends it for a while.
+/// Injects a fault during a ring change: kills and restarts a node, or suspends it for a while.
 fn disturb(cluster: &mut Cluster, index: usize, rng: &mut Rng) {
     std::thread::sleep(Duration::from_millis(rng.below(3_000)));
     if rng.chance(500) {
@@ -36,7 +37,7 @@ fn disturb(cluster: &mut Cluster, index: usize, rng: &mut Rng) {
     }
 }
 
-/// Starts a new node in the place of one that has left.
+/// Starts a fresh node in place of one that has left.
 fn start_anew(cluster: &mut Cluster, index: usize) {
     std::fs::remove_dir_all(cluster.place.path(&format!("n{}", index + 1))).unwrap();
     cluster.nodes[index] = cluster.start(index, &[]);
@@ -54,7 +55,7 @@ fn no_acknowledged_write_is_lost_over_many_changes() {
     let mut done = 0;
     while done < changes {
         let began = Instant::now();
-        // The commands connect to the first node.
+        // Spare the first node, which the commands connect to.
         let changed = 1 + rng.index(NODES - 1);
         let other = 1 + (changed + rng.index(NODES - 2)) % (NODES - 1);
         let name = format!("n{}", changed + 1);

@@ -1,5 +1,7 @@
-//! A rolling restart from an earlier version of Starling, under load, and back. Give the earlier program:
-//! `STARLING_OLD=PATH cargo test --release --test long_upgrade -- --nocapture`.
+//! A rolling upgrade from an earlier release under load, including a rollback. `STARLING_OLD` names the
+//! earlier binary:
+//!
+//! `STARLING_OLD=PATH cargo test --release --test long_upgrade -- --nocapture`
 #![cfg(feature = "cli")]
 #![allow(clippy::disallowed_methods, reason = "tests wait with real deadlines")]
 #![allow(clippy::unwrap_used, reason = "a test that panics has failed, which is what it is for")]
@@ -20,10 +22,10 @@ use starling::client::{Authority, Client, ConnectOptions, Role};
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
-/// Tasks that write at the same time.
+/// Concurrent writers.
 const WRITERS: usize = 8;
 
-/// Keys that each writer has to add before the next node is restarted.
+/// How many keys each writer must add before the next node is restarted.
 const KEYS_BETWEEN_RESTARTS: usize = 200;
 
 struct Cluster {
@@ -50,7 +52,7 @@ impl Cluster {
         }
     }
 
-    /// Stops a node in good order, and starts it with the other program.
+    /// Stops a node gracefully and restarts it with `program`.
     fn restart(&mut self, name: &'static str, program: &Path) {
         let node = self.nodes.get_mut(name).unwrap();
         signal(u64::from(node.child.id()), "-TERM");
@@ -67,7 +69,7 @@ impl Cluster {
     }
 }
 
-/// Adds keys until told to stop. Every write has to be committed. Returns the number of keys.
+/// Adds keys until told to stop, and returns how many. Every write must commit.
 fn write(client: Client, writer: usize, is_over: Arc<AtomicBool>) -> JoinHandle<usize> {
     spawn(async move {
         let mut written = 0;
@@ -101,14 +103,14 @@ fn nodes_of_two_versions_serve_together() {
             block_on(client.get(&key).into_future()).is_ok_and(|reading| !reading.values().is_empty())
         });
     };
-    // Each node gets the new program; the last one then goes back to the old one, and forward again.
+    // Upgrade each node, then roll the last one back and forward again.
     let restarts = [("n1", new), ("n2", new), ("n3", new), ("n3", &*old), ("n3", new)];
     for (round, (name, program)) in restarts.into_iter().enumerate() {
         wait_for_writes(round);
         cluster.restart(name, program);
         let members = cluster.place.run(&["members", "--json", "--connect", &cluster.addresses[0]]).ok();
         println!("{name} restarted with {}:\n{}", program.display(), members.out);
-        // The old program asks the new nodes, too.
+        // The old binary must also work as a client of the new nodes.
         let mut get = cluster.place.command_of(&old, &["get", "0-0", "--connect", &cluster.addresses[0]]);
         let got = get.stdin(Stdio::null()).output().unwrap();
         assert!(String::from_utf8_lossy(&got.stdout).contains("0-0"), "{got:?}");

@@ -1,24 +1,27 @@
-//! Independent tests of the history checker's invariants about reads (invariant 8).
+//! Independent cross-checks of the history checker's read invariants (invariant 8).
 //!
-//! The checker and its own tests could contain the same mistake. So its results are compared with three others for the
-//! same histories: the linearizability tester of the `stateright` crate, a brute-force oracle that tries every
-//! assignment that the definition allows ([`oracle`]), and the simulator, which supplies real histories.
+//! The checker and its own tests could share a mistake. We therefore compare its verdicts with those of the
+//! `stateright` crate's linearizability tester and of a brute-force oracle that tries every assignment the
+//! definition allows ([`oracle`]), on both generated and simulated histories.
 //!
-//! **Why not simply linearizability?** An atomic read writes its result to a majority before it returns it. After it
-//! has *ended* no later read returns less. But with siblings two *overlapping* reads may return sets of which neither
-//! contains the other. Take owners a, b, c and two blind writes, each of which has reached one owner:
+//! **Why not plain linearizability?** An atomic read writes its result back to a majority before returning
+//! it, so once it has *finished*, no later read returns less. With siblings, however, two *overlapping* reads
+//! may return sets neither of which contains the other. Take replicas a, b and c, and two blind writes that
+//! have each reached one replica:
 //!
 //! ```text
 //! put v1 ──▶ a           (the rest is delayed)      put v2 ──▶ c
-//! R1 asks a, b: shows {v1} after it was written to b;  R2 asked b, c before that: shows {v2} after it was written to b
+//! R1 reads a, b: writes v1 back to b, returns {v1};  R2 read b, c before that: writes v2 back to b, returns {v2}
 //! ```
 //!
-//! Both reads are regular, and later reads return {v1, v2}. A register with siblings on a single machine contains
-//! either {v1} or {v2} first, so one of the two reads would have returned both: no order of the operations explains
-//! them ([`overlapping_atomic_reads_may_differ`]). If the writes form a **chain** (each writer has read the newest
-//! write before), then the pasts of reads are prefixes of one another, so reads that are regular and monotone after
-//! their ends can be ordered. This is Lamport's proposition that a regular register without new-old inversion is
-//! atomic. For chains the checker and the tester must agree.
+//! Both reads are regular, and later reads return {v1, v2}. But a single-machine register with siblings would
+//! hold either {v1} or {v2} first, so one of the two reads would have returned both values. No ordering of
+//! the operations explains this history ([`overlapping_atomic_reads_may_differ`]).
+//!
+//! If the writes form a **chain**, in which each writer has read the previous write, then the pasts of any
+//! two reads are prefixes of one another. Reads that are regular, and monotonic once finished, can then be
+//! ordered. This is Lamport's proposition that a regular register without new-old inversion is atomic. On
+//! chains, the checker and the tester must agree.
 //!
 //! `STARLING_OUTSIDE=20 cargo test --release --test outside` checks twenty times as many histories.
 
@@ -46,9 +49,9 @@ fn history_count(plain: usize) -> usize {
     std::env::var("STARLING_OUTSIDE").ok().and_then(|times| times.parse().ok()).unwrap_or(1) * plain
 }
 
-/// The invariants that follow from the oracle's definition: results are regular, and monotone after atomic reads; each
-/// returned value was written, was not refused, and does not reappear. The checker's other invariants require more,
-/// for example that values which were read persist.
+/// The invariants that follow from the oracle's definition: reads are regular, and monotonic after atomic
+/// reads; every returned value was written, was not rejected, and is not resurrected. The checker's other
+/// invariants demand more, for example that values persist once read.
 const CHECKED_INVARIANTS: [Invariant; 5] = [
     Invariant::OneDotOneValue,
     Invariant::NoResurrection,
@@ -72,11 +75,11 @@ fn format_history(history: &History) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Counts how often the checker agreed with another one.
+/// Counts how often the checker agrees with a reference.
 ///
-/// The checker never rejects a legal history. It may accept one illegal history in a thousand: those in which an
-/// atomic read can only have missed a value because it met another write, which no read returned. Detecting that takes
-/// a search such as the oracle's; the checker runs in linear time.
+/// The checker must never reject a legal history. It may accept one illegal history in a thousand: those in
+/// which an atomic read can have missed a value only by observing another write that no read returned.
+/// Detecting that takes a search like the oracle's, whereas the checker runs in linear time.
 #[derive(Debug, Default)]
 struct Agreement {
     both_accept: usize,
@@ -120,7 +123,7 @@ impl Comparison {
     fn expect(&mut self, history: &History) {
         let mut violations = violated_invariants(history);
         if !values_with_several_dots(history).is_empty() {
-            // A read from all owners merges all attempts of a write, which the oracle does not model.
+            // A read from all replicas merges every attempt of a write, which the oracle does not model.
             violations.retain(|found| *found != Invariant::NoResurrection);
         }
         let regular: Vec<_> =
@@ -178,7 +181,7 @@ fn overlapping_atomic_reads_may_differ() {
     }
     assert_eq!(violated_invariants(&history), []);
     assert!(is_legal(&history, ReadMode::Atomic) && !is_linearizable(&history));
-    // If the first of the two reads had ended earlier, the second one would have had to return its result.
+    // Had the first read finished earlier, the second would have had to include its result.
     history.operations[2].ended = Moment(15);
     assert_eq!(violated_invariants(&history), [Invariant::AtomicReads]);
     assert!(!is_legal(&history, ReadMode::Atomic) && !is_linearizable(&history));
@@ -216,7 +219,7 @@ fn simulated_histories(worlds: usize) -> Vec<History> {
             ..Options::new(seed)
         };
         let mut report = run(&options);
-        // The oracle knows one set of owners.
+        // The oracle assumes a fixed set of replicas.
         if report.swarm.kinds.remove(&FaultKind::Ring) {
             report = run(&Options { faults: Some(report.swarm.kinds), ..options });
         }
@@ -226,10 +229,10 @@ fn simulated_histories(worlds: usize) -> Vec<History> {
     found
 }
 
-/// Splits a history by key, and keeps the longest prefix of each that the oracle can handle.
+/// Splits a history by key, keeping the longest prefix of each that the oracle can handle.
 ///
-/// Later writes can only be cut off if they began after every remaining read had ended. Comparisons are not reads.
-/// Deletes that read the key themselves are not supported by the oracle.
+/// Later writes can be dropped only if they started after every remaining read had finished. Replica
+/// comparisons do not count as reads. The oracle does not support deletes without a context.
 fn split_by_key(history: &History) -> Vec<History> {
     let keys = history.by_key().into_values();
     keys.filter_map(|places| {
@@ -257,7 +260,8 @@ fn is_small(history: &History, end: usize) -> bool {
         && read.all(|operation| operation.ended < later)
 }
 
-/// Whether each write had the one before as its context, all quorums are majorities, and all reads are atomic.
+/// Whether each write has the previous one as its context, all quorums are majorities, and all reads are
+/// atomic.
 fn is_chain(history: &History) -> bool {
     let mut newest = None;
     history.operations.iter().all(|operation| match (&operation.action, operation.as_write(0)) {

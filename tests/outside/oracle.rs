@@ -1,20 +1,21 @@
-//! A brute-force oracle: decides from the definition whether the results of all reads are legal.
+//! A brute-force oracle that decides, straight from the definition, whether all reads returned legal results.
 //!
-//! A history is legal if *there is an assignment* of a set of writes to every read, its **past**, such that
+//! A history is legal if every read *can be assigned* a set of writes, its **past**, such that:
 //!
-//! 1. the past contains only writes that may have happened and had begun when the read ended;
-//! 2. it contains every committed write that had ended when the read began and whose quorum overlaps that of the read
-//!    (Lamport's regularity: other writes, which are concurrent or of unknown outcome, may be in the past or not);
-//! 3. it contains the whole past of every atomic read that had ended when the read began, if the read overlaps
-//!    majorities;
-//! 4. the read returned the visible values of its past: those that no other write in it had in its context, directly
-//!    or through others.
+//! 1. The past contains only writes that may have taken effect and had started when the read finished.
+//! 2. It contains every committed write that had finished when the read started and whose quorum overlaps the
+//!    read's. This is Lamport's regularity: concurrent writes, and writes with an unknown outcome, may or may
+//!    not be included.
+//! 3. If the read's quorum overlaps every majority, its past contains the whole past of every atomic read
+//!    that had finished when it started.
+//! 4. The read returned the visible values of its past: those that no other write in the past had in its
+//!    context, directly or transitively.
 //!
-//! There is one exemption. Each attempt of a write may have its own dot, and a context with one of them supersedes
-//! only that dot until the owners have merged. So a value that was returned under two dots, or committed under an
-//! unknown one, may be returned although a write in the past has replaced it.
+//! There is one exemption. Each attempt of a write may have its own dot, and until the replicas have merged
+//! them, a context supersedes only the dot that it contains. A value that was returned under two dots, or
+//! committed under an unknown one, may therefore be returned even though a write in the past has replaced it.
 //!
-//! All assignments are tried. The oracle shares no code with the checker, and is deliberately simple.
+//! The oracle tries all assignments. It shares no code with the checker and is deliberately simple.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,7 @@ use starling::check::history::{Action, Basis, Ending, History, WriteId};
 use starling::protocol::causality::Dot;
 use starling::protocol::wire::client::Level;
 
-/// A set of writes, as bits.
+/// A set of writes, as a bitmask.
 type Set = u32;
 
 /// Which reads the oracle treats as atomic.
@@ -30,7 +31,7 @@ type Set = u32;
 pub(crate) enum ReadMode {
     /// None: each read is checked separately.
     Regular,
-    /// Those that were atomic.
+    /// The reads that were issued as atomic.
     Atomic,
 }
 
@@ -44,7 +45,7 @@ struct Read {
     shown: Option<Set>,
 }
 
-/// Whether a single-key history is legal. Deletes that read the key themselves are not supported.
+/// Whether a single-key history is legal. Deletes without a context are not supported.
 pub(crate) fn is_legal(history: &History, ask: ReadMode) -> bool {
     let operations = &history.operations;
     let majority = history.owners / 2 + 1;
@@ -55,7 +56,7 @@ pub(crate) fn is_legal(history: &History, ask: ReadMode) -> bool {
             bit_of.insert(id, next);
         }
     }
-    // The writes that each write supersedes, directly or through others.
+    // The writes that each write supersedes, directly or transitively.
     let mut covers: Vec<Set> = vec![0; bit_of.len()];
     let mut values: Set = 0;
     for operation in operations {

@@ -1,4 +1,4 @@
-//! Generates random small histories of one key, and mutants of them.
+//! Generates small random single-key histories, and mutants of them.
 
 use std::collections::BTreeSet;
 
@@ -36,11 +36,11 @@ enum ClientState {
     Read { index: usize, past: Set },
 }
 
-/// Generates a legal history of at most `operations` operations.
+/// Generates a legal history of at most `operations` operations, in time order.
 ///
-/// It is generated in time order. Each read draws a random past among the writes that have begun, includes the writes
-/// that it must contain, and returns the visible values. In a chain all clients use one register, which each write
-/// changes at a single moment.
+/// Each read draws a random past from the writes that have started, adds the writes that it must contain, and
+/// returns the visible values. In a chain, all clients share one register, which each write changes at a
+/// single instant.
 pub(crate) fn generate_legal(kind: HistoryKind, operations: usize, rng: &mut Rng) -> History {
     let clients = rng.between(2, 4) as usize;
     let (writes_per_mille, unknown_per_mille) = (rng.between(200, 600) as u32, rng.between(0, 600) as u32);
@@ -49,7 +49,7 @@ pub(crate) fn generate_legal(kind: HistoryKind, operations: usize, rng: &mut Rng
     let mut client_states: Vec<ClientState> = (0..clients).map(|_| ClientState::Idle).collect();
     // The last result of each client, and the past that its context covers.
     let mut client_results: Vec<(Set, Set)> = vec![Default::default(); clients];
-    // The writes that every read that begins now must include, and those that it may include.
+    // The writes that a read starting now must include, and the writes that it may include.
     let (mut must_include, mut may_include) = (Set::new(), Set::new());
     // Writes that no read may include yet. In a chain they have not changed the register.
     let mut pending: Vec<usize> = Vec::new();
@@ -206,10 +206,11 @@ pub(crate) fn mutate(history: &History, rng: &mut Rng) -> Option<History> {
     (mutant.operations != history.operations).then_some(mutant)
 }
 
-/// Whether each write's context consists of values that its client knew: from a read or a write of its own that had
-/// ended.
+/// Whether every write's context contains only values that its client knew, from a finished read or a
+/// finished write of its own.
 ///
-/// A mutant may remove the read from which a client knew a value. No real client can produce such a history.
+/// A mutation may remove the read through which a client learnt a value. No real client could produce such a
+/// history.
 pub(crate) fn has_valid_contexts(history: &History) -> bool {
     history.operations.iter().all(|write| {
         let Action::Write { basis: Basis::Shown(shown), .. } = &write.action else { return true };

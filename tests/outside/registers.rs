@@ -1,5 +1,5 @@
-//! Compares the checker of registers (invariant 29) with the linearizability tester of `stateright`, on histories of the
-//! simulator and on mutants of them.
+//! Compares the CAS checker (invariant 29) with `stateright`'s linearizability tester, on simulated histories
+//! and mutants of them.
 
 use std::time::Duration;
 
@@ -13,16 +13,16 @@ use stateright::semantics::{ConsistencyTester, LinearizabilityTester, Sequential
 
 use super::history_count;
 
-/// The most operations of a history: the tester tries all orders.
+/// The maximum history length. The tester tries every ordering.
 const OPERATIONS_MAX: usize = 12;
 
-/// The value of a key that is written on conditions, as a single machine would keep it.
+/// The sequential model of a CAS key.
 #[derive(Clone, Debug, Default)]
 struct Value(Option<Bytes>);
 
 impl SequentialSpec for Value {
     type Op = RegisterAction;
-    /// Whether a write was done; otherwise the value.
+    /// Whether the write succeeded and, if not, the current value.
     type Ret = (bool, Option<Bytes>);
 
     fn invoke(&mut self, op: &RegisterAction) -> Self::Ret {
@@ -39,13 +39,13 @@ impl SequentialSpec for Value {
 
     fn is_valid_step(&mut self, op: &RegisterAction, ret: &Self::Ret) -> bool {
         let returned = self.invoke(op);
-        // The retry of a refused write tells what the key has by then.
+        // The retry of a rejected write reports the key's value at the time of the retry.
         let is_late = matches!(op, RegisterAction::Write { expects: Some(old), .. } if *old == ret.1);
         returned == *ret || (is_late && !returned.0 && !ret.0)
     }
 }
 
-/// Whether the operations can have happened one after the other, according to the tester.
+/// Whether the tester finds a valid sequential order for the operations.
 fn is_linearizable(operations: &[RegisterOperation]) -> bool {
     let mut events = Vec::new();
     for (index, operation) in operations.iter().enumerate() {
@@ -76,7 +76,7 @@ fn is_accepted(operations: &[RegisterOperation]) -> bool {
     registers::check(&History { registers, retries_are_exact: true, ..History::default() }).is_empty()
 }
 
-/// The longest beginning of a history that the tester can handle, and that had ended when the next operation began.
+/// The longest prefix that is small enough for the tester and had finished when the next operation started.
 fn beginning(operations: &[RegisterOperation]) -> &[RegisterOperation] {
     let is_over = |end: &usize| {
         let next = operations.get(*end).map_or(Moment::NEVER, |next| next.started);
@@ -87,7 +87,7 @@ fn beginning(operations: &[RegisterOperation]) -> &[RegisterOperation] {
     &operations[..end]
 }
 
-/// Gives one answer that of another operation.
+/// Replaces one operation's result with that of another.
 fn mutate(operations: &[RegisterOperation], rng: &mut Rng) -> Vec<RegisterOperation> {
     let mut mutant = operations.to_vec();
     let values = |operation: &RegisterOperation| match &operation.result {
@@ -99,7 +99,7 @@ fn mutate(operations: &[RegisterOperation], rng: &mut Rng) -> Vec<RegisterOperat
     mutant[at].result = match &mutant[at].result {
         RegisterResult::Done(_) => RegisterResult::Shown(value),
         RegisterResult::Shown(_) if mutant[at].action != RegisterAction::Read && rng.chance(500) => {
-            // Above all versions, which the tester does not know.
+            // Higher than any real version. The tester ignores versions.
             RegisterResult::Done(u64::MAX)
         }
         RegisterResult::Shown(_) => RegisterResult::Shown(value),
@@ -117,7 +117,7 @@ fn checker_agrees_with_the_tester_on_registers() {
         let report = run(&Options { nodes: Some(3), duration: Duration::from_secs(8), ..Options::new(seed) });
         for register in &report.history.registers {
             let operations = beginning(&register.operations);
-            // The tester knows no time.
+            // The tester does not model expiry.
             let expires = |operation: &RegisterOperation| {
                 matches!(operation.action, RegisterAction::Write { expires: Some(_), .. })
             };
@@ -128,7 +128,7 @@ fn checker_agrees_with_the_tester_on_registers() {
             assert!(is_linearizable(operations), "{operations:#?}");
             for mutant in (0..20).map(|_| mutate(operations, &mut rng)) {
                 let is_legal = is_linearizable(&mutant);
-                // The checker also wants versions to rise.
+                // The checker is stricter: it also requires versions to increase.
                 assert!(is_legal || !is_accepted(&mutant), "only the tester sees what is wrong: {mutant:#?}");
                 accepted += usize::from(is_legal);
                 rejected += usize::from(!is_legal);

@@ -6,7 +6,7 @@ use starling::check::history::{Action, Basis, Ending, History, WriteId};
 use starling::protocol::time::Moment;
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
-/// A register for one key with siblings, as a single machine would keep it.
+/// The sequential model of one key with siblings.
 #[derive(Clone, Debug, Default)]
 struct Register {
     live: BTreeSet<WriteId>,
@@ -43,8 +43,9 @@ impl SequentialSpec for Register {
 
 /// Whether a single-key history is linearizable. All reads are treated as atomic.
 ///
-/// A write of unknown outcome is an operation without a return, on its own thread: it may take effect at any time
-/// after it began, or never. Writes that were not applied and reads without an answer are ignored.
+/// A write with an unknown outcome is modelled as an operation that never returns, on its own thread: it may
+/// take effect at any time after it started, or never. Failed reads, and writes that were not applied, are
+/// ignored.
 pub(crate) fn is_linearizable(history: &History) -> bool {
     /// At equal times invocations come first: the checker treats equal times as concurrent.
     #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,7 +69,7 @@ pub(crate) fn is_linearizable(history: &History) -> bool {
         }
     }
     events.sort();
-    // Each operation gets its own thread, so that only the order in real time counts.
+    // Each operation gets its own thread, so that only real-time order matters.
     let mut tester = LinearizabilityTester::new(Register::default());
     for (_, side, index) in events {
         let operation = &history.operations[index];

@@ -11,17 +11,17 @@ use serde_json::{Value, json};
 
 use crate::program::{PATIENCE, Place, is_installed};
 
-/// The codes of WebDriver for keys.
+/// WebDriver key codes.
 pub(crate) const TAB: &str = "\u{e004}";
 pub(crate) const ENTER: &str = "\u{e007}";
 pub(crate) const END: &str = "\u{e010}";
 pub(crate) const RIGHT: &str = "\u{e014}";
 const SELECT_ALL: &str = "\u{e009}a\u{e000}";
 
-/// The field in which WebDriver names an element.
+/// The JSON field in which WebDriver returns an element reference.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
-/// A browser with one window, which ends when dropped.
+/// A browser with one window, closed on drop.
 pub(crate) struct Browser {
     driver: Child,
     agent: ureq::Agent,
@@ -30,12 +30,12 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    /// `None` on a machine without ChromeDriver.
+    /// Returns `None` if ChromeDriver is not installed.
     pub(crate) fn start() -> Option<Browser> {
         Browser::start_with(&["--disable-quic"])
     }
 
-    /// The same with these flags for Chromium.
+    /// Like `start`, with these Chromium flags.
     pub(crate) fn start_with(flags: &[&str]) -> Option<Browser> {
         if !is_installed(&["chromedriver", "--version"], "apt install chromium chromium-driver") {
             return None;
@@ -62,7 +62,7 @@ impl Browser {
             &directory,
         ];
         args.extend(flags);
-        // Chromium's sandbox refuses root.
+        // Chromium's sandbox does not run as root.
         if profile.path("").metadata().unwrap().uid() == 0 {
             args.push("--no-sandbox");
         }
@@ -101,7 +101,7 @@ impl Browser {
         self.post("/execute/sync", json!({"script": format!("return {expression}"), "args": []})).unwrap()
     }
 
-    /// The visible text of the elements that match, with single blanks between the words.
+    /// The visible text of the matching elements, with whitespace collapsed.
     pub(crate) fn text(&self, selector: &str) -> String {
         let all = format!("[...document.querySelectorAll({})]", json!(selector));
         let text = self.evaluate(&format!(
@@ -134,7 +134,7 @@ impl Browser {
         });
     }
 
-    /// Acts on an element as soon as there is one. The page may replace it at any time.
+    /// Acts on an element as soon as it exists. The page may replace it at any time.
     #[track_caller]
     fn act(&self, selector: &str, action: &str, body: &Value) {
         self.retry(|| {
@@ -165,14 +165,14 @@ impl Browser {
         self.send_keys(selector, &format!("{SELECT_ALL}{text}"));
     }
 
-    /// Presses a key wherever the focus is.
+    /// Presses a key in whichever element has the focus.
     pub(crate) fn press(&self, key: &str) {
         let actions = json!([{"type": "keyDown", "value": key}, {"type": "keyUp", "value": key}]);
         self.post("/actions", json!({"actions": [{"type": "key", "id": "keyboard", "actions": actions}]}))
             .unwrap();
     }
 
-    /// Drags a `mouse` or a finger (`touch`) across an element. Points are shares of its width and height.
+    /// Drags a `mouse` or a finger (`touch`) across an element. Points are fractions of its width and height.
     pub(crate) fn drag(&self, pointer: &str, selector: &str, from: (f64, f64), to: (f64, f64)) {
         let bounds = self.evaluate(&format!(
             "scrollTo(0, 0), document.querySelector({}).getBoundingClientRect()",

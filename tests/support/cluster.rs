@@ -1,4 +1,4 @@
-//! A cluster of node processes whose members change, and clients that write to it.
+//! A cluster of node processes for testing membership changes, and clients that write to it.
 #![allow(dead_code, reason = "not every test file uses all of it")]
 
 use std::process::{Child, Stdio};
@@ -19,7 +19,7 @@ const WRITERS: usize = 2;
 /// A cluster on this machine.
 pub(crate) struct Cluster {
     pub(crate) place: Place,
-    /// Where each node listens. Nodes are numbered from zero, and called n1, n2 and so on.
+    /// Each node's listen address. Node 0 is named n1, node 1 is n2, and so on.
     pub(crate) addresses: Vec<String>,
     pub(crate) nodes: Vec<Node>,
 }
@@ -46,19 +46,19 @@ impl Cluster {
         self.place.run(&[&["members"], arguments, &["--connect", &self.addresses[0]]].concat())
     }
 
-    /// Starts `starling members`, and does not wait for its end.
+    /// Starts `starling members` without waiting for it to finish.
     pub(crate) fn start_members(&self, arguments: &[&str]) -> Child {
         let all = [&["members"], arguments, &["--connect", &self.addresses[0]]].concat();
         self.place.command(&all).stdin(Stdio::null()).spawn().unwrap()
     }
 
-    /// The names of the members of the ring.
+    /// The names of the ring's members.
     pub(crate) fn owners(&self) -> Vec<String> {
         let ring = self.place.run(&["ring", "--json", "--connect", &self.addresses[0]]);
         ring.json_lines().iter().map(|line| line["node"].as_str().unwrap().to_owned()).collect()
     }
 
-    /// Waits until a node has ended because it must not run any more, and returns its log.
+    /// Waits for a node to exit because it must no longer run (exit code 3), and returns its log.
     pub(crate) fn await_superseded(&mut self, index: usize) -> String {
         let node = &mut self.nodes[index];
         eventually("the node ends", || node.child.try_wait().unwrap().is_some());
@@ -66,7 +66,7 @@ impl Cluster {
         node.log()
     }
 
-    /// Starts a node, or starts it again: the data directory is that of its number.
+    /// Starts or restarts the node with this index, using that index's data directory.
     pub(crate) fn start(&self, index: usize, more: &[&str]) -> Node {
         let name = format!("n{}", index + 1);
         let (data, listen) = (self.place.text(&name), &self.addresses[index]);
@@ -74,21 +74,21 @@ impl Cluster {
         self.place.node(&[&arguments[..], more].concat())
     }
 
-    /// Starts a node that the cluster does not know.
+    /// Starts a node that is new to the cluster.
     pub(crate) fn add(&mut self) {
         self.addresses.push(free_address().to_string());
         let node = self.start(self.addresses.len() - 1, &[]);
         self.nodes.push(node);
     }
 
-    /// Kills a node and starts it again.
+    /// Kills and restarts a node.
     pub(crate) fn restart(&mut self, index: usize) {
         self.nodes[index].child.kill().unwrap();
         self.nodes[index].child.wait().unwrap();
         self.nodes[index] = self.start(index, &[]);
     }
 
-    /// The status of each node, as the first one reaches it.
+    /// Every node's status, fetched through the first node.
     pub(crate) fn statuses(&self) -> Vec<serde_json::Value> {
         let status = self.place.run(&["status", "--json", "--connect", &self.addresses[0]]);
         let mut lines = status.json_lines();
@@ -96,14 +96,15 @@ impl Cluster {
         lines
     }
 
-    /// Whether there are so many nodes and all have this in their status, as a field or as a count.
+    /// Whether there are exactly `nodes` nodes and each reports `value` for `field`, as a status field or a
+    /// counter.
     pub(crate) fn all(&self, nodes: usize, field: &str, value: &serde_json::Value) -> bool {
         let statuses = self.statuses();
         let has = |status: &serde_json::Value| status[field] == *value || status["counts"][field] == *value;
         statuses.len() == nodes && statuses.iter().all(has)
     }
 
-    /// Waits until all nodes own slots, and no change of the ring is under way.
+    /// Waits until all nodes own slots and no ring change is in progress.
     pub(crate) fn await_owners(&self) {
         let nodes = self.addresses.len();
         eventually("all nodes own slots", || {
@@ -112,7 +113,7 @@ impl Cluster {
         });
     }
 
-    /// What a node is told whose program has the protocol of 0.1.0.
+    /// The rejection that a node speaking the 0.1.0 protocol receives.
     pub(crate) fn refusal_of_an_outdated_node(&self) -> String {
         let (_endpoint, mut link) = self.connect_outdated_node();
         block_on(async {
@@ -125,7 +126,7 @@ impl Cluster {
         })
     }
 
-    /// Connects a node that speaks version 1 of the protocol only to the first one.
+    /// Connects to the first node as a peer that speaks only protocol version 1.
     pub(crate) fn connect_outdated_node(&self) -> (Endpoint, Link) {
         let authority = Authority::load_or_create(&self.place.path("config/authority")).unwrap();
         let credentials = authority.issue_node("starling", "old").unwrap().credentials().unwrap();
@@ -186,7 +187,7 @@ impl Writers {
         Writers { stop, tasks }
     }
 
-    /// The keys whose writes were acknowledged, and the errors of the others.
+    /// Stops the writers. Returns the keys of the acknowledged writes, and the errors of the rest.
     pub(crate) fn stop(self) -> (Vec<String>, Vec<String>) {
         self.stop.store(true, Ordering::Relaxed);
         let (keys, errors): (Vec<_>, Vec<_>) = self.tasks.into_iter().map(block_on).unzip();
@@ -194,7 +195,7 @@ impl Writers {
     }
 }
 
-/// Writes so many keys, and returns them.
+/// Writes `count` keys and returns them.
 pub(crate) fn write_keys(client: &Client, count: usize, w: Level) -> Vec<String> {
     let keys: Vec<String> = (0..count).map(|number| format!("key-{number}")).collect();
     for key in &keys {

@@ -1,4 +1,4 @@
-//! A lab of real processes, started by the real program as a person would, that ends with its test.
+//! A lab of real processes, started through the real binary and stopped when its test ends.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use starling::protocol::wire::client::ReplicaView;
 
 use crate::program::{Place, Ran, eventually, runs};
 
-/// Looks again and again until there is something to see.
+/// Calls `look` until it returns a value.
 #[track_caller]
 pub(crate) fn poll<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let mut seen = None;
@@ -24,13 +24,14 @@ pub(crate) fn poll<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     seen.unwrap()
 }
 
-/// One of a node's counts, as `starling status` has them; `None` while it does not answer.
+/// One of a node's status counters, or `None` if the node does not respond.
 pub(crate) fn count(client: &Client, node: &str, name: &str) -> Option<u64> {
     let status = block_on(client.status(&Name::new(node).unwrap())).ok()?;
     status.counts.iter().find(|(known, _)| known == name).map(|(_, count)| *count)
 }
 
-/// How many of the keys are not held by all three owners alike. `explain` asks all of them and repairs nothing.
+/// The number of keys on which the three replicas disagree. Uses `explain`, which queries all replicas and
+/// repairs nothing.
 pub(crate) fn unequal(client: &Client, keys: impl IntoIterator<Item = String>) -> usize {
     const WORKERS: usize = 16;
     let keys: Vec<String> = keys.into_iter().collect();
@@ -56,7 +57,7 @@ pub(crate) fn unequal(client: &Client, keys: impl IntoIterator<Item = String>) -
     workers.into_iter().map(block_on).sum()
 }
 
-/// All processes whose command line holds `words`.
+/// All processes whose command line contains `words`.
 fn processes_with(words: &str) -> Vec<u64> {
     let pids = std::fs::read_dir("/proc").unwrap().flatten();
     let pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse::<u64>().ok());
@@ -67,15 +68,15 @@ fn processes_with(words: &str) -> Vec<u64> {
     pids.filter(holds).filter(|pid| runs(*pid)).collect()
 }
 
-/// A lab in a directory that goes away with it. It reads its commands from a pipe of this process, so that it ends
-/// however the test ends.
+/// A lab in a temporary directory. It reads commands from a pipe held by this process, so it exits however
+/// the test ends.
 pub(crate) struct TestLab {
     place: Place,
     child: Child,
 }
 
 impl TestLab {
-    /// Starts one and waits until all its nodes serve.
+    /// Starts a lab and waits until all its nodes are serving.
     pub(crate) fn start(nodes: u16) -> TestLab {
         let place = Place::new();
         let said = std::fs::File::create(place.path("said")).unwrap();
@@ -95,18 +96,17 @@ impl TestLab {
         lab
     }
 
-    /// Where it lives.
     pub(crate) fn dir(&self) -> PathBuf {
         self.place.path("lab")
     }
 
-    /// The process of a node, as long as it runs.
+    /// A node's process id, if it is running.
     pub(crate) fn pid_of(&self, node: &str) -> Option<u64> {
         let dir = self.dir().canonicalize().unwrap();
         processes_with(&format!("--data {}/{node}/data ", dir.display())).first().copied()
     }
 
-    /// All processes that belong to it: the lab, its guardian and its nodes.
+    /// All of the lab's processes: the lab itself, its guardian and its nodes.
     pub(crate) fn processes(&self) -> Vec<u64> {
         let lab = u64::from(self.child.id());
         let children =
@@ -120,35 +120,35 @@ impl TestLab {
         all
     }
 
-    /// Starts a second process of a node that runs, with another data directory and on another port.
+    /// Starts a second process for a running node, with a different data directory and port.
     pub(crate) fn start_beside(&self, node: &str, data: &Path, further: &[&str]) -> Child {
         self.command_line_of(node).start(data, further)
     }
 
-    /// How the process of a node was started.
+    /// How a node's process was started.
     pub(crate) fn command_line_of(&self, node: &str) -> CommandLine {
         let pid = self.pid_of(node).unwrap();
         let read = |name| std::fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap();
         CommandLine { words: read("cmdline"), environment: read("environ") }
     }
 
-    /// Gives the lab a command, from elsewhere.
+    /// Sends the lab a command from a separate process.
     pub(crate) fn command(&self, line: &str) -> Ran {
         self.place.run(&["lab", "--dir", &self.place.text("lab"), line])
     }
 
-    /// Runs any other command against it.
+    /// Runs any other `starling` command against the lab.
     pub(crate) fn run(&self, arguments: &[&str]) -> Ran {
         self.place.run(&[arguments, &["--lab", &self.place.text("lab")]].concat())
     }
 
-    /// SIGKILL for the lab itself.
+    /// Sends SIGKILL to the lab process itself.
     pub(crate) fn kill_the_lab(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
-    /// What a client needs that finds the cluster by itself.
+    /// Connection options with all of the lab's nodes as seeds.
     pub(crate) fn options(&self) -> ConnectOptions {
         let record = LabRecord::load(&self.dir()).unwrap();
         ConnectOptions::new(record.addresses(), record.client_credentials().unwrap())
@@ -160,7 +160,7 @@ impl TestLab {
         poll("a client", || block_on(Client::connect(options.clone())).ok())
     }
 
-    /// A client that finds its way.
+    /// A client with normal routing.
     pub(crate) fn client(&self) -> Client {
         poll("a client", || block_on(Client::connect(self.options())).ok())
     }
@@ -191,7 +191,7 @@ pub(crate) struct CommandLine {
 }
 
 impl CommandLine {
-    /// Starts the node with another data directory and on another port.
+    /// Starts the node with a different data directory and port.
     pub(crate) fn start(&self, data: &Path, further: &[&str]) -> Child {
         let mut words: Vec<&str> = self.words.split('\0').filter(|word| !word.is_empty()).collect();
         for (name, value) in [("--data", data.to_str().unwrap()), ("--listen", "127.0.0.1:0")] {

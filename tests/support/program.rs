@@ -14,7 +14,7 @@ pub(crate) struct Place {
     dir: tempfile::TempDir,
 }
 
-/// The time limit of every wait.
+/// The timeout for every wait.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
 impl Place {
@@ -39,7 +39,7 @@ impl Place {
         self.command_of(Path::new(env!("CARGO_BIN_EXE_starling")), arguments)
     }
 
-    /// A command of another version of the program.
+    /// A command that runs `program`, for example an earlier release.
     pub(crate) fn command_of(&self, program: &Path, arguments: &[&str]) -> Command {
         let mut command = Command::new(program);
         command.args(arguments).env("STARLING_CONFIG_DIR", self.path("config"));
@@ -56,7 +56,7 @@ impl Place {
         let mut child = command.spawn().unwrap();
         let mut stdin = child.stdin.take().unwrap();
         let input = input.to_owned();
-        // A write error means that the child does not read its input, which is no failure here.
+        // A write error only means that the child does not read its input, which is fine here.
         let writer = std::thread::spawn(move || drop(stdin.write_all(input.as_bytes())));
         let Output { status, stdout, stderr } = child.wait_with_output().unwrap();
         writer.join().unwrap();
@@ -72,7 +72,7 @@ impl Place {
         self.node_of(Path::new(env!("CARGO_BIN_EXE_starling")), arguments)
     }
 
-    /// The same with another version of the program.
+    /// Like `node`, but runs `program`.
     pub(crate) fn node_of(&self, program: &Path, arguments: &[&str]) -> Node {
         Node::spawn(self.command_of(program, &[&["node"], arguments].concat()))
     }
@@ -86,7 +86,7 @@ impl Place {
         library
     }
 
-    /// Starts a cluster of one node, and returns its address when it serves.
+    /// Starts a single-node cluster, and returns the node and its address once it is serving.
     pub(crate) fn lone_node(&self) -> (Node, String) {
         let address = free_address().to_string();
         let data = self.text("data");
@@ -138,19 +138,18 @@ impl Ran {
 pub(crate) struct Node {
     pub(crate) child: Child,
     log: Arc<Mutex<String>>,
-    /// Reads the log until the node ends.
+    /// Reads the log until the node exits.
     reader: JoinHandle<()>,
 }
 
 impl Node {
-    /// Runs the command of a node.
     pub(crate) fn spawn(mut command: Command) -> Node {
         let mut child =
             command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         let log = child.stderr.take().unwrap();
         let kept = Arc::new(Mutex::new(String::new()));
         let log_so_far = Arc::clone(&kept);
-        // Keep reading, so that the pipe never gets full.
+        // Keep reading, so that the pipe never fills up.
         let reader = std::thread::spawn(move || {
             for line in BufReader::new(log).lines().map_while(Result::ok) {
                 *kept.lock().unwrap() += &(line + "\n");
@@ -159,7 +158,7 @@ impl Node {
         Node { child, log: log_so_far, reader }
     }
 
-    /// Its log so far; all of it if the node has ended.
+    /// The node's log so far, or all of it if the node has exited.
     pub(crate) fn log(&self) -> String {
         if !runs(u64::from(self.child.id())) {
             eventually("the log is read", || self.reader.is_finished());
@@ -192,7 +191,7 @@ pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Whether a process is running. Zombies are not.
+/// Whether a process is running. Zombies do not count.
 pub(crate) fn runs(pid: u64) -> bool {
     let stat = std::fs::read_to_string(Path::new("/proc").join(pid.to_string()).join("stat"));
     stat.is_ok_and(|stat| !stat.rsplit(')').next().unwrap_or_default().trim_start().starts_with('Z'))
@@ -202,7 +201,8 @@ pub(crate) fn signal(pid: u64, signal: &str) {
     assert!(Command::new("kill").args([signal, &pid.to_string()]).status().unwrap().success());
 }
 
-/// Whether a command of another program succeeds. If not, the test is left out, unless `STARLING_TOOLS` is `required`.
+/// Whether an external tool is available, judged by running `command`. If not, the caller skips its test.
+/// With `STARLING_TOOLS=required`, a missing tool fails the test instead.
 pub(crate) fn is_installed(command: &[&str], remedy: &str) -> bool {
     let works = Command::new(command[0]).args(&command[1..]).output().is_ok_and(|ran| ran.status.success());
     if !works {

@@ -1,4 +1,5 @@
-//! Memberships to measure rings with, and the two figures that matter: how even a ring is, and what a change moves.
+//! Test memberships, and the two measures of a ring's quality: how balanced it is, and how much data a change
+//! moves.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot build its members should panic")]
 
@@ -6,7 +7,7 @@ use starling::protocol::id::{NodeId, Place};
 use starling::protocol::ring::{Ring, RingMember, Slot, Weight, Zone};
 use starling::protocol::rng::Rng;
 
-/// Members drawn from a seed; `draw` gives the zone and the weight of each number.
+/// Generates members from a seed. `draw` returns the zone and weight for each index.
 pub fn members(count: u64, seed: u64, draw: impl Fn(u64, &mut Rng) -> (u64, u16)) -> Vec<RingMember> {
     let mut rng = Rng::from_number(seed);
     let one = |number| {
@@ -18,7 +19,7 @@ pub fn members(count: u64, seed: u64, draw: impl Fn(u64, &mut Rng) -> (u64, u16)
     (0..count).map(one).collect()
 }
 
-/// Members in one zone, of one weight.
+/// Members of equal weight in a single zone.
 pub fn equal(count: u64, seed: u64) -> Vec<RingMember> {
     members(count, seed, |_, _| (0, 1))
 }
@@ -29,8 +30,8 @@ pub fn overload(ring: &Ring) -> f64 {
     ring.members().iter().map(relative).fold(0.0, f64::max)
 }
 
-/// How many replicas must be copied from one ring to the other, and the least that any placement would copy: what
-/// the fair shares grow by.
+/// The number of slot replicas that must be copied to get from `before` to `after`, and the minimum for any
+/// placement: the total growth of the fair shares.
 pub fn moved(before: &Ring, after: &Ring) -> (u32, f64) {
     let new =
         |slot| after.owners(slot).iter().filter(|owner| !before.owners(slot).contains(owner)).count() as u32;

@@ -1,4 +1,4 @@
-//! Runs the real binary at a real pseudo-terminal, as a person would.
+//! Runs the real binary on a pseudo-terminal, as a user would.
 
 use std::io::{ErrorKind, Read, Write};
 use std::process::Child;
@@ -10,15 +10,15 @@ use pty_process::blocking::{Command, Pts, Pty};
 
 use super::program::{PATIENCE, Place, eventually};
 
-/// A program at a terminal. When this is dropped, the window closes, which ends the program.
+/// A process on a terminal. Dropping this hangs up the terminal, which ends the process.
 pub(crate) struct AtTerminal {
     pub(crate) child: Child,
     pty: Pty,
-    /// Keeps the terminal there when the program has ended, as a shell does.
+    /// Keeps the terminal open after the process exits, as a shell would.
     _pts: Pts,
     before: Termios,
     shown: Vec<u8>,
-    /// How much of it was read by `see`.
+    /// How much of `shown` has been consumed by `see`.
     seen: usize,
 }
 
@@ -27,7 +27,7 @@ impl AtTerminal {
         AtTerminal::run_at("xterm", place, arguments)
     }
 
-    /// Runs it at a terminal of this kind.
+    /// Runs the binary with `TERM` set to `kind`.
     pub(crate) fn run_at(kind: &str, place: &Place, arguments: &[&str]) -> AtTerminal {
         let (pty, pts) = pty_process::blocking::open().unwrap();
         pty.resize(pty_process::Size::new(50, 200)).unwrap();
@@ -44,7 +44,7 @@ impl AtTerminal {
         AtTerminal { child, pty, _pts: pts, before, shown: Vec::new(), seen: 0 }
     }
 
-    /// Types this, all at once.
+    /// Types `keys` all at once.
     pub(crate) fn type_keys(&mut self, keys: impl AsRef<[u8]>) {
         self.pty.write_all(keys.as_ref()).unwrap();
     }
@@ -61,13 +61,13 @@ impl AtTerminal {
         }
     }
 
-    /// Everything that was ever shown, with the terminal's control sequences.
+    /// All output so far, including control sequences.
     pub(crate) fn all(&mut self) -> String {
         self.read();
         String::from_utf8_lossy(&self.shown).into_owned()
     }
 
-    /// Waits until this is shown behind what was waited for before.
+    /// Waits until `text` appears after the previous match.
     #[track_caller]
     pub(crate) fn see(&mut self, text: &str) {
         let deadline = Instant::now() + PATIENCE;
@@ -83,17 +83,17 @@ impl AtTerminal {
         }
     }
 
-    /// Waits for the prompt, types a line, and waits for what it comes to.
+    /// Waits for the prompt, types a line, and waits for `answer`.
     #[track_caller]
     pub(crate) fn ask(&mut self, line: &str, answer: &str) {
         self.see("> ");
         self.type_keys(format!("{line}\r"));
-        // The editor shows the line as it is typed.
+        // The line editor echoes the input.
         self.see("\n");
         self.see(answer);
     }
 
-    /// Waits until the program has ended, and checks that the terminal is as it was before.
+    /// Waits for the process to exit, and checks that it restored the terminal settings.
     #[track_caller]
     pub(crate) fn ends(&mut self) -> std::process::ExitStatus {
         let mut status = None;
@@ -111,18 +111,18 @@ impl AtTerminal {
         status.unwrap()
     }
 
-    /// Waits until the program has put the terminal into its usual mode: until a command runs.
+    /// Waits until the terminal has left raw mode, which means that a command is running.
     #[track_caller]
     pub(crate) fn is_at_work(&mut self) {
         eventually("a command runs", || tcgetattr(&self.pty).unwrap() == self.before);
     }
 
-    /// How often this was shown.
+    /// How many times `text` has appeared.
     pub(crate) fn count(&mut self, text: &str) -> usize {
         self.all().matches(text).count()
     }
 
-    /// Closes the window.
+    /// Hangs up the terminal, like closing its window.
     pub(crate) fn hang_up(self) -> Child {
         self.child
     }

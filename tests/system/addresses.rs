@@ -15,7 +15,7 @@ fn free_address_text() -> String {
     free_address().to_string()
 }
 
-/// Starts a node of a cluster that is founded by three nodes.
+/// Starts one of a cluster's three initial members.
 fn start_founder(place: &Place, name: &str, listen: &str, more: &[&str]) -> Node {
     let data = place.text(&format!("data-{name}-{}", listen.replace(':', "-")));
     let node = ["--data", &data, "--name", name, "--listen", listen, "--found", "3"];
@@ -63,7 +63,8 @@ fn credentials(place: &Place) -> Credentials {
     authority.issue_client("test", Role::Admin).unwrap().credentials().unwrap()
 }
 
-/// Cuts a node, which was started with `--faults`, off from an address, or removes the cut.
+/// Makes a node drop, or stop dropping, its traffic with an address. The node must have been started with
+/// `--faults`.
 fn set_cut(place: &Place, (name, at): (&str, &str), peer: &str, is_cut: bool) {
     let credentials = credentials(place);
     let seeds: [SocketAddr; 1] = [at.parse().unwrap()];
@@ -96,7 +97,7 @@ fn node_is_reached_at_another_address_when_the_first_is_lost() {
     eventually("all are there", || reaches_members(&place, &one, 3) && reaches_members(&place, &two, 3));
     for (name, at) in [("n1", &one), ("n2", &two)] {
         set_cut(&place, (name, at), &lost, true);
-        // The links that n3 dials come from this address. They are cut too, since otherwise they would be enough.
+        // Links that n3 dials come from this address. Drop those too, or they would keep n3 reachable.
         set_cut(&place, (name, at), &format!("127.0.0.1:{port}"), true);
     }
     signal(u64::from(n3.child.id()), "-STOP");
@@ -135,7 +136,8 @@ fn founders_that_cannot_reach_each_other_are_reported() {
     set_cut(&place, ("n1", one), three, true);
     let n3 = start_founder(&place, "n3", three, &["--seed", two, "--faults"]);
     let n2 = start_founder(&place, "n2", two, &["--seed", one]);
-    // If n2 has the lowest id, it can found the cluster even if the other two cannot reach each other.
+    // If n2 has the lowest id, it can bootstrap the cluster even though the other two cannot reach each
+    // other.
     let words = format!("n1 (at {one}) and n3 (at {three})");
     let is_founded = || reaches_members(&place, two, 3) && waiting_for(&place, two) == "null";
     eventually("founded, or told", || {
@@ -203,8 +205,8 @@ fn diallers_of_a_stopping_node_get_the_reason() {
     eventually("all are there", || addresses.iter().all(|at| reaches_members(&place, at, 3)));
     let options = || ConnectOptions::new([one.parse::<SocketAddr>().unwrap()], credentials(&place));
     let client = block_on(Client::connect(options().via(Name::new("n1").unwrap()))).unwrap();
-    // A pending write to the two paused nodes keeps the first node from stopping immediately. The write has begun when
-    // a later request on the same connection is answered.
+    // A write that waits for the two paused nodes keeps the first node from stopping immediately. Once a
+    // later request on the same connection completes, we know that the write has started.
     let pid = |node: &Node| u64::from(node.child.id());
     nodes[1..].iter().for_each(|node| signal(pid(node), "-STOP"));
     let put = client.put_blind("k", "v").w(Level::All).deadline(PATIENCE);

@@ -1,7 +1,7 @@
-//! Runs many seeds of the simulator. Every change to the protocol has to pass.
+//! Runs the simulator over many seeds. Every protocol change must pass this.
 //!
-//! `STARLING_SEEDS=1000..5000 cargo test --test system campaign::` runs other seeds. Failing runs are reduced and printed with
-//! the command that repeats them.
+//! `STARLING_SEEDS=1000..5000 cargo test --test system campaign::` runs other seeds. Failing runs are shrunk
+//! and printed with the command that reproduces them.
 
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
@@ -17,10 +17,10 @@ use starling::sim::{Options, Report, check_counts, run};
 /// The seeds of a plain `cargo test`.
 const SEEDS: Range<u64> = 0..500;
 
-/// How long faults go on in each run: shorter than in a campaign, to limit the time of the test.
+/// How long each run injects faults. Shorter than in a full campaign, to keep the test fast.
 const FAULTS_FOR: Duration = Duration::from_secs(45);
 
-/// How many failing seeds are reduced; of the others only the command is printed.
+/// How many failing seeds to shrink. For the rest, only the command is printed.
 const SHRUNK_MAX: usize = 3;
 
 fn seeds() -> Range<u64> {
@@ -37,7 +37,8 @@ fn run_all(seeds: Range<u64>, options: impl Fn(u64) -> Options + Sync) -> (Total
     let next = AtomicU64::new(seeds.start);
     let totals = Mutex::new((Totals::default(), Vec::new()));
     let worker = || {
-        // Tests with real nodes run meanwhile, and go first. On Linux this concerns the thread alone.
+        // Give priority to the real-node tests that run at the same time. On Linux, this affects only the
+        // calling thread.
         rustix::process::nice(19).expect("a priority can always be lowered");
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
@@ -59,7 +60,7 @@ fn run_all(seeds: Range<u64>, options: impl Fn(u64) -> Options + Sync) -> (Total
     (totals, failed)
 }
 
-/// Prints the failing runs, the first ones reduced.
+/// Prints the failing runs, shrinking the first few.
 fn tell(failed: &[Report]) {
     for (index, report) in failed.iter().enumerate() {
         println!("seed {}: {}", report.options.seed, report.violations[0]);
@@ -87,7 +88,8 @@ fn no_seed_breaks_an_invariant() {
     tell(&failed);
     let commands: Vec<String> = failed.iter().map(|report| report.options.command()).collect();
     assert!(failed.is_empty(), "{} seeds failed:\n{}", failed.len(), commands.join("\n"));
-    // A simulator in which nothing happens finds nothing, and a checker that is given nothing proves nothing.
+    // Guard against a vacuous pass: the runs must have exercised faults and given every checker something to
+    // check.
     assert!(counts.committed > 10 * seeds, "too few writes were committed: {counts:?}");
     assert!(counts.unknown > 0 && counts.unavailable > 0 && counts.crashes > 0, "too little went wrong");
     for (invariant, count) in &totals.checked {
@@ -95,7 +97,7 @@ fn no_seed_breaks_an_invariant() {
     }
 }
 
-/// Members join, leave and get other weights while nodes crash, disks are lost and the network is cut.
+/// Members join, leave and change weight while nodes crash, disks are lost and the network partitions.
 #[test]
 fn requests_go_on_through_versions_of_the_ring() {
     let kinds = [

@@ -4,7 +4,8 @@ use std::fs;
 
 use crate::program::{Node, Place, Ran, eventually, free_address, signal};
 
-/// A single node under `tests/support/faulty_disk.c`, which writes each record to its store at once.
+/// A single node running under `tests/support/faulty_disk.c`. It flushes each record to its store
+/// immediately.
 struct FaultyNode {
     place: Place,
     library: String,

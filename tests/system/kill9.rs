@@ -17,7 +17,7 @@ use starling::lab::soak::history_recorder::HistoryRecorder;
 use starling::lab::soak::workload::{Connections, RunningWorkload, Workload};
 use starling::protocol::rng::Rng;
 
-/// Finds a key that the node owns.
+/// Finds a key of which `node` is a replica.
 fn key_owned_by(client: &Client, node: &str) -> String {
     let mut keys = (0..).map(|number| format!("owned-{number}"));
     let owned = |key: &String| {
@@ -27,8 +27,8 @@ fn key_owned_by(client: &Client, node: &str) -> String {
     keys.find(owned).unwrap()
 }
 
-/// Restarts a node. Returns the times until it serves a majority read itself, and until it takes part in a write to
-/// all owners.
+/// Restarts a node. Returns how long it took to coordinate a majority read, and how long to take part in a
+/// write to all replicas.
 fn restart(lab: &TestLab, client: &Client, node: &str) -> (Duration, Duration) {
     let begun = Instant::now();
     lab.command(&format!("restart {node}")).ok();
@@ -67,7 +67,7 @@ fn no_acknowledged_write_is_lost_when_nodes_are_killed() {
         let before = acknowledged();
         lab.command(&format!("kill {node}")).ok();
         assert!(!runs(pid));
-        // Waits for writes to the remaining nodes; without them the next kill would test little.
+        // Wait for writes to the remaining nodes, or the next kill would test little.
         let more = rng.between(20, 200);
         poll("writes without the node", || (acknowledged() >= before + more).then_some(()));
         if kill % 4 == 3 {
@@ -130,6 +130,6 @@ fn kill_during_start(lab: &TestLab, node: &str, rng: &mut Rng) {
         restarted.join().unwrap();
         poll("the end of the node", || (!runs(pid)).then_some(()));
     });
-    // Lets the lab notice that the process has ended.
+    // Let the lab notice that the process has exited.
     lab.command("status").ok();
 }

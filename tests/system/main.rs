@@ -1,7 +1,7 @@
-//! Tests of the whole program: real processes, QUIC, sled and browsers, and the simulator's campaign.
+//! End-to-end tests with real processes, QUIC, sled and browsers, plus the simulator campaign.
 //!
-//! They share one executable, because cargo runs one at a time: tests with real nodes mostly wait, and the campaign uses
-//! the cores meanwhile. `cargo test --test system repair::` runs one module.
+//! They share one test binary because cargo runs test binaries one at a time. Tests with real nodes mostly
+//! wait, and the campaign uses the idle cores. `cargo test --test system repair::` runs one module.
 #![cfg(feature = "cli")]
 #![allow(
     clippy::unwrap_used,
@@ -42,6 +42,6 @@ mod soak;
 mod tutorial;
 mod web;
 
-/// The allocator of the program, which makes the simulator faster.
+/// The same allocator as the binary, which makes the simulator faster.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -1,5 +1,5 @@
-//! Tests what happens when nobody reads the output of a process: a node keeps serving, other commands end without a
-//! panic. And colours are printed only to terminals.
+//! When nobody reads a process's output, a node keeps serving and other commands exit without a panic. Also
+//! checks that colours are printed only to terminals.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use crate::program::{Place, eventually, free_address, signal};
 use crate::terminal::AtTerminal;
 
-/// The escape character, with which every colour begins.
+/// The escape character that starts every colour sequence.
 const ESCAPE: char = '\x1b';
 
 /// Kills a process when dropped.
@@ -115,14 +115,15 @@ fn lab_with_closed_output_ends_and_removes_its_directory() {
         .stdout(std::io::pipe().unwrap().1)
         .stderr(Stdio::null());
     let mut lab = Killed(lab.spawn().unwrap());
-    // Standard input stays open, so the lab notices only by its first answer that its output is closed.
+    // Standard input stays open, so the lab notices that its output is closed only when it prints its first
+    // reply.
     let mut input = lab.0.stdin.take().unwrap();
     input.write_all(b"put k v\nget k\n").unwrap();
     lab.0.wait().unwrap();
     assert_eq!(std::fs::read_dir(&temporary).unwrap().count(), 0);
 }
 
-/// Runs a command on a terminal. Returns what it prints, up to its end or to the text `last`.
+/// Runs a command on a terminal, and returns its output up to its exit or the text `last`.
 fn on_a_terminal(command: &mut Command, last: &str) -> String {
     let terminal = nix::pty::openpty(None, None).unwrap();
     let side = || Stdio::from(terminal.slave.try_clone().unwrap());

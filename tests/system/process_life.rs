@@ -17,13 +17,12 @@ fn outage() -> Duration {
     Duration::from_secs(std::env::var("STARLING_TROUBLE").map_or(6, |text| text.parse().unwrap()))
 }
 
-/// Waits for this time.
 fn wait_for(span: Duration) {
     let begun = Instant::now();
     eventually("time to pass", || begun.elapsed() >= span);
 }
 
-/// Finds a key whose owners' names satisfy `holds`.
+/// Finds a key whose replicas' names satisfy `holds`.
 fn key_with(client: &Client, what: &str, holds: impl Fn(&[String]) -> bool) -> String {
     let names = |key: &String| -> Vec<String> {
         let owners = client.owners(key);

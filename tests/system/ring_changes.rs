@@ -126,7 +126,7 @@ fn lost_member_is_removed_and_another_one_replaced() {
     assert_eq!(cluster.owners(), ["n1", "n2", "n4"], "it waits for a command");
     eventually("it says so", || cluster.nodes[4].log().contains("`starling members add` admits it"));
 
-    // While the new node is suspended, the change cannot go on.
+    // The change cannot proceed while the new node is suspended.
     let fifth = Pid::from_raw(cluster.nodes[4].child.id() as i32);
     kill(fifth, Signal::SIGSTOP).unwrap();
     let mut replacing = cluster.start_members(&["replace", "n4=n5"]);
@@ -181,7 +181,7 @@ fn last_member_goes_on_alone_when_all_others_are_given_up() {
         cluster.nodes[lost].child.kill().unwrap();
         cluster.nodes[lost].child.wait().unwrap();
     }
-    // No other member is left to confirm that its directory is not an old copy.
+    // No other member is left to confirm that n1's directory is not a stale copy.
     cluster.restart(0);
     eventually("the command says what to do", || {
         let refused = cluster.members(&["remove", "n2", "n3"]);

@@ -1,8 +1,9 @@
-//! Runs the scenarios of `tests/scenarios`: all in the simulator, compared with their golden traces, and some on
-//! real processes.
+//! Runs the scenarios in `tests/scenarios`: all of them in the simulator, against their golden traces, and a
+//! few on real processes.
 //!
-//! `STARLING_BLESS=1 cargo test --test system scenarios::` rewrites the golden traces; check the difference before you keep
-//! it. `STARLING_SCENARIOS=all cargo test --test system scenarios::` runs all of them on labs, which takes some minutes.
+//! `STARLING_BLESS=1 cargo test --test system scenarios::` rewrites the golden traces; review the diff before
+//! committing it. `STARLING_SCENARIOS=all cargo test --test system scenarios::` runs every scenario on a lab,
+//! which takes several minutes.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,14 +13,14 @@ use starling::sim::{Recording, run_scenario};
 
 use crate::program::Place;
 
-/// Scenarios that run on a lab every time: short ones with different faults.
+/// The scenarios that always run on a lab: short ones with a variety of faults.
 const ON_A_LAB: [&str; 5] =
     ["join", "w_one_promises_little", "coordinator_crash", "stale_context", "sloppy_quorum"];
 
-/// The seed of the golden traces, and the default of the program.
+/// The seed of the golden traces, which is also the binary's default.
 const SEED: u64 = 1;
 
-/// The number of labs at the same time.
+/// How many labs run concurrently.
 const LABS: usize = 2;
 
 fn folder() -> PathBuf {

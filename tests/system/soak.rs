@@ -1,7 +1,8 @@
-//! A short soak: real nodes are killed, stopped, paused and partitioned under load, and the checkers find no
-//! violation.
+//! A short soak test: real nodes are killed, stopped, paused and partitioned under load, and the checkers
+//! must find no violation.
 //!
-//! `STARLING_SEED` draws other faults. The long run: `cargo run --release -- soak --minutes 60 --dir DIR`
+//! `STARLING_SEED` selects different faults. For a long run, use
+//! `cargo run --release -- soak --minutes 60 --dir DIR`.
 
 use std::process::Stdio;
 
@@ -31,7 +32,7 @@ fn soak_finds_no_violation_and_would_find_a_loss() {
     assert!(faults.len() >= 3, "a nemesis brings faults of several kinds: {faults:?}");
     assert_eq!(result["judged"].as_array().unwrap().len(), invariants::CHECKERS.len());
 
-    // The saved history has the same result, for the library and for the program.
+    // The saved history gives the same verdict, through both the library and the binary.
     let history = Evidence::load(dir.as_ref()).unwrap().history;
     assert_eq!(invariants::check(&history), []);
     place.run(&["soak", "--judge", &dir]).ok();
@@ -97,7 +98,8 @@ fn assert_every_operation_was_tried(history: &History) {
     }
 }
 
-/// A value that is missing at the end has to be found, or the checkers were given a wrong history.
+/// The checkers must detect a value that is missing from the final read. Otherwise they were given the wrong
+/// history.
 fn assert_checkers_detect_a_loss(history: &History) {
     let violated_on = |history: &History, key: &[u8]| -> Vec<Invariant> {
         let violations = invariants::check(history).into_iter();
@@ -121,12 +123,12 @@ fn assert_checkers_detect_a_loss(history: &History) {
     assert!(planted >= 10, "only {planted} of some 20 planted losses were found");
 }
 
-/// The program reports the violation with its timeline, and its exit code is 1.
+/// The binary reports the violation with its timeline, and exits with code 1.
 fn assert_program_reports_a_violation(place: &Place, dir: &str) {
     let mut evidence = Evidence::load(dir.as_ref()).unwrap();
     let history = &mut evidence.history;
-    // A key that was written once and loses its only value: nothing else explains that. A wiped disk would, if only one owner
-    // had acknowledged the write.
+    // Pick a key that was written once, and remove its only value. Nothing can excuse that except a wiped
+    // disk, and then only if a single replica had acknowledged the write.
     let binding = history.after_lost_disks().into_owned();
     let is_committed = |key: &[u8]| {
         binding.operations.iter().any(|o| o.key == key && matches!(o.ending, Ending::Committed(_)))
@@ -161,8 +163,8 @@ fn interrupted_soak_still_checks_and_cleans_up() {
         .stdout(said)
         .spawn()
         .unwrap();
-    // Once the nodes write their logs the cluster is being founded; an earlier signal would end the program at
-    // once.
+    // Wait until the nodes are logging, which means that bootstrap has started. An earlier signal would kill
+    // the process outright.
     let lab = || std::fs::read_dir(place.path("tmp")).unwrap().flatten().next();
     eventually("the nodes run", || lab().is_some_and(|lab| lab.path().join("n3/log").exists()));
     signal(u64::from(soak.id()), "-INT");

@@ -1,7 +1,7 @@
-//! Runs the commands of `docs/tutorial.md` on a real lab, and compares what they print with what the page shows.
+//! Runs the commands in `docs/tutorial.md` on a real lab, and compares their output with the page.
 //!
-//! The commands run in one `sh`, as a reader would type them. Only `apt-cache` is replaced: by a script that prints a
-//! smaller package index. [`shape`] says which words may differ from run to run.
+//! The commands run in a single `sh`, as a reader would type them. Only `apt-cache` is replaced, by a script
+//! that prints a smaller package index. [`shape`] defines which words may differ between runs.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -15,28 +15,28 @@ use serde_json::{Value, json};
 
 use crate::program::{PATIENCE, Place, Ran, eventually};
 
-/// How many packages the index has.
+/// The number of packages in the index.
 const PACKAGES: usize = 1_000;
 
-/// How long a command that only reads is repeated until it prints what the page shows.
+/// How long to retry a read-only command until its output matches the page.
 const SETTLING: Duration = Duration::from_secs(60);
 
-/// Omitted lines.
+/// The page's marker for omitted lines.
 const OMITTED: &str = "[…]";
 
-/// The last line of what a command prints.
+/// The sentinel printed after each command's output.
 const END: &str = "=== end of the command ===";
 
-/// A command of the page.
+/// A command on the page.
 struct Step {
-    /// Its line in the page.
+    /// The line number on the page.
     line: usize,
     command: String,
-    /// The lines that the page shows below it.
+    /// The output that the page shows for it.
     shown: Vec<String>,
 }
 
-/// The commands of all blocks that are marked `console`.
+/// The commands in all `console` blocks.
 fn steps(page: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let mut in_console = false;
@@ -57,14 +57,15 @@ fn steps(page: &str) -> Vec<Step> {
     steps
 }
 
-/// Whether a command goes on in the next line.
+/// Whether a command continues on the next line.
 fn is_open(command: &str) -> bool {
     command.matches('\'').count() % 2 == 1 || command.ends_with('|') || command.ends_with('\\')
 }
 
-/// The words of a line that are the same in every run, sorted: nodes and concurrent values stand in the order of
-/// random ids. A word with two digits or a sign is a count, time, size, address or id, and becomes `#`, as do paths.
-/// Hints are left out: an answer names those that were stored before it was sent.
+/// Reduces a line to the words that are the same in every run. They are sorted, because nodes and siblings
+/// are ordered by random ids. Paths, and words with a sign or at least two digits (counts, times, sizes,
+/// addresses and ids), become `#`. Hints are dropped, because a response lists only those that were stored
+/// before it was sent.
 fn shape(line: &str) -> Vec<String> {
     let word = |word: &str| {
         let word = word.trim_matches([';', ':', '(', ')']);
@@ -83,7 +84,7 @@ fn shape(line: &str) -> Vec<String> {
     words
 }
 
-/// Whether each shown line was printed, and no other unless lines are omitted. Concurrent values stand in any order.
+/// Whether every line on the page was printed, in any order, and no others unless the page omits lines.
 fn is_as_shown(shown: &[String], printed: &[String]) -> bool {
     let shapes = |lines: &[String]| -> Vec<Vec<String>> {
         lines.iter().map(|line| shape(line)).filter(|words| !words.is_empty()).collect()
@@ -96,14 +97,14 @@ fn is_as_shown(shown: &[String], printed: &[String]) -> bool {
     found && (left.is_empty() || shown.iter().any(|line| line == OMITTED))
 }
 
-/// Whether a command changes nothing, and so may be repeated until the cluster has settled.
+/// Whether a command is read-only, and so can be retried until the cluster has settled.
 fn only_reads(command: &str) -> bool {
     let reads = ["get ", "explain ", "members ", "status ", "lab --dir lab status"];
     let arguments = command.strip_prefix("starling ");
     arguments.is_some_and(|arguments| reads.iter().any(|verb| arguments.starts_with(verb)))
 }
 
-/// A shell in a directory of its own, with `starling` and a small package index.
+/// A shell in its own directory, with `starling` and a small package index.
 struct Shell {
     place: Place,
     child: Child,
@@ -182,7 +183,7 @@ fn the_commands_of_the_tutorial_print_what_it_shows() {
     }
 }
 
-/// A detached lab of five nodes that is stopped when the test ends, however it ends.
+/// A detached five-node lab that is stopped however the test ends.
 struct Lab {
     place: Place,
     dir: String,
@@ -212,7 +213,7 @@ impl Lab {
         self.place.run(&arguments).json()
     }
 
-    /// Keys at all nodes together: every record counts once for each owner that has it.
+    /// The total number of keys on all nodes, counting each record once per replica.
     fn copies(&self) -> u64 {
         self.command("status").ok().json_lines().iter().filter_map(|node| node["keys"].as_u64()).sum()
     }
@@ -223,8 +224,8 @@ impl Lab {
     }
 }
 
-/// Paragraphs like those of a package index by the name of their package: some 800 bytes each, with all characters that
-/// JSON has to escape.
+/// Package-index paragraphs by package name. Each has about 800 bytes and includes the characters that JSON
+/// must escape.
 fn index() -> BTreeMap<String, String> {
     let paragraph = |number: usize| {
         let name = if number == 0 { "apt".to_owned() } else { format!("package-{number}") };
@@ -240,7 +241,7 @@ fn index() -> BTreeMap<String, String> {
     (0..PACKAGES).map(paragraph).collect()
 }
 
-/// Imports the index and kills n2 when the first half is read. Returns the summary.
+/// Imports the index, killing n2 halfway through. Returns the summary.
 fn import_and_kill(lab: &Lab, index: &BTreeMap<String, String>) -> Value {
     let lines: Vec<String> =
         index.iter().map(|(key, value)| format!("{}\n", json!({"key": key, "value": value}))).collect();
@@ -265,8 +266,9 @@ fn import_and_kill(lab: &Lab, index: &BTreeMap<String, String>) -> Value {
     serde_json::from_slice(&ended.stdout).unwrap()
 }
 
-/// What the page cannot show at every run: the kill falls into the import, and keys with none, one and two of their
-/// three owners on the small side of a partition are served where a majority of the owners is, and only there.
+/// Covers what the page cannot show reliably. The kill happens during the import. Then keys with zero, one
+/// and two of their three replicas on the small side of a partition must be served on the side with a
+/// majority of their replicas, and only there.
 #[test]
 fn an_import_survives_a_kill_and_each_key_is_served_on_the_side_of_its_majority() {
     let lab = Lab::start();
@@ -275,10 +277,10 @@ fn an_import_survives_a_kill_and_each_key_is_served_on_the_side_of_its_majority(
     assert_eq!((&summary["written"], &summary["failed"]), (&json!(PACKAGES), &json!(0)), "{summary}");
     lab.command("restart n2").ok();
     lab.command("wait").ok();
-    // A read of one owner may ask n2.
+    // A read at consistency level `one` may go to n2.
     eventually("n2 has caught up", || lab.copies() == 3 * PACKAGES as u64);
 
-    // By the number of owners among n1 and n2. All three cases occur among few keys.
+    // Pick a key for each number of replicas among n1 and n2. A few keys suffice to find all three cases.
     let mut cases: BTreeMap<usize, &String> = BTreeMap::new();
     let mut keys = index.keys();
     while cases.len() < 3 {
@@ -291,13 +293,13 @@ fn an_import_survives_a_kill_and_each_key_is_served_on_the_side_of_its_majority(
     for (on_small_side, key) in cases {
         let value = json!([index[key]]);
         let (served, refused) = if on_small_side == 2 { ("n1", "n3") } else { ("n3", "n1") };
-        // Until the nodes have noticed the partition, the refusal is a deadline that passed.
+        // Until the nodes detect the partition, the error is just a timeout.
         eventually("the minority says why", || {
             let answer = lab.get(key, refused, "majority");
             assert_eq!(answer["outcome"], "unavailable", "{answer}");
             answer["error"]["message"].as_str().unwrap().contains("of the key's 3 owners are needed")
         });
-        // A busy machine may miss the short deadline, but no answer may be wrong.
+        // A busy machine may miss the short deadline, but a response must never be wrong.
         let is_served = |via, r| {
             let answer = lab.get(key, via, r);
             assert!(answer["outcome"] == "unavailable" || answer["values"] == value, "{answer}");

@@ -20,7 +20,7 @@ fn no_frame_is_lost_when_a_cut_heals_within_the_idle_timeout() {
         for number in 0..100_u32 {
             push(&dialled.sender, &number.to_le_bytes());
         }
-        // Waits until the cut has dropped a datagram.
+        // Wait until the partition has dropped a datagram.
         while faults.injected().cut == 0 {
             Timer::after(Duration::from_millis(5)).await;
         }
@@ -91,7 +91,7 @@ fn only_the_restarted_node_resets_links_of_its_killed_process() {
 
 /// Binds an endpoint to an address that another endpoint is releasing.
 async fn bind_again(address: SocketAddr, options: EndpointOptions) -> Endpoint {
-    // New credentials, since a node of the development authority gets a new certificate at every start.
+    // Use new credentials, since a node under the development CA gets a new certificate at every start.
     let credentials = node_credentials("n1");
     loop {
         match Endpoint::bind(address, &credentials, options.clone()) {

@@ -156,7 +156,7 @@ fn unread_bulk_does_not_block_requests() {
         let (mut dialled, accepted) = connect_pair(&a, &b, Protocol::Peer).await;
         let bulk = accepted.receiver.bulk();
         async_std::task::spawn(echo(accepted));
-        // More than all buffers and windows hold.
+        // More than all buffers and windows can hold.
         let large = vec![7_u8; 12 << 20];
         for _ in 0..2 {
             dialled.sender.push_bulk(|out| out.extend_from_slice(&large)).unwrap();
@@ -166,7 +166,7 @@ fn unread_bulk_does_not_block_requests() {
             push(&dialled.sender, &[number]);
             assert_eq!(read(&mut dialled.receiver, 1).await[0][..], [number]);
         }
-        // The bulk was only delayed, and arrives when it is read.
+        // The bulk data was only delayed, and arrives once it is read.
         let frames = read(&mut unread, 2).await;
         assert!(frames.iter().all(|frame| *frame == large));
     });
@@ -290,7 +290,7 @@ fn garbage_datagrams_do_not_affect_links() {
         let mut rng = Rng::from_number(3);
         for number in 0..3_000_u32 {
             let mut datagram: Vec<u8> = (0..rng.below(1_400)).map(|_| rng.bits() as u8).collect();
-            // A third looks like an initial packet of QUIC version 1, a third like one of an unknown version.
+            // A third look like QUIC version 1 Initial packets, and a third like those of an unknown version.
             if number % 3 != 0 && datagram.len() > 6 {
                 datagram[0] = 0xc0 | (datagram[0] & 0x0f);
                 datagram[1..5].copy_from_slice(&if number % 3 == 1 { [0, 0, 0, 1] } else { [9; 4] });
@@ -314,7 +314,7 @@ fn links_without_a_greeting_are_closed_with_a_reason() {
         let handshake_timeout = Duration::from_secs(2);
         let server = node_with("n1", EndpointOptions { handshake_timeout, ..EndpointOptions::default() });
         let raw = raw::RawEndpoint::client(b"starling-client/1");
-        // One connection without a stream, and one whose stream begins with something else than a greeting.
+        // One connection without a stream, and one whose stream does not start with a greeting.
         let idle = raw.connection(server.local_address()).await.unwrap();
         let malformed = raw.connection(server.local_address()).await.unwrap();
         malformed.open_bi().await.unwrap().0.write_all(b"GET / HTTP/1.1").await.unwrap();
@@ -471,7 +471,7 @@ fn unknown_protocol_is_reported_as_such() {
         let raw = raw::RawEndpoint::client(b"starling-client/99");
         let error = raw.connection(server.local_address()).await.unwrap_err();
         assert!(error.to_string().contains("error 120"), "{error}");
-        // The reverse: a program that is no Starling node, but has a node's certificate.
+        // The reverse: a server that has a node certificate but is not a Starling node.
         let other = raw::RawEndpoint::server(&AUTHORITY.issue_node("c", "n9").unwrap(), b"h3");
         let error = client().connect(other.address(), Protocol::Client).await.unwrap_err();
         let expected = ConnectError::WrongProtocol { address: other.address(), protocol: Protocol::Client };
@@ -541,7 +541,7 @@ fn idle_link_stays_open_only_with_keep_alive() {
         let (without_keep_alive, _b) = connect_pair(&without_keep_alive, &server, Protocol::Client).await;
         assert_eq!(without_keep_alive.sender.closed().await, LinkError::TimedOut);
         assert_eq!(kept_alive.sender.close_reason(), None);
-        // Waits for another idle timeout: only keep-alive packets explain that the link is still open.
+        // Wait for another idle timeout, so that only keep-alives can explain why the link is still open.
         let ended = or(async { Some(kept_alive.sender.closed().await) }, async {
             Timer::after(short).await;
             None

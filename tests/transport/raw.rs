@@ -1,5 +1,5 @@
-//! Raw QUIC connections with arbitrary certificates and protocol names, to test behaviour that links themselves never
-//! show.
+//! Raw QUIC connections with arbitrary certificates and ALPN names, for sending things that a real link never
+//! would.
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ClientConfig, Connection, ConnectionError, RecvStream, SendStream, ServerConfig};

@@ -1,4 +1,4 @@
-//! The version of the protocol that both sides agree on.
+//! Protocol version negotiation.
 
 use starling::protocol::wire::envelope::ProtocolVersion;
 

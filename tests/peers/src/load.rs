@@ -1,4 +1,4 @@
-//! The generator: workers that send their next operation when the last one was answered.
+//! A closed-loop load generator: each worker sends its next operation when the previous one completes.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use hdrhistogram::Histogram;
 use crate::Error;
 use crate::stores::Connection;
 
-/// What the workers do.
+/// The workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Work {
     /// Write every key once.
@@ -40,7 +40,7 @@ pub(crate) struct Load {
     pub(crate) window: Duration,
 }
 
-/// What was measured in one window, or in several.
+/// The measurements of one window, or of several combined.
 #[derive(Debug)]
 pub(crate) struct Window {
     pub(crate) seconds: f64,
@@ -60,11 +60,12 @@ impl Window {
 }
 
 impl Load {
-    /// Runs one window. Worker N has the keys N, N + workers, and so on.
+    /// Runs one window. Worker N uses the keys N, N + workers, and so on.
     pub(crate) async fn run(&self, work: Work, connections: &mut Vec<Connection>) -> Result<Window, Error> {
         let begun = Instant::now();
         let workers = std::mem::take(connections).into_iter().zip(0..);
-        // A worker runs on the executor of its client library. On another one, each request and answer would wake a thread.
+        // Run each worker on its client library's executor. Otherwise every request and response would wake
+        // another thread.
         let spawn = |(connection, number)| match connection {
             Connection::Starling { .. } => {
                 tokio::spawn(async_global_executor::spawn(self.work(work, connection, number)))

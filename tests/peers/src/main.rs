@@ -1,5 +1,5 @@
-//! Measures Starling beside etcd and Redis: three nodes of each on this machine, the same work from one generator, in
-//! alternating rounds. `docs/performance.md` says how to run it and how to read it.
+//! Benchmarks Starling against etcd and Redis: three local nodes of each, the same workload from one
+//! generator, in alternating rounds. See `docs/performance.md` for how to run it and read the results.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 #![allow(clippy::disallowed_types, reason = "nothing here depends on the order of a hash map")]
@@ -24,14 +24,14 @@ use table::Row;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// The stores are idle when all of them together take less than this much CPU time within [`IDLE_SPAN`].
+/// The stores count as idle when together they use less than this much CPU time within [`IDLE_SPAN`].
 const IDLE_CPU_MAX: Duration = Duration::from_millis(100);
 const IDLE_SPAN: Duration = Duration::from_millis(300);
 
-/// How long a window waits for that.
+/// How long to wait for the stores to become idle.
 const IDLE_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Measures Starling beside etcd and Redis, three nodes of each on this machine
+/// Benchmarks Starling against etcd and Redis, with three local nodes of each
 #[derive(Debug, Parser)]
 #[command(after_help = "\
 etcd and redis-server come from your distribution, such as `apt install etcd-server redis-server`. A store whose program \
@@ -40,28 +40,28 @@ struct Arguments {
     /// The stores to measure
     #[arg(long, value_delimiter = ',', default_value = "starling,etcd,redis")]
     stores: Vec<Program>,
-    /// The program of Starling, such as that of an earlier version [default: built from this directory]
+    /// The Starling binary, for example an earlier release [default: built from this directory]
     #[arg(long, value_name = "FILE", global = true)]
     starling: Option<PathBuf>,
-    /// Another program of Starling to measure beside it; the table calls it by the name of its file
+    /// Another Starling binary to compare; the table labels it with its file name
     #[arg(long, value_name = "FILE")]
     beside: Vec<PathBuf>,
-    /// The kinds of work
+    /// The workloads to run
     #[arg(long, value_delimiter = ',', default_value = "put,get,half")]
     work: Vec<Work>,
-    /// Each store runs each kind of work this often, in turns with the others
+    /// How many times each store runs each workload, taking turns with the others
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// How long each of these windows is
+    /// The length of each run
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
-    /// Operations under way at once
+    /// Operations in flight
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=4096))]
     in_flight: u32,
-    /// How many keys
+    /// Number of keys
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..))]
     keys: u32,
-    /// Bytes of a value
+    /// Value size in bytes
     #[arg(long, default_value_t = 1024)]
     value_size: usize,
     #[command(subcommand)]
@@ -70,7 +70,7 @@ struct Arguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Measures Starling alone as load, values, nodes and keys grow, and with faults
+    /// Measures how Starling alone scales with load, value size, nodes and keys, and under faults
     Growth(growth::Arguments),
 }
 
@@ -132,8 +132,8 @@ struct Store {
     connections: Vec<Connection>,
 }
 
-/// Gives the stores one kind of work in turns. All windows count, and so does the CPU time between them: stores put off
-/// work such as checkpoints, which a median would leave out.
+/// Runs one workload against each store in turn. All windows count, as does the CPU time between them: stores
+/// defer work such as checkpoints, which a median would hide.
 async fn measure(stores: &mut [Store], load: Load, work: Work, rounds: u32) -> Result<Vec<Row>, Error> {
     let mut rows = Vec::new();
     for Store { name, cluster, .. } in stores.iter() {
@@ -142,7 +142,7 @@ async fn measure(stores: &mut [Store], load: Load, work: Work, rounds: u32) -> R
     for round in 0..rounds as usize {
         eprintln!("{work}: round {} of {rounds}", round + 1);
         for turn in 0..stores.len() {
-            // Another one comes first in each round.
+            // Rotate which store goes first.
             let next = (round + turn) % stores.len();
             rows[next].window.add(load.run(work, &mut stores[next].connections).await?)?;
             wait_until_idle(stores).await?;
@@ -154,8 +154,8 @@ async fn measure(stores: &mut [Store], load: Load, work: Work, rounds: u32) -> R
     Ok(rows)
 }
 
-/// Lets the stores finish what they have put off, such as the rewrite of a log. It would slow the next window, which is
-/// that of another store.
+/// Lets the stores finish deferred work, such as a log rewrite, which would otherwise slow down the next
+/// store's window.
 async fn wait_until_idle(stores: &[Store]) -> Result<(), Error> {
     let cpu_time = || stores.iter().map(|store| store.cluster.cpu_time()).sum::<Result<Duration, _>>();
     let begun = Instant::now();

@@ -1,4 +1,4 @@
-//! Starts three nodes of a store as processes on loopback, and ends them.
+//! Starts and stops a three-node cluster of a store, as processes on loopback.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use crate::Error;
 use crate::stores::Connection;
 
-/// How long a cluster may take until it serves.
+/// How long a cluster may take to start serving.
 const START_LIMIT: Duration = Duration::from_secs(60);
 
 /// A store that can be measured.
@@ -34,7 +34,7 @@ impl fmt::Display for Program {
 }
 
 impl Program {
-    /// The name of its executable file.
+    /// The name of the store's executable.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Program::Starling => "starling",
@@ -43,7 +43,7 @@ impl Program {
         }
     }
 
-    /// Its executable file; `None` if it is not installed. Builds Starling.
+    /// The path of the store's executable, or `None` if it is not installed. Starling is built from source.
     pub(crate) fn find(self) -> Result<Option<PathBuf>, Error> {
         if self == Program::Starling {
             let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
@@ -62,18 +62,17 @@ impl Program {
     }
 }
 
-/// Three nodes of a store, which end with it.
+/// Three nodes of a store, killed on drop.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     program: Program,
     nodes: Vec<Child>,
-    /// Where clients connect.
+    /// The client ports.
     ports: [u16; 3],
     _data: TempDir,
 }
 
 impl Cluster {
-    /// Starts the nodes.
     pub(crate) async fn start(program: Program, path: &Path) -> Result<Cluster, Error> {
         let data = data_folder()?;
         let [a, b, c, d, e, f] = free_ports()?;
@@ -106,9 +105,9 @@ impl Cluster {
         Connection::open(self.program, self.ports, 0).await?.prove_ready().await
     }
 
-    /// A connection for each worker. As in one program, the workers share what can be shared.
+    /// One connection per worker. As in a real application, workers share connections where they can.
     pub(crate) async fn connect(&self, workers: u32) -> Result<Vec<Connection>, Error> {
-        // One client of Starling has a connection to each node. A channel of etcd has one to a single node.
+        // A Starling client connects to every node, whereas an etcd channel connects to just one.
         let clients = if self.program == Program::Starling { 1 } else { 3 };
         let mut connections: Vec<Connection> = Vec::new();
         for worker in 0..workers as usize {
@@ -121,24 +120,25 @@ impl Cluster {
         Ok(connections)
     }
 
-    /// CPU time of all nodes since they started, of user and system. Their child processes count: Redis rewrites its log in one.
+    /// The user and system CPU time of all nodes since they started. Includes child processes, because Redis
+    /// forks to rewrite its log.
     pub(crate) fn cpu_time(&self) -> Result<Duration, Error> {
         let mut ticks = 0;
         for node in self.nodes.iter().map(Child::id) {
             ticks += cpu_ticks(&node.to_string())?;
             let children =
                 fs::read_to_string(format!("/proc/{node}/task/{node}/children")).unwrap_or_default();
-            // One may have ended meanwhile.
+            // A child may have just exited.
             ticks += children.split_whitespace().filter_map(|child| cpu_ticks(child).ok()).sum::<u64>();
         }
         Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
     }
 }
 
-/// The CPU time of a process and of its children that have ended: fields 14 to 17 in `proc_pid_stat(5)`.
+/// The CPU time of a process and its exited children: fields 14 to 17 in `proc_pid_stat(5)`.
 fn cpu_ticks(pid: &str) -> Result<u64, Error> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    // The second field, a name in brackets, may have blanks.
+    // The second field, a name in parentheses, may contain spaces.
     let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace();
     Ok(fields.skip(11).take(4).map(str::parse::<u64>).sum::<Result<u64, _>>()?)
 }
@@ -146,14 +146,15 @@ fn cpu_ticks(pid: &str) -> Result<u64, Error> {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for node in &mut self.nodes {
-            // It may have ended by itself.
+            // It may already have exited.
             let _ = node.kill();
             let _ = node.wait();
         }
     }
 }
 
-/// A new folder below `target`, since a folder for temporary files may be in memory, and syncs would cost nothing there.
+/// Creates a directory under `target`. The system's temporary directory may be in memory, where syncs are
+/// free.
 pub(crate) fn data_folder() -> Result<TempDir, Error> {
     let below = Path::new(env!("CARGO_MANIFEST_DIR")).join("target");
     fs::create_dir_all(&below)?;
@@ -184,7 +185,7 @@ fn etcd(command: &mut Command, node: usize, ports: &[u16; 3], peer_ports: &[u16;
     }
 }
 
-/// The first node is the primary, the others are its replicas. All of them sync their log before they answer.
+/// The first node is the primary and the others are its replicas. All sync their log before responding.
 fn redis(command: &mut Command, node: usize, ports: &[u16; 3]) {
     command.args([
         "--save",
@@ -202,7 +203,6 @@ fn redis(command: &mut Command, node: usize, ports: &[u16; 3]) {
     }
 }
 
-/// Ports that nobody listens on.
 fn free_ports() -> Result<[u16; 6], Error> {
     let listeners: Vec<_> = (0..6).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
     let ports: Vec<u16> =

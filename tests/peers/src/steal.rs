@@ -1,13 +1,13 @@
-//! Steal time: how much of a virtual machine's cores its host gives to others. It slows stores unequally, so it belongs to
-//! every result.
+//! Steal time: the share of a virtual machine's CPU time that the host gives to other guests. It slows the
+//! stores unequally, so every result reports it.
 
 use std::fs;
 
 use crate::Error;
 
-/// Counts steal time from its start on.
+/// Measures steal time since its creation.
 pub(crate) struct StealMeter {
-    /// In clock ticks since the start of the system.
+    /// In clock ticks since boot.
     stolen: u64,
     total: u64,
 }
@@ -24,7 +24,7 @@ impl StealMeter {
         })
     }
 
-    /// The share of all cores' time since the start.
+    /// The percentage of all cores' time that has been stolen since `start`.
     pub(crate) fn percent(&self) -> Result<u64, Error> {
         let now = StealMeter::start()?;
         Ok(100 * now.stolen.saturating_sub(self.stolen) / now.total.saturating_sub(self.total).max(1))

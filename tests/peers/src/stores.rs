@@ -1,5 +1,5 @@
-//! One client for each store, and the operations that are measured. All writes are on the disks of a majority when they
-//! are answered.
+//! A client for each store, and the operations being measured. Every write is on disk on a majority of nodes
+//! before it is acknowledged.
 
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,17 +17,18 @@ use tonic_prost::ProstCodec;
 use crate::Error;
 use crate::servers::Program;
 
-/// The client's own limit, half a second, would end the whole run at one slow sync.
+/// The client's default timeout of half a second would abort the whole run on one slow sync.
 const REDIS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The connection of one worker. Each worker has keys of its own.
+/// One worker's connection. Each worker has its own keys.
 pub(crate) enum Connection {
-    /// Puts replace the value that was there: they carry the context of the worker's last put. Only its token is kept: the
-    /// generator shares the cores, and a whole `Context` that has left their caches costs it several misses.
+    /// Puts carry the context of the worker's previous put, so they replace the old value. Only the token is
+    /// kept: the generator shares the cores with the stores, and a whole `Context` would cost it several
+    /// cache misses.
     Starling { client: Client, tokens: HashMap<u32, Vec<u8>> },
     /// A put goes through the Raft log, and a get is linearizable.
     Etcd(Grpc<Channel>),
-    /// A put waits for one of the two replicas. A get asks the primary alone.
+    /// A put waits for one of the two replicas. A get reads from the primary only.
     Redis(MultiplexedConnection),
 }
 
@@ -40,7 +41,7 @@ struct PutRequest {
     value: Bytes,
 }
 
-/// `etcdserverpb.RangeRequest`, of one key.
+/// `etcdserverpb.RangeRequest`, for a single key.
 #[derive(Clone, PartialEq, prost::Message)]
 struct RangeRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -55,7 +56,7 @@ struct RangeResponse {
 }
 
 impl Connection {
-    /// Connects to one of the nodes, or to the only one that serves writes.
+    /// Connects to one of the nodes or, for Redis, to the primary.
     pub(crate) async fn open(program: Program, ports: [u16; 3], worker: usize) -> Result<Connection, Error> {
         let port = ports[worker % 3];
         Ok(match program {
@@ -81,19 +82,19 @@ impl Connection {
         })
     }
 
-    /// A connection for another worker, if the protocol lets several use one at a time.
+    /// A handle to this connection for another worker, if the protocol allows concurrent use.
     pub(crate) fn share(&self) -> Option<Connection> {
         match self {
             Connection::Starling { client, .. } => {
                 Some(Connection::Starling { client: client.clone(), tokens: HashMap::new() })
             }
             Connection::Etcd(grpc) => Some(Connection::Etcd(grpc.clone())),
-            // While one waits for its replicas, the others would, too.
+            // One worker waiting for the replicas would block the others.
             Connection::Redis(_) => None,
         }
     }
 
-    /// Fails until all nodes take part.
+    /// Fails until all nodes are participating.
     pub(crate) async fn prove_ready(&mut self) -> Result<(), Error> {
         match self {
             Connection::Starling { client, .. } => {

@@ -1,10 +1,10 @@
-//! The table of results, with what the first store is beside each other one.
+//! The results table, which compares the first store with each of the others.
 
 use std::time::Duration;
 
 use crate::load::{Window, Work};
 
-/// What one store did in all windows of one kind of work.
+/// One store's results for one workload, across all windows.
 pub(crate) struct Row {
     pub(crate) name: String,
     pub(crate) window: Window,
@@ -26,7 +26,7 @@ impl Row {
     }
 }
 
-/// One line for each kind of work and store.
+/// One line per workload and store.
 pub(crate) fn text(results: &[(Work, Vec<Row>)]) -> String {
     let mut lines = vec![format!(
         "{:<24}{:>10}{:>12}{:>10}{:>10}   the first has",

@@ -1,4 +1,4 @@
-//! Certificates of the wrong authority, cluster or role.
+//! Certificates with the wrong CA, cluster or role.
 
 use starling::client::{ConnectError, Level, WriteError};
 use starling::transport::{CloseCode, Endpoint, EndpointOptions, Protocol};
@@ -19,7 +19,7 @@ async fn dial(credentials: &Credentials, to: SocketAddr, protocol: Protocol) -> 
 #[test]
 fn node_of_another_authority_cannot_join() {
     let mut target = TestNode::start();
-    // Another configuration directory, and so another development authority.
+    // A different configuration directory, and therefore a different development CA.
     let elsewhere = Place::new();
     let (data, own) = (elsewhere.text("data"), free_address().to_string());
     let stranger =

@@ -1,5 +1,4 @@
-//! Nodes whose data directory was damaged while they were stopped: the start fails with a message that says how to
-//! recover.
+//! If a stopped node's data directory is corrupted, startup fails with a message that says how to recover.
 
 use std::fs;
 use std::path::PathBuf;
@@ -12,7 +11,8 @@ use super::*;
 /// The flag that every such message must name.
 const RECOVERY_FLAG: &str = "--recover";
 
-/// The damaged part, its file, the damage, and words that the message must contain besides the flag.
+/// The name of the corrupted part, its file, how to corrupt it, and words that the message must contain
+/// besides the flag.
 type Case = (&'static str, fn(&TestNode) -> PathBuf, fn(&mut Vec<u8>), &'static str);
 
 fn segment(target: &TestNode) -> PathBuf {

@@ -1,15 +1,15 @@
-//! Private keys with altered formatting, or in the place of another argument: they are read where their meaning is
-//! certain, and never appear in messages.
+//! Private keys that are reformatted or passed as the wrong argument. They are accepted when unambiguous, and
+//! never appear in messages.
 
 use std::os::unix::fs::PermissionsExt;
 
 use super::*;
 use crate::program::free_address;
 
-/// Length of the shortest part of a key that must not appear in a message, in characters.
+/// No substring of a key that is this long may appear in a message.
 const SHOWN_CHARS_MAX: usize = 8;
 
-/// Fails if the output contains a part of the key.
+/// Fails if the output contains part of the key.
 #[track_caller]
 fn assert_hidden(ran: &Ran, key: &str, case: &str) {
     let body: String = key.lines().filter(|line| !line.starts_with('-')).collect();
@@ -73,8 +73,8 @@ fn node_warns_only_of_keys_that_others_can_read() {
     };
     assert!(warns(0o755, 0o644));
     assert!(!warns(0o700, 0o644));
-    // As systemd passes a credential to a unit (LoadCredential): the group bits are the mask of an access control list
-    // that gives access to the unit's user.
+    // The modes that systemd's LoadCredential uses: the group bits are the mask of an ACL that grants access
+    // to the unit's user.
     assert!(!warns(0o550, 0o440));
 }
 
@@ -115,7 +115,7 @@ fn no_message_contains_a_private_key() {
             place.run(&["cert", "node", "--authority", stored, "--name", "n2", "--out", &place.text("out")]);
         assert_hidden(&ran.failed(1, "ca.key"), key, damage);
     }
-    // The key itself in place of a file name, and the key's file in place of another file.
+    // The key's text instead of a file name, and the key file instead of another file.
     let file = place.write("n1.key", flat.as_bytes());
     for (case, ran) in [
         ("--key KEY", start(&ca, &cert, key)),

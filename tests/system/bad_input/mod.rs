@@ -1,5 +1,5 @@
-//! Invalid input of all kinds to real nodes: each is refused with a message that says what to do, no data is lost, and
-//! the same process continues to serve.
+//! Sends all kinds of invalid input to real nodes. Each must be rejected with a message that says what to do,
+//! no data may be lost, and the same process must keep serving.
 
 mod authority;
 mod directories;
@@ -42,7 +42,7 @@ impl TestNode {
         self.address.parse().unwrap()
     }
 
-    /// The authority that the node and its clients trust.
+    /// The CA that the node and its clients trust.
     fn authority(&self) -> Authority {
         Authority::load_or_create(&self.place.path("config/authority")).unwrap()
     }
@@ -56,7 +56,7 @@ impl TestNode {
         block_on(Client::connect(options)).unwrap()
     }
 
-    /// Asserts that the process has not ended or panicked, still has its value, and accepts writes.
+    /// Asserts that the process has not exited or panicked, still has its value, and accepts writes.
     #[track_caller]
     fn assert_unharmed(&mut self) {
         assert_eq!(self.node.child.try_wait().unwrap(), None, "it ended:\n{}", self.node.log());

@@ -10,7 +10,7 @@ use crate::program::{free_address, is_installed};
 const URI: &str = "URI:starling://node/prod/n1";
 const DNS: &str = "DNS:node.starling.internal";
 
-/// Runs the example of the manual, and then `more`, which may use its function `issue`.
+/// Runs the documented example followed by `more`, which may call the example's `issue` function.
 fn run_example(place: &Place, more: &str) {
     let (_, section) =
         include_str!("../../../docs/certificates.md").split_once("## Certificate profile").unwrap();

@@ -92,7 +92,7 @@ fn context_with_any_damaged_byte_is_refused() {
 fn context_of_another_cluster_is_refused() {
     let mut target = TestNode::start();
     let forger = TestNode::start();
-    // A valid context of the same key, but made with another cluster's secret.
+    // A valid context for the same key, but signed with another cluster's secret.
     let (own, others) = (target.client(), forger.client());
     let forged = block_on(others.get("kept").into_future()).unwrap().into_context();
     assert_refused(own.put_with(&forged, "v"), Code::ContextDamaged, "read the key again");

@@ -68,8 +68,8 @@ fn start_fails_when_the_directory_is_in_use() {
     target.assert_unharmed();
 }
 
-/// Stops the node, asserts that a node with its data and these arguments fails to start with these words, and restarts
-/// the original one.
+/// Stops the node, asserts that starting on its data with `arguments` fails with `words`, and restarts the
+/// original node.
 fn assert_start_fails_with_data_of(mut target: TestNode, arguments: &[&str], words: &str) {
     target.node.child.kill().unwrap();
     target.node.child.wait().unwrap();

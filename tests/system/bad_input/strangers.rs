@@ -172,7 +172,8 @@ fn malformed_frame_closes_the_connection() {
     for bytes in [0, 1, 9, 100, 100_000] {
         let garbage: Vec<u8> = (0..bytes).map(|_| rng.below(256) as u8).collect();
         let ended = block_on(async {
-            // In version 2 it could be a request of a later version of Starling, which is refused by itself.
+            // Use version 1. In version 2, garbage could be a request from a later release, which is rejected
+            // without closing the link.
             let options =
                 EndpointOptions { newest_version: ProtocolVersion::V1, ..EndpointOptions::dialling_only() };
             let endpoint = Endpoint::bind(any, &credentials, options).unwrap();
@@ -209,8 +210,8 @@ fn peer_without_a_valid_hello_is_refused() {
     target.assert_unharmed();
 }
 
-/// Sends what only a later version of Starling knows, then something that has to be answered all the same. Returns the
-/// frames that arrive until `is_last`.
+/// Sends messages that only a later release would understand, then `known`, which must still get a response.
+/// Returns the frames received until `is_last` matches.
 async fn send_unknown(link: &mut Link, known: &[u8], is_last: impl Fn(&[u8]) -> bool) -> Vec<Bytes> {
     for number in [0, 77] {
         link.sender.push(|out| envelope::encode_added(Kind(60_000), number, &"news", out)).unwrap();
@@ -267,7 +268,7 @@ fn message_of_a_later_version_is_refused_by_itself() {
         let name = Name::new("n2").unwrap();
         let hello = Hello { node: NodeId(2), name, cluster: None, incarnation: Incarnation(1) };
         link.sender.push(|out| out.extend_from_slice(&encode(PeerMessage::Hello(hello)))).unwrap();
-        // The node refuses a request whose digest is that of no slot.
+        // The node rejects this request because its digest matches no slot.
         let (request, digest, key) = (RequestId(5), SlotDigest(0), Bytes::from_static(b"key"));
         let fetch = encode(PeerMessage::Fetch { request, digest, key, known: None });
         send_unknown(&mut link, &fetch, |frame| {

@@ -1,4 +1,4 @@
-//! Certificates outside their validity period, and those of an expired authority.
+//! Certificates that are outside their validity period or were issued by an expired CA.
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, SanType,
@@ -11,7 +11,7 @@ use crate::program::free_address;
 
 const DAY: i64 = 86_400;
 
-/// Begin and end, in seconds from now.
+/// Start and end, in seconds from now.
 type ValidityPeriod = (i64, i64);
 
 const VALID: ValidityPeriod = (-DAY, 100 * DAY);
@@ -24,7 +24,7 @@ fn params(name: &str, (begin, end): ValidityPeriod) -> CertificateParams {
     params
 }
 
-/// An authority like the product's, with any validity period.
+/// A CA like Starling's own, but with an arbitrary validity period.
 struct TimedAuthority {
     pem: String,
     key: String,
@@ -40,7 +40,8 @@ impl TimedAuthority {
         TimedAuthority { pem, key: key.serialize_pem(), issuer: Issuer::new(params, key) }
     }
 
-    /// Issues a certificate and its key: for a node of cluster prod if the name begins with n, else for an admin.
+    /// Issues a certificate and key: for a node of cluster `prod` if the name starts with `n`, and for an
+    /// admin otherwise.
     fn issue(&self, name: &str, span: ValidityPeriod) -> (String, String) {
         let mut params = params(name, span);
         let node = name.starts_with('n');
@@ -107,7 +108,7 @@ fn validity_errors_name_the_times_and_the_expired_part() {
         }
         assert!(!place.path("data").exists());
     }
-    // Such an authority issues no certificates either.
+    // Such a CA cannot issue certificates either.
     for (authority, words) in [(ended, "has expired"), (early, "not valid yet")] {
         let place = Place::new();
         let dir = place.path("authority");
@@ -139,11 +140,11 @@ fn node_warns_before_its_certificate_expires() {
 
 #[test]
 fn links_outlive_an_expired_certificate_but_no_new_ones_open() {
-    /// Long enough to open all links; then the test waits until this period is over.
+    /// Long enough to open all links. The test then waits for it to expire.
     const SOON: ValidityPeriod = (-DAY, 10);
     let (valid_authority, expiring_authority) =
         (TimedAuthority::new("lasting", VALID), TimedAuthority::new("ending", SOON));
-    // As during the replacement of an authority: all sides trust both.
+    // All sides trust both CAs, as during a CA rotation.
     let both = format!("{}{}", valid_authority.pem, expiring_authority.pem);
     let credentials = |(cert, key): (String, String)| Credentials::from_pem(&both, &cert, &key).unwrap();
     let any = SocketAddr::from(([127, 0, 0, 1], 0));

@@ -1,4 +1,4 @@
-//! Counters on real nodes, which are killed meanwhile.
+//! Counters on real nodes, including while nodes are being killed.
 
 use std::fs::File;
 use std::process::{Child, Stdio};

@@ -1,4 +1,4 @@
-//! Values that expire, on real nodes.
+//! TTLs on real nodes.
 
 use crate::cluster::Cluster;
 use crate::program::{Ran, eventually};

@@ -10,7 +10,7 @@ use crate::terminal::AtTerminal;
 /// Records its PID in the file `$1`, and runs until the test removes the script.
 const WORKER: &str = "echo $$ > $1; while [ -e worker ]; do sleep 0.05; done";
 
-/// Logs each signal. After SIGTERM or SIGINT it shuts down, which takes until the file `proceed` exists.
+/// Logs each signal. After SIGTERM or SIGINT, it finishes shutting down only once the file `proceed` exists.
 const SERVICE: &str = r#"
 for name in HUP USR1 USR2; do trap "echo $name >> log" $name; done
 for name in TERM INT; do trap "echo $name >> log; stopping=1" $name; done
@@ -33,7 +33,7 @@ impl Jobs {
         Jobs { place, address, _node }
     }
 
-    /// `options` begins with the name of the lease.
+    /// `options` starts with the lease's name.
     fn start(&self, options: &str, script: &str) -> Child {
         for file in ["log", "proceed", "service.pid", "a", "b", "parent"] {
             let _ = fs::remove_file(self.place.path(file));
@@ -70,7 +70,7 @@ fn exit_code(mut lease: Child) -> Option<i32> {
     lease.wait().unwrap().code()
 }
 
-/// One worker is an orphan in a session of its own, the other is in the process group that `timeout` creates.
+/// One worker is an orphan in its own session; the other is in the process group that `timeout` creates.
 const ESCAPING: &str = "echo $PPID > parent; (setsid sh worker a &); timeout 100 sh worker b; true";
 
 #[test]

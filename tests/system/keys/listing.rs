@@ -1,11 +1,11 @@
-//! Lists the keys of real nodes while they are killed, join and leave.
+//! Lists keys on real nodes while nodes are killed, join and leave.
 
 use std::collections::BTreeSet;
 
 use crate::cluster::Cluster;
 use crate::program::eventually;
 
-/// The keys of a listing, which has to have each key once and in order.
+/// Runs a listing and asserts that its keys are sorted and unique.
 fn list(cluster: &Cluster, arguments: &[&str]) -> Vec<String> {
     let addresses = cluster.addresses.join(",");
     let all = [&["list"], arguments, &["--deadline", "60s", "--connect", &addresses]].concat();
@@ -24,7 +24,7 @@ fn listing_is_complete_through_crashes_and_ring_changes() {
     let all: Vec<String> = (0..3_000).map(|number| format!("\"key {number:04}\"")).collect();
     assert_eq!(list(&cluster, &[]), all);
 
-    // One of three nodes is gone, and then each was killed once.
+    // List with one of three nodes down, and then after killing and restarting each.
     cluster.nodes[1].child.kill().unwrap();
     assert_eq!(list(&cluster, &[]), all);
     for index in [1, 2, 0] {
@@ -34,7 +34,7 @@ fn listing_is_complete_through_crashes_and_ring_changes() {
         assert_eq!(list(&cluster, &["key 2"]), all[2_000..]);
     }
 
-    // A new node takes over slots, and another one leaves, while keys are listed.
+    // List while a new node acquires slots and another leaves.
     cluster.add();
     let mut seen = BTreeSet::new();
     eventually("the newcomer owns slots", || {

@@ -1,4 +1,4 @@
-//! Counters, expiry, leases, listings and registers, on real nodes.
+//! Counters, TTLs, leases, listings and conditional writes on real nodes.
 
 mod counters;
 mod expiry;

@@ -1,4 +1,4 @@
-//! Writes on conditions and leases on real nodes, which are killed meanwhile.
+//! Conditional writes and leases on real nodes, including while nodes are being killed.
 
 use std::process::{Child, Stdio};
 
@@ -11,13 +11,14 @@ use crate::program::{Ran, eventually};
 
 fn run(cluster: &Cluster, arguments: &[&str]) -> Ran {
     let addresses = cluster.addresses.join(",");
-    // The command of a lease has to stand last.
+    // The command that `lease` runs must come last.
     let place = arguments.iter().position(|argument| *argument == "--").unwrap_or(arguments.len());
     let (options, command) = arguments.split_at(place);
     cluster.place.run(&[options, &["--deadline", "30s", "--connect", &addresses], command].concat())
 }
 
-/// Adds to a number by compare-and-set, one by one. Returns how many additions are done, and of how many that is not known.
+/// Increments a number with CAS, one step at a time. Returns how many increments succeeded and how many have
+/// an unknown outcome.
 async fn count(client: Client, additions: u64) -> (u64, u64) {
     let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
     let (mut done, mut unknown) = (0, 0);
@@ -28,7 +29,7 @@ async fn count(client: Client, additions: u64) -> (u64, u64) {
         match client.put_if("number", condition, next.to_string()).await {
             Ok(Decided::Done(_)) => done += 1,
             Ok(Decided::NotDone(_)) | Err(WriteError::NotApplied { .. }) => {}
-            // Meanwhile the others have changed it more often than it remembers.
+            // Other clients have changed the key so often that it no longer remembers this operation.
             Err(WriteError::Unknown(_)) => unknown += 1,
         }
     }
@@ -152,7 +153,7 @@ fn commands_under_one_lease_run_one_after_the_other() {
     let tokens: Vec<u64> = tokens.collect();
     assert!(tokens.len() == 4 && tokens.windows(2).all(|pair| pair[0] < pair[1]), "{written}");
 
-    // The command of a holder that is killed ends with it, and the next one gets the lease after a while.
+    // Killing a holder kills its command too, and the next client gets the lease once it expires.
     let alive = cluster.place.text("alive");
     let script = format!("echo $$ > {alive}; echo held >> {log}; (sleep 30); true");
     let mut holder = start(&["--ttl", "3s"], &script);

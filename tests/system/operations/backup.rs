@@ -49,7 +49,8 @@ fn every_record_reaches_a_cluster_of_another_size_despite_writes_and_kills() {
     let start =
         |verb, lab: &TestLab| Process(place.command(&[verb, dir, "--lab"]).arg(lab.dir()).spawn().unwrap());
 
-    // Without a majority the first backup waits, and is killed; the second one goes on when two nodes run.
+    // Without a majority, the first backup blocks and is killed. The second proceeds once two nodes are
+    // running.
     let written_before = writer.goes_on();
     let signal_to = |node, name| signal(source.pid_of(node).unwrap(), name);
     signal_to("n2", "-STOP");
@@ -170,7 +171,7 @@ fn bulk_commands_neither_create_nor_release_leases() {
     };
     let released = acquire("released");
     let marked = wait(client.get("released")).unwrap().values()[0].clone();
-    // As `starling lease` 0.2.0 wrote it.
+    // A lease as written by `starling lease` in 0.2.0.
     register("old-released", "web-1 4711 0123456789abcdef");
     register("session", "alice 0123456789abcdef");
     cluster.run("put reused data").ok();
@@ -183,7 +184,7 @@ fn bulk_commands_neither_create_nor_release_leases() {
         cluster.run(&format!("delete {key}")).ok();
     }
     let held = [acquire("held"), acquire("reused")];
-    // As `Client::acquire` of 0.2.0 wrote it.
+    // A lease as written by `Client::acquire` in 0.2.0.
     register("old-held", "n2 0123456789abcdef");
     let mut expected = contents(&client);
     expected.insert("session".into(), session);
@@ -209,7 +210,7 @@ fn memory_of_bulk_commands_does_not_grow_with_large_values() {
     for number in 0..MIB {
         wait(client.put_blind(format!("k{number}"), value.clone()).deadline(PATIENCE)).unwrap();
     }
-    // An import reads hundreds of keys at once, however large the values that it replaces are.
+    // An import reads hundreds of keys at once, regardless of the size of the values that it replaces.
     cluster.write("small.tsv", &String::from_iter((0..MIB).map(|number| format!("k{number}\tv\n"))));
     for command in ["backup @b", "restore @b", "export -", "list --values --json", "import @small.tsv"] {
         let line = format!(

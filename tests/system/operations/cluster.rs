@@ -1,4 +1,5 @@
-//! Nodes as an operator runs them: with files for settings, certificates and tokens. And an HTTP client for them.
+//! A cluster set up as an operator would run it, with configuration, certificate and token files, and an HTTP
+//! client for it.
 
 use std::fs;
 
@@ -13,13 +14,13 @@ use crate::program::{Node, PATIENCE, Place, Ran, eventually, free_address};
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) addresses: Vec<String>,
-    /// Of a writer.
+    /// A token with the writer role.
     pub(crate) token: String,
     pub(crate) place: Place,
 }
 
 impl Cluster {
-    /// Starts nodes under the authority `old`, and waits until all are ready.
+    /// Starts nodes under the CA named `old`, and waits until all are ready.
     pub(crate) fn start(size: usize, settings: &str) -> Cluster {
         let addresses: Vec<String> = (0..size).map(|_| free_address().to_string()).collect();
         let mut cluster = Cluster { nodes: Vec::new(), addresses, token: String::new(), place: Place::new() };
@@ -44,7 +45,7 @@ impl Cluster {
         cluster
     }
 
-    /// Splits a line, in which `@NAME` is a file of this test.
+    /// Splits a command line into words, expanding `@NAME` to the path of that test file.
     pub(crate) fn with_words<T>(&self, line: &str, take: impl FnOnce(&[&str]) -> T) -> T {
         let word = |word: &str| word.strip_prefix('@').map_or(word.to_owned(), |name| self.place.text(name));
         let words: Vec<String> = line.split_whitespace().map(word).collect();
@@ -69,7 +70,7 @@ impl Cluster {
         fs::rename(self.place.write("draft", text.as_bytes()), self.place.path(file)).unwrap();
     }
 
-    /// Gives a node, or `ops`, another certificate.
+    /// Issues a new certificate to a node or to `ops`.
     pub(crate) fn issue(&self, authority: &str, name: &str) {
         self.issue_for(730, authority, name);
     }
@@ -121,7 +122,7 @@ impl Cluster {
     }
 }
 
-/// A client of one server.
+/// An HTTP client for one node.
 #[derive(Clone)]
 pub(crate) struct Http {
     pub(crate) url: String,

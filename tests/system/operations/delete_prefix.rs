@@ -82,7 +82,7 @@ fn failed_deletion_reports_its_progress_and_can_be_repeated() {
     fill(&client, "k", 60);
     cluster.nodes.pop();
     cluster.addresses.pop();
-    // With w=all, only the keys of which the stopped node is no replica can be deleted.
+    // With w=all, only keys that have no replica on the stopped node can be deleted.
     let reply = poll("the listing avoids the stopped node", || {
         Some(http.send("DELETE /v1/keys?prefix=k&confirm&w=all", &[], "")).filter(|reply| reply.status != 503)
     });

@@ -1,4 +1,4 @@
-//! Clients that others have written: curl, aioquic, curl_cffi, openapi-python-client and Chromium.
+//! Third-party HTTP clients: curl, aioquic, curl_cffi, openapi-python-client and Chromium.
 
 use std::process::Command;
 
@@ -63,7 +63,7 @@ fn curl_speaks_tls_with_the_role_of_its_certificate() {
     }
 }
 
-/// Runs the commands of the manual, and compares what they print. `…` stands for anything.
+/// Runs the commands in `docs/http.md` and compares their output with the page. `…` matches anything.
 #[test]
 fn curl_prints_what_the_manual_shows() {
     if !is_installed(&["curl", "--version"], "apt install curl") {

@@ -163,7 +163,7 @@ fn hints_count_for_an_increment_unless_it_is_strict() {
     let mut cluster = Cluster::start(4, "");
     let client = cluster.client();
     let name = |node| client.name_of(node).unwrap().to_string();
-    // A key of which n1, n2 and n3 are the replicas, so that n4 stores the hints.
+    // Pick a key whose replicas are n1, n2 and n3, so that n4 stores the hints.
     let mut keys = (0..).map(|number| format!("k{number}"));
     let key = keys.find(|key| client.owners(key).into_iter().all(|node| name(node) != "n4")).unwrap();
     let http = cluster.http(0);

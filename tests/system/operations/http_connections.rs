@@ -29,7 +29,7 @@ fn connect(address: &str) -> TcpStream {
 }
 
 impl<S: Read + Write> KeepAlive<S> {
-    /// Sends these bytes and returns the next response. It is empty if the connection fails.
+    /// Sends `bytes` and returns the next response, or an empty string if the connection fails.
     fn send(&mut self, bytes: &str) -> String {
         let _ = self.0.get_mut().write_all(bytes.as_bytes());
         let mut response = String::new();
@@ -67,7 +67,7 @@ fn anonymous_connections_make_room_and_authenticated_ones_do_not() {
     http.get("/health").is(200, "");
 }
 
-/// The certificate and key of a writer, valid for a few seconds.
+/// A writer's certificate and key, valid for a few seconds.
 fn short_lived_certificate(cluster: &Cluster) -> (String, String) {
     let read = |file| fs::read_to_string(cluster.place.path(file)).unwrap();
     let issuer =

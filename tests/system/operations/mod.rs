@@ -1,4 +1,5 @@
-//! What other languages and operators use, with real nodes: HTTP, watches, monitoring, backups, changes without a restart.
+//! Features for operators and for other languages, on real nodes: HTTP, watches, monitoring, backups and live
+//! reloads.
 #![allow(clippy::disallowed_types, reason = "these tests do not depend on the order of a map")]
 
 mod backup;
@@ -19,7 +20,7 @@ use std::thread::JoinHandle;
 
 use crate::program::eventually;
 
-/// Waits for a request of the client library.
+/// Blocks on a client request.
 fn wait<F: IntoFuture>(request: F) -> F::Output {
     futures_lite::future::block_on(request.into_future())
 }
@@ -34,7 +35,7 @@ impl Drop for Process {
     }
 }
 
-/// Calls a function with 1, 2, 3 and so on in the background, some 50 times a second.
+/// Calls a function with 1, 2, 3 and so on in the background, about 50 times a second.
 struct Writer {
     done: Arc<AtomicU64>,
     stops: Arc<AtomicBool>,
@@ -55,7 +56,7 @@ impl Writer {
         Writer { done, stops, thread }
     }
 
-    /// Waits for some more writes, and returns the number of the last.
+    /// Waits for a few more writes, and returns the number of the last one.
     fn goes_on(&self) -> u64 {
         let wanted = self.done.load(Ordering::SeqCst) + 10;
         eventually("the writer goes on", || {
@@ -65,7 +66,7 @@ impl Writer {
         wanted
     }
 
-    /// Returns the number of the last write.
+    /// Stops the writer and returns the number of its last write.
     fn stop(self) -> u64 {
         self.stops.store(true, Ordering::SeqCst);
         self.thread.join().unwrap();

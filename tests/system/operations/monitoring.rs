@@ -1,4 +1,4 @@
-//! Probes and metrics, and `deploy/monitoring` in a real Prometheus.
+//! Health probes and metrics, and `deploy/monitoring` in a real Prometheus.
 
 use std::fs::{self, File};
 use std::process::Command;

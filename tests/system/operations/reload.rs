@@ -1,4 +1,4 @@
-//! Settings, certificates and secrets change while the nodes run.
+//! Reloading settings, certificates and secrets on running nodes.
 
 use std::time::Duration;
 
@@ -6,7 +6,8 @@ use super::cluster::Cluster;
 use super::{Writer, wait};
 use crate::program::{PATIENCE, eventually, signal};
 
-/// Waits until the lines of `status` about settings are as many as these parts, and have them.
+/// Waits until `status` prints as many `settings:` lines as there are `parts`, and its output contains each
+/// part.
 #[track_caller]
 fn status_says(cluster: &Cluster, parts: &[&str]) {
     eventually(&format!("status says {parts:?}"), || {
@@ -46,7 +47,7 @@ fn valid_files_take_effect_and_others_change_nothing() {
     assert!(!cluster.nodes[0].log().contains("999999999999999999\""), "only errors were logged then");
 }
 
-/// The steps of docs/certificates.md.
+/// Follows the rotation procedure in `docs/certificates.md`.
 #[test]
 fn authority_and_secret_are_replaced_without_a_failed_write() {
     let cluster = Cluster::start(3, "");
@@ -54,7 +55,7 @@ fn authority_and_secret_are_replaced_without_a_failed_write() {
     let old_context = wait(forgotten.put_blind("old", "v")).unwrap().context;
     let (nodes, native) = ([0, 1, 2].map(|node| cluster.http(node)), client.clone());
     let writer = Writer::start(move |number| {
-        // One node seals the context, and another one opens it.
+        // One node signs the context and another verifies it.
         let [from, to] = [number, number + 1].map(|node| &nodes[node as usize % 3]);
         let read = from.get("/v1/keys/k?deadline=60s");
         let context = [("Starling-Context", read.header("starling-context"))];

@@ -13,7 +13,7 @@ use super::{Process, Writer, wait};
 use crate::lab::{TestLab, poll};
 use crate::program::{PATIENCE, Place, eventually};
 
-/// The changes as `key=value`, and resets, up to the checkpoint behind `last`.
+/// Collects changes (as `key=value`) and resets, up to the first checkpoint after `last`.
 fn read_until(changes: &mut Changes, last: Option<&str>) -> (Vec<String>, Cursor) {
     let mut seen = Vec::new();
     let cursor = wait(timeout(PATIENCE, async {
@@ -84,7 +84,7 @@ fn every_version_is_reported_through_a_kill_a_rolling_restart_and_ring_changes()
         fs::read_to_string(place.path("out")).ok().filter(|out| out.contains("k-end"))
     });
     let mut printed: Vec<String> = printed.lines().map(|line| line.replace(": ", "=")).collect();
-    // The command that was killed may have printed more than its cursor says.
+    // The killed command may have printed changes beyond its saved cursor.
     let mut known = std::collections::BTreeSet::new();
     printed.retain(|line| known.insert(line.clone()));
     let (resumed, _) = read_until(
@@ -97,7 +97,7 @@ fn every_version_is_reported_through_a_kill_a_rolling_restart_and_ring_changes()
             .filter_map(|line| line.strip_prefix(&format!("k{key}=")))
             .map(|value| value.parse().unwrap())
             .collect();
-        // Two attempts of one write are two changes.
+        // Two attempts of one write are reported as two changes.
         seen.dedup();
         assert_eq!(seen, Vec::from_iter((1..=last).filter(|number| number % 7 == key)));
     }

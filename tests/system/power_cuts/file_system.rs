@@ -1,4 +1,5 @@
-//! A model of a file system that knows which changes are durable, and writes out what a power cut would leave.
+//! A file-system model that tracks which changes are durable, and writes out the state that a power cut would
+//! leave.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,7 +16,7 @@ pub(super) enum Loss {
     Nothing,
     /// All are lost.
     All,
-    /// Each write is kept, lost, or kept in some sectors. Each directory keeps its first few changes.
+    /// Each write is kept, lost, or torn at sector boundaries. Each directory keeps a prefix of its changes.
     Torn,
     /// Overwrites are kept. File growth and directory changes are lost, as when the file system's journal was not committed.
     Metadata,
@@ -44,14 +45,14 @@ struct Inode {
     contents: Contents,
 }
 
-/// The data directory after some calls of the journal.
+/// The state of the data directory after replaying part of the journal.
 #[derive(Default)]
 pub(super) struct FileSystem {
     /// In the order of creation; the first is the data directory.
     inodes: Vec<Inode>,
     /// The index of the newest inode with each real inode number.
     by_number: BTreeMap<u64, usize>,
-    /// The position at which each sync began.
+    /// The journal position at which each sync started.
     syncs: BTreeMap<u64, u64>,
     /// Syncs of files or directories of this kind have no effect.
     ignored_syncs: Option<&'static str>,
@@ -74,7 +75,8 @@ impl FileSystem {
         FileSystem { ignored_syncs: kind, ..FileSystem::default() }
     }
 
-    /// The kind of a call, such as `sync /store/db`, and how many unsynced bytes its file has. `None` if the call changes nothing.
+    /// The kind of a call, such as `sync /store/db`, and the number of unsynced bytes in its file. `None` if
+    /// the call changes nothing.
     pub(super) fn describe(&self, call: &Call) -> Option<(String, usize)> {
         let (verb, inode) = match call {
             Call::Create { path, .. } => return Some((format!("create {}", kind_of(path)), 0)),
@@ -168,7 +170,7 @@ impl FileSystem {
         }
     }
 
-    /// Creates the directory `path` with what a power cut leaves now.
+    /// Creates the directory `path` with the state that a power cut would leave now.
     pub(super) fn write_image(&self, path: &Path, loss: Loss, rng: &mut Rng) {
         self.write_inode(0, path, loss, rng);
     }
@@ -218,7 +220,7 @@ fn survivors(durable: &[u8], pending: &[(u64, Change)], loss: Loss, rng: &mut Rn
 }
 
 fn write_some_sectors(file: &mut Vec<u8>, offset: usize, bytes: &[u8], rng: &mut Rng) {
-    // With single sectors, nothing of a long write would stay readable.
+    // Tear long writes in larger units. With single sectors, nothing in them would stay readable.
     let unit = if bytes.len() < 1 << 16 { 512 } else { 1 << 16 };
     for start in (offset / unit * unit..offset + bytes.len()).step_by(unit).filter(|_| rng.below(2) == 0) {
         let (begin, end) = (start.max(offset), (start + unit).min(offset + bytes.len()));

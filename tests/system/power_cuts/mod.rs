@@ -1,11 +1,11 @@
-//! Simulated power cuts of a real node.
+//! Simulated power cuts on a real node.
 //!
-//! A node runs under a library that journals its file-system calls while clients write. For each cut, a model replays the
-//! journal up to one call and writes out the data directory without some of the unsynced changes. A node must start on
-//! that directory and return every write that had been acknowledged.
+//! While clients write, the node runs under a preloaded library that journals its file-system calls. For each
+//! cut, a model replays the journal up to one call and writes out the data directory, minus some of the
+//! unsynced changes. A node must start on that directory and return every write that had been acknowledged.
 //!
-//! `STARLING_POWER_CUTS=100` runs that many cuts for each profile, or for `STARLING_PROFILE` alone; `STARLING_SEED` chooses
-//! other workloads and cuts.
+//! `STARLING_POWER_CUTS=100` runs that many cuts for each profile, or only for `STARLING_PROFILE`.
+//! `STARLING_SEED` selects different workloads and cuts.
 
 mod file_system;
 mod journal;
@@ -36,12 +36,12 @@ struct Cut {
     description: String,
 }
 
-/// A workload that has run, and all disk calls of its node.
+/// A finished workload, with all of its node's disk calls.
 struct Recording {
     place: Place,
     history: History,
     calls: Vec<(u64, Call)>,
-    /// For each kind of call, its indices and the unsynced bytes of its file then.
+    /// For each kind of call, the index of every occurrence and the unsynced bytes in its file at that point.
     by_kind: BTreeMap<String, Vec<(usize, usize)>>,
 }
 
@@ -65,7 +65,8 @@ impl Recording {
         Recording { place, history, calls, by_kind }
     }
 
-    /// Every kind of call gets its turn, so that rare ones are tested too. Calls with much unsynced data are preferred.
+    /// Cycles through the kinds of call, so that rare ones are tested too. Prefers calls with a lot of
+    /// unsynced data.
     fn choose_cuts(&self, profile: &Profile, count: usize, rng: &mut Rng) -> BTreeSet<Cut> {
         let mut kinds = Vec::from_iter(self.by_kind.keys().map(String::as_str));
         let repeats = kinds.len() / profile.focus.len();
@@ -89,7 +90,7 @@ impl Recording {
         cuts
     }
 
-    /// Checks each cut, and yields the log of its node or what was wrong.
+    /// Checks each cut, yielding the node's log or an error.
     fn check(
         &self,
         cuts: BTreeSet<Cut>,
@@ -106,7 +107,7 @@ impl Recording {
         })
     }
 
-    /// Returns the cuts that have lost data.
+    /// Returns the cuts that lost data.
     fn run(&self, profile: &Profile, count: usize, seed: u64) -> Vec<String> {
         let cuts = self.choose_cuts(profile, count, &mut Rng::from_number(seed));
         let (mut failures, mut salvaged) = (Vec::new(), 0);
@@ -123,7 +124,7 @@ impl Recording {
         failures
     }
 
-    /// The test must notice when the syncs of any kind of file or directory have no effect.
+    /// Checks the test itself: it must fail when syncs are disabled for any one kind of file or directory.
     fn assert_missing_syncs_are_noticed(&self) {
         let (call, _) = *self.by_kind["sync /log/*.seg"].last().unwrap();
         let cut = Cut { call, loss: Loss::All, description: "at the end".to_owned() };
@@ -136,7 +137,7 @@ impl Recording {
     }
 }
 
-/// The index of a weight, chosen with a probability proportional to it.
+/// Picks an index with probability proportional to its weight.
 fn pick_weighted(mut weights: impl Iterator<Item = u64> + Clone, rng: &mut Rng) -> usize {
     let (drawn, mut sum) = (rng.below(weights.clone().sum()), 0);
     let is_reached = |weight| {

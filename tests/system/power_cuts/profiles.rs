@@ -1,19 +1,19 @@
-//! Workloads and settings, each of which stresses another part of the storage.
+//! Workloads and settings that each stress a different part of the storage engine.
 
 /// A workload, and the settings of its node.
 pub(super) struct Profile {
     pub(super) name: &'static str,
     pub(super) keys: usize,
     pub(super) writes: usize,
-    /// Value sizes: a weight, and the least and most bytes.
+    /// The distribution of value sizes: weight, minimum bytes and maximum bytes.
     pub(super) sizes: &'static [(u64, u64, u64)],
-    /// The table `[disk]` of the configuration.
+    /// The `[disk]` table of the configuration.
     pub(super) settings: &'static str,
-    /// Calls before which the power fails more often than before others.
+    /// Kinds of call that get extra power cuts.
     pub(super) focus: &'static [&'static str],
 }
 
-/// Formats 1, 6 and 8 in turn, with many checkpoints, reused blocks and compactions.
+/// Passes through on-disk formats 1, 6 and 8, with many checkpoints, reused blocks and compactions.
 pub(super) const MIXED: Profile = Profile {
     name: "mixed",
     keys: 1_500,
@@ -35,7 +35,7 @@ const SLED: Profile = Profile {
     focus: &["sync /store/db"],
 };
 
-/// The same with the block file.
+/// Like `SLED`, with the block file.
 const BLOCKS: Profile = Profile {
     name: "blocks",
     settings: "blocks_from_records = 1",
@@ -43,7 +43,7 @@ const BLOCKS: Profile = Profile {
     ..SLED
 };
 
-/// Many flushes between two checkpoints, and so many replaced blocks that their space is reused in between.
+/// Many flushes between checkpoints, replacing so many blocks that their space is reused before the next one.
 const REUSE: Profile = Profile {
     name: "reuse",
     keys: 6_000,

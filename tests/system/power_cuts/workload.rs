@@ -13,13 +13,13 @@ use starling::transport::{Authority, Role};
 use super::profiles::Profile;
 use crate::program::{Node, PATIENCE, Place, eventually, free_address, signal};
 
-/// The node runs this often during a recording. All runs but the last end with `kill -9`.
+/// How many times the node runs during a recording. All runs but the last end with `kill -9`.
 const RUNS: usize = 3;
 
 const WRITERS: usize = 3;
 const KEYS_PER_BATCH: usize = 20;
 
-/// A put or a delete. Times are lengths of the journal.
+/// A put or a delete. Times are offsets in the journal.
 pub(super) struct Write {
     value: Option<Vec<u8>>,
     sent_at: u64,
@@ -71,7 +71,7 @@ impl Writer {
         let now = || fs::metadata(journal).unwrap().len();
         let (batches, window) = (profile.writes / (RUNS * WRITERS * KEYS_PER_BATCH), self.keys.len() / 4);
         for batch in run * batches..(run + 1) * batches {
-            // The window moves on, so that old keys drop out of the log and only the store has them.
+            // Slide the window, so that old keys drop out of the log and exist only in the store.
             let first = batch * (self.keys.len() - window) / (RUNS * batches);
             let mut keys = self.keys[first..first + window].to_vec();
             self.rng.shuffle(&mut keys);
@@ -96,7 +96,7 @@ impl Writer {
         }
     }
 
-    /// A value that no other write has.
+    /// A unique value.
     fn value(&mut self, profile: &Profile) -> Vec<u8> {
         let (_, least, most) =
             profile.sizes[super::pick_weighted(profile.sizes.iter().map(|size| size.0), &mut self.rng)];
@@ -104,7 +104,7 @@ impl Writer {
     }
 }
 
-/// Starts a node on this data directory. `STARLING_OLD` names another binary than the one under test.
+/// Starts a node on this data directory. `STARLING_OLD` overrides the binary under test.
 fn start(place: &Place, data: &str, environment: &[(&str, String)]) -> Result<(Node, Client), String> {
     let program =
         std::env::var_os("STARLING_OLD").map_or(env!("CARGO_BIN_EXE_starling").into(), PathBuf::from);
@@ -130,7 +130,7 @@ fn start(place: &Place, data: &str, environment: &[(&str, String)]) -> Result<(N
     }
 }
 
-/// Starts a node on the directory `image`, which a power cut at the time `cut` has left. Every key must have its last
+/// Starts a node on the directory `image`, left by a power cut at time `cut`. Every key must have its last
 /// acknowledged value, or one that was in flight. Returns the node's log.
 pub(super) fn check(place: &Place, history: &History, cut: u64) -> Result<String, String> {
     let (node, client) = start(place, "image", &[])?;

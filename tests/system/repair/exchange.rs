@@ -1,4 +1,5 @@
-//! Owners become equal by exchanges: one node was down while others wrote, and nobody reads the missed keys.
+//! Anti-entropy: one node is down during writes, and catches up without anyone reading the keys that it
+//! missed.
 
 use std::time::Instant;
 
@@ -11,17 +12,17 @@ use crate::program::{runs, signal};
 /// Keys that all nodes have before one of them is killed.
 const BEFORE: usize = 1_000;
 
-/// Keys that are written while it is down: half of the first ones again, and new ones.
+/// Keys written while that node is down: half of the initial keys again, plus new ones.
 const MISSED: std::ops::Range<usize> = 500..4_500;
 
-/// Operations at the same time.
+/// Concurrent operations.
 const WORKERS: usize = 32;
 
 fn key(number: usize) -> String {
     format!("key-{number}")
 }
 
-/// Writes keys with level majority.
+/// Writes keys with a majority quorum.
 fn write(client: &Client, keys: std::ops::Range<usize>, what: &'static str) {
     let worker = |offset: usize| {
         let (client, keys) = (client.clone(), keys.clone());
@@ -49,7 +50,8 @@ fn restarted_node_becomes_equal_without_reads() {
     write(&client, MISSED, "second");
     let held = poll("the keys of n1", || count(&client, "n1", "keys"));
     assert_eq!(held, MISSED.end as u64);
-    // Every slot has three owners here, and one of them is down. Missed writes are counted once that is detected.
+    // Every slot has three replicas here, one of which is down. Missed writes are counted once the failure is
+    // detected.
     let away = poll("writes that are known to be missed", || {
         write(&client, 600..620, "third");
         Some(whole(&lab)).filter(|whole| whole["slots_dirty"].as_u64() > Some(0))
@@ -72,7 +74,7 @@ fn restarted_node_becomes_equal_without_reads() {
     println!("{} missed keys were made up for within {:?}", MISSED.len(), begun.elapsed());
     assert_eq!(poll("the counts", || total(&client, "untrusted_slots")), 0);
 
-    // Equal owners send no further records.
+    // Replicas that are in sync send no more records.
     let equal = poll("the counts", || total(&client, "exchange_rounds_equal"));
     poll("exchanges of equal owners", || {
         total(&client, "exchange_rounds_equal").filter(|rounds| *rounds >= equal + 2)
@@ -92,7 +94,7 @@ fn restarted_node_becomes_equal_without_reads() {
     );
 }
 
-/// The state of the whole cluster in `starling status`.
+/// The cluster-wide summary from `starling status`.
 fn whole(lab: &TestLab) -> serde_json::Value {
     let lines = lab.run(&["status", "--json"]).ok().json_lines();
     lines.into_iter().find(|line| line["node"].is_null()).expect("one object is about the cluster")
@@ -100,11 +102,12 @@ fn whole(lab: &TestLab) -> serde_json::Value {
 
 #[test]
 fn scrub_reads_count_towards_the_repair_budget() {
-    // A single node has no other owner to repair.
+    // A single node has no other replica to repair.
     let lab = TestLab::start(1);
     let client = lab.client();
     write(&client, 0..BEFORE, "value");
-    // A stop writes all records to the store. The first pass after a start is not charged.
+    // A clean stop flushes all records to the store. The first scrub pass after a start is not charged to the
+    // budget.
     lab.command("restart n1").ok();
     poll("the first pass", || count(&client, "n1", "disk_scrub_passes").filter(|passes| *passes > 0));
     let read = || count(&client, "n1", "disk_scrubbed_bytes");

@@ -1,4 +1,5 @@
-//! Nodes keep hints for an owner that is down and deliver them when it is back, even after a crash of their own.
+//! Hinted handoff: nodes keep hints for a replica that is down and deliver them when it returns, even if they
+//! crash in between.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +11,10 @@ use crate::program::{runs, signal};
 
 const NODES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
 
-/// Keys that are written while an owner is down, strictly and sloppily.
+/// Keys written while a replica is down, with strict and sloppy quorums.
 const KEYS: usize = 400;
 
-/// Operations at the same time.
+/// Concurrent operations.
 const WORKERS: usize = 16;
 
 fn key(number: usize) -> String {
@@ -24,8 +25,8 @@ fn total(client: &Client, nodes: &[&str], name: &str) -> Option<u64> {
     nodes.iter().map(|node| count(client, node, name)).sum()
 }
 
-/// Writes all keys: every second one sloppily to all owners, the others strictly to a majority. Returns how many of
-/// the sloppy writes were answered with hints; each has three copies.
+/// Writes all keys, alternating between a sloppy write to all replicas and a strict write to a majority.
+/// Returns how many of the sloppy writes used hints; each must have three copies.
 fn write(client: &Client) -> usize {
     let worker = |offset: usize| {
         let client = client.clone();
@@ -58,14 +59,15 @@ fn hints_survive_a_kill_and_are_delivered() {
     let hinted = write(&client);
     assert!(hinted > 0, "n3 owns some of the keys");
 
-    // The node with most hints is killed and has to find them again. Meanwhile no owner is there to deliver them
-    // to.
+    // Kill the node with the most hints, which must recover them from disk. Their target is still down, so
+    // none can be delivered yet.
     let there = ["n1", "n2", "n4", "n5"];
     let kept = |node: &&str| poll("the hints of a node", || count(&client, node, "hints"));
     let holder = *there.iter().max_by_key(|node| kept(node)).unwrap();
     let before = kept(&holder);
     assert!(before > 0);
-    // A hint counts before it is synced. Some of these writes need the holder, whose log has the hints before them.
+    // The counter includes hints that are not synced yet. Some of these writes need the holder's
+    // acknowledgement, which forces the earlier hints in its log to disk.
     for number in KEYS..KEYS + 30 {
         let write = client.put_blind(key(number), "later").w(Level::All).sloppy();
         block_on(write.deadline(Duration::from_secs(20)).into_future()).unwrap();
@@ -83,9 +85,9 @@ fn hints_survive_a_kill_and_are_delivered() {
     println!("hints were handed over within {:?}", begun.elapsed());
     assert!(poll("the counts", || count(&client, holder, "hints_delivered")) >= before);
     assert_eq!(poll("the counts", || total(&client, &NODES, "hint_bytes")), 0);
-    // Writes from before the failure of n3 was detected have no hint; exchanges repair them.
+    // Writes from before n3's failure was detected have no hint; anti-entropy repairs them.
     poll("equal owners", || (unequal(&client, (0..KEYS).map(key)) == 0).then_some(()));
-    // The registers of hints are empty at the end.
+    // The hint-holder lists end up empty.
     poll("empty registers", || {
         total(&client, &NODES, "hint_holders_registered").filter(|entries| *entries == 0)
     });

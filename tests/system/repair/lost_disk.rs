@@ -88,7 +88,7 @@ fn node_with_a_lost_disk_recovers_its_identity_and_no_write_is_lost() {
     let keys: Vec<usize> = (0..INITIAL_KEYS).chain(written).collect();
     poll("equal owners", || (unequal(&client, keys.iter().copied().map(key)) == 0).then_some(()));
 
-    // n2 votes again: with another node down, reads need its vote.
+    // n2 counts towards read quorums again: with n1 down, majority reads depend on it.
     lab.command("kill n1").ok();
     let client = lab.client();
     for number in keys.iter().step_by(keys.len() / 100) {
@@ -99,7 +99,7 @@ fn node_with_a_lost_disk_recovers_its_identity_and_no_write_is_lost() {
     }
 }
 
-/// With its disk the node has lost its reset secret, so it cannot tell the client that the previous process and its
+/// The node's reset secret was on the lost disk, so it cannot tell the client that the previous process's
 /// connections are gone.
 #[test]
 fn client_pinned_to_a_node_reconnects_after_its_disk_was_lost() {
@@ -113,8 +113,7 @@ fn client_pinned_to_a_node_reconnects_after_its_disk_was_lost() {
     block_on(async { client.put_blind(key(1), "after").await }).unwrap();
 }
 
-/// The node's process was paused, taken for lost, and the node recovered with another disk. Then the old process
-/// resumes.
+/// A paused node is presumed lost and recovered on another disk. Then the old process resumes.
 #[test]
 fn outdated_process_of_a_recovered_node_stops_when_it_resumes() {
     let lab = TestLab::start(3);
@@ -139,7 +138,7 @@ fn outdated_process_of_a_recovered_node_stops_when_it_resumes() {
     recovered.wait().unwrap();
 }
 
-/// The volume of n3 is not mounted: its process finds an empty directory.
+/// n3's volume is not mounted, so its process finds an empty directory.
 #[test]
 fn node_without_its_disk_is_no_new_member() {
     let lab = TestLab::start(3);
@@ -156,7 +155,7 @@ fn node_without_its_disk_is_no_new_member() {
     assert!(log.contains("has a member n3 already") && log.contains("--recover"), "{log}");
     assert_eq!(block_on(client.topology()).unwrap().members.len(), 3, "the others have not heard of it");
 
-    // What that start has left does not keep the node from being recovered.
+    // Files left by the failed start do not prevent recovery.
     let mut recovered = command_line.start(&empty, &["--recover"]);
     let stdin = recovered.stdin.take();
     poll("a recovered n3", || member_entry(&client, "n3").filter(|(_, _, amnesia)| *amnesia > 0));

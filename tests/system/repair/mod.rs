@@ -1,4 +1,4 @@
-//! Real nodes become equal again after they have missed writes or lost data.
+//! Real nodes converge again after missing writes or losing data.
 
 mod exchange;
 mod hints;

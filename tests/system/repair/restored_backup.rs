@@ -1,4 +1,4 @@
-//! Restored backups and copies of a real node's directory are detected before the node votes.
+//! A node started on a restored or copied data directory is detected before it counts towards read quorums.
 
 use async_std::task::block_on;
 use starling::client::{Client, Level};
@@ -12,7 +12,7 @@ fn incarnation_and_generation(client: &Client, node: &str) -> Option<(u64, u32)>
     Some((member.entry.incarnation.0, member.entry.amnesia))
 }
 
-/// Writes a key to all of its owners. In a cluster of three, every node is an owner.
+/// Writes a key to all of its replicas, which in a three-node cluster means every node.
 fn put(client: &Client, key: &str) {
     poll("a write by all owners", || {
         block_on(async { client.put_blind(key, &b"value"[..]).w(Level::All).await }).ok()
@@ -23,14 +23,14 @@ fn values(client: &Client, key: &str) -> usize {
     poll("a read", || block_on(async { client.get(key).r(Level::Majority).await }).ok()).values().len()
 }
 
-/// Starts three nodes, and restores a backup of n2's disk that lacks an acknowledged write. Returns the lab and a
-/// client connected to n1. n2 is not running.
+/// Starts three nodes, and restores a backup of n2's disk that is missing an acknowledged write. Returns the
+/// lab, with n2 stopped, and a client connected to n1.
 fn lab_with_restored_backup() -> (TestLab, Client) {
     let lab = TestLab::start(3);
     let client = lab.client_via("n1");
     put(&client, "before");
     lab.command("backup n2").ok();
-    // n2 restarts, and acknowledges a write that the backup lacks.
+    // n2 restarts and acknowledges a write that is not in the backup.
     lab.command("restart n2").ok();
     put(&client, "after");
     lab.command("restore n2").ok();
@@ -52,7 +52,7 @@ fn a_restored_backup_is_found_out_and_the_node_comes_back_from_the_others() {
     let aside = lab.dir().join("n2/data.lost-1");
     assert!(aside.is_dir(), "what was restored is still there");
 
-    // With n1 down, reads need the vote of the recovered node.
+    // With n1 down, majority reads depend on the recovered node.
     lab.command("kill n1").ok();
     let client = lab.client_via("n2");
     for key in ["before", "after"] {
@@ -121,8 +121,9 @@ fn restored_backup_without_recover_flag_fails_and_changes_nothing() {
     assert_eq!(values(&client, "after"), 1);
 }
 
-/// Starts a second process with a copy of the node's directory, while the original runs. Only n1 certainly knows a
-/// write that the copy lacks. n3 may accept the clone, and must not take the original for the older process then.
+/// Starts a second process on a copy of the node's directory while the original is running. Only n1 is sure
+/// to know of a write that the copy is missing. n3 may accept the clone, but must not then mistake the
+/// original for the older process.
 #[test]
 fn cloned_process_is_denied_and_the_original_continues() {
     let lab = TestLab::start(3);

@@ -1,10 +1,10 @@
-//! The page breaks real nodes, and shows what follows.
+//! Injects faults into real nodes from the web page, and checks what the page shows.
 
 use super::{WebLab, click_command, pictures, sees_success};
 use crate::browser::{Browser, ENTER, TAB};
 use crate::program::eventually;
 
-/// Watches a key that the first node owns, and the second does not.
+/// Watches a key that has a replica on `owner` but not on `other`.
 fn watch_key(lab: &WebLab, browser: &Browser, owner: &str, other: &str) -> String {
     let fits = |key: &String| {
         let explained = lab.run(&format!("explain {key}")).ok().out;
@@ -123,7 +123,7 @@ fn nodes_and_links_break_by_clicks_and_keys() {
     browser.sees("#copies [data-node=n2]", text);
 
     lab.run("wait").ok();
-    // Until then n2 needs both other owners.
+    // Until it is rebuilt, n2 needs both other replicas.
     eventually("n2 is refilled", || browser.text("#members [data-node=n2]") == "n2 running 16,384 1 0 1");
     click_command(&browser, &["n1"], "kill n1");
     member("n1", "down");

@@ -14,7 +14,7 @@ use crate::program::{Place, Ran, eventually};
 /// A lab that serves its page, and is stopped when dropped.
 struct WebLab {
     child: Child,
-    /// As its first lines name it.
+    /// The page's address, as printed at startup.
     address: String,
     place: Place,
 }
@@ -22,7 +22,8 @@ struct WebLab {
 impl WebLab {
     fn start(nodes: &str) -> WebLab {
         let place = Place::new();
-        // The lab outlasts its standard input, and must not outlast a test that is killed.
+        // This lab keeps running when its standard input closes, so `timeout` cleans it up if the test is
+        // killed.
         let mut command = place.command_of("timeout".as_ref(), &["15m", env!("CARGO_BIN_EXE_starling")]);
         command.args(["lab", "--web", "--nodes", nodes, "--dir", &place.text("lab")]);
         let mut child = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
@@ -36,7 +37,7 @@ impl WebLab {
         WebLab { child, address, place }
     }
 
-    /// Starts a lab, and shows its page on a laptop.
+    /// Starts a lab and opens its page in a laptop-sized window.
     fn in_browser(nodes: &str) -> Option<(WebLab, Browser)> {
         let (browser, lab) = (Browser::start()?, WebLab::start(nodes));
         pictures::use_screen(&browser, pictures::LAPTOP);
@@ -45,7 +46,7 @@ impl WebLab {
         Some((lab, browser))
     }
 
-    /// Sends a command from a shell.
+    /// Sends the lab a command from the command line.
     fn run(&self, line: &str) -> Ran {
         self.place.run(&["lab", "--dir", &self.place.text("lab"), line])
     }
@@ -58,7 +59,7 @@ impl Drop for WebLab {
     }
 }
 
-/// Clicks these nodes and then the button of a command, and waits until it has succeeded.
+/// Selects these nodes, clicks a command's button, and waits for the command to succeed.
 #[track_caller]
 fn click_command(browser: &Browser, nodes: &[&str], command: &str) {
     nodes.iter().for_each(|node| browser.click(&format!("#nodes [data-id={node}]")));
@@ -66,7 +67,7 @@ fn click_command(browser: &Browser, nodes: &[&str], command: &str) {
     sees_success(browser, command);
 }
 
-/// Waits until this is the last command in the log, and has succeeded.
+/// Waits until `command` is the last entry in the log and has succeeded.
 #[track_caller]
 fn sees_success(browser: &Browser, command: &str) {
     browser.sees("#log > :last-child code", command);

@@ -1,4 +1,5 @@
-//! Pictures of the page on three screens, in `target/tmp/web`. `STARLING_BLESS=1` renews those in `docs/pictures`.
+//! Screenshots of the page at three screen sizes, written to `target/tmp/web`. `STARLING_BLESS=1` updates
+//! those in `docs/pictures`.
 
 use std::path::Path;
 
@@ -15,7 +16,7 @@ pub(crate) const PHONE: Screen = ("phone", 375, 812, "dark");
 
 const DOCUMENTED: [&str; 3] = ["lab-partition-laptop.png", "lab-tour-laptop.png", "lab-seed-phone.png"];
 
-/// The elements that stick out of their panel or of the screen.
+/// Finds elements that overflow their panel or the screen.
 const OVERFLOWING: &str =
     "[document.documentElement, ...document.querySelectorAll('section, dialog[open], #beliefs td')]
     .filter(e => e.scrollWidth > e.clientWidth).map(e => e.outerHTML.slice(0, 80))";
@@ -29,7 +30,7 @@ pub(crate) fn use_screen(browser: &Browser, (_, width, height, scheme): Screen) 
     );
 }
 
-/// Takes a picture on each screen, and checks that the page fits it and follows its colour scheme.
+/// Takes a screenshot at each screen size, and checks that the page fits and follows the colour scheme.
 pub(crate) fn take(browser: &Browser, subject: &str) {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("web");
     std::fs::create_dir_all(&folder).unwrap();

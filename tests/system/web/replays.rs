@@ -1,4 +1,4 @@
-//! Tours and runs of the simulator.
+//! Guided tours and simulator replays.
 
 use serde_json::json;
 
@@ -22,7 +22,7 @@ fn tours_play_and_branch_and_seeds_move_along_their_time() {
     browser.sees("#copies [data-node=n4]", "hint for n2, n3 apple");
     pictures::take(&browser, "tour");
 
-    // Left here, the tour shows that the hints alone deliver the write.
+    // Branch off the tour here to show that the hints alone deliver the write.
     click_command(&browser, &["n1"], "kill n1");
     click_command(&browser, &[], "heal");
     browser.sees("#copies [data-node=n2]", "apple");

@@ -1,4 +1,4 @@
-//! How the page is switched on, and whom its server answers.
+//! Enabling the web page, and its server's access control.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use super::WebLab;
 use crate::program::{PATIENCE, Place};
 
-/// The response to a request, with its head.
+/// Sends a request and returns the raw response, including its headers.
 fn send(server: &str, start: &str, headers: &[&str], body: &str) -> String {
     let mut stream = TcpStream::connect(server).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();

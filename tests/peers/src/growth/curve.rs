@@ -1,4 +1,4 @@
-//! The points of one experiment, as a table and as a picture.
+//! The results of one experiment, as a table and a chart.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use crate::Error;
 
 const COLOURS: [RGBColor; 2] = [RGBColor(0, 114, 178), RGBColor(213, 94, 0)];
 
-/// Figures over the values of one parameter.
+/// Measurements across the values of one parameter.
 pub(super) struct Curve {
     parameter: &'static str,
     /// The kinds of operation; each point has figures for each.
@@ -18,14 +18,14 @@ pub(super) struct Curve {
 }
 
 impl Curve {
-    /// Prints the head of the table.
+    /// Prints the table header.
     pub(super) fn begin(parameter: &'static str, kinds: &'static [&'static str]) -> Curve {
         let heads: String = kinds.iter().map(|kind| format!(" {kind}/s | CPU | p99 |")).collect();
         println!("\n| {parameter} |{heads} failed/s | |\n|{}", " --- |".repeat(3 + 3 * kinds.len()));
         Curve { parameter, kinds, points: Vec::new() }
     }
 
-    /// Prints a row at once: a whole table takes minutes.
+    /// Adds a point and prints its row immediately, since a whole table takes minutes.
     pub(super) fn add(&mut self, value: impl ToString, figures: Vec<Figures>, remark: &str) {
         let cells = |of: &Figures| {
             format!(" {:.0} | {:.0} µs | {:.1} ms |", of.per_second, of.cpu_micros, of.p99_millis)
@@ -36,7 +36,7 @@ impl Curve {
         self.points.push((value, figures));
     }
 
-    /// Draws the operations per second into an SVG file.
+    /// Plots operations per second to an SVG file.
     pub(super) fn draw(&self, file: &Path) -> Result<(), Error> {
         let area = SVGBackend::new(file, (420, 260)).into_drawing_area();
         area.fill(&WHITE)?;

@@ -1,4 +1,4 @@
-//! A lab in the background, and `starling bench` against it.
+//! Runs `starling bench` against a detached lab.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use crate::Error;
 use crate::servers::data_folder;
 
-/// A running lab, which ends with this.
+/// A running lab, stopped on drop.
 pub(super) struct Lab {
     program: PathBuf,
     folder: TempDir,
@@ -20,7 +20,7 @@ pub(super) struct Lab {
 pub(super) struct Figures {
     pub(super) per_second: f64,
     pub(super) failed_per_second: f64,
-    /// Of all nodes, per operation that succeeded.
+    /// CPU time across all nodes, per successful operation.
     pub(super) cpu_micros: f64,
     pub(super) p99_millis: f64,
 }
@@ -32,17 +32,17 @@ impl Lab {
         Ok(lab)
     }
 
-    /// Where commands run.
+    /// The working directory for commands.
     pub(super) fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// Runs a command of the lab's prompt.
+    /// Runs a lab command.
     pub(super) fn command(&self, words: &str) -> Result<String, Error> {
         self.starling(&format!("lab --dir lab {words}"))
     }
 
-    /// Runs the program, and returns what it printed.
+    /// Runs `starling` and returns its output.
     pub(super) fn starling(&self, words: &str) -> Result<String, Error> {
         let output =
             Command::new(&self.program).args(words.split_whitespace()).current_dir(&self.folder).output()?;
@@ -66,14 +66,14 @@ impl Lab {
         })
     }
 
-    /// The highest value that a node reports for one of its counts.
+    /// The highest value of a status counter on any node.
     pub(super) fn count(&self, name: &str) -> Result<u64, Error> {
         let status = self.starling("status --lab lab --json")?;
         let of_node = |line| serde_json::from_str::<Value>(line).ok()?["counts"][name].as_u64();
         Ok(status.lines().filter_map(of_node).max().unwrap_or(0))
     }
 
-    /// How often a node has suspected another one.
+    /// How many times any node has suspected another.
     pub(super) fn suspicions(&self) -> Result<usize, Error> {
         let logs = fs::read_dir(self.folder().join("lab"))?
             .filter_map(|node| fs::read_to_string(node.ok()?.path().join("log")).ok());

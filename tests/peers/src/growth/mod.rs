@@ -1,4 +1,5 @@
-//! Experiments that vary one thing each: by default three nodes, 50,000 keys of 1 KiB, and 64 operations under way.
+//! Scaling experiments that each vary one parameter. The baseline is three nodes, 50,000 keys with 1 KiB
+//! values, and 64 operations in flight.
 
 mod curve;
 mod lab;
@@ -17,7 +18,7 @@ use crate::steal::StealMeter;
 
 const KEYS: u32 = 50_000;
 
-/// One restart says little: two benchmarks in a row differ by a tenth or more on a shared machine.
+/// A single restart is too noisy: consecutive benchmarks differ by 10% or more on a shared machine.
 const RESTARTS: u32 = 3;
 
 const PUTS_AND_GETS: &[&str] = &["puts", "gets"];
@@ -29,23 +30,23 @@ pub(crate) struct Arguments {
     /// How long each benchmark runs
     #[arg(long, default_value_t = 5)]
     seconds: u32,
-    /// The experiment `keys` goes up to this many
+    /// The largest number of keys in the `keys` experiment
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(100_000..=10_000_000))]
     keys_max: u32,
-    /// Draw a picture of each experiment into this directory
+    /// Write a chart of each experiment to this directory
     #[arg(long, value_name = "DIR")]
     pictures: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Experiment {
-    /// 1 to 1,024 operations under way
+    /// 1 to 1,024 operations in flight
     Concurrency,
     /// Values of 100 bytes to 256 KiB
     Values,
     /// 3, 5 and 9 nodes
     Nodes,
-    /// More and more imported keys of 100 bytes, and restarts with each number
+    /// A growing number of imported keys with 100-byte values, with restarts at each size
     Keys,
     /// With a node down, and while one joins
     Faults,
@@ -121,14 +122,14 @@ impl Arguments {
         for keys in (4..=self.keys_max.ilog10()).map(|power| 10_u32.pow(power)) {
             let lab = Lab::start(program, 3)?;
             let import = import(&lab, keys)?.as_secs_f64();
-            // The checkpoint after an import would count against what follows.
+            // Wait for the checkpoint after the import, which would skew the next benchmark.
             let begun = Instant::now();
             while lab.count("memtable_bytes")? > 0 && begun.elapsed() < Duration::from_secs(180) {
                 std::thread::sleep(Duration::from_secs(1));
             }
             let bench = |mix| self.bench(&lab, mix, keys, "--value-size 100 --no-preload --warm-up 0");
             let (gets, updates, memory) = (bench("get")?, bench("update")?, memory(&lab)?);
-            // Each first benchmark after a restart is compared with the mean of the one before and the one after it.
+            // Compare the first benchmark after each restart with the mean of the runs before and after it.
             let (mut restart, mut cold, mut warm, mut before) = (0.0, 0.0, 0.0, updates.per_second);
             for _ in 0..RESTARTS {
                 let begun = Instant::now();
