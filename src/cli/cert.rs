@@ -8,17 +8,21 @@ use super::output;
 use crate::transport::authority::{Authority, Issued};
 use crate::transport::identity::Role;
 
-/// Make an authority and issue certificates
+/// Create a certificate authority (CA) and issue certificates
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Make one authority for a cluster, keep its key where the nodes are not, and hand each node and client the three files \
-that were issued to it. On one machine none of this is needed: a development authority is made on first use.
+Create one certificate authority (CA) per cluster, and keep its private key off the nodes. Give each node \
+and client the three files that were issued for it. None of this is needed on a single machine, where a \
+development CA is created on first use.
 
 Examples:
   starling cert authority --dir ./authority --name prod
-  starling cert node --authority ./authority --cluster prod --name n1 --out ./certs
-  starling cert client --authority ./authority --name app --role writer --out ./certs
-  starling node --data ./n1 --cluster prod --name n1 --ca certs/ca.pem --cert certs/n1.pem --key certs/n1.key")]
+  starling cert node --authority ./authority --cluster prod --name n1 \\
+      --out ./certs
+  starling cert client --authority ./authority --name app --role writer \\
+      --out ./certs
+  starling node --data ./n1 --cluster prod --name n1 \\
+      --ca certs/ca.pem --cert certs/n1.pem --key certs/n1.key")]
 pub(crate) struct CertArgs {
     #[command(subcommand)]
     what: CertCommand,
@@ -26,55 +30,55 @@ pub(crate) struct CertArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum CertCommand {
-    /// Make a new authority
+    /// Create a new certificate authority (CA)
     Authority {
-        /// Where to put it; a new directory
+        /// New directory in which to store the CA
         #[arg(long, value_name = "DIR")]
         dir: PathBuf,
-        /// Its name, for people
+        /// Display name of the CA
         #[arg(long, default_value = "starling")]
         name: String,
     },
-    /// Issue a certificate to a node
+    /// Issue a node certificate
     Node {
-        /// The directory of the authority
+        /// Directory of the CA
         #[arg(long, value_name = "DIR")]
         authority: PathBuf,
-        /// The node's cluster, as in `starling node --cluster`
+        /// Cluster name, as in `starling node --cluster`
         #[arg(long, default_value = crate::server::config::CLUSTER_DEFAULT)]
         cluster: String,
-        /// The node's name, as in `starling node --name`
+        /// Node name, as in `starling node --name`
         #[arg(long)]
         name: String,
-        /// The host names and IP addresses under which HTTP clients reach the node
+        /// Host names and IP addresses that HTTP clients use to reach the node
         #[arg(long = "host", value_name = "HOST,..", value_delimiter = ',', value_parser = parse_host)]
         hosts: Vec<String>,
-        /// Where to put ca.pem, NAME.pem and NAME.key
+        /// Output directory for ca.pem, NAME.pem and NAME.key
         #[arg(long, value_name = "DIR", default_value = ".")]
         out: PathBuf,
-        /// For how many days it is valid [default: 730]
+        /// Validity period, in days [default: 730]
         #[arg(long, value_parser = clap::value_parser!(i64).range(1..=36_500))]
         days: Option<i64>,
     },
-    /// Issue a certificate to a client
+    /// Issue a client certificate
     Client {
-        /// The directory of the authority
+        /// Directory of the CA
         #[arg(long, value_name = "DIR")]
         authority: PathBuf,
-        /// The client's name
+        /// Client name
         #[arg(long)]
         name: String,
-        /// What it may do: reader, writer or admin
+        /// Client role: reader, writer or admin
         #[arg(long, default_value = "writer", value_parser = parse_role)]
         role: Role,
-        /// Where to put ca.pem, NAME.pem and NAME.key
+        /// Output directory for ca.pem, NAME.pem and NAME.key
         #[arg(long, value_name = "DIR", default_value = ".")]
         out: PathBuf,
-        /// For how many days it is valid [default: 730]
+        /// Validity period, in days [default: 730]
         #[arg(long, value_parser = clap::value_parser!(i64).range(1..=36_500))]
         days: Option<i64>,
     },
-    /// Print a new secret for contexts, as a line of `starling node --secrets FILE`
+    /// Print a new secret for signing causal contexts, as one line for `starling node --secrets FILE`
     Secret,
 }
 

@@ -6,15 +6,16 @@ use clap_complete::Shell;
 use super::Cli;
 use super::failure::CommandResult;
 
-/// Print completions for a shell
+/// Print a shell completion script
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  starling completions bash > ~/.local/share/bash-completion/completions/starling
+  starling completions bash \\
+      > ~/.local/share/bash-completion/completions/starling
   starling completions zsh > ~/.zfunc/_starling
   starling completions fish > ~/.config/fish/completions/starling.fish")]
 pub(crate) struct CompletionsArgs {
-    /// The shell
+    /// Shell to generate the script for
     shell: Shell,
 }
 

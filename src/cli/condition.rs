@@ -9,10 +9,10 @@ use crate::protocol::causality::Condition;
 #[derive(Debug, clap::Args)]
 #[group(id = "condition", multiple = false, conflicts_with_all = ["context", "sloppy", "w"])]
 pub(crate) struct ConditionArgs {
-    /// Write only if the key has this value
+    /// Write only if the key's current value is OLD
     #[arg(long, value_name = "OLD")]
     if_value: Option<String>,
-    /// Write only if the value of the key still has this version, which `get --json` shows
+    /// Write only if the key's current version is NUMBER, as shown by `get --json`
     #[arg(long, value_name = "NUMBER", value_parser = parse_version)]
     if_version: Option<u64>,
 }

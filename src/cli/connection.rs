@@ -19,26 +19,26 @@ use crate::transport::identity::Role;
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct ConnectionArgs {
-    /// Addresses of some nodes; the others are learned from them [env: STARLING_CONNECT] [default: as in client.toml,
-    /// or 127.0.0.1:7400]
+    /// Addresses of one or more nodes; the rest are discovered [env: STARLING_CONNECT] [default: from
+    /// client.toml, or 127.0.0.1:7400]
     #[arg(long, value_name = "ADDR,..", value_delimiter = ',')]
     pub(crate) connect: Vec<String>,
-    /// The authority that both sides trust (PEM) [env: STARLING_CA] [default: this user's development authority]
+    /// CA certificate (PEM) [env: STARLING_CA] [default: this user's development CA]
     #[arg(long, value_name = "FILE", requires_all = ["cert", "key"])]
     pub(crate) ca: Option<PathBuf>,
-    /// Your certificate (PEM) [env: STARLING_CERT]
+    /// Client certificate (PEM) [env: STARLING_CERT]
     #[arg(long, value_name = "FILE", requires_all = ["ca", "key"])]
     pub(crate) cert: Option<PathBuf>,
-    /// Your private key (PEM) [env: STARLING_KEY]
+    /// Client private key (PEM) [env: STARLING_KEY]
     #[arg(long = "key", id = "key", value_name = "FILE", requires_all = ["ca", "cert"])]
     pub(crate) private_key: Option<PathBuf>,
-    /// Talk to the lab in this directory: finds addresses and certificates by itself [env: STARLING_LAB]
+    /// Connect to the lab in this directory, using its addresses and certificates [env: STARLING_LAB]
     #[arg(long, value_name = "DIR", conflicts_with_all = ["connect", "ca"])]
     pub(crate) lab: Option<PathBuf>,
-    /// Send every request to the node of this name, whether it owns the key or not
+    /// Send every request to this node, even if it is not a replica of the key
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     pub(crate) via: Option<Name>,
-    /// How long an operation may take, as in 500ms or 2s [default: 5s]
+    /// Timeout for each operation, such as 500ms or 2s [default: 5s]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) deadline: Option<Duration>,
 }

@@ -14,16 +14,18 @@ use crate::protocol::causality::ContextToken;
 /// Delete a key, or every key with a prefix
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("target").required(true), after_help = "\
-A delete with the context of a get deletes what the get showed. One without reads first and deletes what it read. A \
-value that is written at the same time stays.
+With --context, deletes exactly the values that an earlier get returned. Without it, reads the key first \
+and deletes the values that it finds. Either way, a value that is written concurrently survives.
 
-With --if-value or --if-version it deletes only if that holds of the key: see `starling put --help`.
+--if-value and --if-version make the delete conditional; see `starling put --help`.
 
---prefix and --all count the keys and ask for confirmation; scripts must pass --yes. They delete key by key, not atomically, \
-so a key that is written meanwhile may survive. Held leases are kept. After a failure or Ctrl-C, run the command again.
+--prefix and --all count the keys and ask for confirmation; scripts must pass --yes. They delete key by \
+key, not atomically, so a key that is written meanwhile may survive. Held leases are kept. After a failure \
+or Ctrl-C, run the command again.
 
-If too few owners of the key can be reached, the command goes on in case they come back, and then says who is missing: for a \
-second if its answer goes to a terminal, and otherwise, or with --deadline, until the deadline.
+If too few replicas are reachable, the command retries until the deadline and then reports which ones are \
+missing. When deleting a single key, it gives up after one second if stdout is a terminal and --deadline \
+is not given.
 
 Examples:
   starling delete user:1 --lab ./lab
@@ -32,12 +34,12 @@ Examples:
   starling delete --prefix tenant:7/ --dry-run
   starling delete --prefix tenant:7/ --yes")]
 pub(crate) struct DeleteArgs {
-    /// The key
+    /// Key to delete
     #[arg(value_name = "KEY", allow_hyphen_values = true, group = "target")]
     name: Option<String>,
     #[command(flatten)]
     many: PrefixArgs,
-    /// The context of the get that this answers
+    /// Causal context from a get; deletes the values that the get returned
     #[arg(long, value_name = "CONTEXT", value_parser = oneshot::parse_context, allow_hyphen_values = true)]
     context: Option<ContextToken>,
     #[command(flatten)]

@@ -9,18 +9,21 @@ use super::operation::{Action, Options};
 use super::output::{Columns, OutputOptions, coloured};
 use crate::protocol::wire::client::Explanation;
 
-/// Show what each owner of a key holds
+/// Show each replica's copy of a key
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Asks every owner for its own record, merged with nobody's. `context` lists the newest write that the record has seen of \
-each actor; an actor is one start of one node. If an owner holds a deletion, the last line says why it is not forgotten yet. \
-Takes a certificate of any role.
+Fetches the local record of every replica, without merging them. `context` is the record's version vector: \
+the newest write that it has seen from each actor. A node gets a new actor ID every time it starts. If a \
+replica holds a tombstone, the last line says why it has not been garbage-collected yet. A client with any \
+role may run this command.
 
 Examples:
   starling explain user:1 --lab ./lab
-  starling explain user:1 --via n4 --lab ./lab      as n4 sees it, from its side of a cut")]
+
+  # The view from n4, for example during a partition
+  starling explain user:1 --via n4 --lab ./lab")]
 pub(crate) struct ExplainArgs {
-    /// The key
+    /// Key to inspect
     #[arg(value_name = "KEY", allow_hyphen_values = true)]
     name: String,
     #[command(flatten)]

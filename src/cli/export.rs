@@ -23,15 +23,18 @@ use super::text::{self, Text};
 use crate::client::{ReadError, Reading};
 use crate::json;
 
-/// Write keys and values to a file
+/// Export keys and values to a JSON Lines file
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Writes a JSON object with \"key\" and \"value\" a line, in the order of the keys: what `starling import` reads. Bytes that \
-are no text are written as {\"base64\":\"...\"}. Of concurrent values the newest is written, and the summary says how many \
-keys have some; --siblings writes \"values\" and \"context\" instead, which `import` does not read. A value that expires has \"expires_at_ms\", in milliseconds since 1970. Leases are left out.
+Writes one JSON object per line, with the fields \"key\" and \"value\", in key order. `starling import` \
+reads this format. Binary data is written as {\"base64\":\"...\"}, and values that expire have \
+\"expires_at_ms\", in milliseconds since 1970. Leases are skipped.
 
-The file appears when it is complete. If an export fails, FILE.partial has what was written, and the same command with \
---resume goes on from there.
+If a key has concurrent values (siblings), only the newest is written, and the summary counts such keys. \
+--siblings writes \"values\" and \"context\" instead of \"value\"; `import` cannot read that format.
+
+Output goes to FILE.partial, which is renamed to FILE when it is complete. If an export fails, repeat the \
+command with --resume to continue where it stopped.
 
 Examples:
   starling export all.jsonl --lab ./lab
@@ -39,21 +42,21 @@ Examples:
   starling export - --lab ./lab | zstd > all.jsonl.zst
   starling export all.jsonl --siblings --connect 10.0.0.1:7400")]
 pub(crate) struct ExportArgs {
-    /// The file; - is standard output
+    /// Output file, or - for stdout
     file: PathBuf,
-    /// Only keys that begin like this
+    /// Export only keys with this prefix
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: String,
-    /// Only keys behind this one
+    /// Export only keys that sort after this one
     #[arg(long, value_name = "KEY")]
     after: Option<String>,
-    /// Go on with an export that has failed
+    /// Continue a failed export
     #[arg(long)]
     resume: bool,
-    /// Write all concurrent values, and the context that replaces them
+    /// Write all concurrent values of each key, with their causal context
     #[arg(long)]
     siblings: bool,
-    /// How long to go on trying when keys cannot be read
+    /// How long to keep retrying when keys cannot be read
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = operation::parse_duration)]
     patience: Duration,
     #[command(flatten)]

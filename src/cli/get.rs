@@ -12,33 +12,44 @@ use crate::protocol::wire::client::Level;
 /// Read the values of one or more keys
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Values go to standard output, one a line; who replied and the context, for the next put of the key, to standard error. \
-With several keys, all of it is on one line for each key. There is more than one value if writers did not know of each other. Put one back with the context to resolve them. \
-A key that is absent is an answer: exit code 0. Too few owners in reach is not: exit code 1, after a second in which they \
-may come back if the answer goes to a terminal, and otherwise, or with --deadline, at the deadline.
+Values are printed to stdout, one per line. The replicas that replied and the causal context, which the \
+next put of the key needs, are printed to stderr. With several keys, each key gets a single line with all \
+of this.
 
-On a terminal, control characters in a value are shown escaped, as in \\u001b. Pipes get the text unchanged.
+A key has several values (siblings) if it was written concurrently. To resolve them, put one value back \
+with the context.
+
+A missing key is not an error: the exit code is 0. If too few replicas are reachable, the command retries \
+until the deadline and then exits with code 1. It gives up after one second if stdout is a terminal and \
+--deadline is not given.
+
+On a terminal, control characters in values are escaped, for example as \\u001b. Piped output is not \
+escaped.
 
 Examples:
   starling get user:1 --lab ./lab
-  starling get user:1 --r one --via n4 --lab ./lab      what n4 can see now
   starling get user:1 user:2 user:3 --json --lab ./lab
   starling get photo:1 --file photo.jpg --lab ./lab
-  starling get user:1 --atomic --json                   no later majority read sees less")]
+
+  # Read through n4, even if it cannot reach a majority
+  starling get user:1 --r one --via n4 --lab ./lab
+
+  # Make sure that no later majority read returns anything older
+  starling get user:1 --atomic --json")]
 pub(crate) struct GetArgs {
-    /// The key
+    /// Key to read
     #[arg(value_name = "KEY", allow_hyphen_values = true)]
     name: String,
-    /// Further keys, which are read at the same time
+    /// More keys, which are read concurrently
     #[arg(value_name = "KEY", id = "more")]
     more: Vec<String>,
-    /// How many owners must reply: one, majority, all or a number
+    /// How many replicas must reply: one, majority, all or a number
     #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = parse_level)]
     r: Level,
-    /// Have what is read at a majority before it is shown
+    /// Make sure that a majority of replicas has the result before returning it
     #[arg(long)]
     atomic: bool,
-    /// Of several values show the one with the newest timestamp only
+    /// If there are several values, print only the one with the newest timestamp
     #[arg(long)]
     latest: bool,
     /// Write the value to this file, byte for byte

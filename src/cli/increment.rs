@@ -6,30 +6,32 @@ use super::oneshot;
 use super::operation::{Action, QuorumArgs, parse_number};
 use super::output::OutputOptions;
 
-/// Add to a number
+/// Increment or decrement a counter
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Nothing that is added is lost, however many clients add at the same time, also on both sides of a partition, if an owner of \
-the key is there: once the nodes see each other again, a get shows the whole sum. A key without a value counts from 0.
+Concurrent increments are never lost, even if they are made on different sides of a partition. Each side \
+needs one replica of the key, and a get returns the full sum once the partition heals. A key without a \
+value starts at 0.
 
-Increments use a sloppy quorum by default: hints on other nodes count towards --w, so reads and backups can miss a committed \
-increment until its hints are delivered. With --strict or --w all only replicas of the key count.
+Increments use a sloppy quorum by default: hints on other nodes count towards --w, so reads and backups \
+can miss a committed increment until its hints are delivered. With --strict or --w all, only replicas of \
+the key count.
 
-An addition is never made twice. If the node that took it goes away before it answers, the command ends with `unknown`: the \
-number may have been added or not.
+An increment is never applied twice. If the coordinator fails before it replies, the outcome is `unknown`: \
+the increment may or may not have been applied.
 
-To set a counter back, subtract what you have read. A delete, an import, or a put with the context of a get ends the counter \
-together with what others add meanwhile.
+To reset a counter, subtract the value that you read. A delete, an import or a put with a context replaces \
+the whole counter, and discards concurrent increments.
 
 Examples:
   starling increment visits --lab ./lab
   starling increment stock:apples -3 --lab ./lab
   starling increment visits 10 --w all --connect 10.0.0.1:7400,10.0.0.2:7400")]
 pub(crate) struct IncrementArgs {
-    /// The key
+    /// Key of the counter
     #[arg(value_name = "KEY", allow_hyphen_values = true)]
     name: String,
-    /// What to add; a negative number subtracts
+    /// Amount to add; negative to subtract
     #[arg(default_value = "1", value_parser = parse_number, allow_negative_numbers = true)]
     number: i64,
     #[command(flatten)]

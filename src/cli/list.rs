@@ -16,35 +16,38 @@ const PAGE_KEYS: usize = 1_000;
 /// List keys in order
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Keys go to standard output, one a line, in the order of their bytes. Every key that exists all the while is listed once, \
-also while nodes fail, join and leave. With --json there is one object for each page of 1,000 keys.
+Prints keys to stdout, one per line, in byte order. Every key that exists for the whole listing appears \
+exactly once, even while nodes fail, join or leave. With --json, prints one object per page of up to 1,000 \
+keys.
 
 Examples:
   starling list --lab ./lab
-  starling list user: --limit 20 --lab ./lab
-  starling list user: --after user:20 --limit 20 --lab ./lab     the next page
   starling list --from 2026-01 --to 2026-02 --values --lab ./lab
-  starling list user: --count --lab ./lab")]
+  starling list user: --count --lab ./lab
+
+  # One page of keys, then the next
+  starling list user: --limit 20 --lab ./lab
+  starling list user: --after user:20 --limit 20 --lab ./lab")]
 pub(crate) struct ListArgs {
-    /// The beginning of the keys; without it, all are listed
+    /// List only keys with this prefix [default: all keys]
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
-    /// The first key
+    /// Start of the key range (inclusive)
     #[arg(long, value_name = "KEY")]
     from: Option<String>,
-    /// The end, which is not listed itself
+    /// End of the key range (exclusive)
     #[arg(long, value_name = "KEY")]
     to: Option<String>,
-    /// Go on behind this key: the last one of an earlier page
+    /// Start after this key, usually the last key of the previous page
     #[arg(long, value_name = "KEY")]
     after: Option<String>,
-    /// The most keys
+    /// Maximum number of keys to list
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
-    /// Show the values, too
+    /// Print the values too
     #[arg(long)]
     values: bool,
-    /// Print only how many keys there are
+    /// Print only the number of keys
     #[arg(long, conflicts_with_all = ["values", "limit"])]
     count: bool,
     #[command(flatten)]

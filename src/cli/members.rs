@@ -24,23 +24,31 @@ use crate::protocol::wire::client::{Health, MemberView, Topology};
 pub(crate) use copying::CopyProgress;
 pub(crate) use progress::{ask_reachable, change_text};
 
-/// Show the members of the cluster as one node believes them to be, or change them
+/// Show or change the members of the cluster
 #[derive(Debug, clap::Args)]
 #[command(
     args_conflicts_with_subcommands = true,
     after_help = "\
-`stage` is active for members of the ring, learning for those that wait to be admitted. `health` is what gossip says of \
-a member; `reachable` is whether the answering node can reach it now, which is what requests go by. `version` is that of \
-the member's program, as far as the answering node knows it.
+`stage` is active for members of the ring, and learning for nodes that are waiting to be admitted. \
+`health` is the member's state according to gossip. `reachable` says whether the queried node can reach \
+the member right now; this is what request routing uses. `version` is the Starling version that the member \
+runs, if the queried node knows it.
 
-With --matrix, each row has what one node believes: `unreachable` is alive and out of its reach, `suspect` will be down \
-unless it is heard of, and a row of ? is a node that does not answer.
+With --matrix, each row is one node's view of the others. `unreachable` means alive, but not reachable \
+from that node. `suspect` becomes down unless the member is heard from soon. A row of ? is a node that did \
+not reply.
 
 Examples:
   starling members --lab ./lab
-  starling members --via n4 --lab ./lab      as n4 sees it, from its side of a cut
-  starling members --matrix --lab ./lab      as every node sees it: a row for each
-  starling members leave n2 --dry-run        what would move if n2 left"
+
+  # The view from n4, for example during a partition
+  starling members --via n4 --lab ./lab
+
+  # The view from every node
+  starling members --matrix --lab ./lab
+
+  # How much data would move if n2 left
+  starling members leave n2 --dry-run"
 )]
 pub(crate) struct MembersArgs {
     #[command(subcommand)]
@@ -48,7 +56,7 @@ pub(crate) struct MembersArgs {
     /// Print one JSON object per member
     #[arg(long)]
     json: bool,
-    /// Ask every node what it believes of the others, and show a row for each
+    /// Show every node's view of the other members, one row per node
     #[arg(long, conflicts_with = "via")]
     matrix: bool,
     #[command(flatten)]

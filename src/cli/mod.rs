@@ -73,17 +73,19 @@ use crate::transport::pem::holds_private_key;
 /// The environment variable for the number of threads on which async-std runs tasks.
 const THREADS_VARIABLE: &str = "ASYNC_STD_THREAD_COUNT";
 
-/// A leaderless, replicated key-value store, and a laboratory for network partitions.
+/// A leaderless, replicated key-value store, with a lab for testing network partitions.
 #[derive(Debug, Parser)]
 #[command(
     name = "starling",
     version = env!("STARLING_VERSION"),
     max_term_width = 110,
     after_help = "\
-Begin with a cluster of your own machine, five real processes that you can cut apart and kill:
-  starling lab --dir ./lab
+Exit codes: 0 success, 1 failure, 2 usage error, 3 this node was removed or superseded and must not be \
+restarted, 4 the condition of a write was not met.
 
-Exit codes: 0 done, 1 refused or failed, 2 the command line makes no sense, 4 the condition of a write does not hold."
+Examples:
+  # Start here: a local five-node cluster that you can partition and kill
+  starling lab --dir ./lab"
 )]
 pub(crate) struct Cli {
     #[command(subcommand)]
@@ -116,13 +118,13 @@ enum Command {
     Cert(cert::CertArgs),
     Token(token::TokenArgs),
     Completions(completions::CompletionsArgs),
-    /// Sees that nothing outlives a lab
+    /// Kill a lab's nodes if the lab process dies
     #[command(name = crate::lab::supervisor::COMMAND, hide = true)]
     LabSupervisor,
-    /// Kills the job of a lease that is no longer renewed
+    /// Kill a job whose lease is no longer being renewed
     #[command(name = lease::WATCHDOG_COMMAND, hide = true)]
     LeaseWatchdog(lease::WatchdogArgs),
-    /// Keeps a detached lab
+    /// Run a detached lab
     #[command(name = lab::DETACHED_LAB_COMMAND, hide = true)]
     DetachedLab(lab::DetachedLabArgs),
 }
@@ -248,6 +250,18 @@ mod tests {
             let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
             assert!(help.contains("Examples:"), "{}", command.get_name());
             assert!(command.get_about().is_some(), "{}", command.get_name());
+        }
+    }
+
+    #[test]
+    fn examples_fit_in_80_columns() {
+        let mut commands = vec![Cli::command()];
+        while let Some(command) = commands.pop() {
+            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            for line in help.lines().filter(|line| line.starts_with(' ')) {
+                assert!(line.chars().count() <= 80, "clap would wrap this example: {line}");
+            }
+            commands.extend(command.get_subcommands().cloned());
         }
     }
 

@@ -19,98 +19,113 @@ use crate::http::Gateway;
 use crate::server::config::{HttpSettings, JoinMode, LogFormat, LogSettings, Settings};
 use crate::server::{NodeHandle, Observer, Recovery, ServerOptions};
 
-/// Run one node
+/// Run a node
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Without --seed and --found a node founds a cluster of one. To found a cluster of several, start as many nodes as it is \
-to have, each with the same --found and with the others as seeds. A node with seeds and without --found joins
-their cluster, and takes over its share of the data.
+Without --seed and --found, the node bootstraps a single-node cluster. To bootstrap a larger cluster, \
+start all of its initial members with the same --found and with each other as seeds. A node with --seed \
+but without --found joins the cluster of its seeds and takes over its share of the data.
 
-Every setting can stand in a file as well (--config), under the name of its flag; a flag wins over the file. The node \
-follows that file, its certificate and the other files that it is given while it runs; SIGHUP makes it read them at once.
+Settings can also be given in a file (--config), mostly under the same names; see \
+deploy/node.example.toml. Flags override the file. A running node reloads that file, its certificates, its \
+secrets and its tokens when they change. SIGHUP reloads them immediately, unless stderr is a terminal, in \
+which case it stops the node.
 
 Examples:
+  # A single-node cluster
   starling node --data ./n1
-  starling node --data ./n1 --name n1 --listen 10.0.0.1:7400 --found 3 --seed 10.0.0.2:7400 --seed 10.0.0.3:7400 \\
+
+  # One of three initial members
+  starling node --data ./n1 --name n1 --listen 10.0.0.1:7400 \\
+      --found 3 --seed 10.0.0.2:7400 --seed 10.0.0.3:7400 \\
       --cluster prod --ca ca.pem --cert n1.pem --key n1.key
+
+  # Also serve HTTP/1.1
   starling node --data ./n1 --http 127.0.0.1:7480 --tokens ./tokens
+
+  # Read the settings from a file
   starling node --config /etc/starling/node.toml")]
 pub(crate) struct NodeArgs {
-    /// Settings in TOML
+    /// Configuration file (TOML)
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Where the data lives; one process at a time
+    /// Data directory; only one process can use it at a time
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// The address to listen on; port 0 lets the system choose [default: 127.0.0.1:7400]
+    /// Address to listen on; port 0 picks a free port [default: 127.0.0.1:7400]
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
-    /// The addresses that others are told, best first [default: the one listened on]
+    /// Addresses to advertise to other nodes and clients, in order of preference [default: the listen
+    /// address]
     #[arg(long, value_name = "HOST:PORT,..", value_delimiter = ',')]
     advertise: Vec<String>,
-    /// Another node; repeatable
+    /// Address of another node to contact; may be repeated
     #[arg(long = "seed", value_name = "HOST:PORT", value_delimiter = ',')]
     seeds: Vec<String>,
-    /// Found a cluster of this many nodes, if there is none yet
+    /// Bootstrap a new cluster with this many initial members, unless the cluster already exists
     #[arg(long, value_name = "SIZE")]
     found: Option<u16>,
-    /// Whether a node that joins takes over its share of the data: auto, or manual for a node that owns no data
-    /// [default: auto]
+    /// How a new node joins: auto takes over its share of the data, and manual owns no data until
+    /// `starling members add` or `replace` admits it [default: auto]
     #[arg(long, value_name = "MODE", value_parser = parse_join_mode)]
     join: Option<JoinMode>,
-    /// What people call it; unique in the cluster [default: made from the address]
+    /// Node name, unique in the cluster [default: derived from the address]
     #[arg(long)]
     name: Option<String>,
-    /// What fails together with it: a rack, a room; counts at founding only [default: default]
+    /// Failure domain, such as a rack or a room. Read when the node becomes a member; change it later with
+    /// `starling members set` [default: default]
     #[arg(long)]
     zone: Option<String>,
-    /// Its share of the ring, relative to the others; counts at founding only [default: 1]
+    /// Share of the data, relative to other nodes. Read when the node becomes a member; change it later with
+    /// `starling members set` [default: 1]
     #[arg(long)]
     weight: Option<u16>,
-    /// Replicas of every key; counts at founding only [default: 3]
+    /// Replicas per key; fixed when the cluster is bootstrapped [default: 3]
     #[arg(long, value_name = "N")]
     replicas: Option<u8>,
-    /// The cluster's name in the certificates of its nodes [default: starling]
+    /// Cluster name, which must match the node certificates [default: starling]
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
-    /// The authority that all nodes and clients trust (PEM) [default: this user's development authority]
+    /// CA certificate that all nodes and clients trust (PEM) [default: this user's development CA]
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
-    /// The node's certificate (PEM)
+    /// Node certificate (PEM)
     #[arg(long, value_name = "FILE")]
     cert: Option<PathBuf>,
-    /// The node's private key (PEM)
+    /// Node private key (PEM)
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Serve HTTP/1.1 without TLS on this TCP address; the node's own port serves HTTP/3 [file: http.listen]
+    /// Serve HTTP/1.1 without TLS on this TCP address; HTTP/3 is served on the --listen port [file:
+    /// http.listen]
     #[arg(long, value_name = "HOST:PORT")]
     http: Option<String>,
-    /// The same with TLS [file: http.listen_tls]
+    /// Serve HTTP/1.1 with TLS on this TCP address [file: http.listen_tls]
     #[arg(long, value_name = "HOST:PORT")]
     https: Option<String>,
-    /// The bearer tokens of HTTP clients, from `starling token` [file: http.tokens]
+    /// File of bearer tokens for HTTP clients, written by `starling token` [file: http.tokens]
     #[arg(long, value_name = "FILE")]
     tokens: Option<PathBuf>,
-    /// The secrets that seal contexts, from `starling cert secret` [default: the secret of the founding]
+    /// File of secrets for signing causal contexts, from `starling cert secret` [default: the secret
+    /// generated at bootstrap]
     #[arg(long, value_name = "FILE")]
     secrets: Option<PathBuf>,
-    /// Allow administrators to inject network faults; never in production
+    /// Allow administrators to inject network faults; never use this in production
     #[arg(long)]
     faults: bool,
-    /// If the data is lost, or cannot be trusted, come back as the same node and get it from the others. What is there
-    /// is moved aside, not deleted. With sound data this does nothing
+    /// If the data is lost or cannot be trusted, rejoin as the same node and rebuild from the other replicas.
+    /// Any old data is moved aside, not deleted. Has no effect if the data is intact
     #[arg(long)]
     recover: bool,
-    /// After a loss, serve what is left of slots that no other node has a copy of
+    /// After data loss, serve whatever is left of slots that have no other replica
     #[arg(long)]
     accept_loss: bool,
-    /// The form of the log, on standard error: text or json
+    /// Format of the log, which goes to stderr: text or json
     #[arg(long, value_name = "FORM", value_parser = parse_log_format)]
     log_format: Option<LogFormat>,
-    /// What to log: a level, or directives such as info,starling::server=debug [default: info]
+    /// Log level, or filter directives such as info,starling::server=debug [default: info]
     #[arg(long = "log", value_name = "LEVEL")]
     log_level: Option<String>,
-    /// End when standard input does: how a lab makes sure that no node outlives it
+    /// Exit when stdin is closed; the lab uses this so that no node outlives it
     #[arg(long, hide = true)]
     exit_with_stdin: bool,
 }

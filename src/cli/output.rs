@@ -16,10 +16,10 @@ use super::escape;
 /// How results are shown.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(crate) struct OutputOptions {
-    /// Print one JSON object per line and nothing else on standard output
+    /// Print only JSON on stdout, one object per line
     #[arg(long)]
     pub(crate) json: bool,
-    /// Take and print keys and values as base64, for bytes that are no text
+    /// Read and print keys and values as base64, for binary data
     #[arg(long)]
     pub(crate) base64: bool,
 }

@@ -20,48 +20,64 @@ use crate::protocol::wire::frame::CLIENT_REQUEST_BYTES_MAX;
 /// Store a value
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-A put with the context of a get replaces the values that the get showed. A put without one replaces nothing: if the key \
-has a value already, both stand side by side until somebody resolves them.
+To replace a value, pass the causal context from a get with --context: the put replaces exactly the values \
+that the get returned. A put without a context replaces nothing. If the key already has a value, both are \
+kept as concurrent values (siblings) until a later write resolves them.
 
-With --if-absent, --if-value or --if-version it is written only if that holds of the key, and of several such writes at the \
-same time one is done. If the condition does not hold, the command shows what the key has, and its exit code is 4. A majority \
-of the key's owners decides. From then on, until about a minute after it was deleted or has expired, the key takes no writes \
-without a condition.
+--if-absent, --if-value and --if-version make the put a conditional write (compare-and-set). Conditional \
+writes are linearizable and need a majority of the key's replicas. If the condition is not met, the \
+command prints the current value and exits with code 4. Counters and keys with siblings reject conditional \
+writes.
 
-If too few owners of the key can be reached, the command goes on in case they come back, and then says who is missing: for a \
-second if its answer goes to a terminal, and otherwise, or with --deadline, until the deadline.
+Once a key has been written conditionally, it holds at most one value: a plain put succeeds only if it has \
+an up-to-date context or the key has no value, and increments are rejected. This lasts until about a \
+minute after the key is deleted or expires.
+
+If too few replicas are reachable, the command retries until the deadline and then reports which ones are \
+missing. It gives up after one second if stdout is a terminal and --deadline is not given.
 
 Examples:
   starling put user:1 Ada --lab ./lab
-  starling put user:1 'Ada L.' --context \"$(starling get user:1 --lab ./lab --json | jq -r .context)\" --lab ./lab
+
+  # Replace the current value
+  context=$(starling get user:1 --json --lab ./lab | jq -r .context)
+  starling put user:1 'Ada L.' --context \"$context\" --lab ./lab
+
+  # Read the value from a file or from stdin
   starling put photo:1 --file photo.jpg --lab ./lab
   date | starling put last-run --stdin --lab ./lab
+
+  # Expire after ten minutes
   starling put session:4 token --ttl 10m --lab ./lab
+
+  # Write only if the key has no value
   starling put leader n1 --if-absent --lab ./lab
+
+  # Wait for every replica
   starling put log:9 done --w all --connect 10.0.0.1:7400,10.0.0.2:7400")]
 pub(crate) struct PutArgs {
-    /// The key
+    /// Key to write
     #[arg(value_name = "KEY", allow_hyphen_values = true)]
     name: String,
-    /// The value
+    /// Value to store
     #[arg(
         allow_hyphen_values = true,
         required_unless_present_any = ["file", "stdin"],
         conflicts_with_all = ["file", "stdin"]
     )]
     value: Option<String>,
-    /// Store what is in this file, byte for byte
+    /// Read the value from this file, byte for byte
     #[arg(long, value_name = "FILE", conflicts_with = "stdin")]
     file: Option<PathBuf>,
-    /// Store what comes on standard input, byte for byte
+    /// Read the value from stdin, byte for byte
     #[arg(long)]
     stdin: bool,
-    /// The context of the get that this answers: what the get showed is replaced
+    /// Causal context from a get; replaces the values that the get returned
     #[arg(long, value_name = "CONTEXT", value_parser = oneshot::parse_context, allow_hyphen_values = true)]
     context: Option<ContextToken>,
     #[command(flatten)]
     quorum: QuorumArgs,
-    /// Let the value expire after this time, as in 30s, 10m or 7d
+    /// Expire the value after this time, such as 30s, 10m or 7d
     #[arg(long, value_name = "TIME", value_parser = parse_ttl, allow_hyphen_values = true)]
     ttl: Option<Duration>,
     /// Write only if the key has no value

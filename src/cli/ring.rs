@@ -17,16 +17,17 @@ use crate::protocol::ring::slot::{SLOTS, Slot};
 use crate::protocol::ring::view::RingView;
 use crate::protocol::wire::client::Topology;
 
-/// Show who owns which share of the ring, or which nodes own a key
+/// Show each node's share of the ring, or the replicas of a key
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The hash circle is cut into 16384 slots; a key's hash picks the slot, and the ring gives every slot to N owners.
+The hash space is divided into 16384 slots. A key's hash determines its slot, and the ring assigns each \
+slot to N nodes, its replicas (also called owners).
 
 Examples:
   starling ring --lab ./lab
   starling ring user:1 --lab ./lab")]
 pub(crate) struct RingArgs {
-    /// A key: show its slot and owners
+    /// Show the slot and replicas of this key
     #[arg(value_name = "KEY", allow_hyphen_values = true)]
     name: Option<String>,
     #[command(flatten)]

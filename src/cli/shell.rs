@@ -17,25 +17,31 @@ use super::session::{Session, ShownContexts};
 use super::terminal::{CloseTerminalOnDrop, Terminal};
 use super::words;
 
-/// Run operations from standard input, one per line
+/// Run operations interactively or from stdin, one per line
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Every line is answered by one line, in order and at once; only a list has a line for each key, unless with --json. A line that is no operation is answered by an error, and the \
-shell goes on. It ends at the end of input or at `exit`; the exit code is 1 if any line failed.
+Each operation runs as soon as it is read and prints one line; without --json, `list` prints one line per \
+key. An invalid line prints an error and does not stop the shell. The shell exits at the end of input or \
+on `exit`. Unless stdin is a terminal, the exit code is 1 if any line failed.
 
-Lines are words, quoted as in a shell, with options as w=one; or JSON objects:
-  put KEY VALUE|--file FILE [context=C] [w=one|majority|all|N] [sloppy|strict] [ttl=10m] [via=NAME] [deadline=2s]
-  put KEY VALUE if-absent|if-value=OLD|if-version=N [ttl=10m] [via=NAME] [deadline=2s]
-  get KEY [r=one|majority|all|N] [atomic] [latest] [via=NAME] [deadline=2s]
-  delete KEY [context=C] [w=...] [sloppy|strict] [if-value=OLD|if-version=N] [via=NAME] [deadline=2s]
-  increment KEY [NUMBER] [w=...] [sloppy|strict] [via=NAME] [deadline=2s]
-  explain KEY [via=NAME]
+Operations are words, quoted as in a Unix shell:
+  put KEY VALUE|--file FILE [context=C] [w=LEVEL] [sloppy|strict] [ttl=10m]
+  put KEY VALUE if-absent|if-value=OLD|if-version=N [ttl=10m]
+  get KEY [r=LEVEL] [atomic] [latest]
+  delete KEY [context=C] [w=LEVEL] [sloppy|strict]
+  delete KEY if-value=OLD|if-version=N
+  increment KEY [NUMBER] [w=LEVEL] [sloppy|strict]
+  explain KEY
   list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [limit=N] [values] [count]
+
+or JSON objects:
   {\"op\":\"put\",\"key\":\"k\",\"value\":\"v\",\"w\":\"all\"}
   {\"op\":\"get\",\"key\":{\"base64\":\"/w==\"}}
   {\"op\":\"increment\",\"key\":\"k\",\"value\":5}
-context=last is the context that was shown last for the key. Behind -- the next words are key and value, whatever they look \
-like.
+
+Every operation also accepts via=NAME and deadline=2s. LEVEL is one, majority, all or a number. \
+context=last uses the context most recently printed for the key. After --, the next words are the key and \
+value even if they look like options.
 
 Examples:
   starling shell --lab ./lab
@@ -53,9 +59,21 @@ const PROMPT: PromptText =
     PromptText { prompt: "starling>", how_to_leave: "to leave, press Ctrl-C again or Ctrl-D, or type exit" };
 
 const HELP: &str = "\
-put KEY VALUE, put KEY --file FILE, get KEY, delete KEY, increment KEY NUMBER, explain KEY, list PREFIX; options: w= r= context= via= atomic latest \
-sloppy strict ttl= deadline= if-absent if-value= if-version=; of list, which shows 1,000 keys at a time: from= to= after= limit= values count; \
-context=last is what was shown last for the key; exit";
+Operations:
+  put KEY VALUE|--file FILE [context=C] [w=LEVEL] [sloppy|strict] [ttl=10m]
+  put KEY VALUE if-absent|if-value=OLD|if-version=N [ttl=10m]
+  get KEY [r=LEVEL] [atomic] [latest]
+  delete KEY [context=C] [w=LEVEL] [sloppy|strict]
+  delete KEY if-value=OLD|if-version=N
+  increment KEY [NUMBER] [w=LEVEL] [sloppy|strict]
+  explain KEY
+  list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [limit=N] [values] [count]
+
+Every operation also accepts via=NAME and deadline=2s.
+LEVEL is one, majority, all or a number.
+context=last uses the context most recently printed for the key.
+list prints 1,000 keys at a time.
+Type exit to quit.";
 
 impl ShellArgs {
     /// Runs it.

@@ -24,12 +24,14 @@ use progress::Progress;
 use summary::{Pace, ReportJson};
 use workers::CampaignEvent;
 
-/// Run whole clusters in virtual time and judge them
+/// Run deterministic simulations and check their invariants
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-A seed decides everything: faults, timing, operations. The same seed gives the same trace hash on every machine. If a run \
-violates an invariant, a small run is looked for that does the same, and its story is told together with the command \
-that repeats it; the exit code is 1.
+Runs whole clusters in virtual time. The seed determines everything: faults, timing and operations. The \
+same seed gives the same trace hash on every machine.
+
+If a run violates an invariant, the simulator shrinks it to a smaller run that fails in the same way, \
+prints the timeline of that run and the command that reproduces it, and exits with code 1.
 
 Examples:
   starling sim --seed 7
@@ -40,61 +42,62 @@ Examples:
   starling sim --seed 7 --trace run7.txt
   starling sim --scenario tests/scenarios/split_brain.scenario")]
 pub(crate) struct SimArgs {
-    /// The first seed
+    /// First seed to run
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// How many seeds
+    /// Number of seeds to run
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
-    /// How many seeds at once [default: one on each core]
+    /// Number of seeds to run in parallel [default: one per core]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024))]
     jobs: Option<u16>,
-    /// How many nodes [default: drawn from the seed]
+    /// Number of nodes [default: chosen by the seed]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=200))]
     nodes: Option<u16>,
-    /// How many clients [default: drawn from the seed]
+    /// Number of clients [default: chosen by the seed]
     #[arg(long)]
     clients: Option<u32>,
-    /// How many keys [default: drawn from the seed]
+    /// Number of keys [default: chosen by the seed]
     #[arg(long)]
     keys: Option<u32>,
-    /// Operations a second of all clients together [default: drawn from the seed]
+    /// Operations per second, across all clients [default: chosen by the seed]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     rate: Option<u32>,
-    /// Replicas of every key [default: drawn from the seed]
+    /// Replicas per key [default: chosen by the seed]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=7))]
     replicas: Option<u8>,
-    /// For how many virtual minutes faults go on [default: 1]
+    /// How long to inject faults, in virtual minutes [default: 1]
     #[arg(long, conflicts_with = "seconds")]
     minutes: Option<u64>,
-    /// The same in seconds, such as 90 or 2.5
+    /// How long to inject faults, in virtual seconds, such as 90 or 2.5
     #[arg(long, value_parser = parse_seconds)]
     seconds: Option<Duration>,
-    /// Which kinds of faults, such as crash,partition,loss; or none [default: drawn from the seed]
+    /// Kinds of fault to inject, such as crash,partition,loss; or none [default: chosen by the seed]
     #[arg(long, value_name = "KINDS", value_parser = parse_kinds)]
     faults: Option<Kinds>,
-    /// Only the faults with these numbers, as a trace shows them; or none [default: all that come up]
+    /// Inject only the faults with these numbers, as shown in a trace; or none [default: all]
     #[arg(long, value_name = "NUMBERS", value_parser = parse_numbers)]
     only_faults: Option<Numbers>,
     /// Run every seed twice and compare the traces
     #[arg(long)]
     twice: bool,
-    /// Run the scenario in this file; of the seed it takes ids, delays and luck
+    /// Run the scenario in this file; the seed still determines IDs, delays and other random choices
     #[arg(long, value_name = "FILE", conflicts_with_all = [
         "count", "jobs", "nodes", "clients", "keys", "rate", "replicas", "minutes", "seconds", "faults", "only_faults",
         "twice", "no_shrink", "stop_after",
     ])]
     scenario: Option<PathBuf>,
-    /// Tell what happened: faults, all, or key=KEY. A file name writes all of it there, WHAT:FILE a part
+    /// Print a trace: faults, all or key=KEY. FILE writes the full trace to a file, and WHAT:FILE a filtered
+    /// one
     #[arg(long, value_name = "WHAT or FILE", value_parser = parse_trace)]
     trace: Option<Trace>,
-    /// Tell of a failing run as it is, and look for no smaller one
+    /// Report a failing run as it is, without shrinking it
     #[arg(long)]
     no_shrink: bool,
-    /// End after this many failing seeds [default: run all]
+    /// Stop after this many failing seeds [default: run all seeds]
     #[arg(long, value_name = "FAILURES", value_parser = clap::value_parser!(u64).range(1..))]
     stop_after: Option<u64>,
-    /// Print one JSON object per seed and, if there are several, a last one with the totals
+    /// Print one JSON object per seed, followed by the totals if there are several
     #[arg(long)]
     json: bool,
 }

@@ -21,56 +21,68 @@ use crate::lab::soak::options::SoakOptions;
 use crate::lab::soak::report::SoakReport;
 use crate::units;
 
-/// Break a real cluster under load and judge what its clients saw
+/// Inject faults into a real cluster under load, and check the client history
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Starts real node processes, lets clients read, write and delete through the client library, and meanwhile kills nodes \
-(again while they start, and majorities too), stops and pauses them, cuts the network between them both ways and one way, \
-delays and loses datagrams. Then everything heals, every key is read from all of its owners, and the checkers of the \
-simulator look for lost writes, values that came back, reads that missed something and outcomes that lied.
+Starts real node processes, and runs clients that read, write and delete through the client library. \
+Meanwhile it injects faults: it kills nodes (sometimes a majority, and sometimes again during startup), \
+stops and pauses them, wipes disks, changes the membership, drops links in one or both directions, and \
+delays and drops datagrams.
 
-The seed draws the faults and what clients ask, but a run cannot be repeated exactly: the evidence is kept instead. A \
-violation is told as a story, in order, and the exit code is 1. Ctrl-C ends the load and still judges; a second one ends \
-everything.
+At the end it heals the cluster and reads every key from all of its replicas. The simulator's checkers \
+then search the history for lost writes, resurrected values, stale reads and wrongly reported outcomes. \
+Each violation is printed as a timeline, and the exit code is then 1.
+
+The seed determines the faults and requests, but not their timing, so a run cannot be reproduced exactly. \
+Instead, the history is saved if there is a violation or --dir is given. Ctrl-C stops the load and still \
+checks the history; a second Ctrl-C exits immediately.
 
 Examples:
-  starling soak                                        five minutes, five nodes, every kind of fault
-  starling soak --minutes 60 --dir ./soak              an hour; the history and the nodes' logs stay in ./soak
-  starling soak --seed 7 --seconds 30 --faults kill    only kill -9
-  starling soak --faults none --clients 32             no faults at all
-  starling soak --judge ./soak                         judge the evidence of an earlier run again")]
+  # Five minutes, five nodes, every kind of fault
+  starling soak
+
+  # One hour, keeping the history and the node logs in ./soak
+  starling soak --minutes 60 --dir ./soak
+
+  # Check that history again
+  starling soak --judge ./soak
+
+  # Only SIGKILL, or no faults at all
+  starling soak --seed 7 --seconds 30 --faults kill
+  starling soak --faults none --clients 32")]
 pub(crate) struct SoakArgs {
-    /// Draws the faults and what clients ask [default: a new one each time]
+    /// Seed for the faults and requests [default: random]
     #[arg(long)]
     seed: Option<u64>,
-    /// For how many minutes faults go on [default: 5]
+    /// How long to inject faults, in minutes [default: 5]
     #[arg(long, conflicts_with = "seconds")]
     minutes: Option<u64>,
-    /// The same in seconds
+    /// How long to inject faults, in seconds
     #[arg(long, value_parser = units::seconds_within(0..=31_536_000))]
     seconds: Option<u64>,
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=50))]
     nodes: u16,
-    /// How many clients work at once
+    /// Number of concurrent clients
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     clients: u32,
-    /// How many keys they share
+    /// Number of keys that the clients share
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     keys: u64,
-    /// The size of a value in bytes
+    /// Size of each value, in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 100, value_parser = units::size_within(0..=1_048_576))]
     value_size: u32,
-    /// What goes wrong: kill, stop, pause, cut, oneway, delay, loss, wipe, members, or none [default: all]
+    /// Kinds of fault to inject: kill, stop, pause, cut, oneway, delay, loss, wipe, members; or none
+    /// [default: all]
     #[arg(long, value_name = "KINDS", value_parser = parse_faults)]
     faults: Option<Faults>,
-    /// Where the cluster lives; the history and the nodes' logs stay there
+    /// Directory for the cluster; the history and node logs are kept there
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Judge the evidence in a directory again and run nothing
+    /// Check the history saved in this directory again, instead of running a soak
     #[arg(long, value_name = "DIR", conflicts_with_all = ["seed", "minutes", "seconds", "faults", "dir"])]
     judge: Option<PathBuf>,
-    /// Print JSON objects: the run first, its result last
+    /// Print JSON: one object for the run's options, and one for its result
     #[arg(long)]
     json: bool,
 }

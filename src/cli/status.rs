@@ -29,29 +29,37 @@ use crate::json::StatusJson;
 use crate::protocol::ring::entry::Name;
 use crate::protocol::wire::client::{Problem, Status};
 
-/// Show how every node is, and the cluster as a whole
+/// Show the status of every node and the health of the cluster
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Asks each member for its status, then summarises the cluster: how many of the 16384 slots have a quorum, how many are \
-fully replicated, and how much repair is left. The last line is a verdict: healthy, degraded or unavailable. The exit \
-code is 0 whatever the verdict; use --wait to fail on a cluster that is not caught up. With --via, only that node is \
-asked and there is no summary.
+Queries every member, then summarises the cluster: how many of the 16384 slots have a quorum, how many are \
+fully replicated, and how much repair work is left. The last line is a verdict: healthy, degraded or \
+unavailable. The exit code is 0 whatever the verdict; use --wait to fail if the cluster has not caught up. \
+With --via, only that node is queried and there is no summary.
 
 Examples:
   starling status --lab ./lab
-  starling status --watch --lab ./lab          again every second, with the progress of repairs, until Ctrl-C
-  starling status --wait 5m --lab ./lab        between two restarts
-  starling status --json --lab ./lab | jq 'select(.node) | {node, cpu: .counts.cpu_micros}'
+
+  # Refresh every second and show repair progress, until Ctrl-C
+  starling status --watch --lab ./lab
+
+  # During a rolling restart, wait before restarting the next node
+  starling status --wait 5m --lab ./lab
+
+  # CPU time per node, and the verdict alone
+  starling status --json --lab ./lab |
+      jq 'select(.node) | {node, cpu: .counts.cpu_micros}'
   starling status --json --lab ./lab | jq 'select(.node == null) | .verdict'")]
 pub(crate) struct StatusArgs {
-    /// Print one JSON object per node, with all of its counts, and one for the cluster, whose `node` is null
+    /// Print one JSON object per node, with all of its metrics, and one for the cluster, whose `node` is null
     #[arg(long)]
     json: bool,
-    /// Show it again and again, every second or every SECONDS
+    /// Refresh the report every second, or every SECONDS
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "1",
         value_parser = clap::value_parser!(u64).range(1..=3_600))]
     watch: Option<u64>,
-    /// First wait until another node may be stopped: all are ready, and have caught up. Fails after TIME
+    /// First wait until all nodes are ready and have caught up, so that it is safe to stop one. Fails after
+    /// TIME (10m if omitted)
     #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "10m", value_parser = parse_wait)]
     wait: Option<Duration>,
     #[command(flatten)]

@@ -10,11 +10,11 @@ use super::output::{self, Columns};
 use crate::http::tokens::{self, Tokens};
 use crate::transport::{Identity, Role};
 
-/// Issue and withdraw bearer tokens for HTTP
+/// Issue and revoke bearer tokens for HTTP clients
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The file holds only hashes, so a token is shown once. Give every node a copy (starling node --tokens FILE); nodes follow \
-their files while they run.
+The token file stores only hashes, so a token is printed only once, when it is issued. Give every node a \
+copy of the file (starling node --tokens FILE). Running nodes reload it when it changes.
 
 Examples:
   TOKEN=$(starling token add app --role writer --file ./tokens)
@@ -23,7 +23,7 @@ Examples:
 pub(crate) struct TokenArgs {
     #[command(subcommand)]
     what: TokenCommand,
-    /// The file of the tokens
+    /// Token file
     #[arg(long, global = true, value_name = "FILE", default_value = "tokens")]
     file: PathBuf,
 }
@@ -32,18 +32,18 @@ pub(crate) struct TokenArgs {
 enum TokenCommand {
     /// Issue a token and print it
     Add {
-        /// Whose it is
+        /// Name of the client
         name: String,
-        /// What it may do: reader, writer or admin
+        /// Client role: reader, writer or admin
         #[arg(long, default_value = "writer", value_parser = parse_role)]
         role: Role,
     },
-    /// Withdraw a token
+    /// Revoke a token
     Remove {
-        /// Whose it is
+        /// Name of the client
         name: String,
     },
-    /// Show the names and roles
+    /// List the name and role of each token
     List,
 }
 

@@ -14,29 +14,32 @@ use crate::client::{Cursor, ReadError, Reading, WatchEvent};
 use crate::json::{EventJson, to_line};
 use crate::text;
 
-/// Follow the changes of keys
+/// Watch keys for changes
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Prints each change at least once, those of one key in causal order, until Ctrl-C. It goes on while nodes fail, join and \
-leave. A key that expires is printed as deleted. With --json it also prints cursors, from which --after resumes; --cursor-file does that by itself.
+Prints every change at least once, until Ctrl-C. Changes to the same key arrive in causal order, and a key \
+that expires is printed as deleted. The watch keeps running while nodes fail, join or leave.
 
-If the nodes have forgotten changes that the watch has not read, it reports a reset, and then every key that exists.
+With --json the output includes cursors, which you can pass to --after to resume. --cursor-file saves the \
+cursor and resumes automatically. If the watch has fallen so far behind that the nodes no longer have the \
+changes it missed, it reports a reset and then prints every existing key.
 
 Examples:
   starling watch user: --lab ./lab
   starling watch config/ --existing --json --lab ./lab
-  starling watch order: --cursor-file orders.cursor --json --lab ./lab >> orders.jsonl")]
+  starling watch order: --cursor-file orders.cursor --json --lab ./lab \\
+      >> orders.jsonl")]
 pub(crate) struct WatchArgs {
-    /// The beginning of the keys; without it, all are watched
+    /// Watch only keys with this prefix [default: all keys]
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
-    /// Resume behind this cursor
+    /// Resume after this cursor
     #[arg(long, alias = "cursor", value_name = "CURSOR")]
     after: Option<Cursor>,
-    /// Keep the cursor in this file, and resume from it if it exists
+    /// Save the cursor in this file, and resume from it if it exists
     #[arg(long, value_name = "FILE", conflicts_with = "after")]
     cursor_file: Option<PathBuf>,
-    /// First print the keys that exist, unless the watch resumes
+    /// Print the existing keys first, unless resuming
     #[arg(long)]
     existing: bool,
     #[command(flatten)]

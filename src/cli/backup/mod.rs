@@ -31,32 +31,34 @@ use crate::transport::validity::format_utc;
 /// A backup is full if it would otherwise need more files than this.
 const CHAIN_FILES_MAX: usize = 30;
 
-/// Copy all keys into a directory, while the cluster serves
+/// Back up a running cluster to a directory
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Each key is saved as a majority read returns it at some moment of the backup, with all of its concurrent values. So the \
-backup has every write that a majority had when it began. It is no snapshot of one moment across keys. Leases are left out.
+Reads each key from a majority of its replicas and saves all of its concurrent values, so the backup \
+contains every write that had reached a majority when it started. It is not a point-in-time snapshot: keys \
+are read at different times. Leases are skipped.
 
-The first backup in a directory is full, and so is every thirtieth. The others read all keys, too, and store only what \
-differs. A backup that fails or is killed leaves the earlier ones as they are.
+The first backup in a directory is full, the next 29 are incremental, and then the cycle repeats. An \
+incremental backup still reads every key, but stores only the changes. A backup that fails or is killed \
+does not affect earlier ones.
 
 Examples:
   starling backup ./backups --lab ./lab
   starling backup ./users --prefix user: --full --lab ./lab
   starling backup ./backups --check")]
 pub(crate) struct BackupArgs {
-    /// The directory of the backups; created if it is missing
+    /// Backup directory; created if it does not exist
     dir: PathBuf,
-    /// Only keys that begin like this
+    /// Back up only keys with this prefix
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: String,
-    /// Store all keys, so that the earlier backups are not needed for this one
+    /// Take a full backup, which does not depend on earlier ones
     #[arg(long)]
     full: bool,
-    /// Make no backup: list those in the directory, and verify their checksums
+    /// List the existing backups and verify their checksums, instead of taking one
     #[arg(long, alias = "list", alias = "verify", conflicts_with_all = ["full", "prefix"])]
     check: bool,
-    /// How long to go on trying when keys cannot be read
+    /// How long to keep retrying when keys cannot be read
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = operation::parse_wait)]
     patience: Duration,
     /// Print one JSON object per backup

@@ -23,40 +23,47 @@ use crate::text;
 /// Keys that are named when they differ or are refused.
 const NAMED_KEYS_MAX: u64 = 10;
 
-/// Write a backup into the same cluster, or into another one of any size
+/// Restore a backup into the same cluster, or into another of any size
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The backup is verified before anything is written. By default only keys that the cluster lacks are written; if others \
-differ, they stay as they are, and the exit code is 1. A restore that was interrupted is completed by the same command; \
-keys that got only some of their concurrent values then need --overwrite. No option creates, changes or releases a lease.
+The backup is verified before anything is written. By default, only keys that are missing from the cluster \
+are restored. Keys whose values differ from the backup are left alone, and the exit code is then 1. No \
+option creates, changes or releases a lease.
+
+To finish an interrupted restore, run the same command again. If a key got only some of its concurrent \
+values the first time, add --overwrite.
 
 Examples:
   starling restore ./backups --lab ./lab
-  starling restore ./backups --dry-run --lab ./lab                   compare every key
   starling restore ./backups --number 3 --prefix user: --overwrite --lab ./lab
-  starling restore ./backups --overwrite --prune --lab ./lab         exactly the keys of the backup")]
+
+  # Compare the cluster with the backup
+  starling restore ./backups --dry-run --lab ./lab
+
+  # Make the cluster match the backup exactly
+  starling restore ./backups --overwrite --prune --lab ./lab")]
 pub(crate) struct RestoreArgs {
-    /// The directory of the backups
+    /// Backup directory
     dir: PathBuf,
-    /// Which backup [default: the newest]
+    /// Number of the backup to restore [default: the newest]
     #[arg(long)]
     number: Option<u32>,
-    /// Only keys that begin like this
+    /// Restore only keys with this prefix
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: String,
     /// Replace values that differ from the backup
     #[arg(long)]
     overwrite: bool,
-    /// Delete the keys that the backup lacks
+    /// Delete keys that are not in the backup
     #[arg(long)]
     prune: bool,
-    /// Allow --prune in another cluster than the one that the backup is of
+    /// Allow --prune even though the backup was taken from a different cluster
     #[arg(long)]
     other_cluster: bool,
-    /// Change nothing, and say what would be done
+    /// Report what would be done, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// How long to go on trying when a key cannot be read or written
+    /// How long to keep retrying when a key cannot be read or written
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = operation::parse_wait)]
     patience: Duration,
     /// Print the counts as one JSON object

@@ -9,7 +9,7 @@ const EXPONENT: f64 = 0.99;
 /// How operations are spread over the keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Distribution {
-    /// All keys alike
+    /// All keys are equally likely
     Uniform,
     /// A few keys get most of the operations
     Zipf,

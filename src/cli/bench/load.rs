@@ -22,9 +22,9 @@ pub(super) enum Mix {
     Put,
     /// Only gets
     Get,
-    /// As many puts as gets
+    /// Half puts, half gets
     Half,
-    /// Read a value, then replace it: both count as one operation
+    /// Read-modify-write; the get and the put count as one operation
     Update,
 }
 

@@ -28,53 +28,55 @@ use crate::units;
 /// Keys that are written at once before the measurement, whatever `--in-flight` is.
 const PRELOAD_WORKERS: usize = 256;
 
-/// Put load on a cluster and measure it
+/// Measure the throughput and latency of a cluster
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Without --rate, each of --in-flight workers sends its next operation when the last one was answered. With --rate, \
-operations are due at fixed times, and a latency counts from then: it contains the time that an operation had to wait \
-because all of --in-flight were under way. So give that more than the rate times the usual latency.
+Without --rate the load is a closed loop: each of the --in-flight workers sends its next operation when \
+the previous one completes. With --rate, operations are scheduled at fixed times and latency is measured \
+from the scheduled time, so it includes any wait for a free worker. Set --in-flight higher than the rate \
+multiplied by the typical latency.
 
-Puts replace the value that was there. When several workers have written a key at once, its next put reads them first, \
-to replace them all. First all keys are written once.
+Every key is written once before the run. Puts replace the previous value. If concurrent puts have left \
+siblings, the next put of that key reads it first so that it replaces them all.
 
 Examples:
   starling bench --lab ./lab
-  starling bench --mix put --seconds 10 --in-flight 64 --value-size 1024 --lab ./lab
+  starling bench --mix put --seconds 10 --in-flight 64 --value-size 1024 \\
+      --lab ./lab
   starling bench --mix update --distribution zipf --rate 2000 --lab ./lab
   starling bench --mix get --keys 100000 --json --connect 10.0.0.1:7400")]
 pub(crate) struct BenchArgs {
-    /// How long to measure
+    /// Duration of the measurement
     #[arg(long, default_value_t = 10, value_parser = units::seconds_within(1..=86_400))]
     seconds: u64,
-    /// How long the load runs before that
+    /// Duration of the warm-up before the measurement
     #[arg(long, value_name = "SECONDS", default_value_t = 1, value_parser = units::seconds_within(0..=86_400))]
     warm_up: u64,
-    /// Operations per second [default: as many as are answered]
+    /// Target rate, in operations per second [default: unlimited]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     rate: Option<u32>,
-    /// Operations under way at once
+    /// Maximum number of operations in flight
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..))]
     in_flight: u16,
-    /// Bytes of a value
+    /// Size of each value, in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 1024, value_parser = units::size_within(0..=1_048_576))]
     value_size: u32,
-    /// How many keys
+    /// Number of keys
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     keys: u32,
-    /// Which keys the operations are about
+    /// How operations are distributed over the keys
     #[arg(long, default_value = "uniform")]
     distribution: Distribution,
-    /// What to do
+    /// Mix of operations
     #[arg(long, default_value = "half")]
     mix: Mix,
-    /// Do not write all keys first
+    /// Do not write the keys before the run
     #[arg(long)]
     no_preload: bool,
-    /// How many owners must reply to a get: one, majority, all or a number
+    /// How many replicas must reply to a get: one, majority, all or a number
     #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = super::operation::parse_level)]
     r: Level,
-    /// How many owners must have a put on disk: one, majority, all or a number
+    /// How many replicas must have a put on disk: one, majority, all or a number
     #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = super::operation::parse_level)]
     w: Level,
     /// Print the result as a JSON object

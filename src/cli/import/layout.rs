@@ -14,11 +14,11 @@ use crate::cli::failure::Failure;
 /// What a file is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Format {
-    /// A key, a tab, a value a line
+    /// One record per line: key, tab, value
     Tsv,
-    /// Rows of cells, quoted where they need it
+    /// Delimited rows whose cells may be quoted
     Csv,
-    /// JSON objects: one a line, or in an array
+    /// JSON objects, one per line or in an array
     #[value(alias = "json", alias = "ndjson")]
     Jsonl,
 }
@@ -40,17 +40,17 @@ impl Format {
 /// What the user says of the file.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct LayoutArgs {
-    /// How to read it [default: told by its first lines and its name]
+    /// Input format [default: detected from the first lines and the file name]
     #[arg(long)]
     pub(super) format: Option<Format>,
-    /// The columns that hold keys and values: their names in the heading, or their numbers from 1
+    /// Key and value columns, by header name or by number, starting at 1
     #[arg(long, value_name = "KEY,VALUE", value_parser = Columns::parse)]
     pub(super) columns: Option<Columns>,
-    /// What parts the columns: a character, or tab [default: told by the first rows]
+    /// Column delimiter: a single character, or tab [default: detected from the first rows]
     #[arg(long, value_name = "CHAR", value_parser = parse_delimiter)]
     pub(super) delimiter: Option<u8>,
-    /// The encoding of the file, as in windows-1252, or binary to store its bytes as they are [default: UTF-8, or UTF-16
-    /// if it is that]
+    /// Character encoding, such as windows-1252, or binary to store the bytes unchanged [default: UTF-8, or
+    /// UTF-16 if detected]
     #[arg(long, value_name = "NAME", value_parser = Encoding::parse)]
     pub(super) encoding: Option<Encoding>,
     /// Remove white space around keys and values

@@ -52,19 +52,21 @@ use resume::{Identity, PreviousImport};
 use source::Source;
 use window::Window;
 
-/// Load a file of keys and values
+/// Import keys and values from a CSV, TSV or JSON file
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-A file holds a record a line: KEY, a tab, VALUE; or it is CSV; or JSON objects with the fields \"key\" and \"value\", one a \
-line or in an array. Columns are found by a heading with key and value, in any order. Files may be packed with gzip or \
-zstd, and be UTF-8 or UTF-16. `-` reads standard input.
+Reads tab-separated text (KEY, a tab and VALUE on each line), CSV, or JSON objects with the fields \"key\" \
+and \"value\", either one per line or in an array. If a table has a header row, the columns named key and \
+value are used, in any order. The file may be compressed with gzip or zstd, and encoded in UTF-8 or \
+UTF-16.
 
-A malformed line is reported with its number, the rest is loaded, and the exit code is 1. If a key occurs more than once, \
-its last line wins. Values that are already stored are skipped, so an import can be repeated after any failure.
+Malformed lines are reported by line number and skipped, and the exit code is then 1. If a key occurs more \
+than once, its last line wins. Values that are already stored are skipped, so it is safe to repeat an \
+import after any failure.
 
-A column or field named expires_at_ms says when a value expires, in milliseconds since 1970. Expired records and leases are \
-skipped. Other columns and fields are ignored with a warning. White space around keys and values is stored with a warning, \
-unless you pass --trim.
+A column or field named expires_at_ms sets the expiry time, in milliseconds since 1970. Expired records \
+and leases are skipped. Other columns and fields are ignored with a warning. White space around keys and \
+values is stored with a warning, unless you pass --trim.
 
 Examples:
   starling import packages.jsonl --lab ./lab
@@ -72,27 +74,27 @@ Examples:
   starling import prices.csv.gz --columns sku,price --lab ./lab
   starling import big.jsonl --resume big.progress --lab ./lab")]
 pub(crate) struct ImportArgs {
-    /// The file
+    /// Input file, or - for stdin
     file: PathBuf,
     #[command(flatten)]
     layout: LayoutArgs,
-    /// How many records are under way at once in batches of new keys, and how many one by one; fewer leave more of the
-    /// cluster to other clients [default: 2048 and 512]
+    /// Maximum number of records in flight; lower it to leave more capacity for other clients [default: 2048
+    /// in bulk inserts of new keys, and 512 in single writes]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=4096))]
     in_flight: Option<u16>,
-    /// How many owners must have each record on disk: one, majority, all or a number
+    /// How many replicas must have each record on disk: one, majority, all or a number
     #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = super::operation::parse_level)]
     w: crate::protocol::wire::client::Level,
-    /// How long to go on trying when the cluster cannot take records
+    /// How long to keep retrying when the cluster does not accept records
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = super::operation::parse_duration)]
     patience: Duration,
-    /// Keep in this file how far the import came, and begin there
+    /// Save progress in this file, and resume from it if it exists
     #[arg(long, value_name = "FILE")]
     resume: Option<PathBuf>,
     /// Print the summary as a JSON object
     #[arg(long)]
     json: bool,
-    /// Keys and values in tab-separated files and CSV are base64
+    /// Decode keys and values in CSV and TSV files as base64
     #[arg(long)]
     base64: bool,
     #[command(flatten)]

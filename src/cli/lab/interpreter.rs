@@ -65,19 +65,22 @@ pub(super) const WORDS: &[&str] = &[
 
 /// Usage and meaning of the commands that are no [`Command`].
 const OTHERS: &[(&str, &str)] = &[
-    ("rolling-restart", "restart one node after the other, each when the last one has caught up"),
-    ("put KEY VALUE [w=one] [via=n1] [ttl=10m] [if-absent|if-value=OLD] ..", "write, as in starling shell"),
-    ("get KEY [r=one] [via=n1] ..", "read"),
-    ("delete KEY ..", "delete"),
-    ("increment KEY [NUMBER] [w=one] [via=n1] ..", "add to a number, 1 if none is given"),
-    ("explain KEY", "what each owner of a key holds"),
-    ("list [PREFIX] [values] [count] [after=KEY] ..", "the keys, in order, 1,000 at a time"),
-    ("members [n1|matrix]", "who n1 believes is there, and in reach; what every node believes"),
-    ("ring [KEY]", "who owns what"),
-    (load::USAGE, "read and write in the background, and count lost writes"),
-    ("web [PORT]", "show the lab in a browser: prints the address"),
-    ("http", "a token and the addresses for curl, as variables for a shell"),
-    ("help [COMMAND]", "this"),
+    ("rolling-restart", "restart the nodes one at a time, waiting for each to catch up"),
+    (
+        "put KEY VALUE [w=one] [via=n1] [ttl=10m] [if-absent|if-value=OLD] ..",
+        "write a value, as in starling shell",
+    ),
+    ("get KEY [r=one] [via=n1] ..", "read a key"),
+    ("delete KEY ..", "delete a key"),
+    ("increment KEY [NUMBER] [w=one] [via=n1] ..", "add NUMBER (default 1) to a counter"),
+    ("explain KEY", "show each replica's copy of a key"),
+    ("list [PREFIX] [values] [count] [after=KEY] ..", "list keys in order, 1,000 at a time"),
+    ("members [n1|matrix]", "show the members as n1 sees them, or as every node does"),
+    ("ring [KEY]", "show each node's share of the ring, or the replicas of a key"),
+    (load::USAGE, "run reads and writes in the background, and count lost writes"),
+    ("web [PORT]", "serve the lab's web page and print its URL"),
+    ("http", "print a token and the node URLs as shell variables, for curl"),
+    ("help [COMMAND]", "show this help"),
 ];
 
 /// The output of a command, and whether it succeeded.

@@ -28,46 +28,60 @@ pub(crate) use detached::{COMMAND as DETACHED_LAB_COMMAND, DetachedLabArgs};
 use events::{Event, Events, Origin};
 use interpreter::Interpreter;
 
-/// Run a cluster on this machine and break it
+/// Run a local cluster and inject faults into it
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Starts real node processes on loopback, waits until all see all, and takes commands from the terminal or from standard \
-input. `help` lists them. All nodes end with the lab, even if it is killed; their data stays in the directory, and \
-starting again there brings the same cluster back. Without --dir everything is in a temporary directory that goes away.
+Starts real node processes on loopback, waits until they can all reach each other, and then reads commands \
+from the terminal or from stdin. Type `help` to list the commands.
 
-A lab that runs, here or detached, takes commands from elsewhere too: starling lab --dir DIR COMMAND.
+The nodes exit with the lab, even if the lab is killed. With --dir their data is kept, and starting a lab \
+in the same directory brings the cluster back. Without --dir the lab uses a temporary directory and \
+deletes it on exit.
+
+A running lab, detached or not, also accepts commands from other processes: starling lab --dir DIR \
+COMMAND.
 
 Examples:
-  starling lab                                              five nodes, until you leave
-  starling lab --web                                        the same, with a page for your browser
-  starling lab --nodes 3 --dir ./lab                        three, kept in ./lab
-  starling lab --dir ./lab --detach                         leave it running, until `starling lab --dir ./lab stop`
-  starling lab --dir ./lab 'partition n1,n2 | n3,n4,n5'     in quotes: | and > mean something to your shell
+  # Five nodes and a prompt, without and with the web page
+  starling lab
+  starling lab --web
+
+  # Three nodes, with their data kept in ./small
+  starling lab --nodes 3 --dir ./small
+
+  # Run in the background. Quote commands that contain pipes or arrows
+  starling lab --dir ./lab --detach
+  starling lab --dir ./lab 'partition n1,n2 | n3,n4,n5'
   starling lab --dir ./lab kill n2
+  starling lab --dir ./lab stop
+
+  # Run a scenario
   starling lab --scenario tests/scenarios/split_brain.scenario
-  printf 'put k v\\nkill n1\\nget k\\n' | starling lab         a script; exit code 1 if any command fails")]
+
+  # Run a script. The exit code is 1 if any command fails
+  printf 'put k v\\nkill n1\\nget k\\n' | starling lab")]
 pub(crate) struct LabArgs {
-    /// How many nodes a new lab has [default: 5]
+    /// Number of nodes in a new lab [default: 5]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=200))]
     nodes: Option<u16>,
-    /// Replicas of every key in a new lab [default: 3]
+    /// Replicas per key in a new lab [default: 3]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=7))]
     replicas: Option<u8>,
-    /// Where the lab lives
+    /// Directory for the lab's data and logs [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Leave the lab running in the background
     #[arg(long, requires = "dir", conflicts_with = "command")]
     detach: bool,
-    /// Show the lab in a browser: serve its page on this port of 127.0.0.1 [default: a free one]
+    /// Serve the lab's web page on 127.0.0.1, on PORT or on any free port
     #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "0", conflicts_with_all = ["command", "scenario"])]
     web: Option<u16>,
-    /// Run the scenario in this file on a lab of the size that it wants, and end
+    /// Run the scenario in this file on a lab of the size that it specifies, then exit
     #[arg(long, value_name = "FILE", conflicts_with_all = ["nodes", "replicas", "detach", "command"])]
     scenario: Option<PathBuf>,
     #[command(flatten)]
     shown: OutputOptions,
-    /// A command for the lab that runs in --dir
+    /// Command to send to the lab that is running in --dir
     #[arg(requires = "dir", trailing_var_arg = true, allow_hyphen_values = true, conflicts_with_all = ["nodes", "replicas"])]
     command: Vec<String>,
 }

@@ -36,26 +36,30 @@ const GRACE_DEFAULT: Duration = Duration::from_secs(90);
 /// Run a command while holding a lease
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Only one job runs under a name at a time, across all machines. Others wait for it; with --wait 0s they exit with code 4 \
-instead. A job is the command and all of its descendants, including daemons: the lease is renewed until the last one has \
-exited, and then released. If this machine dies, the lease expires after --ttl.
+Only one job runs under a name at a time, across all machines. Others wait for it; with --wait 0s they \
+exit with code 4 instead. A job is the command and all of its descendants, including daemons: the lease is \
+renewed until the last one has exited, and then released. If this machine dies, the lease expires after \
+--ttl.
 
-SIGTERM, SIGINT and SIGQUIT stop the job: they are sent to all of its processes, and the lease is held while they shut down. \
-SIGHUP goes to the command's process group, SIGUSR1 and SIGUSR2 to the command. If the lease cannot be renewed, the job gets \
-SIGTERM a sixth of --ttl before the lease runs out, and SIGKILL before anyone else can acquire it.
+SIGTERM, SIGINT and SIGQUIT stop the job: they are sent to all of its processes, and the lease is held \
+while they shut down. SIGHUP goes to the command's process group, SIGUSR1 and SIGUSR2 to the command. If \
+the lease cannot be renewed, the job gets SIGTERM when a sixth of --ttl is left (at most --grace, or 90s \
+without it), and SIGKILL before anyone else can acquire the lease.
 
-STARLING_LEASE_TOKEN holds a fencing token that is higher than that of every earlier holder. A resource that rejects lower \
-tokens is safe even from a holder whose whole machine was paused.
+STARLING_LEASE_TOKEN holds a fencing token that is higher than that of every earlier holder. A resource \
+that rejects lower tokens is safe even from a holder whose whole machine was paused.
 
-Exit codes: that of the command; 125 if the lease could not be acquired or was lost, 126 if the command cannot be run, 127 if \
-it was not found, 4 if the lease was still held after --wait.
+The exit code is the command's own, or 125 if the lease could not be acquired or was lost, 126 if the \
+command could not be run, 127 if it was not found, and 4 if someone else still held the lease after \
+--wait.
 
 Examples:
   starling lease backups --lab ./lab -- ./backup.sh
   starling lease scheduler --grace 20s --lab ./lab -- ./scheduler
-  starling lease reports --ttl 10s --wait 0s --lab ./lab -- sh -c 'echo \"token $STARLING_LEASE_TOKEN\"'")]
+  starling lease reports --ttl 10s --wait 0s --lab ./lab -- \\
+      sh -c 'echo \"token $STARLING_LEASE_TOKEN\"'")]
 pub(crate) struct LeaseArgs {
-    /// The name of the lease: a key that is used for nothing else
+    /// Name of the lease: a key that is not used for anything else
     #[arg(value_name = "NAME")]
     name: String,
     /// How long the lease lasts without a renewal, at least 3s

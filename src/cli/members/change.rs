@@ -36,68 +36,71 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// A change of the members.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Change {
-    /// Let nodes own slots that wait for it
+    /// Admit waiting nodes to the ring
     #[command(after_help = "\
-Needed for nodes with `join = \"manual\"`, for the second node of a cluster of one, and for nodes whose admission was \
-cancelled. All others join by themselves.
+Most nodes join automatically. This command is needed for nodes with `join = \"manual\"`, for the second \
+node of a single-node cluster, and for nodes whose admission was cancelled.
 
 Examples:
   starling members add n6
   starling members add n6 n7 --dry-run")]
     Add(Nodes),
-    /// Let members that run hand over what they hold, and end
+    /// Decommission running members, which hand over their data and exit
     #[command(after_help = "\
-The processes end with exit code 3 once the other members have all of their data, and systemd does not start them again.
+Each node exits with code 3 once the other members have all of its data. The supplied systemd unit does \
+not restart it.
 
 Examples:
-  starling members leave n2 --dry-run        what would move where
+  # Preview how much data would move, then do it
+  starling members leave n2 --dry-run
   starling members leave n2")]
     Leave(Nodes),
-    /// Remove members that are lost for good
+    /// Remove members that are permanently lost
     #[command(after_help = "\
-The other owners copy what the lost members held. A removed member that comes back ends with exit code 3. If only the disk \
-is lost, start the node with --recover instead.
+The data of the removed members is copied from the remaining replicas. A removed node that comes back \
+exits with code 3. If a node has only lost its disk, restart it with --recover instead.
 
 Examples:
   starling members remove n3
-  starling members remove n3 n4 --yes        without a question")]
+  starling members remove n3 n4 --yes")]
     Remove {
         #[command(flatten)]
         members: Nodes,
-        /// Go on although too few other members are left that have the same data: what only the lost ones had is gone.
-        /// They must never run again
+        /// Proceed even if too few replicas of some data remain. Data that only the lost members had is gone,
+        /// and those members must never run again
         #[arg(long)]
         data_lost: bool,
     },
-    /// Let a new node take over the slots of a member
+    /// Replace a member with a new node
     #[command(after_help = "\
-The new node runs and owns no slots yet: start it with `--join manual`. It gets exactly the slots of the old one, which hands \
-over what it holds if it still runs.
+The new node must be running and must not own any slots yet, so start it with `--join manual`. It gets \
+exactly the slots of the old node. If the old node is still running, it hands over its data.
 
 Examples:
   starling members replace n3=n6")]
     Replace {
-        /// The member and the node that takes its place, as in n3=n6
+        /// The member to replace and its replacement, such as n3=n6
         #[arg(value_name = "OLD=NEW", required = true, value_parser = parse_pair)]
         pairs: Vec<(Name, Name)>,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Move members to another zone, or give them another share of the ring
+    /// Change the zone or weight of members
     #[command(after_help = "\
 Examples:
   starling members set n1 weight=2
   starling members set n1 n2 zone=room-b weight=1")]
     Set {
-        /// Members, and what they get: weight=NUMBER, zone=NAME
+        /// Member names, followed by their new settings: weight=NUMBER, zone=NAME
         #[arg(value_name = "NODE|weight=N|zone=NAME", required = true)]
         words: Vec<String>,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Cancel the change that is under way
+    /// Cancel the ring change in progress
     #[command(after_help = "\
-The members stay as they were before the change. New nodes that it would have admitted then wait for `members add`.
+The membership stays as it was before the change. New nodes that the change would have admitted then wait \
+for `members add`.
 
 Examples:
   starling members cancel")]
@@ -109,7 +112,7 @@ Examples:
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Nodes {
-    /// The names of the nodes
+    /// Node names
     #[arg(value_name = "NODE", required = true, value_parser = parse_name)]
     nodes: Vec<Name>,
     #[command(flatten)]
@@ -121,8 +124,8 @@ pub(crate) struct ChangeOptions {
     /// Print the plan and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask for confirmation. If stdin is not a terminal, this is the default, except with --data-lost; the plan
-    /// is then printed to stderr
+    /// Do not ask for confirmation, and print the plan to stderr. This is the default if stdin is not a
+    /// terminal, except with --data-lost
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]

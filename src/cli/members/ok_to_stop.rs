@@ -15,18 +15,20 @@ use crate::client::{Client, Name};
 /// Check that a node can be stopped without losing a quorum
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Exits with 0 if all other members answer at their advertised addresses, are ready, reach each other and have caught up, \
-and with 1 otherwise. A node that is already down or isolated may always be stopped. Stops nothing itself, and takes no \
-lock: run it for one node at a time.
+Exits with code 0 if all other members respond at their advertised addresses, are ready, can reach each \
+other and have caught up, and with code 1 otherwise. A node that is already down or isolated may always be \
+stopped. The command does not stop the node and takes no lock, so run it for one node at a time.
 
 Examples:
   starling members ok-to-stop n2 --wait && ssh db2 systemctl restart starling
-  starling members ok-to-stop --wait 1h --stable 5s      in a Kubernetes preStop hook")]
+
+  # In a Kubernetes preStop hook
+  starling members ok-to-stop --wait 1h --stable 5s")]
 pub(crate) struct OkToStopArgs {
     /// The node to stop [default: the node whose certificate is given with --cert]
     #[arg(value_parser = parse_name)]
     node: Option<Name>,
-    /// Retry until the check passes, for up to TIME [default: 10m]
+    /// Retry until the check passes, for up to TIME (10m if omitted)
     #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "10m", value_parser = parse_wait)]
     wait: Option<Duration>,
     /// Require the check to pass for TIME without interruption

@@ -9,10 +9,12 @@ pub(crate) struct QuorumArgs {
     /// How many replicas must have the write on disk: one, majority, all or a number
     #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = parse_level)]
     w: Level,
-    /// Count hints on other nodes in place of unreachable replicas; the default only for increments below --w all
+    /// Use a sloppy quorum, in which hints on other nodes count for unreachable replicas. The default for
+    /// increments, except with --w all
     #[arg(long)]
     sloppy: bool,
-    /// Count only replicas of the key; the default for puts and deletes, and with --w all
+    /// Use a strict quorum, in which only replicas of the key count. The default for puts and deletes, and
+    /// with --w all
     #[arg(long, conflicts_with = "sloppy")]
     strict: bool,
 }
