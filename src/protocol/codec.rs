@@ -1,16 +1,19 @@
-//! Encoding of everything that is sent or stored. The only file that uses bincode and MessagePack.
+//! Serialisation for the network and the disk. This is the only file that uses bincode and MessagePack.
 //!
-//! Everything that Starling writes to a socket or a disk goes through [`encode`] and comes back through [`decode`]:
-//! fixed-width little-endian integers, lengths as 64 bits, decoded only from slices whose length was checked before,
-//! with every claimed length bounded by what is really there and trailing bytes refused. Bulk bytes use `serde_bytes`
-//! or [`bytes::Bytes`], which copy as a block; a plain `Vec<u8>` under serde costs ten times as much.
+//! [`encode`] and [`decode`] use bincode with fixed-width little-endian integers and 64-bit lengths. Decoding
+//! works only on slices whose length has already been checked. It bounds every length prefix by the bytes
+//! actually present, and rejects trailing bytes. [`encode_named_into`] and [`decode_named`] use MessagePack
+//! with field names, for messages that may gain fields.
+//!
+//! Use `serde_bytes` or [`bytes::Bytes`] for byte strings. They are copied as a block, whereas a plain
+//! `Vec<u8>` costs ten times as much under serde.
 
 use bincode::Options;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 
-/// The bytes are not what they should be. Nothing was changed.
+/// The input is malformed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("the bytes do not decode: {0}")]
 pub struct DecodeError(String);
@@ -21,8 +24,8 @@ impl DecodeError {
     }
 }
 
-/// No frame, record or log entry may be larger than this when decoded. A record may come near it: each owner of its key may
-/// have added as much as the [limits](crate::protocol::config::Limits::RECORD_BYTES_MAX_CEILING) allow.
+/// The maximum size of a frame, record or log entry. A record can come close, because each replica of its key
+/// may have added as much as the [limits](crate::protocol::config::Limits::RECORD_BYTES_MAX_CEILING) allow.
 pub const DECODED_BYTES_MAX: u64 = 32 << 20;
 
 fn options() -> impl Options {
@@ -31,22 +34,22 @@ fn options() -> impl Options {
 
 /// Appends the encoding of `value` to `out`.
 ///
-/// Panics if the encoding is larger than [`DECODED_BYTES_MAX`]: the caller has missed a limit, and the value could
-/// never be decoded again.
+/// Panics if the encoding is larger than [`DECODED_BYTES_MAX`]. That means the caller failed to enforce a
+/// limit, and the value could never be decoded.
 pub fn encode_into<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {
     let begin = out.len();
     encode_to(value, &mut *out);
     assert!((out.len() - begin) as u64 <= DECODED_BYTES_MAX, "the value is within the limits");
 }
 
-/// Writes the encoding of a value that is known to be within the limits to a buffer that grows.
+/// Encodes `value` into a growable buffer. The caller guarantees that the value is within the size limits.
 pub(super) fn encode_to<T: Serialize + ?Sized>(value: &T, buffer: impl std::io::Write) {
-    // With a limit among its options, bincode would first traverse the value once more to count its bytes.
+    // No size limit is set here: bincode would traverse the value an extra time to count its bytes.
     #[expect(clippy::expect_used, reason = "serializing into memory without a limit does not fail")]
     options().serialize_into(buffer, value).expect("there is room for the value");
 }
 
-/// The encoding of `value`. Panics as [`encode_into`] does.
+/// Encodes `value`. Panics under the same conditions as [`encode_into`].
 #[must_use]
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     let mut out = Vec::new();
@@ -59,16 +62,16 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     options().with_limit(DECODED_BYTES_MAX).deserialize(bytes).map_err(|error| DecodeError(error.to_string()))
 }
 
-/// Appends the encoding of `value` as MessagePack, with the names of all fields.
+/// Appends the MessagePack encoding of `value`, including field names.
 ///
-/// Panics if `value` has a type that MessagePack cannot represent, such as a sequence of unknown length.
+/// Panics if MessagePack cannot represent the type, for example a sequence of unknown length.
 pub fn encode_named_into<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {
     #[expect(clippy::expect_used, reason = "writing into memory does not fail")]
     rmp_serde::encode::write_named(out, value).expect("MessagePack has a form for the value");
 }
 
-/// Decodes what [`encode_named_into`] has encoded. Fields that `T` does not have are skipped, and fields that are
-/// missing take their `#[serde(default)]`.
+/// Decodes the output of [`encode_named_into`]. Unknown fields are skipped, and missing fields take their
+/// `#[serde(default)]`.
 pub fn decode_named<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     rmp_serde::from_slice(bytes).map_err(|error| DecodeError(error.to_string()))
 }

@@ -1,4 +1,4 @@
-//! The configuration of a node, parsed once into valid values.
+//! Node configuration, after parsing and validation.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -17,44 +17,45 @@ use crate::protocol::wire::frame::CLIENT_REQUEST_BYTES_MAX;
 pub struct NodeConfig {
     /// The node's name; unique in the cluster.
     pub name: Name,
-    /// The addresses at which other nodes reach it, best first.
+    /// The addresses that other nodes connect to, in order of preference.
     pub addresses: Vec<SocketAddr>,
     /// Addresses of nodes to contact before any member is known, and occasionally afterwards.
     pub seeds: Vec<SocketAddr>,
-    /// Seeds were named, and none of them has an address yet: the node waits for them and founds no cluster of its own.
+    /// Seeds are configured, but none has resolved to an address yet. The node waits for them instead of
+    /// bootstrapping its own cluster.
     pub awaits_seeds: bool,
-    /// The number of founders, if there is no cluster yet. A node without data, seeds and this setting founds a
-    /// cluster of one; a node with seeds and without this setting never founds.
+    /// The number of initial members needed to bootstrap ("found") a new cluster. If unset, a node with no
+    /// data and no seeds bootstraps a single-node cluster, and a node with seeds never bootstraps.
     pub found: Option<u16>,
-    /// Whether a new node asks to own slots of the cluster that it meets. Default yes.
+    /// Whether a new node asks to join the ring of the cluster that it discovers. Default true.
     pub joins: bool,
-    /// Replicas of every key, in a cluster that the node helps to found.
+    /// The replication factor. Used only when this node takes part in bootstrapping a cluster.
     pub replicas: Replicas,
-    /// Whether slots that no other node owns are served again after a loss of data, with the data that remains.
-    /// Default no.
+    /// After data loss, whether to serve the remaining data of slots that have no other replica. Default
+    /// false.
     pub accept_loss: bool,
-    /// The failure zone of the node.
+    /// The node's failure zone.
     pub zone: Zone,
-    /// Its share of the ring.
+    /// The node's relative share of the ring.
     pub weight: Weight,
-    /// The limits on writes that it coordinates.
+    /// Size limits for the writes that this node coordinates.
     pub limits: Limits,
     /// Failure detection and gossip.
     pub membership: MembershipConfig,
-    /// Requests: limits and timeouts.
+    /// Request limits and timeouts.
     pub replication: ReplicationConfig,
-    /// Hints for unreachable owners.
+    /// Hinted handoff.
     pub hints: HintConfig,
-    /// Anti-entropy with the other owners.
+    /// Anti-entropy and the repair rate.
     pub exchange: ExchangeConfig,
-    /// Removal of tombstones.
+    /// Tombstone GC.
     pub reap: ReapConfig,
-    /// The secrets for contexts: see [`Keyring`](crate::protocol::causality::Keyring).
+    /// The secrets that sign contexts; see [`Keyring`](crate::protocol::causality::Keyring).
     pub secrets: Vec<Option<ClusterSecret>>,
 }
 
 impl NodeConfig {
-    /// A node with this name and address, and defaults for everything else.
+    /// Creates the default configuration for a node with this name and address.
     #[must_use]
     pub fn new(name: Name, address: SocketAddr) -> NodeConfig {
         NodeConfig {
@@ -79,18 +80,18 @@ impl NodeConfig {
     }
 }
 
-/// Hinted Handoff: what a node keeps for unreachable owners. Beyond a bound no more hints are kept, and
-/// anti-entropy updates the owner instead; no write is refused for it.
+/// Hinted handoff settings. When a limit is reached, the node stops accepting hints and anti-entropy updates
+/// the unreachable replica instead. Writes that reach their quorum without hints are unaffected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HintConfig {
-    /// Bytes of all hints, including their overhead in memory. Default 256 MiB.
+    /// The maximum total size of hints, including their memory overhead. Default 256 MiB.
     pub bytes_max: u64,
-    /// Bytes of hints for any one owner. Default 128 MiB.
+    /// The maximum size of the hints for any one replica. Default 128 MiB.
     pub bytes_per_target_max: u64,
     /// The interval between two batches of replayed hints. Default 100 ms.
     pub replay_every: Duration,
-    /// Hints per batch: with the default of 256 at most 2,560 hints a second. The node's repair budget, which hints
-    /// share with exchanges, slows them down further.
+    /// Hints per batch. Default 256, which allows at most 2,560 hints per second. Replay is also limited by
+    /// the node's repair budget, which it shares with anti-entropy.
     pub replay_batch: usize,
 }
 
@@ -105,18 +106,18 @@ impl Default for HintConfig {
     }
 }
 
-/// How a node watches the others. The defaults suit 3 to 1,000 nodes on one continent.
+/// Failure detection and gossip settings. The defaults suit 3 to 1,000 nodes on one continent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MembershipConfig {
     /// How often a node gossips and sends heartbeats. Default 1 s.
     pub period: Duration,
-    /// How many others watch each node. Default 5.
+    /// The number of nodes that monitor each node. Default 5.
     pub observers: usize,
-    /// How long a watched node may be silent before other nodes are asked to ping it. Default 2 s.
+    /// How long a monitored node may be silent before other nodes are asked to ping it. Default 2 s.
     pub silence_max: Duration,
-    /// How long a suspicion stands before it counts, if it is not refuted. Default 3 s.
+    /// How long a suspect has to refute a suspicion before it takes effect. Default 3 s.
     pub suspicion: Duration,
-    /// The most members that left or failed that the member table keeps. Default 4,096.
+    /// The maximum number of departed or failed members kept in the member table. Default 4,096.
     pub book_max: usize,
 }
 
@@ -132,16 +133,19 @@ impl Default for MembershipConfig {
     }
 }
 
-/// How a node runs requests.
+/// Request limits and timeouts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicationConfig {
-    /// Client requests under way at once; more are answered *overloaded*. Default 4,096.
+    /// The maximum number of client requests in flight. Further requests are refused as *overloaded*. Default
+    /// 4,096.
     pub requests_max: usize,
-    /// After how long a message to an owner that has not answered is sent again; doubles each time. Default 250 ms.
+    /// How long to wait for a replica's reply before resending. The interval doubles with each resend.
+    /// Default 250 ms.
     pub resend_after: Duration,
-    /// The least time before a slow replica is hedged by asking another one. Default 5 ms.
+    /// The minimum delay before a slow read is hedged by asking another replica. Default 5 ms.
     pub hedge_min: Duration,
-    /// Reads of one owner, in a thousand, that are compared with a majority behind the answer. Default 10.
+    /// How many of every thousand single-replica reads are checked against a majority after the response is
+    /// sent. Default 10.
     pub staleness_sample_per_mille: u32,
 }
 
@@ -156,15 +160,16 @@ impl Default for ReplicationConfig {
     }
 }
 
-/// How a node compares itself with the other owners of its slots, and at which rate it repairs what differs.
+/// Anti-entropy ("exchange") settings: how often a node compares its slots with the other replicas, and how
+/// fast it repairs differences.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExchangeConfig {
-    /// How long after one comparison with an equal owner the next one follows. Default 30 s. One that has come back, or
-    /// that is known to have missed a write, is not kept waiting for it.
+    /// The interval between sessions with a replica that is in sync. Default 30 s. A replica that has just
+    /// come back, or is known to have missed a write, is compared sooner.
     pub cycle: Duration,
-    /// Records that are sent in a second at most; 32 keys that are only listed count as one. Default 10,000.
+    /// The maximum number of records sent per second. Listing 32 keys counts as one record. Default 10,000.
     pub keys_per_second: u64,
-    /// Bytes that are sent in a second at most. Default 16 MiB.
+    /// The maximum number of bytes sent per second. Default 16 MiB.
     pub bytes_per_second: u64,
 }
 
@@ -174,15 +179,16 @@ impl Default for ExchangeConfig {
     }
 }
 
-/// Reaping: the removal of tombstones. Deletions that the node sees happen are found without the sweep.
+/// Tombstone GC ("reap") settings. A node tracks the deletes that it sees, so those do not wait for the
+/// sweep.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReapConfig {
-    /// The duration of one sweep over all slots whose first owner is this node. It finds tombstones left by an
-    /// earlier start of the node or by a failed round. Default 1 hour.
+    /// The duration of one sweep over the slots for which this node is the first replica. The sweep finds
+    /// tombstones left from before a restart, or by a failed GC round. Default 1 hour.
     pub sweep: Duration,
-    /// The minimum time from the last operation on a key to the removal of its tombstone. Default 62 s: the
-    /// lifetime of an operation, during which the record recognises retries, plus room for clock differences. A
-    /// retry that comes after the removal is refused, so a shorter time breaks nothing but refuses slow clients.
+    /// The minimum time between the last operation on a key and the removal of its tombstone. Default 62 s:
+    /// the period during which the record recognises retries, plus a margin for clock skew. A shorter time is
+    /// safe, because a retry that arrives after the removal is refused, but it turns away slow clients.
     pub rest: Duration,
 }
 
@@ -192,19 +198,21 @@ impl Default for ReapConfig {
     }
 }
 
-/// What a coordinator refuses to exceed. Repairs, handoffs and hints are exempt: what was accepted once must be able
-/// to spread, so a record can reach three times these sizes when three separated coordinators each filled it.
+/// Size limits that a coordinator enforces on client writes.
+///
+/// Repairs, handoffs and hints are exempt, because an accepted write must be able to reach every replica. A
+/// record can therefore grow to three times these sizes if three partitioned coordinators each fill it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Bytes of a key. Default 4 KiB.
+    /// The maximum key size. Default 4 KiB.
     pub key_bytes_max: usize,
-    /// Bytes of a value. Default 1 MiB.
+    /// The maximum value size. Default 1 MiB.
     pub value_bytes_max: usize,
-    /// Canonical bytes of a record. Default 4 MiB.
+    /// The maximum encoded size of a record. Default 4 MiB.
     pub record_bytes_max: u64,
-    /// Concurrent values of a key, deletions included. Default 64.
+    /// The maximum number of siblings of a key, including deletions. Default 64.
     pub siblings_max: usize,
-    /// Actors in a context. Default 1,024.
+    /// The maximum number of actors in a context. Default 1,024.
     pub context_entries_max: usize,
 }
 
@@ -221,16 +229,16 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// The lowest allowed `context_entries_max`. With less a key would soon refuse its own owners: every start of a
-    /// node adds an actor.
+    /// The lowest allowed `context_entries_max`. Every node restart adds an actor, so with a lower limit a
+    /// key would soon refuse writes from its own replicas.
     pub const CONTEXT_ENTRIES_MAX_FLOOR: usize = 16;
 
-    /// The highest allowed `record_bytes_max`. Merges are exempt from the limits, so each owner of a key may add as
-    /// much, and the whole record still has to fit into one message and one log entry.
+    /// The highest allowed `record_bytes_max`. Merges are exempt from the limits, so each replica of a key
+    /// may add this much, and the merged record must still fit into one message and one log entry.
     pub const RECORD_BYTES_MAX_CEILING: u64 = (DECODED_BYTES_MAX - (1 << 20)) / Replicas::MAX as u64;
 
-    /// The lowest sensible `record_bytes_max`: one value of the largest size has to fit beside the marks of as many
-    /// operations as a record remembers, and a full context.
+    /// The lowest allowed `record_bytes_max`: enough for one value of the maximum size, a full context and a
+    /// full window of operation marks.
     #[must_use]
     pub fn record_bytes_max_floor(&self) -> u64 {
         let entries = self.context_entries_max as u64;
@@ -278,8 +286,8 @@ impl Limits {
     }
 }
 
-/// The most bytes of a key and a value together: a request also carries a context.
+/// The maximum combined size of a key and its value. The rest of a request is reserved for the context.
 const PUT_BYTES_MAX: usize = CLIENT_REQUEST_BYTES_MAX - (256 << 10);
 
-/// The largest offset of a wall clock from the median that is tolerated: 500 ms.
+/// How far a node's wall clock may be from the cluster's median: 500 ms.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_millis(500);

@@ -1,4 +1,8 @@
-//! Matches disk replies to the purposes of their requests, and syncs of the log to the answers that wait for them.
+//! Tracks disk requests in flight, and the work that is waiting for the log to be synced.
+//!
+//! Most disk work completes in two steps. The disk first replies with a result, which is routed by the
+//! request's [`DiskPurpose`]. If the result must be durable before anyone sees it, the handler then registers
+//! a [`SyncWaiter`], which is released when the log has been synced far enough.
 
 use std::collections::VecDeque;
 
@@ -15,142 +19,143 @@ use crate::protocol::wire::digest_read::FetchUnlessEqual;
 use crate::protocol::wire::insert::InsertReply;
 use crate::protocol::wire::ring::OfferAnswer;
 
-/// Why a disk request was made, which decides who gets the reply.
+/// Why a disk request was made. Determines which handler receives the reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskPurpose {
-    /// An operation that this node coordinates changes the own store.
+    /// A local write for an operation that this node coordinates.
     Operation(RequestId),
-    /// An operation that this node coordinates reads the own store. The slot is that of the key.
+    /// A local read for an operation that this node coordinates, with the key's slot.
     OwnRead(RequestId, Slot),
     /// A coordinator sent a record to merge.
     Replicate {
         /// The coordinator.
         from: NodeId,
-        /// Its number for the request.
+        /// The coordinator's request id.
         request: RequestId,
-        /// The actor whose entry in the merged record the acknowledgement states.
+        /// The actor whose context entry the acknowledgement reports.
         actor: Actor,
         /// The slot of the key.
         slot: Slot,
-        /// The subtotal of that actor, if the record is a counter to which it adds.
+        /// That actor's partial sum, if the record is a counter that it increments.
         subtotal: Option<Dot>,
     },
     /// A coordinator asked for a record.
     Fetch {
         /// The coordinator.
         from: NodeId,
-        /// Its number for the request.
+        /// The coordinator's request id.
         request: RequestId,
         /// The slot of the key.
         slot: Slot,
     },
-    /// A coordinator asked for a record, unless it is the one that it has.
+    /// A digest read: a coordinator asked for a record, unless it matches the coordinator's hash.
     FetchUnlessEqual(NodeId, FetchUnlessEqual),
-    /// A client reads directly.
+    /// A client's direct read.
     DirectRead(PendingDirectRead),
-    /// A former owner of slots has offered records of them.
+    /// A former replica asked whether this node already has some of its leftover records.
     Offer {
-        /// The former owner.
+        /// The former replica.
         from: NodeId,
-        /// Its number for the request.
+        /// Its request id.
         request: RequestId,
-        /// For each record, whether this node can say if it has it.
+        /// For each record, whether this node can give an authoritative reply.
         can_say: Vec<bool>,
     },
     /// The coordinator of a bulk insert, which may be this node, asks which keys are absent.
     Probe {
         /// The coordinator.
         from: NodeId,
-        /// Its number for the request.
+        /// The coordinator's request id.
         request: RequestId,
-        /// For each key, whether this node's answer counts.
+        /// For each key, whether this node's reply counts towards the quorum.
         votes: Vec<bool>,
     },
     /// A record of a bulk insert that another node coordinates.
     Insert {
-        /// Of the [pending acknowledgement](crate::protocol::replication::insert::replica::PendingAcks).
+        /// Identifies the [pending
+        /// acknowledgement](crate::protocol::replication::insert::replica::PendingAcks).
         number: u64,
-        /// Of the record in its message.
+        /// The record's index in its message.
         place: usize,
     },
-    /// A coordinator, perhaps this node, lists keys.
+    /// A coordinator, which may be this node, is listing keys.
     ListKeys {
         /// The coordinator.
         from: NodeId,
-        /// Its number for the request.
+        /// The coordinator's request id.
         request: RequestId,
     },
-    /// A coordinator, perhaps this node, reads the history of changes.
+    /// A coordinator, which may be this node, is reading the change history for a watch.
     History {
         /// The coordinator.
         from: NodeId,
-        /// Its number for the request.
+        /// The coordinator's request id.
         request: RequestId,
     },
-    /// Read repair merges a record into this node's own replica. Nothing waits for it.
+    /// Read repair of the local replica. Nothing waits for it.
     Repair,
-    /// Anti-entropy made the request, and identifies it by this token.
+    /// An anti-entropy request, with the caller's token.
     Exchange(u64),
-    /// The incarnation and the actor are written: at the start of the node, or when it replaces its actor.
+    /// Persists the incarnation and actor, at startup or when the node replaces its actor.
     Start(Actor),
-    /// The membership made the request, and identifies it by this token.
+    /// A membership request, with the caller's token.
     Membership(u64),
-    /// The reaper made the request, and identifies it by this token.
+    /// A tombstone GC request, with the caller's token.
     Reap(u64),
-    /// The agreement about versions of the ring made the request, and identifies it by this token.
+    /// A request from the consensus on ring versions, with the caller's token.
     Ring(u64),
-    /// It is written which gained slots are synchronised. The number is that of
+    /// Persists which newly acquired slots have been synchronised. The number comes from
     /// [`Synchronisation::finish`](crate::protocol::ring_change::Synchronisation::finish).
     Synchronised(u64),
-    /// The [slot table](crate::protocol::slots::table::SlotTable) is written.
+    /// Persists the [slot table](crate::protocol::slots::table::SlotTable).
     SlotTable,
-    /// The unreadable records of a damaged slot are dropped, so that the slot can be refilled.
+    /// Drops the corrupt records of a slot, so that the slot can be rebuilt.
     Mend(Slot),
-    /// A node is added to the durable [register of hint holders](crate::protocol::hints::holders::HintHolders) of a
-    /// slot. The operation sends it the hint afterwards.
+    /// Adds a node to a slot's durable [hint-holder list](crate::protocol::hints::holders::HintHolders). The
+    /// operation sends the hint once the entry is durable.
     Register(Slot, NodeId, RequestId),
-    /// Nodes are removed from the register of hint holders; or, after the register was lost with the disk, members
-    /// are added to it as suspects; or other state changes that nothing waits for.
+    /// Any other update of the hint-holder list, such as removing holders or adding suspects after a disk
+    /// loss. Also used for other metadata writes that nothing waits for.
     RemoveHintHolders,
-    /// A coordinator sent a hint to keep for an owner.
+    /// A coordinator sent a hint for an unreachable replica.
     Hint {
         /// The coordinator.
         from: NodeId,
-        /// Its number for the request.
+        /// The coordinator's request id.
         request: RequestId,
-        /// The owner that the hint is for.
+        /// The replica that the hint is for.
         target: NodeId,
         /// The key.
         key: Bytes,
         /// The bytes that the [hint store](crate::protocol::hints::store::HintStore) has reserved for the hint.
         bytes: u64,
     },
-    /// The reap epoch of a hint is written. Nothing waits for it, since the hint itself follows in the log.
+    /// Persists a hint's GC epoch. Nothing waits for it, because the hint itself follows it in the log.
     HintEpoch,
-    /// Slots that this node does not own are listed, to find the hints that it stored in earlier starts.
+    /// Scans the slots that this node does not own, to find hints stored before a restart.
     HintScan,
-    /// A hint is read, to be sent to the owners.
+    /// Reads a hint in order to replay it.
     ReadHint(Bytes),
-    /// A hint that all owners have is removed.
+    /// Removes a hint that all replicas have acknowledged.
     RemoveHint(Bytes),
 }
 
-/// What a replica holds of a key, and the reap epochs of its slot when that was read. A reap epoch is the number of a
-/// round of reaping, in which the owners of a slot remove its tombstones.
+/// A replica's reply to a read: the record, and the slot's GC epochs at the time of the read. A GC epoch
+/// numbers a round in which the replicas of a slot remove its tombstones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reply {
     /// The record; `None` if the key is absent.
     pub record: Option<Record>,
-    /// The newest round of reaping that the replica has agreed to.
+    /// The latest GC round that the replica has agreed to.
     pub raised: ReapEpoch,
-    /// The newest round of reaping that the replica has executed.
+    /// The latest GC round that the replica has completed.
     pub committed: ReapEpoch,
 }
 
-/// A [`Reply`] with the hash of a record that the coordinator has, in place of the record.
+/// A [`Reply`] that carries only a hash, because the coordinator already has the same record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EqualReply {
-    /// The hash.
+    /// The record's hash.
     pub hash: RecordHash,
     /// As in [`Reply`].
     pub raised: ReapEpoch,
@@ -158,122 +163,122 @@ pub struct EqualReply {
     pub committed: ReapEpoch,
 }
 
-/// A request of a [direct read](crate::protocol::replication::direct_read) that is not answered yet.
+/// A [direct read](crate::protocol::replication::direct_read) in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PendingDirectRead {
     /// The client's connection.
     pub session: SessionId,
-    /// The client's number for the request.
+    /// The client's request id.
     pub id: u64,
     /// The key.
     pub key: Bytes,
-    /// Its slot.
+    /// The key's slot.
     pub slot: Slot,
-    /// The digest of the slot when the request came.
+    /// The slot's digest when the request arrived.
     pub digest: SlotDigest,
     /// Whether the client has asked for the values.
     pub wants_values: bool,
 }
 
-/// What is done once the log is synced up to some position.
+/// Work to resume once the log is synced up to a given position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SyncWaiter {
-    /// An operation that this node coordinates waits until its change of the own store is durable.
+    /// An operation that this node coordinates is waiting for its local write to become durable.
     OwnWrite(RequestId),
-    /// An operation that this node coordinates waits until the record that it read from the own store is durable.
+    /// An operation that this node coordinates is waiting for the record that it read locally to become
+    /// durable.
     OwnRead(RequestId, Reply),
     /// A coordinator waits for a `Stored`.
     Stored {
         /// The coordinator.
         to: NodeId,
-        /// Its number for the request.
+        /// The coordinator's request id.
         request: RequestId,
-        /// The timestamp up to which the merged record covers the writes of the actor that the request named.
+        /// The merged record's context entry for the actor named in the request.
         entry: Timestamp,
     },
     /// A coordinator waits for a `Fetched`.
     Fetched {
         /// The coordinator.
         to: NodeId,
-        /// Its number for the request.
+        /// The coordinator's request id.
         request: RequestId,
-        /// The answer.
+        /// The reply.
         reply: Reply,
     },
     /// A coordinator waits for an `Equal`.
     Equal {
         /// The coordinator.
         to: NodeId,
-        /// Its number for the request.
+        /// The coordinator's request id.
         request: RequestId,
-        /// The answer.
+        /// The reply.
         reply: EqualReply,
     },
-    /// A client that reads directly waits until the record that was read is durable.
+    /// A direct read is waiting for the record that it read to become durable.
     DirectRead(PendingDirectRead, HashedRecord),
-    /// A former owner waits for a `Compared`.
+    /// A former replica waits for a `Compared`.
     Compared {
-        /// The former owner.
+        /// The former replica.
         to: NodeId,
-        /// Its number for the request.
+        /// Its request id.
         request: RequestId,
-        /// The answers.
+        /// The result for each offered record.
         answers: Vec<OfferAnswer>,
     },
-    /// The coordinator of a bulk insert, which may be this node, is to be answered.
+    /// The coordinator of a bulk insert, which may be this node, waits for a reply.
     Insert {
         /// The coordinator.
         to: NodeId,
-        /// Its number for the request.
+        /// The coordinator's request id.
         request: RequestId,
-        /// The answer.
+        /// The reply.
         reply: InsertReply,
     },
-    /// A coordinator, perhaps this node, waits for a page of keys.
+    /// A coordinator, which may be this node, waits for a page of keys.
     KeyPage {
         /// The coordinator.
         to: NodeId,
-        /// Its number for the request.
+        /// The coordinator's request id.
         request: RequestId,
         /// The page.
         page: KeyPage,
     },
     /// The node may use its new incarnation and actor; see [`DiskPurpose::Start`].
     Start(Actor),
-    /// The membership waits; see [`DiskPurpose::Membership`].
+    /// Resumes membership; see [`DiskPurpose::Membership`].
     Membership(u64),
-    /// The reaper waits; see [`DiskPurpose::Reap`].
+    /// Resumes tombstone GC; see [`DiskPurpose::Reap`].
     Reap(u64),
-    /// The agreement about versions of the ring waits; see [`DiskPurpose::Ring`].
+    /// Resumes the consensus on ring versions; see [`DiskPurpose::Ring`].
     Ring(u64),
     /// This node has done its part in a ring change; see [`DiskPurpose::Synchronised`].
     Synchronised(u64),
-    /// The recovery waits until the unreadable records of a slot are dropped durably; see [`DiskPurpose::Mend`].
+    /// Recovery waits for the removal of a slot's corrupt records; see [`DiskPurpose::Mend`].
     Mended(Slot),
-    /// The recovery waits for the slot table; see [`DiskPurpose::SlotTable`].
+    /// Recovery waits for the slot table; see [`DiskPurpose::SlotTable`].
     SlotTable,
-    /// An operation waits for the register of hint holders; see [`DiskPurpose::Register`].
+    /// An operation waits for its entry in the hint-holder list; see [`DiskPurpose::Register`].
     Register(Slot, NodeId, RequestId),
     /// A coordinator waits for a `Hinted`.
     Hinted {
         /// The coordinator.
         to: NodeId,
-        /// Its number for the request.
+        /// The coordinator's request id.
         request: RequestId,
     },
     /// A hint was removed; see [`DiskPurpose::RemoveHint`].
     RemoveHint(Bytes),
 }
 
-/// The disk requests without a reply, and the waiters for log positions that are not synced yet. The last synced
-/// position is the High-Water Mark (*Patterns of Distributed Systems*).
+/// Disk requests in flight, and waiters for log positions that are not yet synced. The last synced position
+/// is the High-Water Mark (*Patterns of Distributed Systems*).
 #[derive(Debug, Default)]
 pub struct DiskTracker {
     last_ticket: u64,
-    /// In the order of the tickets, which is the order of the replies too: the one that is looked for is usually the
-    /// first.
+    /// In ticket order. The disk replies in the same order, so a lookup usually hits the first entry.
     requests: VecDeque<(Ticket, DiskPurpose)>,
-    /// In the order of arrival. Each sync usually releases half of them, so sorting them would not pay.
+    /// In arrival order. A sync usually releases half of them, so sorting is not worthwhile.
     waiters: Vec<(Lsn, SyncWaiter)>,
     /// The log is synced up to here.
     durable: Lsn,
@@ -294,7 +299,8 @@ impl DiskTracker {
         self.requests.remove(at).map(|(_, purpose)| purpose)
     }
 
-    /// Returns the waiter if the log is synced up to `lsn`. Otherwise keeps it for [`synced`](DiskTracker::synced).
+    /// Returns the waiter immediately if the log is already synced up to `lsn`. Otherwise keeps it until
+    /// [`synced`](DiskTracker::synced) releases it.
     pub fn wait(&mut self, lsn: Lsn, waiter: SyncWaiter) -> Option<SyncWaiter> {
         if lsn <= self.durable {
             return Some(waiter);
@@ -303,20 +309,20 @@ impl DiskTracker {
         None
     }
 
-    /// The log is synced up to `through`. Removes and returns the waiters for positions up to there, in the order of
-    /// arrival.
+    /// Records that the log is synced up to `through`, and returns the waiters that this releases, in arrival
+    /// order.
     pub fn synced(&mut self, through: Lsn) -> Vec<SyncWaiter> {
         self.durable = self.durable.max(through);
         self.waiters.extract_if(.., |(lsn, _)| *lsn <= through).map(|(_, waiter)| waiter).collect()
     }
 
-    /// The number of requests without a reply and of waiters.
+    /// The number of requests in flight plus the number of waiters.
     #[must_use]
     pub fn len(&self) -> usize {
         self.requests.len() + self.waiters.len()
     }
 
-    /// Whether there are neither requests without a reply nor waiters.
+    /// Whether nothing is waiting for the disk.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0

@@ -1,4 +1,4 @@
-//! Identities: newtypes, so that no two of them can be confused.
+//! Identifiers. Each kind is a newtype, so that they cannot be mixed up.
 
 use std::fmt;
 
@@ -25,33 +25,36 @@ macro_rules! random_id {
 }
 
 random_id!(
-    /// The identity of a node: 64 random bits, drawn at its very first start and durable from then on.
+    /// A node's identity: 64 random bits, generated and persisted the first time it starts.
     ///
-    /// It survives restarts. A node that was removed from the cluster never returns under the same id.
+    /// The id survives restarts. A node that was removed from the cluster never returns under the same id.
     NodeId
 );
 random_id!(
-    /// The actor half of a [dot](crate::protocol::causality::Dot): 64 random bits, drawn anew **at every start** of
-    /// a node and durable before the first dot, so that no backup, clone or crash can make a dot be used twice.
+    /// The writer id in a [dot](crate::protocol::causality::Dot): 64 random bits.
+    ///
+    /// A node generates a new actor **every time it starts**, and persists it before issuing any dot. No
+    /// crash, clone or restored backup can therefore cause a dot to be reused.
     Actor
 );
 random_id!(
-    /// The value that placement hashes for a node: the node's own id at first. A replacement inherits the place of
-    /// the failed node, so that exactly its share of the ring moves.
+    /// The value that placement hashes for a node, initially the node's id. A replacement inherits the failed
+    /// node's place, so it takes over exactly that node's slots.
     Place
 );
 random_id!(
-    /// The identity of a cluster, fixed at founding together with the number of replicas and the placement version.
+    /// A cluster's identity. It is fixed at bootstrap, together with the replication factor and the placement
+    /// version.
     ClusterId
 );
 
-/// The Generation Clock of a node (*Patterns of Distributed Systems*): raised and made durable at every start, before
-/// the first message leaves.
+/// A node's Generation Clock (*Patterns of Distributed Systems*). It is incremented and persisted at every
+/// start, before the node sends any message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Incarnation(pub u64);
 
 impl Incarnation {
-    /// The generation after this one.
+    /// Returns the next incarnation.
     #[must_use]
     pub fn next(self) -> Self {
         Incarnation(self.0.saturating_add(1))
@@ -64,14 +67,15 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// The number of the latest round of reaping of a slot. Every message with a record read from a store carries it.
+/// A GC epoch: the number of a slot's latest tombstone GC ("reap") round. Every message that carries a stored
+/// record also carries the epoch at which it was read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ReapEpoch(pub u64);
 
-/// Numbers the requests that one node has under way. Unique within one start of the node.
+/// Identifies a request that a node has in flight. Unique until the node restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RequestId(pub u64);
 
-/// One client connection. The transport layer assigns the ids and delivers the answers.
+/// Identifies a client connection. The transport layer assigns these ids and uses them to deliver responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub u64);

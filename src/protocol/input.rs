@@ -9,8 +9,8 @@ use crate::protocol::storage::op::DiskReply;
 use crate::protocol::wire::client::Request;
 use crate::protocol::wire::peer::PeerMessage;
 
-/// Everything that can happen to a [`Node`](crate::protocol::node::Node). The order in which inputs are handled is the order in which
-/// the node's state changes (Singular Update Queue).
+/// An event for a [`Node`](crate::protocol::node::Node) to handle. Inputs are handled one at a time, and the
+/// node's state changes in that order (Singular Update Queue).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
     /// A message from another node, whose identity the transport layer has verified.
@@ -22,9 +22,9 @@ pub enum Input {
     },
     /// A request from a client.
     Client {
-        /// Where the answer goes.
+        /// The connection to respond on.
         session: SessionId,
-        /// The client's number for the request.
+        /// The client's request id.
         id: u64,
         /// How long the client waits, in milliseconds.
         deadline_ms: u32,
@@ -33,20 +33,21 @@ pub enum Input {
     },
     /// A reply from the disk.
     Disk(DiskReply),
-    /// The deadline that the node requested has come. Early calls are harmless.
+    /// The node's timer has fired. Firing early is harmless.
     Deadline,
-    /// The configured names of this node and its seeds resolve to these addresses now.
+    /// The configured host names of this node and its seeds now resolve to these addresses.
     Addresses {
-        /// Where others reach this node, best first.
+        /// This node's addresses, in order of preference.
         own: Vec<SocketAddr>,
-        /// Where the seeds are.
+        /// The seeds' addresses.
         seeds: Vec<SocketAddr>,
     },
-    /// The ring is to change to this version, which follows from the one in force. Nothing happens if it does not, or if
-    /// the members choose another one.
+    /// Proposes the next ring version. Has no effect if it does not follow from the current version, or if
+    /// the members choose a different one.
     ProposeRing(VersionedRing),
-    /// The configuration has changed. Limits, replication, hints, secrets and the rates of repair take effect.
+    /// The configuration was reloaded. Only the limits, replication and hint settings, secrets and repair
+    /// rates take effect.
     Reconfigure(Box<NodeConfig>),
-    /// The operator stops the node: it announces this to the other members and accepts no new work.
+    /// Starts a graceful shutdown: the node notifies the other members and stops accepting new work.
     Stop,
 }

@@ -1,11 +1,15 @@
-//! The protocol: all rules of the store as deterministic state machines without I/O.
+//! Starling's distributed protocol, written as deterministic state machines that do no I/O.
+//!
+//! Time is passed in as an argument ([`time::Now`]), randomness comes from a seed ([`rng::Rng`]), and effects
+//! are returned as plain data ([`output::Output`]). The server and the simulator run the same state machines,
+//! each with its own network, disk and clock.
+//!
+//! Start with [`causality`] for the data model, then [`replication`] for quorum reads and writes. [`node`]
+//! connects all the parts. The main dependencies are:
 //!
 //! ```text
 //! node ─▶ {replication, membership, antientropy} ─▶ wire ─▶ {ring, storage} ─▶ causality ─▶ {id, time, rng, codec}
 //! ```
-//!
-//! Time comes in as an argument ([`time::Now`]), randomness from a seed ([`rng::Rng`]), and effects go out as plain
-//! data ([`output::Output`]). The same code runs under the real driver and under the simulator.
 
 pub mod antientropy;
 pub mod causality;

@@ -1,18 +1,18 @@
 //! One node of a cluster, as a state machine.
 //!
-//! [`Node::handle`] routes each input to the part that has the rules for it, and carries out the effects that the
-//! parts return:
+//! [`Node::handle`] dispatches each input to the component responsible for it, and applies the effects that
+//! the components return. The dispatch code is split by topic:
 //!
-//! | file | routes |
+//! | file | handles |
 //! | --- | --- |
-//! | `requests` | messages of peers, requests of clients |
-//! | `disk` | replies of the disk, and syncs of the log |
-//! | `membership` | effects of the [membership](crate::protocol::membership), and new rings |
-//! | `exchanges`, `reaping`, `hints` | [anti-entropy](crate::protocol::antientropy), the [reaper](crate::protocol::reaper), hinted handoff |
-//! | `recovery` | effects of the [recovery](crate::protocol::recovery) of slots |
+//! | `requests` | peer messages and client requests |
+//! | `disk` | disk replies and log syncs |
+//! | `membership` | effects of [membership](crate::protocol::membership), and new rings |
+//! | `exchanges`, `reaping`, `hints` | [anti-entropy](crate::protocol::antientropy), [tombstone GC](crate::protocol::reaper), hinted handoff |
+//! | `recovery` | effects of slot [recovery](crate::protocol::recovery) |
 //! | `ring` | [ring changes](crate::protocol::ring_change) |
-//! | `start` | what a node reads from its disk, and its first outputs |
-//! | `status` | answers to `status` and `topology` |
+//! | `start` | loading persisted state, and the first outputs |
+//! | `status` | responses to `status` and `topology` |
 
 mod disk;
 mod exchanges;
@@ -69,98 +69,101 @@ use pause_detector::PauseDetector;
 pub use start::{Identity, Start, StartError};
 pub use status::ResourceUsage;
 
-/// One node of a cluster: it owns the parts that have the rules, and holds no algorithm of its own.
+/// One node of a cluster. It owns the protocol's components and connects them; the algorithms live in the
+/// components.
 ///
 /// # Contract
-/// * Call [`handle`](Node::handle) for everything that happens, in one order, and carry out the outputs that it
-///   appends, in theirs.
-/// * Call it with [`Input::Deadline`] when the time of [`next_deadline`](Node::next_deadline) has come; ask again
-///   after every input.
-/// * `now` must never go back (its monotonic half; the wall clock may jump).
-/// * Messages may be lost, repeated, delayed and reordered. Disk replies may not.
+/// * Pass every event to [`handle`](Node::handle), one at a time, and execute the outputs in the order in
+///   which they were appended. For a batch of inputs, use [`handle_in_batch`](Node::handle_in_batch) and
+///   [`end_batch`](Node::end_batch) instead.
+/// * Pass [`Input::Deadline`] when [`next_deadline`](Node::next_deadline) is reached. Query the deadline
+///   again after every input or batch.
+/// * The monotonic clock in `now` must never go backwards. The wall clock may jump.
+/// * Messages may be lost, duplicated, delayed and reordered. Disk replies may not.
 #[derive(Debug)]
 pub struct Node {
     config: NodeConfig,
     run_state: RunState,
     started_at: Moment,
     incarnation: Incarnation,
-    /// What [`next_deadline`](Node::next_deadline) returns: computed once after every batch of inputs.
+    /// The cached result of [`next_deadline`](Node::next_deadline), recomputed after every batch of inputs.
     next_deadline: Moment,
     pause_detector: PauseDetector,
     membership: Membership,
-    /// The agreement about versions of the ring; `None` until the cluster is founded and known.
+    /// Consensus on ring versions; `None` until the node knows a bootstrapped cluster.
     agreement: Option<Agreement>,
-    /// What the agreement continues from.
+    /// The persisted state that `agreement` resumes from.
     saved_ring: SavedRing,
-    /// What this node has to do in a ring change.
+    /// This node's share of the work in a ring change.
     synchronisation: Synchronisation,
-    /// Takes ring changes through their stages while this node leads.
+    /// Drives ring changes through their stages while this node is the leader.
     ring_leader: ChangeLeader,
-    /// Whether the node asks to own slots if it owns none.
+    /// Whether the node asks to join the ring when it owns no slots.
     wants_to_join: bool,
     next_join_at: Moment,
-    /// When the node may tell its operator again why it owns no slots.
+    /// When the node may next report why it owns no slots.
     next_wait_notice: Moment,
-    /// The owners of all slots; `None` until the cluster is founded and known.
+    /// The replicas of every slot; `None` until the node knows a bootstrapped cluster.
     view: Option<RingView>,
-    /// The client operations that this node coordinates and has not ended.
+    /// The client operations in flight that this node coordinates.
     coordinator: Coordinator,
     /// Issues the dots (actor and timestamp) that identify this node's writes.
     dot_issuer: DotIssuer,
     /// Issues the ballots for registers.
     ballots: BallotIssuer,
-    /// The additions to counters that this node has executed lately.
+    /// Recently executed increments, for deduplicating retries.
     additions: RecentAdditions,
-    /// How long replicas take to answer reads.
+    /// Tracks the read latency of replicas.
     latency: Latency,
     read_affinity: ReadAffinity,
     insert_acks: PendingAcks,
     /// Matches disk replies and log syncs to the requests that wait for them.
     disk_tracker: DiskTracker,
-    /// Which slots this node votes for, and the steps by which it regains its vote for the others.
+    /// Tracks which local slots are readable, and rebuilds the others.
     recovery: Recovery,
     antientropy: AntiEntropy,
     reaper: Reaper,
-    /// The reap epochs of this node's slots.
+    /// The GC epochs of this node's slots.
     reap_table: ReapTable,
-    /// The nodes that may keep hints of this node's slots.
+    /// The nodes that may hold hints for this node's slots.
     hint_holders: HintHolders,
-    /// The hints that this node keeps for others.
+    /// The hints that this node holds for other nodes.
     hints: HintStore,
-    /// Members that did not answer an operation in time: the membership probes them after the next deadline.
+    /// Members that did not reply to an operation in time. The failure detector probes them after the next
+    /// deadline.
     unresponsive: Vec<NodeId>,
-    /// Writes of this input that could not be sent to an owner: the owner, and the slot of the key. After each input
-    /// they are passed to anti-entropy, which compares these slots first.
+    /// Replicas that missed a write during the current input, each with the key's slot. They are passed to
+    /// anti-entropy after each input, which compares those slots first.
     missed_writes: Vec<(NodeId, Slot)>,
     counts: Counts,
     rng: Rng,
 }
 
-/// Whether the node takes part in the cluster.
+/// The node's lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RunState {
-    /// Its new incarnation and actor are not durable yet: it sends nothing.
+    /// The new incarnation and actor are not yet durable, so the node sends nothing.
     Starting,
-    /// It sends and answers messages, and serves requests if it knows a ring.
+    /// The node exchanges messages with peers, and serves requests once it knows a ring.
     Running,
-    /// It has told the others that it stops, and finishes the operations under way.
+    /// The node has announced its shutdown and is draining the operations in flight.
     Stopping,
-    /// It does nothing any more.
+    /// The node ignores all inputs.
     Stopped,
 }
 
-/// Counters since the start of the node.
+/// Counters since the node started.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
-    /// Reads and explanations that clients of this node requested.
+    /// Client reads, including listings and `explain` requests.
     reads: u64,
-    /// Requests of direct reads, for values or for a hash.
+    /// Direct read requests, whether for values or for a hash.
     direct_reads: u64,
-    /// Writes that clients of this node requested.
+    /// Client writes. Each key of a bulk insert counts as one.
     writes: u64,
-    /// Records that other coordinators have sent.
+    /// Records received from other coordinators.
     replicated: u64,
-    /// `Fetch` messages of other coordinators.
+    /// `Fetch` messages received from other coordinators.
     fetched: u64,
     /// How often the node has replaced its actor.
     actor_changes: u64,
@@ -168,7 +171,7 @@ struct Counts {
 }
 
 impl Node {
-    /// Handles an input that arrived at `now`, and appends what is to be done to `out`.
+    /// Handles an input that arrived at `now`, and appends the resulting outputs to `out`.
     pub fn handle(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
         self.handle_in_batch(now, input, out);
         self.end_batch(now);
@@ -211,15 +214,15 @@ impl Node {
         }
     }
 
-    /// Finds the next deadline, for which every part of the node is asked.
+    /// Ends a batch of inputs by recomputing the next deadline across all components.
     pub fn end_batch(&mut self, now: Now) {
-        // A batch may be empty, and must not hide a pause from the inputs that follow.
+        // Even an empty batch must not hide a process pause from the inputs that follow.
         self.pause_detector.on_input(now.monotonic);
         self.next_deadline = self.earliest_deadline();
         self.pause_detector.on_idle(now.monotonic, self.next_deadline);
     }
 
-    /// When to call [`handle`](Node::handle) with [`Input::Deadline`] at the latest.
+    /// The latest time at which to call [`handle`](Node::handle) with [`Input::Deadline`].
     #[must_use]
     pub fn next_deadline(&self) -> Moment {
         self.next_deadline
@@ -247,43 +250,43 @@ impl Node {
         self.membership.own().id
     }
 
-    /// The incarnation of this start.
+    /// The node's current incarnation.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
-    /// The actor with which the node issues dots now.
+    /// The actor under which the node currently issues dots.
     #[must_use]
     pub fn actor(&self) -> Actor {
         self.dot_issuer.actor()
     }
 
-    /// The cluster of the node, once it is founded.
+    /// The cluster's id, once the cluster is bootstrapped.
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
         self.membership.cluster().map(|cluster| cluster.id)
     }
 
-    /// What the node knows of the members.
+    /// The node's view of the cluster's members.
     #[must_use]
     pub fn membership(&self) -> &Membership {
         &self.membership
     }
 
-    /// The owners of all slots as the node knows them; `None` until the cluster is founded and known.
+    /// The node's view of the ring; `None` until it knows a bootstrapped cluster.
     #[must_use]
     pub fn ring_view(&self) -> Option<&RingView> {
         self.view.as_ref()
     }
 
-    /// What each slot of the node may be used for.
+    /// The status of each local slot.
     #[must_use]
     pub fn slots(&self) -> &SlotTable {
         self.recovery.slots()
     }
 
-    /// The hints that the node keeps for owners that cannot be reached.
+    /// The hints that the node holds for unreachable replicas.
     #[must_use]
     pub fn hints(&self) -> &HintStore {
         &self.hints
@@ -355,7 +358,7 @@ impl Node {
 
     fn on_stop(&mut self, now: Now, out: &mut Vec<Output>) {
         match self.run_state {
-            // The node has sent nothing in this start, so nothing is under way and nobody has to be told.
+            // The node has sent nothing since it started, so there is nothing to drain or announce.
             RunState::Starting => self.stop_with(Notice::Stopped, out),
             RunState::Running => {
                 self.run_state = RunState::Stopping;
@@ -367,7 +370,8 @@ impl Node {
         }
     }
 
-    /// Stops the node: it ignores all further inputs. The notice gives the reason, and is issued once per start.
+    /// Stops the node, which ignores all further inputs. `notice` gives the reason and is emitted at most
+    /// once.
     fn stop_with(&mut self, notice: Notice, out: &mut Vec<Output>) {
         if self.run_state != RunState::Stopped {
             self.run_state = RunState::Stopped;
@@ -375,9 +379,9 @@ impl Node {
         }
     }
 
-    /// Replaces the actor, the writer id in this node's dots, together with its hybrid clock. Needed when the node
-    /// has lost writes of the actor, or when the clock runs too far ahead. No dot is issued before the new actor is
-    /// durable.
+    /// Replaces the actor (the writer id in this node's dots) and its hybrid clock. This is necessary when
+    /// the node has lost some of the actor's writes, or when the clock is too far ahead. No dots are issued
+    /// until the new actor is durable.
     fn replace_actor(&mut self, out: &mut Vec<Output>) {
         self.counts.actor_changes += 1;
         out.push(Output::Notice(Notice::Amnesia));
@@ -388,8 +392,8 @@ impl Node {
         self.disk_tracker.ask(DiskPurpose::Start(actor), DiskRequest::Meta { entries }, out);
     }
 
-    /// The coordinator and what its operations may use, to continue operations that have begun; `None` until a ring
-    /// is known.
+    /// Borrows the coordinator and its environment, to continue operations in flight. Returns `None` until
+    /// the node knows a ring.
     fn replication<'a>(
         &'a mut self,
         now: Now,
@@ -436,7 +440,8 @@ impl Node {
         Some((&mut self.coordinator, env))
     }
 
-    /// The same, to begin an operation or to serve another coordinator; `None` also while the node starts or stops.
+    /// Like `replication`, but for starting an operation or serving another coordinator. Also returns `None`
+    /// during startup and shutdown.
     fn replication_if_running<'a>(
         &'a mut self,
         now: Now,

@@ -1,4 +1,4 @@
-//! The outputs of a node, which its driver carries out.
+//! The outputs of a node, which its driver executes.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,42 +11,43 @@ use crate::protocol::wire::boot::{BootClaim, BootRecord};
 use crate::protocol::wire::client::Answer;
 use crate::protocol::wire::peer::PeerMessage;
 
-/// The receiver of a message.
+/// The recipient of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Destination {
-    /// A node. The driver uses an open connection, or connects to any address of the node.
+    /// A known node. The driver uses an open connection, or connects to any of the node's addresses.
     Node {
         /// The id of the node.
         id: NodeId,
-        /// The first address of its entry, if one is known.
+        /// The first address in the node's gossip entry, if known.
         address: Option<SocketAddr>,
     },
-    /// Any node at this address: a seed.
+    /// Whichever node is at this address. Used for seeds.
     Address(SocketAddr),
 }
 
-/// An output of a [`Node`](crate::protocol::node::Node): plain data that tests compare.
+/// An action that a [`Node`](crate::protocol::node::Node) asks its driver to perform. Outputs are plain data,
+/// so tests can compare them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Send a message. It may be lost: the node repeats it if it has to arrive.
+    /// Send a message. Delivery is best effort; the node resends when necessary.
     Send {
-        /// The receiver.
+        /// The recipient.
         to: Destination,
         /// The message.
         message: PeerMessage,
     },
-    /// Answer a client.
+    /// Respond to a client.
     Respond {
-        /// The connection of the client.
+        /// The client's connection.
         session: SessionId,
-        /// The client's number for the request.
+        /// The client's request id.
         id: u64,
-        /// The answer.
+        /// The response.
         answer: Answer,
     },
-    /// Have the disk execute a request.
+    /// Submit a request to the disk.
     Disk {
-        /// The number of the request, which its reply repeats.
+        /// Identifies the request. The disk's reply carries the same ticket.
         ticket: Ticket,
         /// The request.
         request: DiskRequest,
@@ -55,82 +56,84 @@ pub enum Output {
     Notice(Notice),
 }
 
-/// An event for the log and for the checkers of the simulator. The driver ends the process after `Fenced`, `Denied`,
+/// An event for the server's log and the simulator's checkers. The process exits after `Fenced`, `Denied`,
 /// `NameTaken`, `Retired` and `Stopped`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// The new incarnation and actor are durable: the node sends and answers messages from now on.
+    /// The new incarnation and actor are durable, so the node can now exchange messages.
     Started,
-    /// The node is a member of a founded cluster and serves requests.
+    /// The node is a member of a bootstrapped cluster and is serving requests.
     Serving,
     /// A dot was issued. The simulator asserts that none is issued twice.
     Issued(Dot),
-    /// The health of a member changed, as gossip has it.
+    /// Gossip reports a change in a member's health.
     Health {
         /// The member.
         member: NodeId,
         /// Its new health.
         health: crate::protocol::wire::client::Health,
     },
-    /// The node takes a new actor: it has lost writes of the old one, or its clock has jumped back.
+    /// The node is switching to a new actor, because it has lost writes of the old one or its clock has
+    /// jumped back.
     Amnesia,
-    /// Slots are damaged on the disk: the node has no vote for them until they are refilled.
+    /// The disk found corruption. The affected slots are not readable until they have been rebuilt.
     DamageFound {
-        /// The number of slots.
+        /// The number of affected slots.
         slots: usize,
-        /// What is wrong with them.
+        /// The kind of corruption.
         why: DamageKind,
     },
-    /// Another version of the ring is in force.
+    /// A new ring version has taken effect.
     Ring(Box<VersionedRing>),
-    /// Progress of a refill that takes longer than ten seconds.
+    /// Progress of a rebuild ("refill") that has been running for more than ten seconds.
     Refilling {
-        /// Slots without a vote.
+        /// Slots that are not yet readable.
         slots_left: usize,
-        /// Records that were refilled so far.
+        /// Records rebuilt so far.
         records: u64,
         /// Records per second.
         per_second: u64,
-        /// The estimated rest, once a slot is done.
+        /// The estimated time remaining, available once the first slot is done.
         left_for: Option<Duration>,
     },
-    /// The node votes for all of its slots again.
+    /// All of the node's slots are readable again.
     Whole {
-        /// Records that were refilled.
+        /// The number of records rebuilt.
         records: u64,
-        /// The time since the first slot lost its vote.
+        /// The time since the first slot became unreadable.
         took: Duration,
     },
-    /// The identity of this node was recovered elsewhere, with a higher amnesia generation: this process does nothing
-    /// from now on.
+    /// Another process has recovered this node's identity with a higher amnesia generation. This process has
+    /// stopped.
     Fenced {
-        /// The generation of the other process.
+        /// The other process's generation.
         generation: u32,
     },
-    /// A member remembers more of this node than its directory holds: the directory is an old copy, or another
-    /// process uses a copy of it. This process does nothing from now on.
+    /// A member has seen a later state of this node than its data directory contains. Either the directory is
+    /// an old copy, or another process is running from a copy of it. This process has stopped.
     Denied {
-        /// The member.
+        /// The member that detected it.
         by: NodeId,
         /// The boot record that the member remembers.
         remembers: BootRecord,
-        /// What this node has shown.
+        /// The state that this node reported.
         claim: BootClaim,
     },
-    /// The node is new, and a member of the cluster has its name: perhaps the node's disk is not mounted, or lost. This
-    /// process does nothing from now on.
+    /// The node has no data, but an existing member has the same name. The node's disk may be lost or not
+    /// mounted. This process has stopped.
     NameTaken {
-        /// The member.
+        /// The member with that name.
         member: NodeId,
     },
-    /// The node has left the ring, and the others need nothing of it any more. This process does nothing from now on.
+    /// The node has left the ring, and the cluster no longer needs it. This process has stopped.
     Retired {
-        /// Whether it has handed over all that it held. Otherwise it was removed as lost.
+        /// Whether it handed over all its data. If not, it was removed as lost.
         has_handed_over: bool,
     },
-    /// Something that an operator has to look at, for example a cluster that cannot be founded as configured.
+    /// A problem that needs an operator's attention, for example a cluster that cannot bootstrap as
+    /// configured.
     Trouble(String),
-    /// The node has finished its operations after [`Input::Stop`](crate::protocol::input::Input::Stop): the disk may
-    /// be closed.
+    /// The node has drained its operations after [`Input::Stop`](crate::protocol::input::Input::Stop), and
+    /// the disk may be closed.
     Stopped,
 }

@@ -1,17 +1,17 @@
-//! The view of the other members that replication and anti-entropy use.
+//! The membership information that replication and anti-entropy need.
 
 use std::net::SocketAddr;
 
 use crate::protocol::id::{Incarnation, NodeId};
 use crate::protocol::ring::entry::Entry;
 
-/// The other members, as this node sees them now.
+/// This node's current view of the other members.
 pub trait Peers {
-    /// Whether a message to the node is likely to arrive: its recent answers came directly, not by gossip.
+    /// Whether this node can reach `node`, judging by its own pings rather than by gossip.
     fn is_reachable(&self, node: NodeId) -> bool;
-    /// The node's best address, if one is known.
+    /// The node's preferred address, if known.
     fn address(&self, node: NodeId) -> Option<SocketAddr>;
-    /// The node's name, for messages to operators.
+    /// The node's name, for errors and logs.
     fn name(&self, node: NodeId) -> String;
     /// The node's gossip entry.
     fn entry(&self, node: NodeId) -> Option<Entry>;

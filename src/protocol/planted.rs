@@ -1,8 +1,9 @@
-//! Planted bugs, which prove that the checkers of the simulator work. Compiled into tests only.
+//! Planted bugs: deliberate faults that prove the simulator's checkers can detect them. Compiled into tests
+//! only.
 //!
-//! Most of them are implemented outside of the protocol, in the simulated disk, network or start of a node. The
-//! others are in the protocol itself, each behind a call of [`is`]. `sim/planted/catalog.rs` describes each bug,
-//! where it was seen, and which checkers find it.
+//! Bugs in the protocol itself are each guarded by a call to [`is`]. The others are implemented in the
+//! simulated disk, network or node startup. `sim/planted/catalog.rs` describes each bug, where it was seen,
+//! and which checkers find it.
 
 use std::cell::Cell;
 
@@ -40,7 +41,7 @@ pub(crate) enum Planted {
     LoggedAsNotApplied,
     HintForStrict,
     HintTriedOnce,
-    /// Not in the catalog: a node panics, which every run has to survive.
+    /// Not in the catalogue: makes a node panic, which the simulator must survive.
     Panics,
     LogCutInTheMiddle,
     VotelessAnswers,
@@ -77,7 +78,7 @@ pub(crate) enum Planted {
     SurvivorsUnsynchronised,
     ProgressOfAnyVersion,
     OneSynchronisedOwner,
-    /// Not in the catalog: a scenario finds it.
+    /// Not in the catalogue: found by a scenario.
     GivenUpWaitedFor,
     EarlierGainsForgotten,
     JointBeforeCopied,
@@ -130,18 +131,18 @@ pub(crate) enum Planted {
     VersionIgnoresSiblings,
     SumsKeepTheirVersions,
     NegativeCountersUnlisted,
-    /// Not in the catalog: the tests of the storage engine find it. Elsewhere the sums of the slots show what is missing
-    /// before it does harm.
+    /// Not in the catalogue: found by the storage engine's tests. Elsewhere the per-slot hash sums reveal the
+    /// missing data before it does any harm.
     FlushForgetsReplaced,
-    /// Not in the catalog: the tests of the storage engine find it.
+    /// Not in the catalogue: found by the storage engine's tests.
     CacheKeepsRemoved,
-    /// Not in the catalog: it only delays repair, and the tests of `antientropy` find it.
+    /// Not in the catalogue: it only delays repair. Found by the `antientropy` tests.
     RequestedExchangeForgotten,
-    /// Not in the catalog: the tests of records find it.
+    /// Not in the catalogue: found by the record tests.
     ClosedSubtotalsReturn,
-    /// Not in the catalog: the tests of `consensus` find it.
+    /// Not in the catalogue: found by the `consensus` tests.
     AcceptedValueDropped,
-    /// Not in the catalog: the tests of `ring_change` find this one and those below.
+    /// Not in the catalogue: this bug and the ones below are found by the `ring_change` tests.
     VotesNotDurable,
     VotesWithoutADisk,
     VotesOnOldVersions,
@@ -150,7 +151,7 @@ pub(crate) enum Planted {
 }
 
 thread_local! {
-    /// Thread-local, since a simulated run has one thread, and records are changed by functions without any
+    /// A thread-local, because a simulation runs on one thread and the functions that change records take no
     /// configuration.
     static PLANTED: Cell<Option<Planted>> = const { Cell::new(None) };
 }
@@ -165,7 +166,7 @@ pub(crate) fn plant(bug: Option<Planted>) -> PlantedGuard {
     PlantedGuard { before: PLANTED.replace(bug) }
 }
 
-/// Keeps a bug planted while it exists.
+/// Restores the previously planted bug, if any, when dropped.
 #[must_use]
 #[derive(Debug)]
 pub(crate) struct PlantedGuard {

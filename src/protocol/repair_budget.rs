@@ -1,34 +1,37 @@
-//! The budget that all repair of a node shares: what it costs, and when the next step may begin.
+//! Rate limiting for a node's background repair work.
 
 use std::time::Duration;
 
 use crate::protocol::config::ExchangeConfig;
 use crate::protocol::time::Moment;
 
-/// Listed keys that cost as much as one record that is read and sent.
+/// Listing this many keys costs as much as reading and sending one record.
 pub const LISTED_PER_KEY: u64 = 32;
 
-/// The largest saving, as time at the full rate: the node does nothing else while it is spent.
+/// The maximum burst, expressed as time at the current rate. It is short because the node does nothing else
+/// during a burst.
 const BURST: Duration = Duration::from_millis(4);
 
-/// A timer that fires later than this shows that the node or its machine is busy.
+/// A timer that fires later than this indicates that the node or its machine is busy.
 const LATE: Duration = Duration::from_millis(4);
 
-/// A timer that fires within this is on time; timers are no more exact.
+/// A timer that fires within this delay is on time. Timers are no more precise than that.
 const IN_TIME: Duration = Duration::from_millis(2);
 
-/// The lowest rate in thousandths, so that repair never stops.
+/// The minimum rate, in thousandths of the configured rate, so that repair never stops.
 const EASE_MIN: u64 = 50;
 
-/// Thousandths by which the rate recovers with each timer that is on time.
+/// How much the rate recovers with each on-time timer, in thousandths of the configured rate.
 const EASE_STEP: u64 = 25;
 
-/// Limits all repair of a node (hints, read repair, exchanges, refills, reaping, the scrub) by two token buckets,
-/// bytes and keys, and gives way to clients.
+/// An adaptive rate limiter shared by all repair work: hint replay, read repair, anti-entropy, rebuilds,
+/// tombstone GC and scrubbing. It has two token buckets, one for bytes and one for keys, and backs off in
+/// favour of clients.
 ///
-/// Work is charged after it was done, so a bucket may be in debt; the next step waits until it is not. The delay of
-/// that timer tells how long a client's request would wait now: a late timer halves the rate, and timers on time
-/// raise it slowly (additive increase, multiplicative decrease: Chiu and Jain, 1989).
+/// Work is charged afterwards, so a bucket can go into debt. The next step waits on a timer until the debt is
+/// paid. That timer's lateness shows how long a client request would have to wait at the moment. A late timer
+/// halves the rate, and on-time timers raise it slowly (additive increase, multiplicative decrease; Chiu and
+/// Jain, 1989).
 #[derive(Clone, Debug)]
 pub struct RepairBudget {
     bytes: TokenBucket,
@@ -39,12 +42,12 @@ pub struct RepairBudget {
     bytes_charged: u64,
 }
 
-/// Replicas that reads found outdated, since the start of the node.
+/// Counts of stale replicas found by reads since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReadRepairs {
-    /// Replicas that were sent what they lacked, deletions included.
+    /// Stale replicas that were repaired, including those that were missing a deletion.
     pub done: u64,
-    /// Replicas that were left to the next exchange, because the budget was in debt.
+    /// Stale replicas that were left to anti-entropy because the budget was exhausted.
     pub left: u64,
 }
 
@@ -82,7 +85,7 @@ impl TokenBucket {
 }
 
 impl RepairBudget {
-    /// A budget without debt or savings.
+    /// Creates a budget with both buckets at zero.
     #[must_use]
     pub fn new(config: &ExchangeConfig) -> RepairBudget {
         RepairBudget {
@@ -95,7 +98,7 @@ impl RepairBudget {
         }
     }
 
-    /// Takes other rates from now on.
+    /// Changes the configured rates.
     pub fn set_rates(&mut self, now: Moment, config: &ExchangeConfig) {
         self.settle(now);
         self.bytes.per_second = config.bytes_per_second.max(1);
@@ -118,9 +121,9 @@ impl RepairBudget {
         );
     }
 
-    /// Charges the repair of one outdated replica after a read. Returns false if the budget is in debt: then the next
-    /// exchange repairs it. It does not wait, since a waiting repair would hold a whole record, and another read may
-    /// repair the key first.
+    /// Charges one read repair. Returns false if the budget is in debt, in which case anti-entropy repairs
+    /// the replica later. Read repairs are not queued: each would hold a whole record in memory, and another
+    /// read may repair the key first.
     pub fn charge_read_repair(&mut self, now: Moment, bytes: u64) -> bool {
         if self.available_at(now) > now {
             self.read_repairs.left += 1;
@@ -131,26 +134,26 @@ impl RepairBudget {
         true
     }
 
-    /// Replicas that reads found outdated.
+    /// Counts of stale replicas found by reads.
     #[must_use]
     pub fn read_repairs(&self) -> ReadRepairs {
         self.read_repairs
     }
 
-    /// Bytes charged since the start of the node.
+    /// Bytes charged since the node started.
     #[must_use]
     pub fn bytes_charged(&self) -> u64 {
         self.bytes_charged
     }
 
-    /// Records and bytes per second that may be spent now.
+    /// The current rates, in records per second and bytes per second.
     #[must_use]
     pub fn rates(&self) -> (u64, u64) {
         let eased = |budget: &TokenBucket| budget.per_second.saturating_mul(self.ease_per_mille) / 1_000;
         (eased(&self.keys), eased(&self.bytes))
     }
 
-    /// When the next step may begin.
+    /// The earliest time at which the next repair step may start.
     #[must_use]
     pub fn available_at(&mut self, now: Moment) -> Moment {
         self.settle(now);
@@ -223,7 +226,7 @@ mod tests {
         let ReadRepairs { done, left } = ledger.read_repairs();
         assert!((1_000..=1_010).contains(&done), "{done}");
         assert_eq!(done + left, 10_000);
-        // Other repair has spent the budget: read repairs are left out.
+        // Other repair work has exhausted the budget, so read repair is skipped.
         ledger.charge(now, 0, 2_000_000);
         assert!(!ledger.charge_read_repair(now, 10));
     }

@@ -1,4 +1,5 @@
-//! The only source of randomness in the protocol: a seeded generator that gives the same numbers on every machine.
+//! The protocol's only source of randomness: a seeded generator that produces the same sequence on every
+//! machine.
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng as _, SeedableRng};
@@ -10,13 +11,13 @@ use rand_core::{Rng as _, SeedableRng};
 pub struct Rng(ChaCha8Rng);
 
 impl Rng {
-    /// A generator that is wholly determined by `seed`.
+    /// Creates a generator whose output is fully determined by `seed`.
     #[must_use]
     pub fn from_seed(seed: [u8; 32]) -> Rng {
         Rng(ChaCha8Rng::from_seed(seed))
     }
 
-    /// A generator for tests and simulations; 64 bits of seed are spread over the whole state.
+    /// Creates a generator for tests and simulations by expanding a 64-bit seed.
     #[must_use]
     pub fn from_number(seed: u64) -> Rng {
         Rng(ChaCha8Rng::seed_from_u64(seed))
@@ -54,7 +55,7 @@ impl Rng {
         if items.is_empty() { None } else { items.get(self.index(items.len())) }
     }
 
-    /// Puts the items in a random order (Fisher-Yates).
+    /// Shuffles the items (Fisher-Yates).
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for i in (1..items.len()).rev() {
             items.swap(i, self.index(i + 1));
@@ -68,7 +69,8 @@ impl Rng {
     }
 }
 
-/// The settings of a property test: the same cases in every run. `PROPTEST_RNG_SEED` and `PROPTEST_CASES` choose others.
+/// Property test settings that generate the same cases in every run. Set `PROPTEST_RNG_SEED` or
+/// `PROPTEST_CASES` to try others.
 #[cfg(test)]
 pub(crate) fn seeded_cases(cases: u32) -> proptest::test_runner::Config {
     use proptest::test_runner::{Config, RngSeed};
@@ -86,6 +88,6 @@ mod tests {
         assert_eq!(drawn, PINNED);
     }
 
-    /// Pinned: a change here changes every recorded simulation.
+    /// If these values change, every recorded simulation changes too.
     const PINNED: [u64; 3] = [157_796, 167_989, 704_276];
 }

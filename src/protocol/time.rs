@@ -1,4 +1,4 @@
-//! Time in the protocol: always an argument, never read from a clock.
+//! Time types. The protocol never reads a clock; the current time is always passed in.
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -8,8 +8,8 @@ use std::time::Duration;
 use crate::protocol::planted::{self, Planted};
 use serde::{Deserialize, Serialize};
 
-/// A point on the node's own monotonic clock, in microseconds since an arbitrary origin. Only differences mean
-/// anything, and only within one process.
+/// An instant on the node's monotonic clock, in microseconds since an arbitrary origin. Only differences are
+/// meaningful, and only within one process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Moment(pub u64);
 
@@ -17,7 +17,7 @@ impl Moment {
     /// Later than every deadline.
     pub const NEVER: Moment = Moment(u64::MAX);
 
-    /// How long after `earlier` this is; zero if it is not.
+    /// The time elapsed since `earlier`, or zero if `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: Moment) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
@@ -40,32 +40,32 @@ impl Sub<Duration> for Moment {
     }
 }
 
-/// Milliseconds since the Unix epoch by some machine's wall clock. May jump, may be wrong.
+/// A wall-clock time in milliseconds since the Unix epoch. Wall clocks can jump and can be wrong.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct WallTime(pub u64);
 
 impl WallTime {
-    /// Signed distance `self - other`, in milliseconds.
+    /// Returns `self - other` in milliseconds.
     #[must_use]
     pub fn offset_from(self, other: WallTime) -> i64 {
         let (a, b) = (i128::from(self.0), i128::from(other.0));
         i64::try_from(a - b).unwrap_or(if a > b { i64::MAX } else { i64::MIN })
     }
 
-    /// This time and `span` more.
+    /// Adds `span`, saturating on overflow.
     #[must_use]
     pub fn plus(self, span: Duration) -> WallTime {
         WallTime(self.0.saturating_add(u64::try_from(span.as_millis()).unwrap_or(u64::MAX)))
     }
 
-    /// This time and `span` less.
+    /// Subtracts `span`, saturating at zero.
     #[must_use]
     pub fn minus(self, span: Duration) -> WallTime {
         WallTime(self.0.saturating_sub(u64::try_from(span.as_millis()).unwrap_or(u64::MAX)))
     }
 }
 
-/// Both clocks of a node at the moment of one input.
+/// The readings of a node's two clocks when an input arrived.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
     /// For deadlines and intervals.
@@ -74,10 +74,11 @@ pub struct Now {
     pub wall: WallTime,
 }
 
-/// The timestamp half of a dot: 48 bits of milliseconds since the Unix epoch and 16 bits of counter.
+/// The hybrid timestamp in a dot: 48 bits of milliseconds since the Unix epoch, followed by a 16-bit counter.
 ///
-/// No rule of the store compares the timestamps of two actors. They only order the history that is displayed and
-/// decide `--latest` reads.
+/// Merging plain values never compares timestamps of different actors, so clock skew loses no write. Timestamps
+/// also order siblings for display, select the value for `--latest` reads, and serve as the version in
+/// conditional writes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Timestamp(pub u64);
 
@@ -90,7 +91,7 @@ impl Timestamp {
         Timestamp(wall.0.min(u64::MAX >> COUNTER_BITS) << COUNTER_BITS)
     }
 
-    /// The millisecond that this timestamp names.
+    /// The wall-clock part of the timestamp.
     #[must_use]
     pub fn millis(self) -> WallTime {
         WallTime(self.0 >> COUNTER_BITS)
@@ -115,15 +116,15 @@ impl fmt::Debug for Timestamp {
     }
 }
 
-/// A Hybrid Clock (*Patterns of Distributed Systems*; Kulkarni et al., *Logical Physical Clocks*, 2014), kept by one
-/// actor: strictly monotone, close to the wall clock.
+/// An actor's Hybrid Clock (*Patterns of Distributed Systems*; Kulkarni et al., *Logical Physical Clocks*,
+/// 2014). It is strictly monotonic and stays close to the wall clock.
 #[derive(Clone, Debug, Default)]
 pub struct HybridClock {
     last: Timestamp,
 }
 
 impl HybridClock {
-    /// Issues a timestamp above every one issued or observed before.
+    /// Issues a timestamp greater than any issued or observed before.
     pub fn issue(&mut self, wall: WallTime) -> Timestamp {
         #[cfg(test)]
         if planted::is(Planted::ClockFollowsTheWall) && wall < self.last.millis() {
@@ -139,20 +140,20 @@ impl HybridClock {
         self.last
     }
 
-    /// Advances the clock by this many ticks, and returns the timestamp that it has reached.
+    /// Advances the clock by `ticks` and returns the new timestamp.
     pub fn skip(&mut self, ticks: u64) -> Timestamp {
         self.last = Timestamp(self.last.0 + ticks);
         self.last
     }
 
-    /// Advances the clock to a timestamp seen in a record, but at most `skew` ahead of the local wall clock: one
-    /// node with a wrong clock must not affect the others.
+    /// Advances the clock to a timestamp seen in a record, but no further than `skew` ahead of the local wall
+    /// clock. One node's wrong clock must not drag the others along.
     pub fn observe(&mut self, seen: Timestamp, wall: WallTime, skew: Duration) {
         self.last = self.last.max(seen.min(Timestamp::at(wall.plus(skew))));
     }
 
-    /// Whether the clock is ahead of the wall clock by more than `skew`, as after the wall clock jumped back. The
-    /// remedy is a new clock *together with a new actor*.
+    /// Whether the clock is more than `skew` ahead of the wall clock, as happens when the wall clock jumps
+    /// back. The caller must then start a new clock *together with a new actor*.
     #[must_use]
     pub fn is_ahead(&self, wall: WallTime, skew: Duration) -> bool {
         self.last > Timestamp::at(wall.plus(skew))
