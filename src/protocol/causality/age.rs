@@ -1,25 +1,25 @@
-//! Reap epochs that show whether a received record is too old to merge.
+//! Detects received records that predate a tombstone GC round.
 
 use super::Record;
 use crate::protocol::id::ReapEpoch;
 #[cfg(test)]
 use crate::protocol::planted::{self, Planted};
 
-/// The reap epochs that a record was read at and that its receiver has committed. They keep a delayed message from
-/// undoing a deletion that all owners have forgotten.
+/// The GC epochs that determine whether a received record is too old to merge. They stop a delayed message
+/// from resurrecting a value whose tombstone has been garbage-collected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordAge {
-    /// The *raised* reap epoch of the slot at the node that read the record from its store, at that time; the
-    /// lowest one for a record merged from several.
+    /// The slot's *raised* epoch on the node that read the record, at the time of the read. For a record
+    /// merged from several replies, this is the lowest of their epochs.
     pub read: ReapEpoch,
-    /// The *committed* reap epoch of the slot at the receiver. A key that is absent here may have been reaped as
-    /// late as in this round.
+    /// The slot's *committed* epoch on the receiver. If the key is absent there, it may have been
+    /// garbage-collected as recently as this round.
     pub committed: ReapEpoch,
 }
 
 impl RecordAge {
-    /// Whether the record was read before a round of reaping that the stored state has completed. Merging it could
-    /// bring a deleted value back.
+    /// Whether the record was read before a GC round that `stored` has already been through. Merging such a
+    /// record could resurrect a deleted value.
     #[must_use]
     pub fn predates_reap(&self, stored: Option<&Record>) -> bool {
         #[cfg(test)]

@@ -1,5 +1,7 @@
-//! Context tokens: version vectors as clients hold them, sealed so that they can be neither forged nor used for
-//! another key.
+//! Context tokens: version vectors in the form that clients see.
+//!
+//! A forged context, or one from another key, could cover dots that have not been issued yet, and replicas
+//! would then drop those writes. Each token is therefore bound to its key and signed ("sealed") with a MAC.
 
 use std::fmt;
 
@@ -14,29 +16,29 @@ use crate::protocol::codec;
 use crate::protocol::planted::{self, Planted};
 use crate::protocol::rng::Rng;
 
-/// The key with which the nodes of a cluster seal contexts. Drawn at founding, given only to holders of a node
-/// certificate.
+/// The MAC key that a cluster's nodes use to sign contexts. It is generated at bootstrap and shared only with
+/// holders of a node certificate.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterSecret {
-    /// Always 1. While one secret replaces another, a node tries both.
+    /// Always 1. During a rotation, nodes try each secret in turn instead of selecting one by id.
     pub key_id: u8,
     key: [u8; 32],
 }
 
 impl ClusterSecret {
-    /// The secret with this key.
+    /// Creates a secret from raw key bytes.
     #[must_use]
     pub fn new(key: [u8; 32]) -> ClusterSecret {
         ClusterSecret { key_id: 1, key }
     }
 
-    /// Tells secrets apart without revealing them.
+    /// A short hash that identifies the secret without revealing it.
     #[must_use]
     pub fn fingerprint(&self) -> String {
         tag(b"fingerprint", self)[..4].iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Draws a new secret.
+    /// Generates a random secret.
     #[must_use]
     pub fn draw(rng: &mut Rng) -> ClusterSecret {
         let mut key = [0; 32];
@@ -54,12 +56,13 @@ impl fmt::Debug for ClusterSecret {
     }
 }
 
-/// The secrets that a node uses. The first one seals contexts, and all open them.
+/// A node's secrets. The first one signs contexts, and all of them are accepted when verifying.
 #[derive(Clone, Copy, Debug)]
 pub struct Keyring<'a> {
-    /// The secret of the founding.
+    /// The secret generated at bootstrap.
     pub founding: &'a ClusterSecret,
-    /// What the operator has set; `None` stands for the secret of the founding. If empty, that one alone is used.
+    /// The secrets configured by the operator, where `None` means the bootstrap secret. If the list is empty,
+    /// only the bootstrap secret is used.
     pub configured: &'a [Option<ClusterSecret>],
 }
 
@@ -82,20 +85,22 @@ impl Keyring<'_> {
     }
 }
 
-/// A context as clients hold it: opaque bytes that they send back with their next write of the key.
+/// A causal context: opaque bytes that a client receives from a read and sends back with its next write to
+/// the same key.
 ///
-/// Layout, version 1: version (1 byte), key id of the secret (1), xxh3-64 of the key (8, little-endian), the version
-/// vector in the codec's form, and the first 16 bytes of a BLAKE3 keyed hash of all of that.
+/// Layout, version 1: the version (1 byte), the secret's key id (1 byte), the xxh3-64 hash of the key (8
+/// bytes, little-endian), the encoded version vector, and the first 16 bytes of a keyed BLAKE3 hash of
+/// everything before.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ContextToken(Bytes);
 
-/// Why a context was refused. Nothing was changed.
+/// Why a context was rejected. The write was not applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum ContextError {
-    /// It was given out for another key.
+    /// The context was issued for a different key.
     #[error("the context belongs to another key; use the context that reading this key returned")]
     AnotherKey,
-    /// No node of this cluster issued it, or it was changed since.
+    /// The context was not issued by this cluster, has been modified, or was signed with a retired secret.
     #[error(
         "the context is damaged, forged or from another cluster, or its secret was replaced; read the key again for a fresh one"
     )]
@@ -107,7 +112,7 @@ const HEADER: usize = 10;
 const TAG: usize = 16;
 
 impl ContextToken {
-    /// Seals a version vector for `key`.
+    /// Signs a version vector for `key`.
     #[must_use]
     pub fn seal(context: &VersionVector, key: &[u8], secret: &ClusterSecret) -> ContextToken {
         let mut bytes = Vec::with_capacity(HEADER + 8 + 16 * context.len() + TAG);
@@ -120,14 +125,14 @@ impl ContextToken {
         ContextToken(bytes.into())
     }
 
-    /// Checks the seal and returns the version vector.
+    /// Verifies the token for `key` and returns its version vector.
     pub fn open(&self, key: &[u8], secret: &ClusterSecret) -> Result<VersionVector, ContextError> {
         let bytes = &self.0;
         if bytes.len() < HEADER + TAG || bytes[0] != VERSION || bytes[1] != secret.key_id {
             return Err(ContextError::Damaged);
         }
         let (body, seal) = bytes.split_at(bytes.len() - TAG);
-        // Compares in constant time, so that the duration does not reveal how much of a forged seal is right.
+        // Compare in constant time, so that timing does not reveal how much of a forged MAC is correct.
         let difference = tag(body, secret).iter().zip(seal).fold(0, |sum, (a, b)| sum | (a ^ b));
         #[cfg(test)]
         let difference = if planted::is(Planted::ForgedContext) { 0 } else { difference };
@@ -143,7 +148,8 @@ impl ContextToken {
         codec::decode(&body[HEADER..]).map_err(|_| ContextError::Damaged)
     }
 
-    /// The version vector, without a check of the seal: for a client, which has the token from a node.
+    /// Decodes the version vector without verifying the MAC. For use by clients, which got the token from a
+    /// node.
     #[must_use]
     pub(crate) fn peek(&self) -> Option<VersionVector> {
         codec::decode(self.0.get(HEADER..self.0.len().checked_sub(TAG)?)?).ok()

@@ -1,4 +1,4 @@
-//! Dots: the identities of writes.
+//! Dots: unique identifiers of writes.
 
 use std::fmt;
 
@@ -7,19 +7,20 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::id::Actor;
 use crate::protocol::time::Timestamp;
 
-/// The identity of one write: the actor that coordinated it, and that actor's hybrid timestamp. A dot names one
-/// value for all time; the simulator asserts this on every issue and every merge.
+/// Identifies one write by the actor that coordinated it and that actor's hybrid timestamp. A dot is never
+/// reused; the simulator asserts this on every issue and every merge.
 ///
-/// Reusing a dot, or covering one that its owner no longer holds, silently destroys acknowledged writes. That is why
-/// an [`Actor`] lives for a single start of a node.
+/// If a node reused a dot, or covered one of its earlier dots after losing that write, acknowledged writes
+/// would be silently destroyed. That is why a node takes a new [`Actor`] whenever it restarts.
 ///
-/// Encoded as one u128 (timestamp in the upper half), which is faster than two integers: records hold many dots.
+/// A dot is encoded as one `u128` with the timestamp in the upper half. That is faster than two integers, and
+/// records contain many dots.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(from = "u128", into = "u128")]
 pub struct Dot {
-    /// The start of a node that coordinated the write.
+    /// The writer id of the node that coordinated the write.
     pub actor: Actor,
-    /// Strictly rising per actor.
+    /// The write's timestamp, strictly increasing for each actor.
     pub at: Timestamp,
 }
 

@@ -1,5 +1,6 @@
-//! The byte formats, pinned by files: records, operation marks and context tokens that were written once must be read
-//! for ever. `STARLING_BLESS=1` rewrites the files in `tests/golden`; a change there is a change of the format.
+//! Golden-file tests for the encoding of records, operation marks and context tokens, which must stay
+//! readable forever. `STARLING_BLESS=1` rewrites the files in `tests/golden`. Any change to those files is a
+//! format change.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -16,7 +17,8 @@ use crate::protocol::id::Actor;
 use crate::protocol::rng::Rng;
 use crate::protocol::time::{Timestamp, WallTime};
 
-/// Compares `bytes` with the golden file of that name, or writes it when told to; gives back the bytes of the file.
+/// Compares `bytes` with the named golden file, rewriting the file first if blessed. Returns the file's
+/// bytes.
 fn golden(name: &str, comment: &str, bytes: &[u8]) -> Vec<u8> {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(format!("{name}.hex"));
     let mut text = String::new();
@@ -40,7 +42,7 @@ fn dot(actor: u64, millis: u64) -> Dot {
     Dot { actor: Actor(actor), at: Timestamp::at(WallTime(millis)) }
 }
 
-/// The `number`-th operation writes at the `number`-th second; a later attempt gets another dot.
+/// Operation `number` starts at second `number`. A retry uses the same number with a different dot.
 fn put(context: &[Dot], dot: Dot, value: Option<&'static str>, number: u64) -> Put {
     Put {
         context: context.iter().copied().collect(),

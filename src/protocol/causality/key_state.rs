@@ -1,24 +1,24 @@
-//! Whether a key exists, as far as one record tells.
+//! A summary of whether a key exists, according to one record.
 
 use serde::{Deserialize, Serialize};
 
-/// What the siblings of a record are: one byte, for an index of all keys.
+/// A one-byte summary of a record's siblings, stored in the key index.
 ///
-/// A merged record has only siblings that one of the two records has. So if all owners have values only, the key
-/// exists; if all have deletions only, it does not; and otherwise their records have to be merged to tell.
+/// Merging never creates siblings. So the key exists if every replica has only values, and does not exist if
+/// every replica has only deletions. In any other case the records must be merged to find out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "u8", from = "u8")]
 pub enum KeyState {
-    /// All are values.
+    /// All siblings are values.
     Values,
-    /// All are deletions.
+    /// All siblings are deletions.
     Deleted,
-    /// There are values and deletions.
+    /// There are both values and deletions, or a value that expires. The key must be read to find out.
     Mixed,
 }
 
 impl KeyState {
-    /// What two owners tell together.
+    /// Combines the states reported by two replicas.
     #[must_use]
     pub fn and(self, other: KeyState) -> KeyState {
         if self == other { self } else { KeyState::Mixed }
@@ -36,7 +36,7 @@ impl From<KeyState> for u8 {
 }
 
 impl From<u8> for KeyState {
-    /// A state that only later versions of Starling know has to be looked up, too.
+    /// An unknown state from a later version decodes as `Mixed`, which forces a read.
     fn from(byte: u8) -> KeyState {
         match byte {
             1 => KeyState::Values,

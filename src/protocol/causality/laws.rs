@@ -1,9 +1,10 @@
-//! Property tests of records.
+//! Property tests for records.
 //!
-//! * Here: the laws of [`Record::merge`], for all short runs and for random longer ones.
-//! * [`naive`]: a simple second implementation that executes the same runs.
-//! * [`reachable`]: the runs themselves.
-//! * [`observed`]: what clients see. A value may disappear only by a write whose client had read it.
+//! * This file checks the algebraic laws of [`Record::merge`], exhaustively for short runs and randomly for
+//!   longer ones.
+//! * [`naive`] is a simple reference implementation that executes the same runs.
+//! * [`reachable`] generates the runs.
+//! * [`observed`] checks the client's view: only a write by a client that has read a value may remove it.
 
 mod naive;
 mod observed;
@@ -17,7 +18,7 @@ use self::reachable::{CLIENTS, REPLICAS, Run, Step};
 use super::{Dot, OPERATIONS_MAX, Record};
 use crate::protocol::codec;
 
-/// What holds for one record by itself: its bytes are canonical.
+/// Checks the laws for a single record: canonical encoding, idempotence and identity.
 fn assert_is_canonical(record: &Record) {
     let bytes = codec::encode(record);
     assert_eq!(record.encoded_len(), bytes.len() as u64, "the predicted size");
@@ -28,8 +29,8 @@ fn assert_is_canonical(record: &Record) {
     assert_eq!(&Record::default().merged(record), record, "the empty record is the bottom");
 }
 
-/// What holds for every two records, however many operations were forgotten: commutativity, absorption, monotony, and
-/// one form of bytes.
+/// Checks the laws that hold for any two records, even after marks were dropped: commutativity, absorption,
+/// monotonicity and a unique encoding.
 fn assert_pair_laws(a: &Record, b: &Record, issued: &BTreeSet<Dot>) {
     let equal = a == b;
     assert_eq!(codec::encode(a) == codec::encode(b), equal, "equal records have equal bytes");
@@ -48,7 +49,7 @@ fn assert_pair_laws(a: &Record, b: &Record, issued: &BTreeSet<Dot>) {
         let dead_before = a.is_dead(dot) || b.is_dead(dot);
         assert!(!dead_before || join.is_dead(dot), "what died stays dead");
         if join.is_dead(dot) && !dead_before {
-            // Only a second attempt of an operation whose other attempt was dead on one side may die of a merge.
+            // A merge may kill a dot only if another attempt of its operation was already dead on one side.
             let of = |dot| a.operations().of(dot).or(b.operations().of(dot));
             let operation = of(dot).expect("a dot that died of a merge belongs to an operation");
             let other_died =
@@ -59,12 +60,12 @@ fn assert_pair_laws(a: &Record, b: &Record, issued: &BTreeSet<Dot>) {
     assert_is_canonical(&join);
 }
 
-/// What holds as long as nothing is forgotten.
+/// Associativity holds as long as no marks have been dropped.
 fn assert_is_associative(a: &Record, b: &Record, c: &Record) {
     assert_eq!(a.merged(b).merged(c), a.merged(&b.merged(c)), "associativity");
 }
 
-/// Checks everything about the records of a run; for long runs, about an even selection of them.
+/// Checks all laws for the records of a run, or for an evenly spaced sample if the run is long.
 fn assert_laws(world: &Run, within_window: bool) {
     const MOST: usize = 10;
     let records = world.snapshots();
@@ -84,7 +85,7 @@ fn assert_laws(world: &Run, within_window: bool) {
     }
 }
 
-/// What remains of associativity when marks were dropped: everything but the superseding of second attempts.
+/// Once marks have been dropped, merging is associative except for whether retries are superseded.
 fn assert_nearly_associative(a: &Record, b: &Record, c: &Record) {
     let (left, right) = (a.merged(b).merged(c), a.merged(&b.merged(c)));
     assert_eq!(left.context(), right.context());
@@ -98,7 +99,8 @@ fn assert_nearly_associative(a: &Record, b: &Record, c: &Record) {
 
 #[test]
 fn the_laws_hold_for_every_run_of_up_to_six_events() {
-    // Two replicas coordinate, the third only merges; one client reads and writes, others write blindly.
+    // Two replicas coordinate and the third only merges. One client reads and writes; the others write
+    // blindly.
     let mut alphabet = reads_and_merges();
     for replica in 0..2 {
         alphabet.push(Step::Blind { replica });
@@ -130,7 +132,7 @@ fn reads_and_merges() -> Vec<Step> {
     steps
 }
 
-/// Checks the laws for all records of all runs of these steps. Returns the number of different runs.
+/// Checks the laws for every record of every run built from these steps. Returns the number of distinct runs.
 fn check_all_runs(alphabet: &[Step], start: Run, events: usize) -> usize {
     let mut frontier = vec![start];
     let mut known = BTreeSet::new();
@@ -204,12 +206,12 @@ proptest! {
 
     #[test]
     fn beyond_the_window_all_but_associativity_remains(steps in proptest::collection::vec(step(), 40..120)) {
-        // Four seconds apart, sixteen operations fill the window.
+        // At four-second intervals, sixteen operations fill the window.
         let mut world = Run::with_interval(4_000);
         steps.iter().for_each(|step| world.step(*step));
         assert_laws(&world, false);
 
-        // Replicas that exchange until nothing changes end equal.
+        // Replicas converge if they keep exchanging records until nothing changes.
         let mut records: Vec<Record> = (0..REPLICAS).map(|replica| world.record(replica).clone()).collect();
         let mut changed = true;
         while changed {
@@ -235,7 +237,8 @@ fn beyond_the_window_the_order_of_merges_can_decide_about_a_forgotten_retry() {
     world.step(Step::Read { client: 0, replicas: [1, 1] });
     world.step(Step::Write { client: 0, replica: 1 });
     let (first_attempt, overwritten) = (world.record(0).clone(), world.record(1).clone());
-    // Meanwhile a third replica takes so many writes of other clients that the window is full without them.
+    // Meanwhile a third replica accepts enough writes from other clients to push those operations out of the
+    // window.
     let mut busy = Run::with_interval(2);
     for _ in 0..3 + OPERATIONS_MAX {
         busy.step(Step::Read { client: 0, replicas: [2, 2] });
@@ -249,7 +252,8 @@ fn beyond_the_window_the_order_of_merges_can_decide_about_a_forgotten_retry() {
     assert!(buried.is_dead(dot), "the attempts met before they were forgotten");
     assert!(!surfaced.is_dead(dot), "they were forgotten before they met");
     assert_ne!(buried, surfaced);
-    // When the two meet, burial wins, on both sides; though their contexts and marks are equal.
+    // When the two records meet, the dot ends up dead on both sides, even though their contexts and marks are
+    // equal.
     assert!(buried.includes(&surfaced) && !surfaced.includes(&buried));
     assert_eq!(buried.merged(&surfaced), buried);
     assert_eq!(surfaced.merged(&buried), buried);

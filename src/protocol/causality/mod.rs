@@ -1,17 +1,30 @@
-//! Causality tracking: dots, version vectors, siblings, and the records that replicas keep of a key.
+//! Causality tracking: how replicas tell an overwrite from a conflict without comparing clocks.
+//!
+//! Every write gets a unique id, its [`Dot`]. A read returns the key's values and a *context*, a
+//! [`VersionVector`] that summarises the dots seen so far. The client sends that context with its next write,
+//! which replaces exactly the values that the context covers. Any other values were written concurrently, and
+//! stay as [`Sibling`]s.
+//!
+//! For example, two clients both read `a`, and then one writes `b` and the other writes `c`. Both contexts
+//! cover `a`, so `a` is gone. Neither covers the other's write, so the next read returns both `b` and `c`.
+//!
+//! A replica stores the siblings and the context of a key as a [`Record`]. Replicas that have merged the same
+//! writes end up with identical records.
 //!
 //! ```text
-//! a client's write ──▶ Dot ──▶ Sibling { dot, value } ─┐
-//!                                                       ├─▶ Record ──merge──▶ Record (equal everywhere, byte for byte)
-//! what its client had seen ──▶ VersionVector ───────────┘
-//!                    ▲                                   │
-//!                    └──── ContextToken (sealed) ◀───────┘  shown together with all values
+//! client's write ──▶ Dot ──▶ Sibling { dot, value } ─┐
+//!                                                     ├─▶ Record ──merge──▶ Record (identical on all replicas)
+//! client's context ──▶ VersionVector ────────────────┘     │
+//!                           ▲                              │
+//!                           └─── ContextToken (signed) ◀───┘  returned with the values
 //! ```
 //!
-//! The scheme is the *dotted version vector set* (Almeida, Baquero, Gonçalves, Preguiça, Fonte: *Scalable and Accurate
-//! Causality Tracking for Eventually Consistent Stores*, 2014) with two departures. The counters are hybrid timestamps,
-//! so that they need not be contiguous and a restart needs no memory of the last one. And actors live for one start of
-//! a node only, so that a restored backup can never issue a dot for the second time.
+//! This is a *dotted version vector set* (Almeida, Baquero, Gonçalves, Preguiça, Fonte: *Scalable and
+//! Accurate Causality Tracking for Eventually Consistent Stores*, 2014), with two differences:
+//!
+//! * The counters are hybrid timestamps. They need not be contiguous, and a node need not remember the last
+//!   one across a restart.
+//! * A node takes a new actor every time it starts, so a restored backup can never reissue a dot.
 
 mod age;
 mod context;

@@ -1,5 +1,8 @@
-//! Operation marks (Idempotent Receiver): which client operations a record holds, so that a retry has no second
-//! effect.
+//! Deduplication of retried writes (Idempotent Receiver).
+//!
+//! A client uses one [`OperationId`] for all attempts of a write. Each record keeps an [`OperationMark`] for
+//! every recent attempt that was applied, so a coordinator can recognise a retry instead of applying it
+//! again.
 
 use std::fmt;
 use std::time::Duration;
@@ -13,21 +16,21 @@ use crate::protocol::time::WallTime;
 /// How long an operation can be retried. A later attempt is refused with the outcome *unknown*.
 pub const OPERATION_LIFETIME: Duration = Duration::from_secs(60);
 
-/// The most operations that a record remembers. Exactly one effect is promised for the newest ones up to this
-/// number.
+/// The maximum number of operations that a record remembers. Exactly-once semantics are guaranteed only for
+/// this many of a key's most recent operations.
 pub const OPERATIONS_MAX: usize = 64;
 
-/// Identifies one operation of a client over all of its attempts.
+/// Identifies a client's operation across all its attempts.
 ///
-/// The start is in node time, which clients learn in the handshake, so that a client with a wrong clock is not at a
-/// disadvantage. Coordinators should refuse an id from further ahead than the allowed skew: its key would forget
-/// all other operations at once.
+/// The start time is in node time, which clients learn during the handshake, so a client's own clock does not
+/// matter. Nodes refuse an id that starts too far in the future, because it would evict all other operations
+/// from the key's window.
 ///
-/// Encoded as one u128, as a [`Dot`] is.
+/// Encoded as one `u128`, like a [`Dot`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(from = "u128", into = "u128")]
 pub struct OperationId {
-    /// When the client started the operation. Comes first, so that operations order by age.
+    /// When the client started the operation. This field comes first so that operations sort by age.
     pub started: WallTime,
     /// 64 random bits.
     pub nonce: u64,
@@ -51,7 +54,7 @@ impl fmt::Debug for OperationId {
     }
 }
 
-/// One executed attempt of an operation.
+/// Records that one attempt of an operation was applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct OperationMark {
     /// The operation.
@@ -60,13 +63,15 @@ pub struct OperationMark {
     pub dot: Dot,
 }
 
-/// The marks of the recent operations of one key. The set merges by union and drops old marks by a rule that
-/// depends on the set alone, so that equal histories give equal bytes.
+/// The marks of a key's recent operations.
 ///
-/// Kept: whole operations that started within [`OPERATION_LIFETIME`] of the newest start in the set, at most the
-/// newest [`OPERATIONS_MAX`]: the *window*. Taking the newest of a union commutes with taking unions, so the marks of a
-/// merged record do not depend on the order of the merges; what those marks did before they were forgotten can (see the
-/// laws of [`Record`](super::Record)). The window is part of the byte format: decoding refuses marks beyond it.
+/// The set holds a *window* of operations, each with all its attempts: those that started within
+/// [`OPERATION_LIFETIME`] of the newest one, up to the newest [`OPERATIONS_MAX`]. The window is part of the
+/// encoding, and decoding rejects marks outside it.
+///
+/// Sets merge by union and are then pruned to the window. Pruning depends only on the set itself, so the
+/// resulting marks are the same for any merge order. The effect that a mark had before it was pruned can
+/// depend on the order; see [`Record`](super::Record).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "Marks")]
 pub struct Operations(Marks);
@@ -74,7 +79,7 @@ pub struct Operations(Marks);
 type Marks = ShortList<OperationMark, 2>;
 
 impl Operations {
-    /// Adds one mark without dropping old ones; the caller calls [`prune`](Operations::prune) once it has used the
+    /// Adds a mark without pruning. The caller must call [`prune`](Operations::prune) once it has used the
     /// marks.
     pub(super) fn insert(&mut self, mark: OperationMark) {
         if let Err(at) = self.0.binary_search(&mark) {
@@ -82,7 +87,7 @@ impl Operations {
         }
     }
 
-    /// Adds all marks of `other` without dropping old ones; the caller calls [`prune`](Operations::prune) once it
+    /// Adds all marks of `other` without pruning. The caller must call [`prune`](Operations::prune) once it
     /// has used the marks.
     pub(super) fn insert_all(&mut self, other: &Operations) {
         if self.0 != other.0 {
@@ -90,20 +95,20 @@ impl Operations {
         }
     }
 
-    /// Whether all marks of `other` are here.
+    /// Whether this set contains every mark of `other`.
     pub(super) fn contains_all(&self, other: &Operations) -> bool {
-        // Both are sorted, so one pass finds them.
+        // Both lists are sorted, so a single pass is enough.
         let mut own = self.0.iter();
         other.0.len() <= self.0.len() && other.0.iter().all(|mark| own.any(|own| own == mark))
     }
 
-    /// The marks by operation, oldest operation first; each group is the known attempts of one.
+    /// Groups the marks by operation, oldest first. Each group holds the known attempts of one operation.
     pub(super) fn by_operation(&self) -> impl Iterator<Item = &[OperationMark]> {
         self.0.chunk_by(|a, b| a.operation == b.operation)
     }
 
-    /// Drops the operations that started before `moment`. The caller guarantees that no attempt of them can arrive
-    /// any more.
+    /// Drops operations that started before `moment`. The caller guarantees that they can no longer be
+    /// retried.
     pub(super) fn forget_before(&mut self, moment: WallTime) {
         self.0.retain(|mark| mark.operation.started >= moment);
     }
@@ -140,14 +145,15 @@ impl Operations {
         keep_from
     }
 
-    /// The dot of a remembered attempt of `operation`: the lowest one, since all attempts are superseded together.
+    /// Returns the dot of a remembered attempt of `operation`. If there are several, returns the lowest; all
+    /// attempts are superseded together, so any would do.
     #[must_use]
     pub fn find(&self, operation: OperationId) -> Option<Dot> {
         let at = self.0.partition_point(|mark| mark.operation < operation);
         self.0.get(at).filter(|mark| mark.operation == operation).map(|mark| mark.dot)
     }
 
-    /// The operation that made `dot`, if it is remembered.
+    /// Returns the operation that wrote `dot`, if it is still remembered.
     #[must_use]
     pub fn of(&self, dot: Dot) -> Option<OperationId> {
         self.0.iter().find(|mark| mark.dot == dot).map(|mark| mark.operation)
@@ -166,13 +172,13 @@ impl Operations {
         self.0.iter()
     }
 
-    /// How many marks there are.
+    /// The number of marks.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether nothing is remembered.
+    /// Whether there are no marks.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -1,4 +1,5 @@
-//! Records: what a replica stores for a key, and [`Record::apply`], the one function that changes them.
+//! The record that a replica stores for each key, and [`Record::apply`], through which all stored records
+//! change.
 
 use std::sync::Arc;
 
@@ -32,108 +33,112 @@ use register::Register;
 pub use register::{Condition, ConditionalWrite, Decision, Guard};
 use size::Size;
 
-/// One of several concurrent values of a key: a Versioned Value (*Patterns of Distributed Systems*). A deletion is a
+/// One of a key's concurrent values: a Versioned Value (*Patterns of Distributed Systems*). A deletion is a
 /// sibling without a value.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Sibling {
     /// The write that created it.
     pub dot: Dot,
-    /// Its bytes; `None` for a deletion.
+    /// The value, or `None` for a deletion.
     pub value: Option<Bytes>,
 }
 
-/// The state of a key at one replica: siblings, context, and a *mark* for each attempt of a recent operation
-/// ([`OperationMark`]), by which a retry is recognised.
+/// The state of a key on one replica: its siblings, its causal context, and an [`OperationMark`] for each
+/// attempt of a recent operation, which is used to recognise retries.
 ///
-/// [`merge`](Record::merge) is the join of a semilattice: commutative, associative, idempotent and monotone (no
-/// knowledge of either side is lost, and what either side saw superseded stays superseded). Equal records have
-/// equal bytes. `laws.rs` checks this exhaustively for small runs and at random for longer ones, against a naive
-/// second implementation.
+/// Records form a join-semilattice under [`merge`](Record::merge), which is commutative, associative,
+/// idempotent and monotonic. A merge loses no information from either side, and a value that either side saw
+/// superseded stays superseded. Equal records have equal encodings. `laws.rs` checks these laws against a
+/// naive reference implementation, exhaustively for short runs and randomly for longer ones.
 ///
-/// Associativity holds only within the window of [`Operations`]. A merged record may drop old marks in favour of
-/// newer ones *after* they were used. If a key sees more operations than the window holds, the order of merges may
-/// decide whether a second attempt of a dropped operation is still recognised as superseded. Beyond the window the
-/// join stays commutative, idempotent and absorbing (`b ⊔ (a ⊔ b) = a ⊔ b`); contexts and marks stay associative;
-/// every order supersedes at least what plain version vectors supersede; and replicas that exchange until nothing
-/// changes end equal.
-///
-/// A client's context carries no marks. A replica that executes a put whose context covers writes it has not merged
-/// knows that one attempt is dead before it knows that another dot is an attempt of the same operation. Until their
-/// marks meet, a merge of a few replicas may show the superseded value of a retried operation beside the new one.
-/// Such a put is therefore refused as [`Behind`](Refusal::Behind) until its coordinator has asked a majority.
+/// Cloning is cheap, because clones share their contents until one is modified. A record is sent to all
+/// replicas of its key and is rarely modified twice.
 ///
 /// # Invariants
-/// * Every sibling's dot is covered by the context, and so is the dot of every remembered operation.
-/// * Siblings are sorted by dot, no dot twice.
-/// * A dot that is covered and not among the siblings is *dead*: its value was superseded, and stays so.
-/// * The remembered attempts of one operation are all dead or all alive.
+/// * The context covers the dot of every sibling and of every remembered operation.
+/// * Siblings are sorted by dot, with no duplicates.
+/// * A dot that is covered but is not a sibling is *dead*: its value has been superseded, permanently.
+/// * The remembered attempts of an operation are either all dead or all alive.
 ///
-/// Clones share their content until one of them changes: a record is sent to all owners of its key and seldom
-/// changed twice.
+/// # Limits
+/// Associativity holds only within the window of [`Operations`]. If a key sees more operations than the
+/// window holds, old marks are dropped, and the merge order can determine whether a retry of a dropped
+/// operation is recognised as superseded. Even then:
+///
+/// * merging is commutative, idempotent and absorbing (`b ⊔ (a ⊔ b) = a ⊔ b`);
+/// * contexts and marks merge associatively;
+/// * every order supersedes at least what plain version vectors would;
+/// * replicas converge if they keep exchanging records until nothing changes.
+///
+/// A client's context carries no marks. Suppose a replica applies a put whose context covers writes that it
+/// has not yet merged. It then knows that one attempt is dead, but not that another dot is an attempt of the
+/// same operation. Until the marks reach it, a read could return the overwritten value next to the new one.
+/// To prevent this, such a put is refused as [`Behind`](Refusal::Behind) until its coordinator has read from
+/// a majority.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "DecodedParts")]
 pub struct Record {
     parts: Arc<Parts>,
 }
 
-/// The content of a record. Its canonical bytes are those of epoch, context, siblings and operations; see [`encoding`].
+/// The contents of a record. The canonical encoding consists of the epoch, context, siblings and operations;
+/// see [`encoding`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Parts {
     epoch: ReapEpoch,
     context: VersionVector,
     siblings: ShortList<Sibling, 1>,
     operations: Operations,
-    /// Of the values that expire, sorted by dot.
+    /// The expiry times of values that have one, sorted by dot.
     expiries: Vec<Expiry>,
-    /// The dots of the siblings that are subtotals of a counter, sorted.
+    /// The dots of the siblings that are a counter's partial sums, sorted.
     subtotals: Vec<Dot>,
-    /// If the key is a register.
+    /// The Paxos state, if the key is or was a register.
     register: Option<Register>,
 }
 
-/// A change to the record of one key. It is sent to the disk as data and executed there by [`Record::apply`].
+/// A change to one key's record. It is sent to the disk as data and executed there by [`Record::apply`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// A client's write, executed by its coordinator.
     Put(Put),
-    /// Another replica's record: a write's fan-out, a repair. Exempt from all limits.
+    /// A record from another replica, sent by replication or repair. Exempt from all size limits.
     Merge {
         /// The other replica's record.
         record: Record,
-        /// The receiving node's own actor. A record that covers more of its writes than this node holds proves that
-        /// the node has lost data.
+        /// The receiving node's actor. If `record` covers more of this actor's writes than the node has, the
+        /// node has lost data.
         own: Actor,
-        /// The reap epochs of the record.
+        /// The record's GC epochs.
         age: RecordAge,
     },
-    /// The result of a certified round of reaping for one record. It is skipped if the record has changed since.
+    /// A compaction agreed in a tombstone GC round. It is skipped if the record has changed since.
     Compact(Compact),
 }
 
-/// A client's write. Its dot was issued by the coordinator for this attempt.
+/// One attempt of a client's write, with the dot that the coordinator issued for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Put {
-    /// The context that the client sent: what it had read.
+    /// The context that the client sent, which covers the values that it has read.
     pub context: VersionVector,
-    /// The dot of this attempt. Puts of one key must reach the disk in the order in which their dots were issued: a
-    /// record that holds a later dot of this actor claims to have seen this one.
+    /// The dot of this attempt. Puts to one key must reach the disk in the order in which their dots were
+    /// issued, because a record that contains a later dot of this actor implicitly covers this one.
     pub dot: Dot,
-    /// The bytes; `None` deletes.
+    /// The value, or `None` to delete.
     pub value: Option<Bytes>,
-    /// The operation that this is an attempt of.
+    /// The operation that this attempt belongs to.
     pub operation: OperationId,
-    /// The record that a majority holds, merged before the put looks for its operation. `None` if no majority was
-    /// asked; a context that covers writes this replica has not merged is then refused as
-    /// [`Behind`](Refusal::Behind).
+    /// The result of a majority read. It is merged first, before checking for an earlier attempt. If `None`,
+    /// a context that covers writes this replica has not merged is refused as [`Behind`](Refusal::Behind).
     pub base: Option<Record>,
-    /// The reap epochs of the base.
+    /// The GC epochs of `base`.
     pub age: RecordAge,
     /// The limits that the resulting record must respect.
     pub limits: Limits,
     /// When the value expires, in node time; `None` if it does not.
     pub expires: Option<WallTime>,
-    /// Adds this to the number that is there, instead of writing a value. The record keeps no mark of the operation: the
-    /// coordinator recognises repetitions.
+    /// If set, increments the key by this amount instead of writing a value. Increments leave no operation
+    /// mark; the coordinator deduplicates them.
     pub adds: Option<i64>,
 }
 
@@ -144,7 +149,7 @@ pub enum Applied {
     Changed {
         /// The new record.
         record: Record,
-        /// Whether the change proved that this node lost data; see [`Change::Merge`].
+        /// Whether the change proved that this node has lost data; see [`Change::Merge`].
         amnesia: bool,
     },
     /// The change had no effect.
@@ -152,23 +157,24 @@ pub enum Applied {
         /// The record.
         record: Record,
     },
-    /// An earlier attempt of the same operation is already in the record. It may have been superseded since.
+    /// The record already contains an earlier attempt of the same operation, which may since have been
+    /// superseded.
     Adopted {
-        /// The record, which may have grown by the put's base.
+        /// The record, after merging the put's base.
         record: Record,
         /// The dot of the earlier attempt.
         dot: Dot,
-        /// Whether the record changed (by the base).
+        /// Whether merging the base changed the record.
         changed: bool,
-        /// See [`Change::Merge`]: the base had seen more of the put's actor than the node has applied.
+        /// Whether the base covers writes of the put's actor that this node has lost; see [`Change::Merge`].
         amnesia: bool,
     },
-    /// Nothing was changed.
+    /// The change was refused, and the record is unchanged.
     Refused(Refusal),
 }
 
 impl Record {
-    /// The writes that the record covers.
+    /// The record's causal context: all the writes that it has seen.
     #[must_use]
     pub fn context(&self) -> &VersionVector {
         &self.parts.context
@@ -180,20 +186,20 @@ impl Record {
         &self.parts.siblings
     }
 
-    /// The marks of the recent operations.
+    /// The marks of the key's recent operations.
     #[must_use]
     pub fn operations(&self) -> &Operations {
         &self.parts.operations
     }
 
-    /// The round of reaping after which this record was created, or in which it was compacted. Records read before
-    /// that round may hold what it removed, so they are never merged into this one.
+    /// The tombstone GC round after which this record was created, or in which it was last compacted. Records
+    /// read before that round may contain data that it removed, so they are never merged into this one.
     #[must_use]
     pub fn epoch(&self) -> ReapEpoch {
         self.parts.epoch
     }
 
-    /// The distinct values, oldest dot first. Siblings with equal bytes read as one.
+    /// The distinct values, in dot order. Siblings with equal bytes count as one value.
     #[must_use]
     pub fn values(&self) -> Vec<Bytes> {
         let mut values: Vec<Bytes> = Vec::new();
@@ -205,14 +211,14 @@ impl Record {
         values
     }
 
-    /// Whether every sibling is a deletion, and there is at least one.
+    /// Whether the key has been written and has no values left, only deletions.
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
         let is_known = !self.parts.siblings.is_empty() || self.has_ballots();
         is_known && self.parts.siblings.iter().all(|sibling| sibling.value.is_none())
     }
 
-    /// What the siblings are.
+    /// Summarises the siblings for the key index.
     #[must_use]
     pub fn key_state(&self) -> KeyState {
         let deletions = self.parts.siblings.iter().filter(|sibling| sibling.value.is_none()).count();
@@ -238,7 +244,7 @@ impl Record {
         self.parts.context.covers(dot) && self.find(dot).is_err()
     }
 
-    /// The size of the canonical bytes.
+    /// The size of the canonical encoding, in bytes.
     #[must_use]
     pub fn encoded_len(&self) -> u64 {
         let Parts { context, siblings, operations, .. } = &*self.parts;
@@ -255,15 +261,18 @@ impl Record {
             + register
     }
 
-    /// The size of a record with so many actors in its context, so many empty values and so many marks of operations.
+    /// The encoded size of a record with the given numbers of context entries, empty values and operation
+    /// marks.
     pub(in crate::protocol) fn size_of(actors: u64, values: u64, marks: u64) -> u64 {
-        // Must agree with `Parts` under the codec: fixed-width integers, 64-bit lengths, one byte for an option.
+        // Must match the encoding of `Parts`: fixed-width integers, 64-bit lengths, and one byte per option
+        // tag.
         8 + (8 + 16 * actors) + (8 + (16 + 1 + 8) * values) + (8 + 32 * marks)
     }
 
-    /// Executes a change on what is stored (`None`: the key is absent, which is the empty record).
+    /// Applies a change to the stored record. `None` means that the key is absent, which is treated as an
+    /// empty record.
     ///
-    /// All changes of records go through this function, on the real disk and on the simulated one.
+    /// Every change to a stored record goes through this function, on both the real and the simulated disk.
     #[must_use]
     pub fn apply(change: &Change, stored: Option<&Record>) -> Applied {
         let current = || stored.cloned().unwrap_or_default();
@@ -276,7 +285,8 @@ impl Record {
                 let current = current();
                 let amnesia = current.has_lost_writes_of(*own, record);
                 let mut merged = match stored {
-                    // Late records must not meet the promise of a ballot that knows nothing of them.
+                    // Stamp a new register with the current GC epoch, so that records from before that round
+                    // are not merged with its promise.
                     None if record.has_ballots() => Record::empty_since(age.committed),
                     _ => current,
                 };
@@ -312,14 +322,14 @@ impl Record {
         if is_register {
             return Applied::Refused(Refusal::Register);
         }
-        // An earlier attempt may have been executed through another coordinator; a second dot would bring a
-        // superseded value back. This check precedes all other refusals: an executed operation cannot be refused
-        // any more.
+        // An earlier attempt may have been applied through another coordinator, and a second dot could
+        // resurrect a superseded value. Check this before the refusals below: an operation that was already
+        // applied must not be reported as refused.
         if let Some(dot) = record.operations().find(put.operation) {
             return Applied::Adopted { record, dot, changed, amnesia };
         }
-        // The client's context does not prove amnesia: it may name writes that a certified round of reaping removed
-        // here. It cannot name a dot that was not issued yet, though.
+        // The client's context is no proof of amnesia, because it may cover writes that tombstone GC has
+        // removed here. It can never legitimately cover the dot that was just issued, though.
         #[cfg(test)]
         let amnesia = amnesia && !planted::is(Planted::EqualDotsDropped);
         let is_used = record.context().covers(put.dot) || put.context.covers(put.dot);
@@ -341,26 +351,26 @@ impl Record {
         }
     }
 
-    /// An empty record for an absent key. Later messages from before `epoch`, the round in which the key may have
-    /// been reaped, are not merged into it.
+    /// Creates an empty record for an absent key. The key may have been garbage-collected in round `epoch`,
+    /// so records read before that round will not be merged into it.
     fn empty_since(epoch: ReapEpoch) -> Record {
         Record { parts: Arc::new(Parts { epoch, ..Parts::default() }) }
     }
 
-    /// Whether the record covers no write, and no ballot was promised.
+    /// Whether the record covers no writes and has promised no ballot.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.parts.context.is_empty() && !self.has_ballots()
     }
 
-    /// Whether `witness` covers writes of `actor` that this record lacks, although only this record's node writes
-    /// as `actor`.
+    /// Whether `witness` covers writes by `actor` that this record is missing. Only this node writes as
+    /// `actor`, so that proves it has lost data.
     fn has_lost_writes_of(&self, actor: Actor, witness: &Record) -> bool {
         let is_state = |record: &Record| record.accepted().is_some();
         !is_state(self) && !is_state(witness) && witness.context().get(actor) > self.context().get(actor)
     }
 
-    /// Adds to a counter, or puts a value.
+    /// Applies an increment, put or delete.
     fn write(&mut self, put: &Put) -> Result<(), Refusal> {
         match put.adds {
             Some(by) => match self.refuses_addition(put) {
@@ -400,7 +410,7 @@ impl Record {
         parts.settle_subtotals(&[]);
     }
 
-    /// Merges another record into this one: the join of the semilattice. Returns whether this one changed.
+    /// Merges `other` into this record (the semilattice join). Returns whether this record changed.
     pub fn merge(&mut self, other: &Record) -> bool {
         if self.has_ballots() || other.has_ballots() {
             return self.merge_register(other);
@@ -408,7 +418,8 @@ impl Record {
         if self.includes_without_merging(other) {
             return false;
         }
-        // The usual case where an owner gets a write: it needs no copy.
+        // Fast path for a replica receiving a write: `other` includes this record, so share it instead of
+        // copying.
         let is_replaced = other.includes_without_merging(self);
         #[cfg(test)]
         let is_replaced = is_replaced
@@ -419,7 +430,7 @@ impl Record {
             self.parts = Arc::clone(&other.parts);
             return true;
         }
-        // Marks outside the window are dropped again and are no change, so the final marks are compared.
+        // Marks outside the window are pruned again and do not count as a change, so compare the final sets.
         let marks = self.parts.operations.clone();
         let mut changed = false;
         let (mine, theirs) = (Arc::make_mut(&mut self.parts), &other.parts);
@@ -434,14 +445,14 @@ impl Record {
         changed |= mine.siblings.len() < held;
         for sibling in theirs.siblings.iter() {
             match mine.siblings.binary_search_by_key(&sibling.dot, |s| s.dot) {
-                // One dot names one value. Should that ever be broken, both sides must at least end up with the same
-                // bytes; the simulator asserts that it is not.
+                // A dot identifies one value, and the simulator asserts this. If it were ever violated, pick
+                // the same winner on both sides so that they still converge.
                 Ok(at) if mine.siblings[at].value < sibling.value => {
                     mine.siblings[at] = sibling.clone();
                     changed = true;
                 }
                 Ok(_) => {}
-                // Not covered: the context changes as well, below.
+                // A new sibling. The context changes below, which sets `changed`.
                 Err(at) if !mine.context.covers(sibling.dot) => mine.siblings.insert(at, sibling.clone()),
                 Err(_) => {}
             }
@@ -471,7 +482,7 @@ impl Record {
         changed | (mine.operations != marks)
     }
 
-    /// [`merge`](Record::merge), leaving both sides as they are.
+    /// Like [`merge`](Record::merge), but returns a new record.
     #[must_use]
     pub fn merged(&self, other: &Record) -> Record {
         let mut merged = self.clone();
@@ -485,13 +496,13 @@ impl Record {
         if self.has_ballots() || other.has_ballots() {
             return !self.clone().merge(other);
         }
-        // Contexts only grow, so a context that is not dominated decides without a copy.
+        // Merging only grows contexts, so if ours does not dominate, the result is known without a copy.
         self.context().dominates(other.context())
             && (self.includes_without_merging(other) || !self.clone().merge(other))
     }
 
-    /// Whether a comparison without a merge shows that `other` adds nothing. May return false although nothing
-    /// would change: when `other` holds marks that were dropped here.
+    /// A cheap check that `other` adds nothing. It can return a false negative when `other` has marks that
+    /// were pruned here.
     fn includes_without_merging(&self, other: &Record) -> bool {
         let (mine, theirs) = (&self.parts, &other.parts);
         mine.epoch >= theirs.epoch
@@ -510,12 +521,12 @@ impl Record {
 }
 
 impl Parts {
-    /// Supersedes all attempts of an operation if one of them is superseded. Otherwise an attempt through another
-    /// coordinator, merged after the value was overwritten or deleted, would bring the value back. Returns whether any
-    /// sibling was removed.
+    /// If any attempt of an operation is superseded, supersedes all its attempts. Otherwise an attempt made
+    /// through another coordinator could arrive after an overwrite or delete and resurrect the value. Returns
+    /// whether any sibling was removed.
     ///
-    /// One pass is enough, since a dot belongs to one operation. Few operations have a second attempt, so nothing
-    /// is allocated.
+    /// One pass is enough, because each dot belongs to one operation. Few operations have a second attempt,
+    /// and nothing is allocated.
     fn supersede_all_attempts(&mut self) -> bool {
         let Parts { context, siblings, operations, .. } = self;
         let held = siblings.len();

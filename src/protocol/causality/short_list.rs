@@ -1,4 +1,5 @@
-//! Lists that are nearly always short, and then need no allocation. A record has three, and is decoded for every request.
+//! A list that stores its first few items inline. A record contains three such lists and is decoded for every
+//! request, so avoiding allocations matters.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -8,10 +9,10 @@ use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use smallvec::SmallVec;
 
-/// Decoding reserves room for at most this many items before it has seen them: the claimed length may be wrong.
+/// The maximum number of items to preallocate when decoding, because the length prefix cannot be trusted.
 const RESERVED_MAX: usize = 128;
 
-/// Has up to `N` items in place. Encoded as a `Vec` is.
+/// Stores up to `N` items inline. Has the same encoding as a `Vec`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct ShortList<T, const N: usize>(SmallVec<[T; N]>);
 

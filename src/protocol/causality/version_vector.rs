@@ -1,4 +1,4 @@
-//! Version vectors: for each actor the highest timestamp seen.
+//! Version vectors.
 
 use std::cmp::Ordering;
 
@@ -9,25 +9,26 @@ use super::short_list::ShortList;
 use crate::protocol::id::Actor;
 use crate::protocol::time::Timestamp;
 
-/// A Version Vector (*Patterns of Distributed Systems*): for each actor the highest timestamp seen of one key.
+/// A Version Vector (*Patterns of Distributed Systems*): the highest timestamp seen from each actor, for one
+/// key.
 ///
-/// It *covers* a dot if its entry for the dot's actor is at least the dot's timestamp. Kept sorted by actor, without
-/// empty entries, so that equal vectors have equal bytes; decoding refuses anything else.
+/// The vector *covers* a dot if its entry for the dot's actor is at least the dot's timestamp. Entries are
+/// sorted by actor and never zero, so equal vectors have equal encodings. Decoding rejects any other form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "Entries")]
 pub struct VersionVector(Entries);
 
-/// Usually one for each owner that has coordinated a write.
+/// There is usually one entry for each replica that has coordinated a write.
 type Entries = ShortList<(Actor, Timestamp), 3>;
 
 impl VersionVector {
-    /// An empty vector.
+    /// Creates an empty vector.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The highest timestamp seen of `actor`; the zero timestamp if none was.
+    /// The highest timestamp seen from `actor`, or zero if there is none.
     #[must_use]
     pub fn get(&self, actor: Actor) -> Timestamp {
         match self.find(actor) {
@@ -42,7 +43,7 @@ impl VersionVector {
         self.get(dot.actor) >= dot.at
     }
 
-    /// Covers a dot and all earlier ones of its actor from now on.
+    /// Extends the vector to cover `dot`, and therefore all earlier dots of the same actor.
     pub fn note(&mut self, dot: Dot) {
         if dot.at == Timestamp::default() {
             return;
@@ -53,10 +54,10 @@ impl VersionVector {
         }
     }
 
-    /// Covers everything that `other` covers as well: the entry-by-entry maximum.
+    /// Extends the vector to cover everything that `other` covers, by taking the maximum of each entry.
     pub fn join(&mut self, other: &VersionVector) {
-        // `other` usually has few actors that are missing here, or none. Only with several is a new vector cheaper
-        // than inserting each of them.
+        // `other` usually has few new actors, or none. Building a new vector only pays off when there are
+        // several.
         let unknown = other.0.iter().filter(|&&(actor, _)| self.find(actor).is_err()).count();
         if unknown <= 2 {
             other.iter().for_each(|dot| self.note(dot));
@@ -65,7 +66,7 @@ impl VersionVector {
         }
     }
 
-    /// [`join`](VersionVector::join) in one pass over both, into new memory.
+    /// Implements [`join`](VersionVector::join) as a single merge pass into a new allocation.
     fn join_into_new(&mut self, other: &VersionVector, unknown: usize) {
         let mut joined = Entries::default();
         joined.reserve(self.0.len() + unknown);
@@ -90,7 +91,7 @@ impl VersionVector {
         other.0.iter().all(|&(actor, at)| self.covers(Dot { actor, at }))
     }
 
-    /// Removes the entries of actors that are not needed. Only a certified round of reaping may do so.
+    /// Removes the entries of actors that are no longer needed. Only valid in a GC round.
     pub(super) fn retain(&mut self, is_needed: impl Fn(Actor) -> bool) {
         self.0.retain(|(actor, _)| is_needed(*actor));
     }
@@ -101,13 +102,13 @@ impl VersionVector {
         self.0.len()
     }
 
-    /// Whether it has seen nothing.
+    /// Whether the vector has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The newest dot of each actor, in the order of the actors.
+    /// Iterates over the newest dot of each actor, sorted by actor.
     pub fn iter(&self) -> impl Iterator<Item = Dot> + '_ {
         self.0.iter().map(|&(actor, at)| Dot { actor, at })
     }

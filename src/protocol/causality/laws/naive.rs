@@ -1,7 +1,7 @@
-//! A second implementation of records, simple enough to be checked by reading.
+//! A reference implementation of records, simple enough to verify by reading.
 //!
-//! Causal histories are explicit sets of dots. There are no version vectors, nothing is compacted or forgotten, and
-//! every rule is a union of sets. It costs memory without bound, which is why it is not the real one.
+//! Causal histories are explicit sets of dots. There are no version vectors, nothing is compacted or
+//! forgotten, and every rule is a set union. Its memory use is unbounded, so it is only good for tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,17 +14,17 @@ use crate::protocol::causality::{Dot, OperationId, Record};
 pub(super) struct NaiveRecord {
     /// Every write that this record knows to have happened.
     pub(super) seen: BTreeSet<Dot>,
-    /// Those of them that were superseded.
+    /// The subset of `seen` that has been superseded.
     pub(super) dead: BTreeSet<Dot>,
     values: BTreeMap<Dot, Option<Bytes>>,
     attempts: BTreeMap<OperationId, BTreeSet<Dot>>,
-    /// Subtotals by their first dots: every addition with its number.
+    /// Partial sums, keyed by their first dot. Each lists all its increments and their amounts.
     subtotals: BTreeMap<Dot, BTreeMap<Dot, i64>>,
 }
 
 impl NaiveRecord {
-    /// A client that was shown a record that had seen `shown` writes a value. All that it was shown is superseded by
-    /// that, or was before.
+    /// Writes a value for a client that has read a record with the history `shown`. Everything in that
+    /// history is superseded afterwards.
     pub(super) fn put(
         &mut self,
         shown: &BTreeSet<Dot>,
@@ -40,7 +40,7 @@ impl NaiveRecord {
         self.supersede_attempts();
     }
 
-    /// An owner adds to the subtotal of its actor, or begins one.
+    /// Adds to the partial sum of the dot's actor, creating it if necessary.
     pub(super) fn add(&mut self, dot: Dot, number: i64) {
         let is_own = |first: &&Dot| first.actor == dot.actor && !self.dead.contains(first);
         let own = self.subtotals.keys().find(is_own).copied();
@@ -90,7 +90,7 @@ impl NaiveRecord {
         }
     }
 
-    /// Panics unless `real` agrees about each of the dots `issued` so far.
+    /// Panics unless `real` agrees with this record about every dot in `issued`.
     pub(super) fn assert_matches(&self, real: &Record, issued: &BTreeSet<Dot>) {
         let live: Vec<(Dot, Option<Bytes>)> =
             self.seen.difference(&self.dead).map(|dot| (*dot, self.value_of(*dot))).collect();

@@ -1,16 +1,17 @@
 //! Causality as clients observe it.
 //!
-//! The merge laws say that replicas agree; they do not say that they agree on the right thing. This explorer does: it
-//! plays three replicas, a network that drops, doubles and reorders, and clients that hold the contexts and know the
-//! values that they were *shown*.
+//! The merge laws show that replicas agree, but not that they agree on the right thing. To check that, this
+//! explorer simulates three replicas, a network that drops, duplicates and reorders messages, and clients
+//! that remember the contexts and values they were *shown*. It verifies three laws:
 //!
-//! 1. At no time does any replica take a value for dead unless a write with a context was applied whose client had
-//!    been shown it. (The promise to clients is about committed values; replicas keep it for all.)
-//! 2. When replicas have heard everything, no value lives that such a write has superseded, however many attempts its
-//!    operation had.
-//! 3. And then they are equal.
+//! 1. A replica never treats a value as dead unless a client that was shown the value has overwritten it.
+//!    (Clients are promised this only for committed values, but replicas uphold it for all.)
+//! 2. Once all replicas have exchanged their records, no overwritten value is alive, however often its write
+//!    was retried.
+//! 3. At that point all replicas are equal.
 //!
-//! The test also replaces the rules by three plausible wrong ones ([`Rule`]) and finds their violations.
+//! The tests also substitute three plausible but wrong rules ([`Rule`]) and check that each causes a
+//! violation.
 
 use std::collections::BTreeSet;
 
@@ -28,21 +29,21 @@ const REPLICAS: usize = 3;
 const CLIENTS: usize = 3;
 const STEPS: usize = 60;
 
-/// What the explorer plays: our rules, or ours with one of them replaced.
+/// The rules to simulate: the real ones, or the real ones with one mistake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rule {
-    /// The rules as they are.
+    /// The real rules.
     Sound,
-    /// Every put returns the context of the record, also of siblings that its client was never shown.
+    /// Every put returns the record's context, even if it covers siblings that the client has never seen.
     AlwaysReturnTheContext,
-    /// Coordinators ship the new sibling with a context that covers its actor's earlier writes, but not those writes.
+    /// Coordinators send only the new sibling, with a context that covers the actor's earlier writes.
     ShipBareDeltas,
-    /// A record does not know which dots are attempts of one operation. Coordinators still recognise an attempt that
-    /// they hold.
+    /// Records do not track which dots belong to the same operation. Coordinators still recognise an attempt
+    /// that they already have.
     ForgetOperations,
 }
 
-/// What went wrong.
+/// The law that was violated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Violation {
     /// Law 1.
@@ -51,7 +52,7 @@ enum Violation {
     Resurrected,
     /// Law 3.
     Diverged,
-    /// The amnesia alarm rang though nothing was forgotten.
+    /// Amnesia was reported although no data was lost.
     FalseAlarm,
 }
 
@@ -61,7 +62,7 @@ struct Replica {
     record: Record,
 }
 
-/// A context in the hands of a client, and the operations whose values it was shown together with it.
+/// A client's context, and the operations whose values the client saw with it.
 #[derive(Clone, Default)]
 struct ClientContext {
     context: VersionVector,
@@ -71,11 +72,11 @@ struct ClientContext {
 #[derive(Default)]
 struct Client {
     context_held: ClientContext,
-    /// The replies to a read that is under way.
+    /// The replies to the read in progress.
     replies: Vec<Record>,
 }
 
-/// One logical write over all of its attempts.
+/// One logical write, across all its attempts.
 struct Operation {
     id: OperationId,
     client: usize,
@@ -84,7 +85,7 @@ struct Operation {
     dots: BTreeSet<Dot>,
 }
 
-/// A later attempt between the majority read that it starts with and its coordinator's disk.
+/// A retry that has finished its majority read but has not yet been applied by its coordinator.
 struct Retry {
     operation: usize,
     replica: usize,
@@ -118,7 +119,7 @@ impl Explorer {
         }
     }
 
-    /// One run: random steps, then everybody hears everything.
+    /// Runs random steps, then lets all replicas exchange their records.
     fn run(mut self) -> Result<(), Violation> {
         for _ in 0..STEPS {
             self.step()?;
@@ -157,7 +158,7 @@ impl Explorer {
         Ok(())
     }
 
-    /// A client gets one more reply to its read; with the second it is shown the merged record.
+    /// A client receives a reply to its read. After the second reply it is shown the merged record.
     fn read(&mut self) {
         let reply = self.replicas[self.rng.index(REPLICAS)].record.clone();
         let client = &mut self.clients[self.rng.index(CLIENTS)];
@@ -172,7 +173,7 @@ impl Explorer {
         }
     }
 
-    /// A client starts an operation, sometimes blindly, sometimes a deletion.
+    /// A client starts a put or a delete, sometimes without a context.
     fn write(&mut self) -> Result<(), Violation> {
         let client = self.rng.index(CLIENTS);
         let sent = if self.rng.chance(300) {
@@ -188,8 +189,8 @@ impl Explorer {
         self.attempt(number, replica, None)
     }
 
-    /// The answer to one of the last operations is taken for lost. Its next attempt begins with a majority read: the
-    /// coordinator's own record and another.
+    /// Retries a recent operation as if its response had been lost. The retry starts with a majority read of
+    /// the coordinator's record and one other.
     fn start_retry(&mut self) {
         let recent = self.operations.len().saturating_sub(3);
         if recent < self.operations.len() {
@@ -212,7 +213,7 @@ impl Explorer {
         self.attempt(retry.operation, retry.replica, Some(retry.base))
     }
 
-    /// A message arrives, or is lost; sometimes it stays in the network and arrives again.
+    /// Delivers or drops a message. Sometimes a duplicate stays in the network.
     fn deliver(&mut self) -> Result<(), Violation> {
         if self.network.is_empty() {
             return Ok(());
@@ -237,7 +238,7 @@ impl Explorer {
         self.check_nothing_vanished(to)
     }
 
-    /// One attempt of an operation at its coordinator: apply, fan out, answer.
+    /// Runs one attempt of an operation on its coordinator: apply, replicate, respond.
     fn attempt(&mut self, number: usize, replica: usize, base: Option<Record>) -> Result<(), Violation> {
         let operation = &self.operations[number];
         let at = &mut self.replicas[replica];
@@ -290,13 +291,13 @@ impl Explorer {
                 self.answer(number, replica, record, dot)
             }
             Applied::Refused(Refusal::Amnesia) => Err(Violation::FalseAlarm),
-            // No context is handed out, see the limit on siblings.
+            // The put hit a limit, such as the one on siblings. The client gets no context.
             Applied::Refused(_) => Ok(()),
             Applied::Unchanged { .. } => panic!("a put without effect"),
         }
     }
 
-    /// The client learns what its put did, if the answer is not lost.
+    /// Delivers the put's response to the client, unless it is lost.
     fn answer(&mut self, number: usize, replica: usize, record: Record, dot: Dot) -> Result<(), Violation> {
         let only = matches!(record.siblings(), [sibling] if sibling.dot == dot);
         let operation = &self.operations[number];
@@ -310,7 +311,7 @@ impl Explorer {
         self.check_nothing_vanished(replica)
     }
 
-    /// Law 1, after a change of one replica.
+    /// Checks law 1 after a replica has changed.
     fn check_nothing_vanished(&self, replica: usize) -> Result<(), Violation> {
         let record = &self.replicas[replica].record;
         let explained = |number| self.applied().any(|write| write.sent.shown.contains(&number));
@@ -320,7 +321,7 @@ impl Explorer {
         if vanished { Err(Violation::Vanished) } else { Ok(()) }
     }
 
-    /// Whether some write was applied whose context covers an attempt of the operation.
+    /// Whether the context of any applied write covers an attempt of the operation.
     fn is_superseded(&self, number: usize) -> bool {
         let dots = &self.operations[number].dots;
         self.applied().any(|write| dots.iter().any(|dot| write.sent.context.covers(*dot)))

@@ -1,5 +1,5 @@
-//! Runs of a small cluster, as a source of reachable records: a few replicas, clients that only hold contexts that
-//! they were given, retries of one operation through other coordinators, and merges in any order.
+//! Generates reachable records by simulating a small cluster: a few replicas, clients that only use contexts
+//! they were given, retries through other coordinators, and merges in any order.
 
 use std::collections::BTreeSet;
 
@@ -26,14 +26,14 @@ pub(super) enum Step {
     Write { client: usize, replica: usize },
     /// A write without a context.
     Blind { replica: usize },
-    /// A client adds to the key as to a counter. Additions are not retried at other replicas.
+    /// A client increments the key. Increments are not retried on other replicas.
     Add { replica: usize },
-    /// Another attempt of an earlier operation (counted back from the last), perhaps on top of what another replica
-    /// holds.
+    /// A retry of an earlier operation (counting back from the latest), optionally on top of another
+    /// replica's record.
     Retry { back: usize, replica: usize, base: Option<usize> },
     /// One replica's record reaches another.
     Merge { from: usize, to: usize },
-    /// A replica starts again, under a new actor.
+    /// A replica restarts with a new actor.
     Restart { replica: usize },
 }
 
@@ -44,7 +44,7 @@ struct Replica {
     naive: NaiveRecord,
 }
 
-/// What a client last read: the real context, and the set of events that it stands for.
+/// The result of a client's last read: the real context, and the set of events that it represents.
 #[derive(Clone, Default)]
 struct ClientContext {
     context: VersionVector,
@@ -71,14 +71,14 @@ pub(super) struct Run {
     issued: BTreeSet<Dot>,
     actors: u64,
     additions: u32,
-    /// Whether puts write numbers, to which can be added.
+    /// Whether puts write numbers, which can then be incremented.
     puts_numbers: bool,
-    /// Every different record that a replica held or a reader saw.
+    /// Every distinct record that a replica has held or a reader has seen.
     snapshots: Vec<Record>,
 }
 
 impl Run {
-    /// Operations start one millisecond apart: all stay within the window for as long as there are at most 64.
+    /// Operations start one millisecond apart, so up to 64 of them stay within the window.
     pub(super) fn new() -> Run {
         Run { has_oracle: true, ..Run::with_interval(1) }
     }
@@ -119,7 +119,7 @@ impl Run {
         &self.replicas[replica].record
     }
 
-    /// Encodes everything that decides how the run can continue, and the records that it has produced.
+    /// Encodes the records produced so far, and all state that affects how the run can continue.
     pub(super) fn fingerprint(&self) -> Vec<u8> {
         let mut snapshots: Vec<Vec<u8>> = self.snapshots.iter().map(codec::encode).collect();
         snapshots.sort_unstable();
@@ -197,7 +197,7 @@ impl Run {
 
     fn add(&mut self, replica: usize) {
         self.additions += 1;
-        // Each addition shows in a digit of its own.
+        // Each increment sets its own bit of the sum.
         let number = 1 << (self.additions % 60);
         let at = &mut self.replicas[replica];
         let dot = Dot { actor: at.actor, at: Timestamp(at.record.context().get(at.actor).0 + 1) };
@@ -226,8 +226,8 @@ impl Run {
         self.add_snapshot(record);
     }
 
-    /// One attempt of an operation. Gives back what the client may be shown afterwards: the context of the record, if
-    /// the client's own sibling is the only one.
+    /// Runs one attempt of an operation. Returns the record's context for the client if its sibling is the
+    /// only one.
     fn put(&mut self, operation: &Operation, replica: usize, base: Option<usize>) -> Option<ClientContext> {
         let base = base.map(|base| (self.replicas[base].record.clone(), self.replicas[base].naive.clone()));
         let at = &mut self.replicas[replica];

@@ -1,4 +1,5 @@
-//! Shortening a record: what a certified round of reaping finds to be unnecessary.
+//! Record compaction: dropping metadata that all replicas have agreed, in a tombstone GC round, is no longer
+//! needed.
 
 use std::sync::Arc;
 
@@ -10,22 +11,22 @@ use crate::protocol::id::{Actor, ReapEpoch};
 use crate::protocol::planted::{self, Planted};
 use crate::protocol::time::WallTime;
 
-/// Shortens one record: forgets a register that is deleted; or removes the context entries of actors that will never write again, and the marks of
-/// operations that cannot be retried any more.
+/// Compacts one record. A deleted register is closed. Any other record loses the context entries of actors
+/// that will never write again, and the marks of operations that can no longer be retried.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compact {
-    /// The hash of the record as all owners held it. A record with another hash is not changed.
+    /// The hash of the record that all replicas agreed on. A record with a different hash is left unchanged.
     pub certified: RecordHash,
-    /// The round of reaping. Records read before it are not merged into the shortened record.
+    /// The GC round. Records read before it are not merged into the compacted record.
     pub epoch: ReapEpoch,
-    /// The actors that may still write. Their context entries stay.
+    /// The actors that may still write. Their context entries are kept.
     pub writing: Vec<Actor>,
-    /// Marks of operations that started before this, in node time, are forgotten.
+    /// Marks of operations that started before this node time are dropped.
     pub marks_before: WallTime,
 }
 
 impl Record {
-    /// The number of context entries and subtotals that [`compact`](Record::compact) would remove.
+    /// The number of context entries and partial sums that [`compact`](Record::compact) would remove.
     #[must_use]
     pub fn compactable(&self, writing: &[Actor], marks_before: WallTime) -> usize {
         #[cfg(test)]
@@ -47,11 +48,11 @@ impl Record {
         spare_entries + self.parts.spare_subtotals(writing)
     }
 
-    /// Removes what a certified round of reaping found to be unnecessary. Returns whether anything changed.
+    /// Applies the compaction agreed in a GC round. Returns whether anything changed.
     ///
-    /// All owners execute this on equal records and end with equal ones. A dead dot whose context entry is removed
-    /// cannot return: its actor writes no more, all owners had seen it superseded, and records read before that are
-    /// refused by their [epoch](Record::epoch).
+    /// All replicas start from equal records and end with equal records. A dead dot cannot come back when its
+    /// context entry is removed: its actor no longer writes, every replica has seen it superseded, and
+    /// records read before the round are rejected by their [epoch](Record::epoch).
     pub(super) fn compact(&mut self, round: &Compact) -> bool {
         let is_register = self.is_register();
         let parts = Arc::make_mut(&mut self.parts);
@@ -73,7 +74,7 @@ impl Record {
         };
         context.retain(is_needed);
         *epoch = round.epoch.max(*epoch);
-        // After the context: it goes on covering the subtotals that are merged now.
+        // Do this after pruning the context, which must still cover the partial sums merged here.
         parts.merge_closed_subtotals(&round.writing);
         before != (parts.epoch, parts.context.len(), parts.operations.len(), parts.siblings.len())
     }

@@ -1,15 +1,16 @@
-//! Counters: numbers that are added to from everywhere, also on both sides of a partition (a PN-counter).
+//! Counters: numbers that any replica can increment, even on both sides of a partition (a PN-counter).
 //!
 //! ```text
-//! A adds 5, then 2 ──▶ subtotal of A: 7 ─┐
-//! B adds 1 ──────────▶ subtotal of B: 1 ─┼─▶ shown: 18
-//! a client had put "10" ─────────────────┘
+//! A adds 5, then 2 ──▶ A's partial sum: 7 ─┐
+//! B adds 1 ──────────▶ B's partial sum: 1 ─┼─▶ a read returns 18
+//! a client had put "10" ───────────────────┘
 //! ```
 //!
-//! Each actor keeps the sum of the additions that it has executed, its *subtotal*, in one sibling. Only that actor adds to
-//! it, one addition after the other, so of two versions the later one includes the earlier one. The dot of a subtotal is
-//! that of its first addition. A put or a delete whose client has read the counter covers the dot, and so removes the
-//! subtotal together with additions of which that client does not know yet.
+//! Each actor keeps the *partial sum* ("subtotal") of its own increments ("additions") in one sibling. Only
+//! that actor updates it, one increment at a time, so a later version always includes the earlier ones.
+//!
+//! A partial sum keeps the dot of its first increment. A put or delete by a client that has read the counter
+//! covers that dot, so it removes the whole partial sum, including increments that the client has not seen.
 
 use bytes::Bytes;
 
@@ -20,16 +21,16 @@ use crate::protocol::id::Actor;
 use crate::protocol::planted::{self, Planted};
 use crate::protocol::time::Timestamp;
 
-/// The sum of the additions of one actor. Its bytes order like `through`, so that [`Record::merge`] keeps the later of two
-/// versions.
+/// The partial sum of one actor's increments. Its encoding sorts by `through`, so that [`Record::merge`]
+/// keeps the later of two versions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Subtotal {
-    /// The newest of the additions.
+    /// The timestamp of the latest increment.
     through: Timestamp,
     total: i64,
 }
 
-/// The length of a subtotal in bytes.
+/// The encoded size of a partial sum.
 pub(super) const SUBTOTAL_BYTES: usize = 16;
 
 impl Subtotal {
@@ -45,32 +46,32 @@ impl Subtotal {
     }
 }
 
-/// The whole number that a value is, as text.
+/// Parses a value as a decimal integer.
 fn number_in(value: &Bytes) -> Option<i64> {
     std::str::from_utf8(value).ok()?.trim_ascii().parse().ok()
 }
 
 impl Record {
-    /// Whether something was added to the key.
+    /// Whether the key is a counter, meaning that it has been incremented.
     #[must_use]
     pub fn is_counter(&self) -> bool {
         !self.parts.subtotals.is_empty()
     }
 
-    /// What the actor of this sibling has added, if the sibling is a subtotal.
+    /// The amount in the sibling with this dot, if that sibling is a counter's partial sum.
     #[must_use]
     pub fn subtotal(&self, dot: Dot) -> Option<i64> {
         self.parts.subtotals.binary_search(&dot).ok()?;
         Some(self.parts.subtotal(dot).total)
     }
 
-    /// How many concurrent values and deletions there are. The subtotals of a counter are one.
+    /// The number of concurrent values and deletions. All partial sums of a counter count as one.
     #[must_use]
     pub fn alternatives(&self) -> usize {
         self.parts.siblings.len() - self.parts.subtotals.len() + usize::from(self.is_counter())
     }
 
-    /// Why nothing can be added to the key, if that is so.
+    /// Returns the reason why the key cannot be incremented, if any.
     pub(super) fn refuses_addition(&self, put: &Put) -> Option<Refusal> {
         let Parts { siblings, expiries, .. } = &*self.parts;
         let values = siblings.iter().filter(|sibling| self.subtotal(sibling.dot).is_none());
@@ -85,15 +86,16 @@ impl Record {
         None
     }
 
-    /// The subtotal to which this actor adds.
+    /// The dot of this actor's partial sum, if it has one.
     #[must_use]
     pub fn subtotal_of(&self, actor: Actor) -> Option<Dot> {
         self.parts.subtotals.iter().find(|subtotal| subtotal.actor == actor).copied()
     }
 
-    /// Whether this put or delete would end a part of the counter and leave the rest. Later nobody could tell which: a round
-    /// of reaping may have [merged](Parts::merge_closed_subtotals) what its client has seen into what it has not. A delete
-    /// without a context is safe: what it has read is no older than the last round.
+    /// Whether this put or delete would remove only some of the counter's partial sums. That is unsafe,
+    /// because a GC round may have [merged](Parts::merge_closed_subtotals) sums that the client has seen with
+    /// sums that it has not. A delete without a context is safe, because its read is no older than the last
+    /// round.
     pub(super) fn is_unseen_counter(&self, put: &Put) -> bool {
         let is_seen = |subtotal: &Dot| put.context.covers(*subtotal);
         let deletes_what_it_read = put.value.is_none()
@@ -103,7 +105,8 @@ impl Record {
 }
 
 impl Parts {
-    /// Adds to the subtotal of the actor that issued `dot`. A deletion gives way to the first addition after it.
+    /// Adds to the partial sum of the actor that issued `dot`. Starting a new partial sum replaces any
+    /// deletions.
     pub(super) fn add(&mut self, dot: Dot, by: i64) -> Result<(), Refusal> {
         let is_own = |subtotal: &&Dot| subtotal.actor == dot.actor;
         #[cfg(test)]
@@ -112,7 +115,8 @@ impl Parts {
         let own = own.and_then(|own| self.siblings.binary_search_by_key(&own, |sibling| sibling.dot).ok());
         let before = own.map(|at| Subtotal::from_value(self.siblings[at].value.as_ref())).unwrap_or_default();
         let total = before.total.checked_add(by).ok_or(Refusal::CounterOverflow)?;
-        // Additions on two sides of a partition may have left the range together. Then it can only be entered again.
+        // Increments on both sides of a partition may have overflowed together. In that case, allow only
+        // increments that do not move the total further out of range.
         let (largest, sum) = (self.largest_sum(), self.largest_sum() + i128::from(by));
         if i64::try_from(sum).is_err() && sum.unsigned_abs() > largest.unsigned_abs() {
             return Err(Refusal::CounterOverflow);
@@ -147,12 +151,12 @@ impl Parts {
         )
     }
 
-    /// The sum of the subtotals.
+    /// The total of all partial sums.
     fn sum(&self) -> i128 {
         self.subtotals.iter().map(|subtotal| i128::from(self.subtotal(*subtotal).total)).sum()
     }
 
-    /// What clients are shown that is farthest from zero.
+    /// Of the totals that clients could see, the one furthest from zero.
     fn largest_sum(&self) -> i128 {
         let is_plain = |sibling: &&Sibling| self.subtotals.binary_search(&sibling.dot).is_err();
         let put =
@@ -161,7 +165,7 @@ impl Parts {
         sums.max_by_key(|sum| sum.unsigned_abs()).unwrap_or_default()
     }
 
-    /// The subtotals of actors that add no more, and their sum. The last ones are left out if the sum would leave its range.
+    /// The partial sums of retired actors, and their total. Stops early if the total would overflow.
     fn closed_subtotals(&self, writing: &[Actor]) -> (Vec<Dot>, i64) {
         let mut closed = (Vec::new(), 0_i64);
         for dot in self.subtotals.iter().filter(|subtotal| !writing.contains(&subtotal.actor)) {
@@ -172,21 +176,22 @@ impl Parts {
         closed
     }
 
-    /// How many subtotals [`merge_closed_subtotals`](Parts::merge_closed_subtotals) would remove.
+    /// The number of partial sums that [`merge_closed_subtotals`](Parts::merge_closed_subtotals) would
+    /// remove.
     pub(super) fn spare_subtotals(&self, writing: &[Actor]) -> usize {
         self.closed_subtotals(writing).0.len().saturating_sub(1)
     }
 
-    /// Makes one subtotal of those whose actors add no more. For certified rounds of reaping only: all owners do this with
-    /// equal records. The context goes on covering the subtotals that are gone, so that they do not return from an owner
-    /// that has not done it yet.
+    /// Combines the partial sums of retired actors into one. Only valid in a GC round, where all replicas
+    /// start from equal records. The context still covers the removed sums, so they cannot come back from a
+    /// replica that has not yet applied the round.
     pub(super) fn merge_closed_subtotals(&mut self, writing: &[Actor]) {
         let (closed, total) = self.closed_subtotals(writing);
         let [first, rest @ ..] = &closed[..] else { return };
         if rest.is_empty() {
             return;
         }
-        // Later than every version of the first one that is on its way.
+        // The timestamp must beat any version of the first partial sum that is still in flight.
         let newest = closed.iter().map(|dot| self.subtotal(*dot).through.0).max().unwrap_or_default();
         let value = Subtotal { through: Timestamp(newest + 1), total }.to_value();
         self.siblings.retain(|sibling| !rest.contains(&sibling.dot));
@@ -196,7 +201,7 @@ impl Parts {
         self.settle_subtotals(&[]);
     }
 
-    /// Adds the subtotals that another record or an addition has brought, and drops those that are gone.
+    /// Updates the list of partial sums: adds the dots in `more`, and drops those whose siblings are gone.
     pub(super) fn settle_subtotals(&mut self, more: &[Dot]) {
         let Parts { siblings, subtotals, .. } = self;
         for subtotal in more {
@@ -207,11 +212,12 @@ impl Parts {
         subtotals.retain(|subtotal| siblings.binary_search_by_key(subtotal, |sibling| sibling.dot).is_ok());
     }
 
-    /// Turns a counter into ordinary values for the first state of a register, when an increment has raced with a conditional
-    /// write.
+    /// Turns a counter into ordinary values for the first state of a register, when an increment has raced
+    /// with a conditional write.
     ///
-    /// The sums are new values, so they get new dots from the ballot's: a version or context from before the increments must not
-    /// match them. If all numbers that were put expire, the bare sum is kept beside them, because increments never expire.
+    /// The totals are new values, so they get new dots derived from the ballot: a version or context from
+    /// before the increments must not match them. If all the base numbers expire, the bare sum is kept as
+    /// well, because increments never expire.
     pub(super) fn freeze_counter(&mut self, ballot: Dot) {
         #[cfg(test)]
         if planted::is(Planted::SumsKeepTheirVersions) {
@@ -242,7 +248,8 @@ impl Parts {
         }
     }
 
-    /// Shows the sum in place of the subtotals: added to each number that a client has put, or by itself.
+    /// Replaces the partial sums with their total. The total is added to each number that a client has put,
+    /// or stands alone if there is none.
     pub(super) fn show_sum(&mut self) {
         let sum = self.sum();
         let subtotals = std::mem::take(&mut self.subtotals);

@@ -1,7 +1,8 @@
-//! The canonical bytes of records.
+//! The canonical encoding of records.
 //!
-//! A sibling is its dot, a byte that tells what it is, and the value. What a register has beside its values comes before
-//! them, as if it were a sibling. A record without all that is newer than the first format has the bytes of that format.
+//! A sibling is encoded as its dot, a tag byte and its value. A register's ballots are encoded as a
+//! pseudo-sibling at the start of the list. A record that uses no expiry, counter or register has exactly the
+//! encoding of format 1.
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use crate::protocol::id::ReapEpoch;
 use crate::protocol::time::{Timestamp, WallTime};
 
 impl Record {
-    /// The first format of the data directory that can hold the record.
+    /// The oldest data directory format that can store this record.
     #[must_use]
     pub fn format(&self) -> u32 {
         match () {
@@ -33,16 +34,16 @@ impl Record {
     }
 }
 
-/// The byte before a value that expires, where others have the 0 or 1 of an option.
+/// The tag of an expiring value. Deletions and plain values use the `Option` tags 0 and 1.
 const EXPIRING: u8 = 2;
 
-/// The same byte of a subtotal.
+/// The tag of a partial sum.
 const SUBTOTAL: u8 = 3;
 
-/// The same byte after the promised ballot of a register; the ballots of its state and of its end follow.
+/// The tag of a register. It follows the promised ballot, and precedes the accepted and closed ballots.
 const REGISTER: u8 = 4;
 
-/// The siblings of a record of which some are no plain values, as they are encoded.
+/// Serialises the siblings of a record that has expiring values, partial sums or ballots.
 struct EncodedSiblings<'a>(&'a Parts);
 
 impl Serialize for EncodedSiblings<'_> {
@@ -94,7 +95,7 @@ impl Serialize for Parts {
     }
 }
 
-/// The parts of a record as they are decoded.
+/// A decoded record, before validation.
 #[derive(Deserialize)]
 pub(super) struct DecodedParts {
     epoch: ReapEpoch,
@@ -103,7 +104,7 @@ pub(super) struct DecodedParts {
     operations: Operations,
 }
 
-/// What the list of siblings consists of.
+/// An element of the encoded sibling list.
 enum Element {
     Sibling(DecodedSibling),
     Register(Register),
@@ -141,7 +142,7 @@ impl TryFrom<DecodedParts> for Record {
         let is_first = !decoded.siblings.iter().skip(1).any(is_register);
         let parts = Parts::from(decoded);
         let sorted = parts.siblings.windows(2).all(|pair| pair[0].dot < pair[1].dot);
-        // Timestamp zero is before every write: all contexts would cover it, the empty one too.
+        // Timestamp zero is invalid: every context would cover it, even an empty one.
         let issued = parts.siblings.iter().all(|sibling| sibling.dot.at > Timestamp::default());
         let covered = parts.siblings.iter().all(|sibling| parts.context.covers(sibling.dot))
             && parts.operations.iter().all(|mark| parts.context.covers(mark.dot));

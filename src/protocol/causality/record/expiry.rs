@@ -1,7 +1,7 @@
-//! Values that expire.
+//! Values with a time to live (TTL).
 //!
-//! An expiry belongs to its value for ever, so replicas merge it with the value and compare no clocks. Whoever shows a
-//! record to a client leaves out what has expired by then.
+//! A value's expiry time never changes and is merged along with the value, so merging needs no clock. Expired
+//! values are filtered out only when a record is shown to a client.
 
 use bytes::Bytes;
 
@@ -16,19 +16,19 @@ use crate::protocol::time::WallTime;
 pub(super) struct Expiry {
     /// The dot of the value.
     pub(super) dot: Dot,
-    /// The moment, in node time.
+    /// The expiry time, in node time.
     pub(super) at: WallTime,
 }
 
 impl Record {
-    /// Whether it has a value that expires.
+    /// Whether any of the values has an expiry time.
     #[must_use]
     pub fn has_expiry(&self) -> bool {
         !self.parts.expiries.is_empty()
     }
 
-    /// From when on, in node time, the key has no value any more, if nobody writes it; `None` if it has a value that does
-    /// not expire. Zero for a tombstone.
+    /// The node time at which the last value expires, or zero for a tombstone. Returns `None` if any value
+    /// never expires.
     #[must_use]
     pub fn gone_from(&self) -> Option<WallTime> {
         let Parts { siblings, expiries, .. } = &*self.parts;
@@ -43,7 +43,7 @@ impl Record {
         ((!siblings.is_empty() || self.has_ballots()) && values == expiries.len()).then_some(last)
     }
 
-    /// When this value expires, in node time; `None` if some write of it stays.
+    /// When `value` expires, in node time. Returns `None` if any sibling with this value never expires.
     #[must_use]
     pub fn expiry_of(&self, value: &Bytes) -> Option<WallTime> {
         let Parts { siblings, expiries, .. } = &*self.parts;
@@ -54,7 +54,7 @@ impl Record {
 }
 
 impl Parts {
-    /// Adds the expiries of values that another record or a put has brought, and drops those of values that are gone.
+    /// Updates the list of expiry times: adds those in `more`, and drops those whose values are gone.
     pub(super) fn settle_expiries(&mut self, more: &[Expiry]) {
         let Parts { siblings, expiries, .. } = self;
         if expiries.is_empty() && more.is_empty() {

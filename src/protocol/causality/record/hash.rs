@@ -1,4 +1,4 @@
-//! The hash of a record, by which replicas compare it and the store checks it.
+//! Record hashes, used to compare replicas and to detect corruption in the store.
 
 use std::{fmt, io};
 
@@ -8,12 +8,13 @@ use xxhash_rust::xxh3::Xxh3Default;
 use super::Record;
 use crate::protocol::codec;
 
-/// 128 bits over a key and the canonical bytes of its record. Sums of them make up the hash tree of a slot.
+/// A 128-bit hash of a key and its record's canonical encoding. Anti-entropy builds its hash tree from sums
+/// of these.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RecordHash(pub u128);
 
 impl RecordHash {
-    /// Stands for the hash of a key without a record.
+    /// The hash used for a key that has no record.
     pub const ABSENT: RecordHash = RecordHash(0);
 }
 
@@ -24,7 +25,7 @@ impl fmt::Debug for RecordHash {
 }
 
 impl Record {
-    /// The hash of the canonical bytes together with the key.
+    /// Hashes the key together with the record's canonical encoding.
     #[must_use]
     pub fn hash(&self, key: &[u8]) -> RecordHash {
         let mut hasher = Xxh3Default::new();
@@ -33,7 +34,7 @@ impl Record {
         RecordHash(hasher.digest128())
     }
 
-    /// The same hash, from the canonical bytes of the record.
+    /// Computes the same hash from an already encoded record.
     #[must_use]
     pub fn hash_of(key: &[u8], canonical: &[u8]) -> RecordHash {
         let mut hasher = Xxh3Default::new();
@@ -48,7 +49,7 @@ fn add_key(hasher: &mut Xxh3Default, key: &[u8]) {
     hasher.update(key);
 }
 
-/// Hashes what is written to it, so that no value is copied.
+/// Feeds the encoder's output straight into the hasher, to avoid copying values.
 struct HashWriter<'a>(&'a mut Xxh3Default);
 
 impl io::Write for HashWriter<'_> {

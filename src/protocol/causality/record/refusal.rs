@@ -1,9 +1,9 @@
-//! Refusals of puts.
+//! The reasons for refusing a write.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// Why a coordinator's own replica refused a put. Nothing was changed or logged.
+/// Why the local replica refused a write. Nothing was changed or logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum Refusal {
     /// The key has too many concurrent values.
@@ -26,46 +26,46 @@ pub enum Refusal {
         floor_bytes >> 20
     )]
     DiskFull {
-        /// What is free on the file system of the data directory.
+        /// Free space on the data directory's file system.
         free_bytes: u64,
-        /// Below this much free space writes are refused.
+        /// Writes are refused when free space falls below this.
         floor_bytes: u64,
     },
     /// The file system has almost no inodes left.
     #[error("its file system has only {0} free inodes, so it refuses writes; delete some files there")]
     OutOfInodes(u64),
-    /// The log runs too far ahead of the store.
+    /// The store has fallen too far behind the log.
     #[error("the node has too many writes waiting for its disk; try again in a moment")]
     Overloaded,
-    /// The stored record is damaged and was not refilled yet.
+    /// The stored record is corrupt and has not been rebuilt yet.
     #[error("the coordinator's copy of the key is damaged; try again through another node")]
     Lost,
-    /// Another replica has seen writes of the coordinator's own actor that the coordinator does not hold, or even the
-    /// very dot of this put. A further write under that actor would supersede the lost writes elsewhere, so the node
-    /// takes a new actor before it tries again.
+    /// The coordinator has lost some of its own writes: another replica has seen writes by its actor that it
+    /// does not have, or this put's dot has already been used. Writing again as that actor would supersede
+    /// the lost writes on other replicas, so the node takes a new actor first.
     #[error("the coordinator has forgotten writes of its own and goes on under a new identity; try again")]
     Amnesia,
-    /// The context names writes that this replica has not merged. It knows neither their values nor of which operations
-    /// they are attempts, so it has to ask a majority first.
+    /// The context covers writes that this replica has not merged. It knows neither their values nor their
+    /// operations, so it must read from a majority first.
     #[error("the coordinator has not seen all that the client was shown; try again")]
     Behind,
-    /// The record was read before a round of reaping that this replica has completed since: it may hold a value whose
-    /// tombstone all owners have removed. It has to be read again.
+    /// The record was read before a GC round that this replica has since completed. It may contain a value
+    /// whose tombstone has been garbage-collected, so it must be read again.
     #[error("the record was read before the key was reaped; read it again")]
     Reaped,
-    /// An addition to a text.
+    /// An increment of a value that is not an integer.
     #[error("the key has a value that is no whole number, so nothing can be added to it")]
     NotANumber,
-    /// An addition to a number that expires.
+    /// An increment of a value that expires.
     #[error("the value of the key expires, and a counter cannot: write it without an expiry first")]
     ExpiringNumber,
-    /// An addition that leaves the range of numbers.
+    /// An increment that would overflow an `i64`.
     #[error("the sum would leave the range from -2^63 to 2^63 - 1")]
     CounterOverflow,
-    /// A put over a counter, or a delete of it, whose client has not read it as it is.
+    /// A put or delete of a counter whose context does not cover all the partial sums.
     #[error("the key is a counter: add to it, or read it and write with the context of that read")]
     UnseenCounter,
-    /// A plain write of a register.
+    /// A plain write to a register.
     #[error(
         "the key is written on conditions: put it with if-absent, if-value or if-version, or with the context of a read; \
          nothing can be added to it"

@@ -1,21 +1,24 @@
-//! Registers: keys that are changed on a condition, one change after the other (compare-and-set).
+//! Registers: keys that support linearizable conditional writes (compare-and-set, CAS).
 //!
-//! The owners of the key are voters of Paxos, and its record is what a voter has to remember: the highest ballot that it
-//! has promised, and the newest state that it has accepted. Each ballot turns the state that a majority holds into the
-//! next one (Rystsov, *CASPaxos: Replicated State Machines without logs*, 2018).
+//! Each register runs its own instance of CASPaxos (Rystsov, *CASPaxos: Replicated State Machines without
+//! logs*, 2018). The key's replicas are the acceptors, and the record holds the acceptor state: the highest
+//! ballot promised, and the latest state accepted. Each ballot reads the current state from a majority,
+//! computes the next state, and writes it back.
 //!
 //! ```text
-//! proposer ──a promise of ballot 7─────▶ owners    merge it, and send back the merged record once it is durable
-//! proposer ──the next state, ballot 7──▶ owners    likewise
+//! proposer ──promise for ballot 7─────▶ replicas    phase 1: merge, sync, reply with the merged record
+//! proposer ──next state at ballot 7───▶ replicas    phase 2: the same
 //! ```
 //!
-//! Both are records, and [merging](Record::merge) keeps the higher promise and the state of the higher ballot. So repair,
-//! refills and ring changes treat registers like all other records: what they spread is a late promise or a late vote. The
-//! vote of an owner counts for a ballot if its record shows no promise of a higher one.
+//! Both messages are ordinary records, and [merging](Record::merge) keeps the higher promise and the state
+//! with the higher ballot. Repair, rebuilds and ring changes therefore need no special case for registers: to
+//! Paxos, the records that they spread are just late promises and late votes. A replica's vote counts for a
+//! ballot if its record shows no higher promise.
 //!
-//! The first promise makes a register of a key: from then on owners acknowledge no plain write of it. The first state is made
-//! of what a majority held. It replaces plain values wherever they meet. Only a round of reaping ends that, long after the
-//! register was deleted.
+//! The first promise turns a key into a register, and from then on replicas do not acknowledge plain writes
+//! to it. The first state is built from the values that a majority held, and replaces plain values whenever
+//! the two are merged. The key becomes plain again only through tombstone GC, long after the register is
+//! deleted.
 
 use std::sync::Arc;
 
@@ -30,69 +33,70 @@ use crate::protocol::id::{Actor, ReapEpoch};
 use crate::protocol::planted::{self, Planted};
 use crate::protocol::time::{Timestamp, WallTime};
 
-/// What the record of a register has beside its values.
+/// A register's Paxos acceptor state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Register {
-    /// The highest ballot that was promised. No state of a lower one is voted for.
+    /// The highest ballot promised. The replica does not vote for any lower ballot.
     pub(super) promised: Ballot,
-    /// The ballot of the state; `None` if there are only plain values.
+    /// The ballot at which the current state was accepted; `None` if the record has only plain values.
     pub(super) accepted: Option<Ballot>,
-    /// Set when all owners have forgotten a deleted register: what is not above this ballot counts no more, and the key takes
-    /// plain writes again. An owner that was away may still have the deletion. It must not replace a plain value.
+    /// Set when tombstone GC closes a deleted register. Promises and states up to this ballot are void, and
+    /// the key accepts plain writes again. This stops a replica that missed the end of the round, and still
+    /// has the deletion, from overwriting a newer plain value with it.
     pub(super) closed: Option<Ballot>,
 }
 
-/// What has to hold of a key for a write to be done.
+/// The precondition of a conditional write (compare-and-set).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Condition {
     /// The key has no value.
     Absent,
-    /// The key has this value, and no other beside it.
+    /// The key has exactly this value, and no conflicting siblings.
     Value(Bytes),
-    /// The key has one value, with this version: the timestamp of its write. Equal concurrent values are one, with a
-    /// version each.
+    /// The key has exactly one value, and it has this version (the timestamp of its write). Equal concurrent
+    /// values count as one value, and any of their versions matches.
     Version(u64),
 }
 
-/// What a write of a register depends on.
+/// The precondition of a write to a register, whether explicit or implied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Guard {
-    /// The condition that its client has named.
+    /// The client's explicit condition.
     Condition(Condition),
-    /// Nobody has changed the register since its client read what this context covers.
+    /// The register has not changed since the read that returned this context.
     Unchanged(VersionVector),
-    /// Nothing: its client deletes whatever is there.
+    /// No precondition: the client deletes whatever is there.
     Nothing,
 }
 
-/// A write of a register.
+/// A write to a register.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConditionalWrite {
-    /// What has to hold.
+    /// The write's precondition.
     pub guard: Guard,
-    /// The bytes; `None` deletes.
+    /// The value, or `None` to delete.
     pub value: Option<Bytes>,
     /// When the value expires, in node time.
     pub expires: Option<WallTime>,
-    /// The operation that this is an attempt of.
+    /// The operation that this attempt belongs to.
     pub operation: OperationId,
-    /// Whether there was an attempt before, which may still be under way.
+    /// Whether there was an earlier attempt, which may still be in flight.
     pub is_retry: bool,
 }
 
-/// What became of a conditional write.
+/// The outcome of a conditional write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// It was done, with this dot.
+    /// The write was applied with this dot.
     Done(Dot),
     /// The condition did not hold.
     Refused,
-    /// The register has changed so often that it may have forgotten an attempt of the same operation.
+    /// The register has changed so often that an earlier attempt of this operation may have been forgotten.
     Forgotten,
 }
 
 impl Register {
-    /// The size of its canonical bytes.
+    /// The encoded size in bytes.
     pub(super) fn encoded_len(&self) -> u64 {
         16 + 1
             + [self.accepted, self.closed]
@@ -103,7 +107,7 @@ impl Register {
 }
 
 impl Condition {
-    /// Whether it holds of a record as clients are shown it.
+    /// Evaluates the condition. `shown` must be the client's view of the record; see [`Record::shown_at`].
     #[must_use]
     pub fn holds(&self, shown: &Record) -> bool {
         let values = shown.distinct_values();
@@ -112,7 +116,8 @@ impl Condition {
             Condition::Value(expected) => {
                 matches!(&values[..], [only] if only.value.as_ref() == Some(expected))
             }
-            // Also the attempts of a plain write are such values, and a read may have shown any of them.
+            // Retries of a plain write leave equal siblings, and a read may have returned the version of any
+            // of them.
             Condition::Version(version) => {
                 let is_alone = values.len() == 1;
                 #[cfg(test)]
@@ -125,7 +130,7 @@ impl Condition {
 }
 
 impl Guard {
-    /// Whether it lets the write pass if clients are shown this record.
+    /// Evaluates the precondition against the client's view of the record.
     #[must_use]
     pub fn holds(&self, shown: &Record) -> bool {
         match self {
@@ -136,26 +141,26 @@ impl Guard {
     }
 }
 
-/// The dot of what is written under a ballot.
+/// The dot of a value written at `ballot`.
 pub(super) fn dot_of(ballot: Ballot) -> Dot {
     Dot { actor: ballot.actor, at: Timestamp(ballot.round) }
 }
 
-/// The ballot with this dot.
+/// The inverse of `dot_of`.
 pub(super) fn ballot_of(dot: Dot) -> Ballot {
     Ballot { round: dot.at.0, actor: dot.actor }
 }
 
 impl Record {
-    /// What the owners of a key merge to promise a ballot. Records from before the round of reaping `epoch` will not be
-    /// merged into it.
+    /// Creates the record that replicas merge in order to promise `ballot`. Records read before GC round
+    /// `epoch` will not be merged into it.
     #[must_use]
     pub fn promise(ballot: Ballot, epoch: ReapEpoch) -> Record {
         let register = Some(Register { promised: ballot, accepted: None, closed: None });
         Record { parts: Arc::new(Parts { epoch, register, ..Parts::default() }) }
     }
 
-    /// Whether the key takes conditional writes only.
+    /// Whether the key is a register, meaning that all writes to it go through Paxos.
     #[must_use]
     pub fn is_register(&self) -> bool {
         self.parts.register.is_some_and(|register| Some(register.promised) > register.closed)
@@ -166,33 +171,33 @@ impl Record {
         self.parts.register.is_some()
     }
 
-    /// The ballot up to which the key has been forgotten as a register.
+    /// The ballot at which tombstone GC closed the register, if it did.
     #[must_use]
     pub fn closed(&self) -> Option<Ballot> {
         self.parts.register?.closed
     }
 
-    /// The highest ballot that was promised.
+    /// The highest ballot promised.
     #[must_use]
     pub fn promised(&self) -> Option<Ballot> {
         self.parts.register.map(|register| register.promised)
     }
 
-    /// The ballot of the state; `None` if there are only plain values.
+    /// The ballot at which the current state was accepted; `None` if the record has only plain values.
     #[must_use]
     pub fn accepted(&self) -> Option<Ballot> {
         self.parts.register?.accepted
     }
 
-    /// Whether the state was accepted under the highest ballot that was promised. If a majority holds such a record, the
-    /// state is chosen, and no other is under way.
+    /// Whether the state was accepted at the highest promised ballot. If a majority holds such a record, the
+    /// state is chosen and no later proposal is in progress.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.accepted().is_some() && self.accepted() == self.promised()
     }
 
-    /// The state to propose under `ballot`, after a majority has promised it and this is what they hold, merged. Without a
-    /// write it is the same state again.
+    /// Computes the state to propose at `ballot`. `self` must be the merged records of a majority that has
+    /// promised the ballot. If `write` is `None`, the current state is proposed again.
     #[must_use]
     pub fn next_state(
         &self,
@@ -222,7 +227,7 @@ impl Record {
         (next, decision)
     }
 
-    /// [`merge`](Record::merge) if one of the records has ballots.
+    /// The implementation of [`merge`](Record::merge) when either record has ballots.
     pub(super) fn merge_register(&mut self, other: &Record) -> bool {
         let before = self.clone();
         let promised = self.promised().max(other.promised());
@@ -242,7 +247,7 @@ impl Record {
         *self != before
     }
 
-    /// The plain values alone.
+    /// The record without its Paxos state. Empty if the record holds an accepted state.
     fn plain_part(&self) -> Record {
         if self.accepted().is_some() {
             return Record::default();
@@ -254,15 +259,16 @@ impl Record {
 }
 
 impl Parts {
-    /// Forgets a deleted register. For certified rounds of reaping only: all owners do this with equal records.
+    /// Closes a deleted register. Only valid in a GC round, where all replicas start from equal records.
     pub(super) fn close_register(&mut self, epoch: ReapEpoch) {
         let closed = self.register.map(|register| register.promised);
         let register = self.register.map(|register| Register { accepted: None, closed, ..register });
         *self = Parts { epoch: epoch.max(self.epoch), register, ..Parts::default() };
     }
 
-    /// Plain writes through two nodes can have the same timestamp, and so the same version. Gives such a value a dot from the
-    /// ballot's, so that a client that has read one of the writes cannot replace the other.
+    /// Plain writes through two nodes can have the same timestamp, and therefore the same version. Gives each
+    /// such value a new dot derived from the ballot, so that a client that has read one write cannot replace
+    /// the other.
     fn renew_ambiguous_versions(&mut self, ballot: Dot) {
         let marks = &self.operations;
         let is_ambiguous = |dot: &Dot| {
@@ -270,7 +276,7 @@ impl Parts {
         };
         let ambiguous: Vec<Dot> =
             self.siblings.iter().map(|sibling| sibling.dot).filter(is_ambiguous).collect();
-        // Counts down, because the sums of a counter count up.
+        // Counts down to avoid the dots of `freeze_counter`, which counts up.
         for (offset, old) in (1..).zip(ambiguous) {
             let new = Dot { actor: Actor(ballot.actor.0.wrapping_sub(offset)), ..ballot };
             let siblings = self.siblings.iter_mut().map(|sibling| &mut sibling.dot);
@@ -281,10 +287,12 @@ impl Parts {
         self.expiries.sort_by_key(|expiry| expiry.dot);
     }
 
-    /// Changes the state if the condition holds of what clients are `shown`, unless an earlier attempt was decided.
+    /// Applies the write if its precondition holds for `shown`. If an earlier attempt was already decided,
+    /// returns that decision instead.
     ///
-    /// What is refused is remembered too if there was an attempt before: that may be under way at another node, and must not
-    /// be done after the client was told that the condition does not hold.
+    /// The refusal of a retry is also recorded, as a mark with timestamp zero. The earlier attempt may still
+    /// be in flight on another node, and must not succeed after the client has been told that the condition
+    /// failed.
     fn decide(&mut self, ballot: Ballot, write: &ConditionalWrite, shown: &Record) -> Decision {
         #[cfg(test)]
         let is_new = planted::is(Planted::ConditionalWritesRepeated);

@@ -1,4 +1,4 @@
-//! What clients are shown of a record.
+//! The client's view of a record.
 
 use std::sync::Arc;
 
@@ -11,8 +11,9 @@ use crate::protocol::planted::{self, Planted};
 use crate::protocol::time::WallTime;
 
 impl Record {
-    /// The record as clients are shown it at a moment in node time: what has expired is a deletion, and a counter is one
-    /// number. For showing only: it must not be merged or stored. Programs of the first release can read it.
+    /// Returns the record as clients see it at node time `now`: expired values become deletions, and a
+    /// counter becomes a single number. Clients built against 0.1.0 can decode the result. It is for display
+    /// only, and must not be merged or stored.
     #[must_use]
     pub fn shown_at(&self, now: WallTime) -> Record {
         if self.format() == 1 {
@@ -36,7 +37,7 @@ impl Record {
         shown
     }
 
-    /// The siblings with a value as clients see them: oldest dot first, equal values once.
+    /// The siblings that have a value, oldest first, with duplicate values removed.
     #[must_use]
     pub fn distinct_values(&self) -> Vec<Sibling> {
         let mut siblings: SmallVec<[&Sibling; 4]> =

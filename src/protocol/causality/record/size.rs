@@ -1,11 +1,11 @@
-//! Limits on the size of the record that a put leaves.
+//! Enforces the size limits on the record that results from a put.
 
 use super::{Record, Refusal, Sibling};
 use crate::protocol::config::Limits;
 #[cfg(test)]
 use crate::protocol::planted::{self, Planted};
 
-/// The sizes of a record that [`Limits`] bound.
+/// The dimensions of a record that [`Limits`] restricts.
 #[derive(Clone, Copy)]
 pub(super) struct Size {
     siblings: usize,
@@ -16,22 +16,23 @@ pub(super) struct Size {
 impl Size {
     pub(super) fn of(record: &Record) -> Size {
         Size {
-            // The number of subtotals is bounded by that of the actors.
+            // Partial sums count as one sibling; the limit on actors already bounds their number.
             siblings: record.alternatives(),
             bytes: record.encoded_len(),
             actors: record.context().len(),
         }
     }
 
-    /// Returns why a put that leaves a record of this size is refused, if at all. `actors_before` is the length of
-    /// the context before the put.
+    /// Checks the size of the record after a put, and returns the limit that it violates, if any.
+    /// `actors_before` is the length of the context before the put.
     ///
-    /// Merges are exempt from the limits, so a record may exceed one already. A put that replaces all siblings by
-    /// one value is always within the limits of siblings and bytes; any other put has to leave the record within
-    /// them. Each owner's own puts therefore stay within the limits, and a record is at most that large for each
-    /// owner.
+    /// Merges are exempt from the limits, so a record may already exceed them. A put that replaces all
+    /// siblings with one value always passes the sibling and byte limits. Any other put must leave the record
+    /// within them. Each replica's own puts therefore stay within the limits, and a merged record is at most
+    /// the limit times the number of replicas.
     ///
-    /// A put cannot shorten a context, so it only must not lengthen one that exceeds the limit.
+    /// A put cannot shorten a context, so an oversized context is accepted as long as the put does not
+    /// lengthen it.
     pub(super) fn refusal(self, actors_before: usize, limits: &Limits) -> Option<Refusal> {
         if self.siblings > limits.siblings_max {
             return Some(Refusal::TooManySiblings(clamped(self.siblings - 1)));
@@ -64,7 +65,7 @@ impl Record {
     }
 }
 
-/// Converts a count for a message.
+/// Narrows a count for an error message, saturating on overflow.
 fn clamped(count: usize) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }

@@ -1,4 +1,4 @@
-//! The rules of records by example. Three nodes A, B and C write the dots `dot_a(1)`, `dot_b(1)` and so on.
+//! Example-based tests for records. Three nodes, A, B and C, write the dots `dot_a(1)`, `dot_b(1)` and so on.
 
 use super::*;
 use crate::protocol::codec;
@@ -24,12 +24,12 @@ fn seen(dots: &[Dot]) -> VersionVector {
     dots.iter().copied().collect()
 }
 
-/// Operations of these tests start at the millisecond of their number.
+/// Operation `number` starts at millisecond `number`.
 fn operation(number: u64) -> OperationId {
     OperationId { started: WallTime(number), nonce: number }
 }
 
-/// A put of its own operation, with the context of a client that has seen these dots.
+/// A put with a unique operation id, from a client that has seen the dots in `context`.
 fn put(context: &[Dot], dot: Dot, value: &str) -> Put {
     Put {
         context: seen(context),
@@ -56,7 +56,7 @@ fn apply(record: &Record, put: Put) -> Applied {
     Record::apply(&Change::Put(put), Some(record))
 }
 
-/// The record after a put that is expected to be executed.
+/// Applies a put that is expected to succeed, and returns the new record.
 fn after(record: &Record, put: Put) -> Record {
     match apply(record, put) {
         Applied::Changed { record, amnesia: false } => record,
@@ -128,7 +128,7 @@ fn a_coordinator_that_knows_the_operation_adopts_its_dot() {
         Applied::Adopted { record: record.clone(), dot: dot_a(1), changed: false, amnesia: false }
     );
 
-    // Node B learns of the first attempt only by the majority read of its own attempt.
+    // Node B learns of the first attempt only through the retry's majority read.
     let at_b = after(&absent(), put(&[], dot_b(1), "coffee"));
     let retry = Put { base: Some(record.clone()), ..attempt_of(7, put(&[], dot_b(2), "tea")) };
     let merged = at_b.merged(&record);
@@ -161,7 +161,7 @@ fn a_retry_of_an_executed_put_is_adopted_despite_limits() {
 
 #[test]
 fn a_retry_through_another_node_that_surfaces_after_the_overwrite_stays_dead() {
-    // The answer of node A is lost and the node cannot be reached; the client retries through B.
+    // A's response is lost and A becomes unreachable, so the client retries through B.
     let at_a = after(&absent(), attempt_of(7, put(&[], dot_a(1), "tea")));
     let at_b = after(&absent(), attempt_of(7, put(&[], dot_b(1), "tea")));
     // One client reads B's value and overwrites it; another one reads it and deletes.
@@ -199,10 +199,10 @@ fn limits_refuse_with_nothing_changed() {
     assert_eq!(refused(Limits { context_entries_max: 2, ..all }), Refusal::ContextTooLong(3));
     let bytes = after(&two, put(&[], dot_c(1), "milk")).encoded_len();
     assert_eq!(refused(Limits { record_bytes_max: bytes - 1, ..all }), Refusal::RecordTooLarge(bytes));
-    // At the limits themselves there is room.
+    // A record exactly at the limits is accepted.
     let exact = Limits { siblings_max: 3, record_bytes_max: bytes, context_entries_max: 3, ..all };
     after(&two, Put { limits: exact, ..put(&[], dot_c(1), "milk") });
-    // And what resolves the siblings is never too much.
+    // A put that resolves the siblings is always accepted.
     let tight = Limits { siblings_max: 1, ..all };
     after(&two, Put { limits: tight, ..put(&[dot_a(1), dot_b(1)], dot_a(2), "milk") });
 }
@@ -214,7 +214,8 @@ fn keys_stay_writable_under_the_lowest_allowed_limits() {
     let tightest = Limits { record_bytes_max: loose.record_bytes_max_floor(), siblings_max: 1, ..loose };
     assert_eq!(tightest.check(), Ok(()));
     assert!(Limits { record_bytes_max: tightest.record_bytes_max - 1, ..tightest }.check().is_err());
-    // Every owner writes in turn, far more often within a minute than a record remembers, and each has seen what is there.
+    // The replicas take turns writing with an up-to-date context, far more often per minute than the window
+    // holds.
     let write_often = |limits: Limits| {
         (1..=4 * OPERATIONS_MAX as u64).try_fold(absent(), |record, number| {
             let dot = Dot { actor: Actor(number % actors as u64), at: Timestamp(number) };
@@ -228,7 +229,7 @@ fn keys_stay_writable_under_the_lowest_allowed_limits() {
     let record = write_often(tightest).unwrap();
     assert_eq!((record.operations().len(), record.context().len()), (OPERATIONS_MAX, actors));
     assert_eq!(record.encoded_len(), tightest.record_bytes_max, "there is nothing to spare");
-    // Not even a limit that no value fits under keeps anybody from writing who has seen what is there.
+    // A client with an up-to-date context can write even if the limit is too small for a single value.
     assert!(write_often(Limits { record_bytes_max: 2_000, ..tightest }).is_ok());
 }
 
@@ -241,7 +242,8 @@ fn a_record_that_merges_took_beyond_the_limits_takes_what_resolves_it_and_nothin
     let tight = Limits { siblings_max: 2, record_bytes_max: 1, context_entries_max: 0, ..Limits::default() };
     let with = |limits, put: Put| apply(&many, Put { limits, ..put });
     assert_eq!(with(tight, put(&[], dot_a(2), "")), Applied::Refused(Refusal::TooManySiblings(5)));
-    // One goes, one comes: owners that are apart might each do that, and together they would add one.
+    // Replacing one sibling is refused too: partitioned replicas could each do so, and together add a
+    // sibling.
     assert_eq!(with(tight, put(&[dot_b(1)], dot_a(2), "")), Applied::Refused(Refusal::TooManySiblings(4)));
     let wider = Limits { siblings_max: 5, ..tight };
     assert!(matches!(
@@ -283,7 +285,7 @@ fn a_put_is_refused_if_its_base_proves_amnesia() {
         apply(&before, Put { base: Some(lost.clone()), ..put })
     };
     assert_eq!(retry(8), Applied::Refused(Refusal::Amnesia));
-    // An executed operation is adopted without a new dot, and the amnesia is still reported.
+    // An operation that was already applied is adopted without a new dot, and the amnesia is still reported.
     assert_eq!(
         retry(7),
         Applied::Adopted { record: lost.clone(), dot: dot_a(2), changed: true, amnesia: true }
@@ -297,15 +299,15 @@ fn a_put_with_a_used_dot_is_refused() {
         let other = attempt_of(7, put(&context, dot, "coffee"));
         assert_eq!(apply(&record, other), Applied::Refused(Refusal::Amnesia));
     }
-    // The same put once more is nothing but a retry.
+    // Repeating the same put is just a retry.
     assert!(matches!(apply(&record, put(&[], dot_a(5), "tea")), Applied::Adopted { changed: false, .. }));
-    // A client may hold a context from before the key was reaped; that is no amnesia.
+    // A context from before the key was garbage-collected does not indicate amnesia.
     after(&absent(), put(&[dot_a(5)], dot_a(6), "coffee"));
 }
 
 #[test]
 fn equal_dots_with_different_bytes_end_equal_on_both_sides() {
-    // It must never happen. If it does, the replicas at least agree.
+    // This must never happen, but if it does, the replicas should still converge.
     let tea = after(&absent(), put(&[], dot_a(1), "tea"));
     let rum = after(&absent(), put(&[], dot_a(1), "rum"));
     let gone = after(&absent(), delete(&[], dot_a(1)));
@@ -325,7 +327,7 @@ fn an_operation_from_the_future_evicts_the_other_marks() {
     assert_eq!(record.operations().find(operation(7)), Some(dot_a(1)));
     record = after(&record, attempt_of(8 + lifetime, put(&[], dot_a(3), "tea")));
     assert_eq!(record.operations().find(operation(7)), None);
-    // A retry that comes so late would make a second sibling; coordinators refuse it by its age before it gets here.
+    // Such a late retry would add a second sibling. Coordinators refuse it as too old before it gets here.
     record = after(&record, attempt_of(7, put(&[], dot_a(4), "tea")));
     assert_eq!(dots(&record), [dot_a(1), dot_a(2), dot_a(3), dot_a(4)]);
     assert_eq!(record.operations().find(operation(7)), None);
@@ -406,7 +408,7 @@ fn expiry_is_merged_with_its_value_and_survives_the_encoding() {
 
 #[test]
 fn hash_of_a_record_is_that_of_its_canonical_bytes() {
-    // xxh3 changes its method at 240 bytes, and buffers 256.
+    // xxh3 switches algorithms at 240 bytes, and has a 256-byte buffer.
     for length in (0..300).chain([1 << 10, 100 << 10]) {
         let change = Change::Put(put(&[], dot_a(1), &"v".repeat(length)));
         let Applied::Changed { record, .. } = Record::apply(&change, None) else { panic!("{length}") };

@@ -1,10 +1,10 @@
-//! Counters by example.
+//! Example-based tests for counters.
 
 use super::*;
 use crate::protocol::causality::Compact;
 use crate::protocol::id::ReapEpoch;
 
-/// An addition of an operation that starts at zero.
+/// A put that increments the key by `number`.
 fn addition(dot: Dot, number: i64) -> Put {
     Put { value: None, adds: Some(number), base: None, ..put(&[], dot, "") }
 }
@@ -69,7 +69,7 @@ fn whoever_has_read_a_counter_may_replace_or_delete_it() {
     assert!(deleted.is_tombstone());
     let again = after(&deleted, addition(dot_a(3), 7));
     assert_eq!((shown(&again), again.siblings().len()), (vec!["7".into()], 1));
-    // An addition of which the deletion does not know goes with the counter.
+    // An increment concurrent with the deletion is deleted along with the counter.
     let meanwhile = after(&counter, addition(dot_a(3), 1));
     assert!(meanwhile.merged(&deleted).is_tombstone());
 }
@@ -85,7 +85,7 @@ fn addition_that_leaves_the_range_is_refused() {
     assert_eq!(shown(&less), [(2 * i128::from(i64::MAX) - 1).to_string()]);
 }
 
-/// A round of reaping that knows which actors add no more.
+/// Compacts the record in a GC round in which only the actors in `writing` are still active.
 fn compacted(record: &Record, epoch: u64, writing: &[Actor]) -> Record {
     let certified = record.hash(b"k");
     let (epoch, marks_before) = (ReapEpoch(epoch), WallTime::default());
@@ -96,7 +96,7 @@ fn compacted(record: &Record, epoch: u64, writing: &[Actor]) -> Record {
     }
 }
 
-/// An owner takes part in a round, and then meets one that has not done so yet.
+/// One replica applies a GC round, then merges the record of a replica that has not.
 fn sum_after_half_a_round() -> Vec<Bytes> {
     let [a, b] = [dot_a(1), dot_b(1)].map(|dot| after(&absent(), addition(dot, 5)));
     let both = a.merged(&b);
@@ -121,12 +121,13 @@ fn subtotals_of_actors_that_are_gone_become_one() {
     assert_eq!((all.compactable(&writing, WallTime::default()), shown(&all)), (2, vec![sum.clone().into()]));
     let merged = compacted(&all, 1, &writing);
     assert_eq!((merged.siblings().len(), shown(&merged)), (2, vec![sum.clone().into()]));
-    // An owner that has not taken part yet, while the last actor adds.
+    // One replica has not applied the round yet, and the remaining actor increments there.
     let behind = after(&all, addition(Dot { actor: Actor(4), at: Timestamp(10) }, 0));
     for met in [merged.merged(&behind), behind.merged(&merged)] {
         assert_eq!((met.siblings().len(), shown(&met)), (2, vec![sum.clone().into()]));
     }
-    // The next round forgets the actors, and the one after that merges more.
+    // The next round drops the retired actors from the context, and the one after that merges the remaining
+    // sums.
     let next = compacted(&merged, 2, &writing);
     assert_eq!((next.context().len(), shown(&next)), (2, vec![sum.clone().into()]));
     let last = compacted(&next, 3, &[]);

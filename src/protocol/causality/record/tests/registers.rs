@@ -1,4 +1,4 @@
-//! Registers by example, and the laws of their merges.
+//! Example-based tests for registers, and their merge laws.
 
 use super::*;
 use crate::protocol::causality::Compact;
@@ -19,7 +19,7 @@ fn write(condition: Condition, value: &str, number: u64) -> ConditionalWrite {
     ConditionalWrite { guard, value, expires: None, operation, is_retry: false }
 }
 
-/// The next state of a register whose majority holds `record`.
+/// Runs one ballot against a majority that holds `record`.
 fn decide(record: &Record, round: u64, write: &ConditionalWrite) -> (Record, Decision) {
     let promised = record.merged(&Record::promise(ballot(round), ReapEpoch::default()));
     let (state, decision) = promised.next_state(ballot(round), Some(write), NOW);
@@ -160,7 +160,7 @@ fn deleted_register_that_all_have_forgotten_makes_way_for_plain_values() {
     };
     assert!(!closed.is_register() && closed.gone_from().is_some(), "the next round removes it");
     let plain = after(&closed, put(&[], dot_a(9), "plain"));
-    // An owner that has missed the end of the round still has the deletion.
+    // A replica that missed the end of the round still has the deletion.
     for merged in [plain.merged(&deleted), deleted.merged(&plain), plain.merged(&register)] {
         assert_eq!(merged, plain);
     }
@@ -169,7 +169,7 @@ fn deleted_register_that_all_have_forgotten_makes_way_for_plain_values() {
     assert_eq!(again.merged(&deleted), again);
 }
 
-/// Records of voters that get promises, states and each other's records in any order.
+/// Generates the records of voters that receive promises, states and each other's records in random order.
 fn records(seed: u64) -> Vec<Record> {
     let mut rng = Rng::from_number(seed);
     let mut voters = [absent(), absent(), absent()];
