@@ -1,21 +1,30 @@
-//! Single-decree Paxos: voters choose one value, although messages are lost, repeated, delayed and reordered, and
-//! although voters and proposers crash (Paxos, *Patterns of Distributed Systems*; Lamport, *Paxos Made Simple*, 2001).
+//! Single-decree Paxos (Paxos, *Patterns of Distributed Systems*; Lamport, *Paxos Made Simple*, 2001).
+//!
+//! A set of voters chooses exactly one value, even if nodes crash and messages are lost, duplicated, delayed
+//! or reordered. A proposer first asks a majority to ignore all lower ballots, and learns whether a value may
+//! already have been chosen. If so, it must propose that value; otherwise it proposes its own. Any two
+//! majorities overlap, so a chosen value is never replaced.
 //!
 //! ```text
-//! proposer ──Prepare { ballot }───────────▶ voters    phase 1: no lower ballot succeeds from now on,
-//! proposer ◀─Promised { accepted? }──────── voters    and what may be chosen already is known
-//! proposer ──Accept { ballot, value }─────▶ voters    phase 2: that value; if there is none, its own
-//! proposer ◀─Accepted────────────────────── voters    from a majority: the value is chosen, for ever
+//! proposer ──Prepare { ballot }───────────▶ voters    phase 1: block all lower ballots,
+//! proposer ◀─Promised { accepted? }──────── voters    and learn what may already be chosen
+//! proposer ──Accept { ballot, value }─────▶ voters    phase 2: propose that value, or else our own
+//! proposer ◀─Accepted────────────────────── voters    from a majority: the value is chosen
 //! proposer ◀─Rejected { promised }───────── voter     another proposer has a higher ballot
 //! ```
 //!
-//! * [`Voter`] keeps its promises. Its state must be durable before an answer is sent.
-//! * [`Proposer`] proposes a value, repeats requests, and starts again after a rejection. It needs no durable state.
+//! * [`Voter`] is the acceptor. Its state must be durable before it replies.
+//! * [`Proposer`] proposes a value, resends requests, and retries after a rejection. It needs no durable
+//!   state.
 //! * [`VoteRecovery`] restores the state of a voter that has lost its disk.
-//! * [`BallotIssuer`] issues the ballots of all proposers of a process, none of them twice.
+//! * [`BallotIssuer`] issues unique ballots.
 //!
-//! Each decision has voters, proposers and messages of its own: the caller numbers the decisions. There is no leader.
-//! Who wants to know the outcome proposes a value, or is told by a proposer.
+//! Each decision is a separate instance with its own voters, proposers and messages, and the caller numbers
+//! the instances. There is no leader. A node learns the outcome by proposing a value itself, or from another
+//! proposer.
+//!
+//! Starling uses this module to agree on ring versions. Conditional writes run CASPaxos on records instead,
+//! and share only the ballots.
 
 mod proposer;
 #[cfg(test)]
@@ -31,20 +40,20 @@ pub use proposer::Proposer;
 pub use vote_recovery::{Recovered, VoteRecovery};
 pub use voter::Voter;
 
-/// The number of an attempt to have a value chosen. Higher ballots win.
+/// A Paxos proposal number. Higher ballots win.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Ballot {
     /// Compared first.
     pub round: u64,
-    /// The actor of the [issuer](BallotIssuer).
+    /// The [issuer's](BallotIssuer) actor, which breaks ties.
     pub actor: Actor,
 }
 
-/// Issues ballots. There is one issuer for all proposers of a process.
+/// Issues unique ballots. A node has one issuer for ring changes and one for registers.
 ///
-/// No ballot is issued twice: the actor is new at every start of a node, and the round rises with every ballot. If two
-/// values were proposed under one ballot, some voters could accept the first and others the second, and both would look
-/// chosen.
+/// Ballots are unique because the actor is new every time the node starts, and the round increases with every
+/// ballot. If two values were proposed at the same ballot, some voters could accept one and some the other,
+/// and both could appear to be chosen.
 #[derive(Debug)]
 pub struct BallotIssuer {
     actor: Actor,
@@ -52,24 +61,27 @@ pub struct BallotIssuer {
 }
 
 impl BallotIssuer {
-    /// `actor` is random and was never used before.
+    /// Creates an issuer. `actor` must be random and never used before.
     #[must_use]
     pub fn new(actor: Actor) -> BallotIssuer {
         BallotIssuer { actor, last_round: 0 }
     }
 
-    /// The issuer for registers of a process with this actor. Their ballots name writes, and must not be taken for the
-    /// writes of that actor.
+    /// Creates the issuer for registers on a node with this actor. Register ballots double as dots, so it
+    /// derives a different actor to keep them distinct from the node's plain writes.
     #[must_use]
     pub fn for_registers(actor: Actor) -> BallotIssuer {
         BallotIssuer::new(Actor(actor.0.rotate_left(32)))
     }
 
-    /// A new ballot, higher than `seen` and at least of this round. If an earlier one had to be `ahead_max` rounds above that,
-    /// that concerns its own decision: the issuer goes on under another actor.
+    /// Issues a ballot higher than `seen`, with a round of at least `least_round`.
+    ///
+    /// If an earlier ballot pushed the round more than `ahead_max` beyond `least_round`, the issuer switches
+    /// to a new actor and resets its round. One register with a far-ahead ballot therefore does not drag all
+    /// the others along.
     pub fn issue_from(&mut self, least_round: u64, ahead_max: u64, seen: Option<Ballot>) -> Ballot {
         if self.last_round > least_round.saturating_add(ahead_max) {
-            // An odd step visits every number once.
+            // Adding an odd constant cycles through all 64-bit values before repeating.
             self.actor = Actor(self.actor.0.wrapping_add(0x9e37_79b9_7f4a_7c15));
             self.last_round = 0;
         }
@@ -77,41 +89,41 @@ impl BallotIssuer {
         self.issue_above(seen)
     }
 
-    /// A new ballot, higher than `seen`.
+    /// Issues a ballot higher than `seen`.
     fn issue_above(&mut self, seen: Option<Ballot>) -> Ballot {
         self.last_round = self.last_round.max(seen.map_or(0, |ballot| ballot.round)) + 1;
         Ballot { round: self.last_round, actor: self.actor }
     }
 }
 
-/// What a proposer asks of a voter.
+/// A message from a proposer to a voter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request<V> {
-    /// Promise to accept nothing under a lower ballot, and tell what you have accepted.
+    /// Phase 1: promise to reject all lower ballots, and report the last accepted proposal.
     Prepare {
         /// The proposer's ballot.
         ballot: Ballot,
     },
-    /// Accept this value.
+    /// Phase 2: accept this value.
     Accept(Proposal<V>),
 }
 
-/// What a voter answers.
+/// A voter's reply to a proposer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Response<V> {
-    /// Answers `Prepare`.
+    /// The reply to `Prepare`.
     Promised {
         /// The ballot of the request.
         ballot: Ballot,
-        /// What the voter has accepted under the highest ballot so far.
+        /// The highest-ballot proposal that the voter has accepted, if any.
         accepted: Option<Proposal<V>>,
     },
-    /// Answers `Accept`.
+    /// The reply to `Accept`.
     Accepted {
         /// The ballot of the request.
         ballot: Ballot,
     },
-    /// Answers either: the voter has promised a higher ballot.
+    /// The reply to either request if the voter has promised a higher ballot.
     Rejected {
         /// The ballot of the request.
         ballot: Ballot,
@@ -120,7 +132,7 @@ pub enum Response<V> {
     },
 }
 
-/// A value under a ballot.
+/// A value proposed at a ballot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal<V> {
     /// The ballot.

@@ -1,4 +1,4 @@
-//! The proposer of a value.
+//! The Paxos proposer.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,34 +10,35 @@ use crate::protocol::planted::{self, Planted};
 use crate::protocol::rng::Rng;
 use crate::protocol::time::Moment;
 
-/// When a request without an answer is sent again for the first time. The pause then doubles.
+/// The initial resend interval. It doubles with each resend.
 const RESEND_AFTER: Duration = Duration::from_millis(250);
 
-/// The longest pause between two sends, and between two attempts.
+/// The upper limit for both the resend interval and the backoff.
 const PAUSE_MAX: Duration = Duration::from_secs(4);
 
-/// The longest pause after the first rejection. It doubles with each rejected attempt, and its length is random:
-/// otherwise two proposers could reject each other for ever.
+/// The maximum backoff after the first rejection; it doubles with each further one. The actual delay is
+/// random, because two proposers could otherwise pre-empt each other forever.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 
-/// Proposes a value until one is chosen: its own, or that of another proposer.
+/// Runs ballots until a value is chosen, which may be its own value or another proposer's.
 ///
 /// # Contract
-/// [`tick`](Proposer::tick) is called when [`next_deadline`](Proposer::next_deadline) has come. Requests are appended to
-/// `out` with their receivers, of which this node may be one. Answers may be lost, repeated, delayed and reordered.
+/// Call [`tick`](Proposer::tick) when [`next_deadline`](Proposer::next_deadline) is reached. Requests are
+/// appended to `out` with their recipients, which may include this node. Replies may be lost, duplicated,
+/// delayed and reordered.
 #[derive(Debug)]
 pub struct Proposer<V> {
     voters: Vec<NodeId>,
-    /// How many voters decide.
+    /// The quorum size.
     needed: usize,
     own_value: V,
     ballot: Ballot,
     phase: Phase<V>,
-    /// The highest ballot that any voter was heard to have promised.
+    /// The highest promised ballot reported in any rejection.
     highest_seen: Option<Ballot>,
     resend_at: Moment,
     resend_pause: Duration,
-    /// When to start again under a higher ballot; set by a rejection.
+    /// When to retry with a higher ballot. Set by a rejection.
     restart_at: Moment,
     backoff: Duration,
 }
@@ -50,7 +51,8 @@ enum Phase<V> {
 }
 
 impl<V: Clone> Proposer<V> {
-    /// Starts to propose `value` to the voters, of which `needed` decide: a majority at least. Panics without voters.
+    /// Starts proposing `value`. `needed` is the quorum size, and must be at least a majority. Panics if
+    /// `voters` is empty.
     pub fn start(
         (voters, needed): (Vec<NodeId>, usize),
         value: V,
@@ -84,7 +86,7 @@ impl<V: Clone> Proposer<V> {
         }
     }
 
-    /// Handles the answer of a voter.
+    /// Handles a voter's reply.
     pub fn handle(
         &mut self,
         now: Moment,
@@ -107,7 +109,8 @@ impl<V: Clone> Proposer<V> {
                     *highest_accepted = accepted;
                 }
                 if promised.len() >= self.needed {
-                    // A lower ballot may have had this value chosen. Only if nobody has accepted anything, nothing is.
+                    // A lower ballot may already have chosen this value. We may propose our own only if no
+                    // voter in the quorum has accepted anything.
                     let taken_over = highest_accepted.take().map(|proposal| proposal.value);
                     #[cfg(test)]
                     let taken_over = taken_over.filter(|_| !planted::is(Planted::AcceptedValueDropped));
@@ -139,7 +142,7 @@ impl<V: Clone> Proposer<V> {
         }
     }
 
-    /// Repeats requests without an answer, and starts again after a rejection.
+    /// Resends unanswered requests, or retries with a higher ballot after a rejection.
     pub fn tick(&mut self, now: Moment, ballots: &mut BallotIssuer, out: &mut Vec<(NodeId, Request<V>)>) {
         if now >= self.restart_at {
             self.ballot = ballots.issue_above(self.highest_seen);
@@ -158,7 +161,7 @@ impl<V: Clone> Proposer<V> {
         self.resend_at.min(self.restart_at)
     }
 
-    /// Sends the request of the phase to the voters that have not answered it.
+    /// Sends the current phase's request to the voters that have not yet replied.
     fn send(&mut self, now: Moment, out: &mut Vec<(NodeId, Request<V>)>) {
         let (answered, request) = match &self.phase {
             Phase::Preparing { promised, .. } => (promised, Request::Prepare { ballot: self.ballot }),

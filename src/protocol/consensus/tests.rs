@@ -1,4 +1,4 @@
-//! Random schedules of voters and rival proposers, judged by who has accepted what.
+//! Runs voters and competing proposers under random schedules, and checks that exactly one value is chosen.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,14 +9,14 @@ use crate::protocol::planted::{self, Planted};
 use crate::protocol::rng::Rng;
 use crate::protocol::time::Moment;
 
-/// What a schedule gets wrong on purpose.
+/// A bug planted in a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bug {
-    /// A voter answers before its state is durable.
+    /// A voter replies before its state is durable.
     PromiseNotDurable,
-    /// A proposer does not take over a value that a voter has accepted.
+    /// A proposer does not adopt a value that a voter has accepted.
     AcceptedValueDropped,
-    /// A restarted proposer issues the ballots of its earlier start again.
+    /// A proposer reuses its ballots after a restart.
     BallotsReused,
 }
 
@@ -31,7 +31,7 @@ enum Message {
 struct VoterProcess {
     running: Voter<Value>,
     durable: Voter<Value>,
-    /// Answers that wait until the state is durable.
+    /// Replies held back until the state is durable.
     unsent: Vec<(usize, Response<Value>)>,
 }
 
@@ -40,7 +40,7 @@ struct ProposerProcess {
     proposer: Proposer<Value>,
 }
 
-/// A decision with its voters, its proposers and the messages between them.
+/// One Paxos instance: its voters, its proposers and the messages in flight.
 struct Decision {
     rng: Rng,
     bug: Option<Bug>,
@@ -48,7 +48,7 @@ struct Decision {
     voters: BTreeMap<NodeId, VoterProcess>,
     proposers: Vec<ProposerProcess>,
     network: Vec<Message>,
-    /// Who has accepted which value under each ballot.
+    /// The voters that have accepted each proposal.
     accepted: BTreeMap<(Ballot, Value), BTreeSet<NodeId>>,
     last_value: Value,
 }
@@ -74,7 +74,7 @@ impl Decision {
         decision
     }
 
-    /// Starts a proposer with a value of its own, as the first process or as the next one at this index.
+    /// Starts a proposer with a unique value. With an `index`, it is a restart of the proposer at that index.
     fn start_proposer(&mut self, index: Option<usize>) -> ProposerProcess {
         let at = index.unwrap_or(self.proposers.len());
         let actor = match self.bug {
@@ -98,7 +98,7 @@ impl Decision {
         match self.rng.below(if is_calm { 80 } else { 100 }) {
             0..50 => self.deliver(is_calm),
             50..60 => self.sync_voter(),
-            // On a calm network answers come long before requests are repeated.
+            // On a calm network, replies arrive long before requests are resent.
             60..80 => self.tick_proposers(if is_calm { 10 } else { 400 }),
             80..90 => {
                 let at = self.rng.index(self.network.len().max(1));
@@ -114,7 +114,7 @@ impl Decision {
         }
     }
 
-    /// Delivers any message; now and then it stays in the network and arrives again later.
+    /// Delivers a random message. Occasionally a duplicate stays in the network.
     fn deliver(&mut self, is_calm: bool) {
         if self.network.is_empty() {
             return;
@@ -188,7 +188,7 @@ impl Decision {
         }
     }
 
-    /// The values that a majority has accepted under one ballot, and those that a proposer believes to be chosen.
+    /// The values that a majority has accepted at one ballot, plus any that a proposer believes are chosen.
     fn chosen(&self) -> BTreeSet<Value> {
         let majority = self.voters.len() / 2 + 1;
         let by_voters = self.accepted.iter().filter(|(_, voters)| voters.len() >= majority);

@@ -1,19 +1,23 @@
-//! Restores the vote of a node that has lost its disk.
+//! Restores the Paxos state of a voter that has lost its disk.
 
 use std::collections::BTreeSet;
 
 use super::{Ballot, BallotIssuer, Proposal, Request, Response, Voter};
 use crate::protocol::id::NodeId;
 
-/// Asks the other voters what the lost disk can have held.
+/// Reconstructs a safe voter state by running phase 1 against the other voters. The node must not vote until
+/// this completes.
 ///
-/// Each majority in which the node voted contained other voters, and a majority of the others contains one of those. It
-/// reports what was accepted, and promises to accept nothing under a lower ballot. So no majority can be completed any
-/// more with an answer that this node has forgotten. The node makes the same promise. What was accepted may be chosen
-/// already: the node proposes that, and asks anew about the next decision.
+/// Every majority that this node voted in also contained other voters, and any majority of the others
+/// includes at least one of them. That voter reports what was accepted, and promises to reject lower ballots.
+/// After that, no majority can be completed with a reply that this node has forgotten. The node then makes
+/// the same promise itself.
 ///
-/// The node must not vote before that. A node that asks so does not answer others that ask: if half of the voters have
-/// lost their disks at the same time, none of them votes again.
+/// If a value was accepted, it may already be chosen. In that case the node proposes it, and runs recovery
+/// again for the next decision.
+///
+/// A recovering node does not reply to other recovering nodes. If half of the voters lose their disks at the
+/// same time, none of them can vote again.
 #[derive(Debug)]
 pub struct VoteRecovery<V> {
     ballot: Option<Ballot>,
@@ -22,12 +26,12 @@ pub struct VoteRecovery<V> {
     highest_seen: Option<Ballot>,
 }
 
-/// What a [`VoteRecovery`] has found out.
+/// The result of a [`VoteRecovery`].
 #[derive(Debug)]
 pub enum Recovered<V> {
-    /// Nothing is chosen yet, and the node votes again, in this state.
+    /// Nothing has been chosen yet. The node may vote again, starting from this state.
     Vote(Voter<V>),
-    /// This value may be chosen.
+    /// This value may already be chosen.
     Accepted(V),
 }
 
@@ -38,7 +42,7 @@ impl<V> Default for VoteRecovery<V> {
 }
 
 impl<V: Clone> VoteRecovery<V> {
-    /// The request to all other voters. To be sent again until the vote is restored.
+    /// Returns the request to send to all other voters. Call and resend it until recovery completes.
     pub fn request(&mut self, ballots: &mut BallotIssuer) -> Request<V> {
         let ballot = match self.ballot.filter(|ballot| self.highest_seen <= Some(*ballot)) {
             Some(ballot) => ballot,
@@ -50,7 +54,8 @@ impl<V: Clone> VoteRecovery<V> {
         Request::Prepare { ballot }
     }
 
-    /// Handles an answer; others are ignored. Returns what is known once a majority of the `others` has promised.
+    /// Handles a reply, ignoring those for other ballots. Returns the result once a majority of the `others`
+    /// has promised.
     pub fn handle(&mut self, from: NodeId, response: &Response<V>, others: usize) -> Option<Recovered<V>> {
         match response {
             Response::Promised { ballot, accepted } if Some(*ballot) == self.ballot => {

@@ -1,4 +1,4 @@
-//! The voter of a decision, which is called *acceptor* in the papers.
+//! The Paxos voter, called the *acceptor* in the literature.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,8 +7,9 @@ use super::{Ballot, Proposal, Request, Response};
 /// What one voter has promised and accepted in one decision.
 ///
 /// # Contract
-/// The state is durable before an answer leaves. A voter that forgets a promise or an accepted value can make two
-/// values look chosen; a node that has lost its disk [asks the others](super::VoteRecovery) before it votes again.
+/// The state must be durable before a reply is sent. A voter that forgets a promise or an accepted value can
+/// make two values appear chosen. A node that has lost its disk must [recover its state](super::VoteRecovery)
+/// from the other voters before it votes again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Voter<V> {
     pub(super) promised: Option<Ballot>,
@@ -22,7 +23,7 @@ impl<V> Default for Voter<V> {
 }
 
 impl<V: Clone> Voter<V> {
-    /// Handles a request. Repeated requests get the same answer as the first.
+    /// Handles a request. Duplicate requests are harmless.
     pub fn handle(&mut self, request: Request<V>) -> Response<V> {
         let ballot = match &request {
             Request::Prepare { ballot } => *ballot,
@@ -41,13 +42,13 @@ impl<V: Clone> Voter<V> {
         }
     }
 
-    /// Whether the voter takes part in no lower ballot any more.
+    /// Whether the voter has promised `ballot` or a higher one.
     #[must_use]
     pub fn has_promised(&self, ballot: Ballot) -> bool {
         self.promised.is_some_and(|promised| promised >= ballot)
     }
 
-    /// What the voter has accepted under the highest ballot so far.
+    /// The highest-ballot proposal that the voter has accepted, if any.
     #[must_use]
     pub fn accepted(&self) -> Option<&Proposal<V>> {
         self.accepted.as_ref()
