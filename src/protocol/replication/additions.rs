@@ -1,8 +1,9 @@
-//! Which additions to counters this node has executed or passed on lately.
+//! Deduplication of counter increments ("additions").
 //!
-//! Two owners that execute one addition would add twice, and nobody could tell later. So all attempts of an addition go to
-//! one owner, which recognises them here (Idempotent Receiver, *Patterns of Distributed Systems*). Other writes are
-//! recognised by marks in their records; a busy counter would have to carry thousands of them.
+//! If two replicas applied the same increment, it would count twice, and there would be no way to detect that
+//! later. All attempts of an increment therefore go to the same replica, which recognises retries with this
+//! in-memory table (Idempotent Receiver, *Patterns of Distributed Systems*). Other writes are deduplicated by
+//! marks in their records, but a busy counter would need thousands of marks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -15,59 +16,57 @@ use crate::protocol::planted::{self, Planted};
 use crate::protocol::ring::view::SlotDigest;
 use crate::protocol::time::{Moment, Now, WallTime};
 
-/// How long an addition is remembered: a retry begins within [`OPERATION_LIFETIME`] of its operation, by clocks that may
-/// differ.
+/// How long an increment is remembered: [`OPERATION_LIFETIME`], plus a margin for clock skew.
 const REMEMBERED_FOR: Duration = OPERATION_LIFETIME.saturating_add(STARTED_AHEAD_MAX);
 
-/// The most additions that are remembered. They take about 20 MB.
+/// The maximum number of increments remembered, which take about 20 MB.
 const REMEMBERED_MAX: usize = 1 << 18;
 
-/// The additions that this process has executed or passed on lately.
+/// The increments that this process has recently executed or forwarded.
 #[derive(Debug)]
 pub struct RecentAdditions {
     known: BTreeMap<OperationId, Memory>,
-    /// The same operations in the order in which they became known.
+    /// The same operations, in insertion order.
     order: VecDeque<(Moment, OperationId)>,
-    /// All additions since then are remembered, for as long as they can be retried.
+    /// Every increment since this moment is remembered for as long as it can be retried.
     complete_since: Moment,
-    /// When the process started, in node time.
+    /// When the process started, by its wall clock.
     started: WallTime,
 }
 
-/// How an addition was executed.
+/// An increment that this node has executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Execution {
-    /// Its dot.
     pub(super) dot: Dot,
-    /// The owners of the key at that time. If they have changed since, this node may have got the record back from owners
-    /// that do not know of the addition.
+    /// The slot digest at the time. If it has changed since, this node may have fetched the record again from
+    /// replicas that never saw the increment.
     pub(super) digest: SlotDigest,
-    /// Whether the own disk has made the change. It may still refuse.
+    /// Whether the local disk has applied the increment. Until then it may still be refused.
     pub(super) is_made: bool,
 }
 
-/// What is known of the earlier attempts of an addition.
+/// What this node knows about earlier attempts of an increment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Memory {
-    /// One was executed here.
+    /// An attempt was executed here.
     Executed(Execution),
-    /// One was passed on to another node, which may have executed it.
+    /// An attempt was forwarded to another node, which may have executed it.
     PassedOn,
-    /// None had an effect through this node.
+    /// No attempt has taken effect through this node.
     Nothing,
-    /// One may have been executed here and forgotten.
+    /// An attempt may have been executed here and since forgotten.
     Forgotten,
 }
 
 impl RecentAdditions {
-    /// The memory of a process that starts now.
+    /// Creates an empty table for a process that starts at `now`.
     #[must_use]
     pub fn new(now: Now) -> RecentAdditions {
         let (known, order) = Default::default();
         RecentAdditions { known, order, complete_since: now.monotonic, started: now.wall }
     }
 
-    /// What is known of an addition.
+    /// Looks up earlier attempts of an increment.
     pub(super) fn find(&self, operation: OperationId, now: Moment) -> Memory {
         let is_complete = now.since(self.complete_since) > REMEMBERED_FOR;
         #[cfg(test)]
@@ -79,12 +78,13 @@ impl RecentAdditions {
         }
     }
 
-    /// Whether a former process of this node may have received this addition from another node.
+    /// Whether the increment is old enough that a peer may have forwarded it to this node before the last
+    /// restart.
     pub(super) fn may_be_older(&self, operation: OperationId) -> bool {
         operation.started < self.started.plus(CLOCK_SKEW_MAX)
     }
 
-    /// Remembers an addition.
+    /// Remembers an increment, and evicts entries that are too old or over the limit.
     pub(super) fn add(&mut self, operation: OperationId, memory: Memory, now: Moment) {
         self.known.insert(operation, memory);
         self.order.push_back((now, operation));
@@ -101,14 +101,14 @@ impl RecentAdditions {
         }
     }
 
-    /// The own disk has made the change.
+    /// Records that the local disk has applied the increment.
     pub(super) fn confirm(&mut self, operation: OperationId) {
         if let Some(Memory::Executed(execution)) = self.known.get_mut(&operation) {
             execution.is_made = true;
         }
     }
 
-    /// The addition was refused: it has had no effect.
+    /// Forgets an increment that was refused and had no effect.
     pub(super) fn remove(&mut self, operation: OperationId) {
         self.known.remove(&operation);
     }

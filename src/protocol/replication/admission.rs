@@ -1,37 +1,39 @@
-//! Admission control: a coordinator takes no more work than it finishes in a short time.
+//! Admission control: a coordinator keeps no more work in flight than it completed in the last short
+//! interval.
 //!
-//! By Little's law, that time then bounds the latency of what was admitted. It is half the time after which messages are sent
-//! again: behind a longer queue, resends and retries add load until hardly any request ends before its deadline.
+//! By Little's law, that interval then bounds the latency of admitted requests. It is set to half the resend
+//! timeout. With a longer queue, resends and retries would add load until almost no request met its deadline.
 
 use std::time::Duration;
 
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::Request;
 
-/// This much work may always be under way, so that an idle node takes a burst.
+/// This much work is always admitted, so that an idle node can accept a burst.
 const WORK_MIN: u64 = 512;
 
-/// A request is one unit of work, and one more for each time that its value has this many bytes.
+/// A request counts as one unit of work, plus one for every this many bytes of its value.
 const BYTES_PER_UNIT: usize = 64 << 10;
 
-/// So many entries of a bulk insert cost about as much as a put.
+/// This many entries of a bulk insert cost about as much as one put.
 const INSERTS_PER_UNIT: usize = 3;
 
-/// An operation that has run for this many times `resend_after` waits for a faulty owner rather than in a queue.
+/// An operation that has run for this many times `resend_after` is assumed to be waiting for a faulty
+/// replica, not queueing.
 pub(super) const STUCK_AFTER_RESENDS: u32 = 3;
 
-/// The work that a coordinator has under way, and what it has finished lately.
+/// Tracks a coordinator's work in flight and its recent throughput.
 #[derive(Debug, Default)]
 pub(super) struct Admission {
     work_under_way: u64,
-    /// When the present interval ends.
+    /// When the current interval ends.
     interval_end: Moment,
     finished_in_interval: u64,
     finished_in_last_interval: u64,
 }
 
-/// The work of a request. Conditional writes count for nothing and are always admitted: they wait for their turn rather
-/// than for the machine, and leases depend on them.
+/// The cost of a request. Conditional writes cost nothing and are always admitted: they queue behind each
+/// other rather than for resources, and leases depend on them.
 pub(super) fn work_of(request: &Request) -> u64 {
     match request {
         Request::Write(write) if write.condition.is_some() => 0,
@@ -44,7 +46,7 @@ pub(super) fn work_of(request: &Request) -> u64 {
 }
 
 impl Admission {
-    /// Whether a further request may begin.
+    /// Whether another request may start.
     pub(super) fn has_room(&mut self, now: Moment, resend_after: Duration) -> bool {
         if now >= self.interval_end {
             let (interval, finished) = (resend_after / 2, std::mem::take(&mut self.finished_in_interval));
@@ -58,7 +60,8 @@ impl Admission {
         self.work_under_way += work;
     }
 
-    /// The work is [stuck](STUCK_AFTER_RESENDS), and must not keep requests for other owners out.
+    /// Stops counting work that is [stuck](STUCK_AFTER_RESENDS), so that it does not block requests for other
+    /// replicas.
     pub(super) fn write_off(&mut self, work: u64) {
         self.work_under_way -= work;
     }
@@ -73,7 +76,7 @@ impl Admission {
 mod tests {
     use super::*;
 
-    /// Offers twice what the node finishes per millisecond, for two seconds. Returns the queue at the end.
+    /// Offers twice the node's capacity for two seconds, and returns the final queue length.
     fn queue_under_overload(admission: &mut Admission, now: &mut Moment, per_milli: u64) -> u64 {
         for _ in 0..2_000 {
             *now = *now + Duration::from_millis(1);

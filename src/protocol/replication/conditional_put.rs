@@ -1,4 +1,8 @@
-//! A put or a delete on a condition (compare-and-set).
+//! Conditional writes (compare-and-set, CAS), from the coordinator's side.
+//!
+//! A conditional write is decided by a Paxos round among the key's replicas; see
+//! [`register`](super::register). The first round also turns a plain key into a register. So the coordinator
+//! reads the key first, and refuses without a round if it can prove that the condition fails.
 
 use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};
@@ -16,21 +20,22 @@ use crate::protocol::planted::{self, Planted};
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::{Answer, Code, Level, Outcome, Problem, Write, Written};
 
-/// How often a plain value is sent to owners that lack it. Others of the key wait meanwhile.
+/// How often to retry repairing replicas that are missing a plain value. Other conditional writes to the key
+/// wait meanwhile.
 const REPAIRS_MAX: u32 = 12;
 
-/// A write on a condition, run by an owner of the key.
+/// A conditional put or delete, coordinated by one of the key's replicas.
 ///
 /// ```text
-/// Queued ────▶ refused, Proposing    others of the key come first, and may tell what they have left
+/// Queued ────▶ refused, Proposing    waits for earlier writes to the key, which may pass on their result
 ///    ▼
-/// Looking ───▶ Proposing             if the condition holds of this node's copy of a register
+/// Looking ───▶ Proposing             if the local replica is a register and satisfies the condition
 ///    ▼
-/// Reading ◀─▶ Waiting                a plain value that some owners lack is sent to them
+/// Reading ◀─▶ Waiting                repairs stale replicas, or lets another proposal finish
 ///    │
-///    ├──▶ refused                    a plain key of which the condition does not hold stays one
+///    ├──▶ refused                    the condition fails; a plain key stays plain
 ///    ▼
-/// Proposing ──▶ done or refused      the owners decide
+/// Proposing ──▶ done or refused      Paxos decides
 /// ```
 #[derive(Debug)]
 pub(super) struct ConditionalPut {
@@ -40,31 +45,31 @@ pub(super) struct ConditionalPut {
     change: ConditionalWrite,
     deadline: Moment,
     state: State,
-    /// How often the key was read again.
+    /// How often the key has been reread.
     rereads: u32,
-    /// When it came to this node.
+    /// When the request arrived at this node.
     arrived: Moment,
-    /// When the owners were asked for the state that decides.
+    /// When the replicas were asked for the state that the decision is based on.
     asked: Moment,
-    /// In the end, the state that it leaves to the next write of the key.
+    /// The final state, to pass to the next queued write to the key.
     left: Option<ChosenState>,
 }
 
 #[derive(Debug)]
 enum State {
-    /// Waits for its [turn](super::turns).
+    /// Waiting for its [turn](super::turns).
     Queued,
-    /// Reads the own copy, but waits no longer than this for a slow disk.
+    /// Reading the local replica. Falls back to a majority read at this time if the disk is slow.
     Looking(Moment),
     Reading(Box<QuorumRead>),
-    /// Reads again at this time.
+    /// Waiting until this time to read again.
     Waiting(Moment),
     Proposing(Box<RegisterProposer>),
 }
 
 impl ConditionalPut {
-    /// Starts the write, or lets it wait for its turn. Answers at once and returns `None` if it cannot be done. `guard` is
-    /// what it depends on.
+    /// Starts the write with the precondition `guard`, or queues it. If the write is refused up front,
+    /// responds immediately and returns `None`.
     pub(super) fn start(
         request: RequestId,
         origin: Origin,
@@ -80,7 +85,7 @@ impl ConditionalPut {
         let change = ConditionalWrite {
             guard,
             value: write.value.clone(),
-            // The same for all attempts.
+            // Based on the operation's start, so that all attempts get the same expiry time.
             expires: write.ttl.filter(|_| write.value.is_some()).map(|ttl| write.operation.started.plus(ttl)),
             operation: write.operation,
             is_retry: write.attempt > 1,
@@ -104,15 +109,16 @@ impl ConditionalPut {
         Some(put)
     }
 
-    /// The earlier writes of the key have ended.
+    /// Starts the write now that the earlier writes to the key have finished.
     fn on_turn(&mut self, state: Option<ChosenState>, env: &mut ReplicationEnv<'_>) -> Progress {
         let Some(ChosenState { record, after }) = state else { return self.begin(env) };
         let is_known = record.operations().find(self.write.operation).is_some();
         if is_known || self.change.guard.holds(&record.shown_at(env.node.node_time())) {
             return self.propose(&record, env);
         }
-        // Another node may have changed an older state before this write arrived. And what is refused to a retry has to be
-        // remembered by the owners.
+        // We can refuse based on the previous write's state only if this write was already waiting when that
+        // state was voted on; otherwise another node may have changed it since. A retry always needs a round,
+        // because the replicas must record its refusal.
         let is_decided = self.arrived < after && !self.change.is_retry;
         #[cfg(test)]
         let is_decided = is_decided || planted::is(Planted::RefusedByOlderStates);
@@ -134,8 +140,9 @@ impl ConditionalPut {
         Progress::Pending
     }
 
-    /// This node's copy was read. It may be out of date, but the owners decide by what a majority holds. Only a value tells
-    /// that the key is still a register, and a vote would make one of a plain key.
+    /// Handles the local read. A stale record is harmless, because Paxos decides based on a majority. The
+    /// shortcut requires a value: without one the key may no longer be a register, and a round would turn a
+    /// plain key into one.
     fn on_own_copy(&mut self, record: Option<Record>, env: &mut ReplicationEnv<'_>) -> Progress {
         let holds = |record: &Record| {
             let shown = record.shown_at(env.node.node_time());
@@ -148,7 +155,7 @@ impl ConditionalPut {
     }
 
     fn read(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
-        // A slow disk may still answer what it was asked before.
+        // After `Looking`, keep the earlier time: a slow disk may still reply to the earlier read.
         if !matches!(self.state, State::Looking(_)) {
             self.asked = env.node.now.monotonic;
         }
@@ -183,7 +190,7 @@ impl ConditionalPut {
         }
     }
 
-    /// A majority has told what it holds: refuses what needs no vote.
+    /// Handles the majority read. Refuses the write if that needs no Paxos round, and otherwise proposes it.
     fn on_read(&mut self, replies: MergedReplies, env: &mut ReplicationEnv<'_>) -> Progress {
         let record = replies.record.unwrap_or_default();
         let shown = record.shown_at(env.node.node_time());
@@ -212,8 +219,8 @@ impl ConditionalPut {
             if is_same && (!record.is_register() || record.is_settled() && !self.change.is_retry) {
                 return self.refuse(Outcome::NotApplied, record, env);
             }
-            // What is told has to be at a majority: nobody may be told later that it is not there. A change that is under way
-            // goes first; a ballot of this node would stop it.
+            // A refusal reports the current value, so that value must be on a majority first, or a later read
+            // could miss it. If another proposal is in progress, let it finish; our ballot would pre-empt it.
             if !record.is_register() && self.rereads == REPAIRS_MAX {
                 let message =
                     "an owner does not take over the value of the key; try again through another node";
@@ -244,7 +251,8 @@ impl ConditionalPut {
                     State::Proposing(proposer) => proposer.accepted_by().to_vec(),
                     _ => Vec::new(),
                 };
-                // If an earlier attempt was done, there may be other values by now, which its client has not read.
+                // If an earlier attempt succeeded, the register may by now hold a newer value that the client
+                // has not read. Its context must not be returned.
                 let is_newest = matches!(record.siblings(), [only] if only.dot == dot);
                 #[cfg(test)]
                 let is_newest = is_newest || planted::is(Planted::ContextOfLaterStates);
@@ -262,7 +270,8 @@ impl ConditionalPut {
                 self.leave(record);
                 self.finish(written, env)
             }
-            // Decided for all attempts. A plain write that is committed would be taken for done.
+            // The refusal is final for all attempts, which is reported as committed. Do that only for an
+            // explicit condition: the client of a plain write would take committed to mean applied.
             Step::Chosen(record, Some(Decision::Refused))
                 if self.change.is_retry && self.write.condition.is_some() =>
             {
@@ -283,7 +292,7 @@ impl ConditionalPut {
         }
     }
 
-    /// Answers that the condition does not hold, and what the key has.
+    /// Responds that the condition failed, and includes the key's current state.
     fn refuse(&mut self, outcome: Outcome, record: Record, env: &mut ReplicationEnv<'_>) -> Progress {
         let found = get::shown(Some(&record), &self.write.key, Vec::new(), env);
         self.leave(record);
@@ -302,7 +311,7 @@ impl ConditionalPut {
         self.finish(Written { found: Some(Box::new(found)), ..uncommitted(outcome, problem) }, env)
     }
 
-    /// Keeps the state for the next write of the key.
+    /// Saves the state for the next queued write to the key.
     fn leave(&mut self, record: Record) {
         if let State::Proposing(proposer) = &self.state {
             self.asked = proposer.phase_began();
@@ -368,7 +377,7 @@ impl Operation for ConditionalPut {
             }
             (State::Queued, Event::Turn { state }) => self.on_turn(state, env),
             (State::Looking(_), Event::Fetched { reply, .. }) => self.on_own_copy(reply.record, env),
-            // The own copy is damaged.
+            // The local record is corrupt.
             (State::Looking(_), Event::Refused { .. }) => self.read(env),
             (State::Looking(until) | State::Waiting(until), Event::Deadline)
                 if env.node.now.monotonic >= *until =>

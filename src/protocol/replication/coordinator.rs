@@ -1,4 +1,7 @@
-//! The operations that a node coordinates for clients.
+//! Starts client operations, and routes events to the ones in flight.
+//!
+//! Each operation is a state machine, identified by a request id. The [`Coordinator`] delivers replies and
+//! timeouts to it as [`Event`]s until it reports that it is done.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -37,112 +40,112 @@ use crate::protocol::wire::insert::InsertReply;
 use crate::protocol::wire::peer::PeerRefusal;
 use crate::protocol::wire::reap::ReapWait;
 
-/// An event that concerns one operation.
+/// An event addressed to one operation.
 #[derive(Debug)]
 pub enum Event {
-    /// An owner replied to a read. The owner may be this node.
+    /// A replica, which may be this node, replied to a read.
     Fetched {
-        /// The owner.
+        /// The replica.
         from: NodeId,
-        /// The record that the owner holds.
+        /// The replica's record and GC epochs.
         reply: Reply,
     },
-    /// Another owner replied that it has the record which the read has named.
+    /// Another replica confirmed that its record matches the hash sent with the read.
     Equal {
-        /// The owner.
+        /// The replica.
         from: NodeId,
-        /// Which record that is.
+        /// The matching hash and the replica's GC epochs.
         reply: EqualReply,
     },
-    /// The own disk has read a record that is not durable yet. [`Event::Fetched`] follows when it is.
+    /// The local disk read a record that is not yet durable. [`Event::Fetched`] follows once it is.
     AwaitsSync,
-    /// An owner has the record in its synced log.
+    /// A replica has stored the record durably.
     Stored {
-        /// The owner.
+        /// The replica.
         from: NodeId,
-        /// The timestamp up to which the owner's record covers the writes of the actor that the request
-        /// named; see [`accepts_ack`](super::dot_issuer::DotIssuer::accepts_ack).
+        /// The replica's context entry for the actor named in the request; see
+        /// [`accepts_ack`](super::dot_issuer::DotIssuer::accepts_ack).
         entry: Timestamp,
     },
-    /// An owner refused.
+    /// A peer or the local disk refused a request.
     Refused {
-        /// The owner.
+        /// The node that refused.
         from: NodeId,
-        /// Why.
+        /// The reason.
         reason: PeerRefusal,
     },
-    /// The own disk has made the change, or refused to.
+    /// The local disk applied or refused the change.
     Applied(Applied),
-    /// This node's own write is in the synced log.
+    /// The local write is durable.
     Logged,
-    /// It is durable that this fallback node may keep hints of the key.
+    /// This fallback node's entry in the hint-holder list is durable.
     Registered(NodeId),
-    /// This fallback node has its hint in its synced log.
+    /// This fallback node has stored its hint durably.
     Hinted(NodeId),
-    /// An owner answered a request that this node had forwarded to it.
+    /// A replica responded to a request that this node forwarded.
     Forwarded {
-        /// The owner.
+        /// The replica.
         from: NodeId,
-        /// The answer for the client.
+        /// The response for the client.
         answer: Answer,
     },
-    /// The owner that drives the reap rounds of the key's slot answered what the next round waits for.
+    /// The replica that drives tombstone GC for the key's slot reported what the next round is waiting for.
     ReapWaitReceived {
-        /// The driver.
+        /// The GC driver.
         from: NodeId,
         /// What the round waits for.
         wait: ReapWait,
     },
-    /// An owner listed its keys. The owner may be this node.
+    /// A replica, which may be this node, returned a page of keys.
     KeysListed {
-        /// The owner.
+        /// The replica.
         from: NodeId,
         /// The page.
         page: KeyPage,
     },
-    /// An owner answered a question of a bulk insert. The owner may be this node.
+    /// A replica, which may be this node, replied to a bulk insert message.
     Insert {
-        /// The owner.
+        /// The replica.
         from: NodeId,
-        /// The answer.
+        /// The reply.
         reply: InsertReply,
     },
-    /// A member answered about its history of changes. The member may be this node.
+    /// A member, which may be this node, replied to a query of its change history.
     History {
         /// The member.
         from: NodeId,
         /// The incarnation in which its data directory was created.
         directory: Incarnation,
-        /// The answer.
+        /// The reply.
         reply: HistoryReply,
     },
-    /// The digest of the key's slot has changed since the operation began: the slot has other owners, or an
-    /// owner has lost data and raised its amnesia generation.
+    /// The slot digest has changed since the operation started. Either the slot has different replicas, or a
+    /// replica has lost data and raised its amnesia generation.
     RingChanged {
-        /// A new request number, under which no node has answered yet.
+        /// An unused request id for restarting the operation.
         fresh: RequestId,
     },
-    /// The earlier conditional writes of the key have ended.
+    /// The earlier conditional writes to the key have finished.
     Turn {
-        /// What the last one has left.
+        /// The register state that the last of them saw, if any.
         state: Option<ChosenState>,
     },
     /// A member became reachable or unreachable.
     MembersChanged,
-    /// The time of [`Operation::due`] has come.
+    /// The time returned by [`Operation::due`] has been reached.
     Deadline,
 }
 
 /// The state of an operation after an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// The operation waits for further events.
+    /// The operation is waiting for more events.
     Pending,
-    /// The operation goes on under the fresh request number; answers under the old one are ignored.
+    /// The operation continues under the fresh request id. Replies to the old id are ignored.
     Renumbered,
-    /// Another operation goes on in its place, under the same number: see [`Operation::replacement`].
+    /// Another operation takes over under the same request id; see [`Operation::replacement`].
     Replaced,
-    /// The operation has ended.
+    /// The operation has finished.
     Done,
 }
 
@@ -150,23 +153,23 @@ pub enum Progress {
 pub(super) trait Operation: Debug + Send {
     /// Handles an event.
     fn handle(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> Progress;
-    /// When the operation is to get [`Event::Deadline`].
+    /// When the operation next needs an [`Event::Deadline`].
     fn due(&self) -> Moment;
-    /// What goes on after [`Progress::Replaced`].
+    /// The operation that takes over after [`Progress::Replaced`].
     fn replacement(&mut self) -> Option<Box<dyn Operation>> {
         None
     }
-    /// What an ended operation has left, for the [next one](Event::Turn).
+    /// The register state that a finished operation passes to the [next one](Event::Turn).
     fn chosen_state(&mut self) -> Option<ChosenState> {
         None
     }
 }
 
-/// The running operations by request number, with their deadlines: a Request Waiting List (*Patterns of
+/// The operations in flight, indexed by request id and by deadline: a Request Waiting List (*Patterns of
 /// Distributed Systems*).
 #[derive(Debug)]
 pub struct Coordinator {
-    /// The newest request number: of the latest operation, or of one that was renumbered since.
+    /// The most recently assigned request id.
     last_request: u64,
     running: BTreeMap<RequestId, RunningOperation>,
     due: BTreeSet<(Moment, RequestId)>,
@@ -179,14 +182,14 @@ pub struct Coordinator {
 struct RunningOperation {
     operation: Box<dyn Operation>,
     due: Moment,
-    /// `None` if it concerns all slots.
+    /// `None` if the operation spans all slots.
     slot: Option<Slot>,
     digest: SlotDigest,
-    /// The key, if the operation takes [turns](Turns) with others of the same key.
+    /// The key, if the operation takes [turns](Turns) with other writes to it.
     turn: Option<Bytes>,
-    /// What it counts for [`Admission`].
+    /// The operation's cost for [`Admission`].
     work: u64,
-    /// When it stops counting.
+    /// When the operation is considered stuck and stops counting towards admission.
     stuck_at: Moment,
 }
 
@@ -195,13 +198,13 @@ fn digest_of(slot: Option<Slot>, view: &RingView) -> SlotDigest {
     slot.map_or_else(|| view.digest(), |slot| view.slot(slot).digest)
 }
 
-/// The longest timeout of an operation, whatever the client asks for. A running operation needs memory, and a
-/// retry of an older write would not be recognised any more.
+/// The upper limit on a client's timeout. Operations in flight use memory, and a retry of an older write
+/// could no longer be deduplicated.
 const TIMEOUT_MAX: Duration = OPERATION_LIFETIME;
 
 impl Coordinator {
-    /// Request numbers start at a random value, so that late answers to an earlier run of this node match
-    /// none of this run. The highest bit is clear; it marks replays of hints.
+    /// Creates a coordinator. Request ids start at a random value, so that late replies from before a restart
+    /// cannot match a new request. The top bit is reserved for hint replays.
     #[must_use]
     pub fn new(rng: &mut Rng) -> Coordinator {
         Coordinator {
@@ -214,8 +217,8 @@ impl Coordinator {
         }
     }
 
-    /// Starts an operation, or answers at once if that is impossible. An operation that another node has
-    /// forwarded is executed here and never forwarded again.
+    /// Starts an operation on one key, or responds immediately if it cannot start. A request forwarded by
+    /// another node is never forwarded again.
     pub fn start(
         &mut self,
         origin: Origin,
@@ -263,8 +266,8 @@ impl Coordinator {
             let read = Box::new(LocalRead::start(request, origin, key, deadline, env));
             return self.run(request, Some(read), Some(slot), None, work, env);
         }
-        // What an owner writes before it has copied a slot would look older than the slot's last round of reaping, and the
-        // other owners would refuse it.
+        // A new replica must not coordinate writes until it has copied the slot. Its records would appear to
+        // predate the slot's last GC round, and the other replicas would refuse them.
         let is_new = matches!(operation, Request::Write(_)) && env.node.slots.gained.contains(slot);
         let is_closed = is_owner && (is_new || env.node.slots.status_of(key) == SlotStatus::Closed);
         let is_from_client = matches!(origin, Origin::Client { .. });
@@ -278,7 +281,7 @@ impl Coordinator {
             && (write.adds.is_some() && write.attempt > 1)
             && (!is_owner || is_closed)
         {
-            // Another owner than before might get it.
+            // Forwarding a retried increment might send it to a different replica than the first attempt.
             let (outcome, problem) = forgotten();
             return env.answer(origin, Answer::Written(uncommitted(outcome, problem)));
         }
@@ -317,8 +320,8 @@ impl Coordinator {
         self.run(request, operation, Some(slot), turn, work, env);
     }
 
-    /// Starts a client's operation on any slots: a listing, a poll of a watch or a bulk insert. Answers at once if that is
-    /// impossible. Every node can coordinate one.
+    /// Starts an operation that spans slots: a listing, a watch poll or a bulk insert. Any node can
+    /// coordinate these. Responds immediately if the operation cannot start.
     pub fn start_on_all_slots(
         &mut self,
         origin: Origin,
@@ -356,7 +359,7 @@ impl Coordinator {
         RequestId(self.last_request)
     }
 
-    /// Keeps an operation that has begun, unless it has ended already.
+    /// Tracks a newly started operation, unless it has already finished.
     fn run(
         &mut self,
         request: RequestId,
@@ -381,13 +384,13 @@ impl Coordinator {
         }
     }
 
-    /// Whether this attempt of a write was forwarded to this node before.
+    /// Whether this node has already received this attempt of a forwarded write.
     #[must_use]
     pub fn was_forwarded_before(&self, node: NodeId, request: RequestId, operation: &Request) -> bool {
         matches!(operation, Request::Write(write) if self.receiver.has_seen(node, request, write.attempt))
     }
 
-    /// Hands an event to the operation with this number. Events of operations that have ended are dropped.
+    /// Delivers an event to the operation with this request id. Events for finished operations are dropped.
     pub fn handle(&mut self, request: RequestId, event: Event, env: &mut ReplicationEnv<'_>) {
         let mut next = self.hand_over(request, event, env);
         while let Some((request, state)) = next {
@@ -395,7 +398,8 @@ impl Coordinator {
         }
     }
 
-    /// If the operation has ended, returns the one whose turn has come, and what it is to know.
+    /// Delivers one event. If that finishes a conditional write, returns the next queued write and the state
+    /// to pass to it.
     fn hand_over(
         &mut self,
         request: RequestId,
@@ -428,7 +432,7 @@ impl Coordinator {
         None
     }
 
-    /// Hands [`Event::Deadline`] to every operation that is due.
+    /// Delivers [`Event::Deadline`] to every operation that is due.
     pub fn tick(&mut self, env: &mut ReplicationEnv<'_>) {
         let now = env.node.now.monotonic;
         let late: Vec<RequestId> =
@@ -438,8 +442,8 @@ impl Coordinator {
         }
     }
 
-    /// The ring has changed: restarts every operation whose slot has another digest now, because
-    /// acknowledgements from before and after the change must not be added up.
+    /// Restarts every operation whose slot digest has changed. Acknowledgements from before and after the
+    /// change must not count towards the same quorum.
     pub fn on_ring_change(&mut self, env: &mut ReplicationEnv<'_>) {
         let is_affected =
             |running: &RunningOperation| digest_of(running.slot, env.node.slots.view) != running.digest;
@@ -478,8 +482,8 @@ impl Coordinator {
         }
     }
 
-    /// Members became reachable or unreachable. Operations that wait for unreachable owners then fail soon,
-    /// not only when they would resend.
+    /// Notifies all operations that members have become reachable or unreachable. An operation that can no
+    /// longer reach a quorum then fails early, instead of waiting for its next resend.
     pub fn on_members_change(&mut self, env: &mut ReplicationEnv<'_>) {
         let all: Vec<RequestId> = self.running.keys().copied().collect();
         for request in all {
@@ -499,7 +503,7 @@ impl Coordinator {
         self.running.len()
     }
 
-    /// The request number of the newest operation.
+    /// The request id of the newest operation.
     #[cfg(test)]
     pub(super) fn newest(&self) -> RequestId {
         RequestId(self.last_request)
@@ -512,8 +516,8 @@ impl Coordinator {
     }
 }
 
-/// Whether an owner forwards a write although it could execute it. It does so when its clock is off and
-/// another owner can be reached, because timestamps of its own dots would be wrong by as much.
+/// Whether a replica should forward a write instead of coordinating it. It does so when its clock is off and
+/// another replica is reachable, because its dots would carry wrong timestamps.
 fn should_forward(operation: &Request, env: &ReplicationEnv<'_>) -> bool {
     let Request::Write(write) = operation else { return false };
     !is_addition(operation)

@@ -1,13 +1,14 @@
-//! A majority read that the client coordinates itself (client-driven coordination: the Dynamo paper, section 6.4). It
-//! takes one round trip instead of two.
+//! Direct reads: majority reads that the client coordinates itself, in one round trip instead of two
+//! (client-driven coordination; the Dynamo paper, section 6.4).
 //!
 //! ```text
-//! client ──DirectRead { values }──▶ owner A ──DirectReply { hash, values }──▶ client
-//! client ──DirectRead { hash }────▶ owner B ──DirectReply { hash }──────────▶ client
+//! client ──DirectRead { values }──▶ replica A ──DirectReply { hash, values }──▶ client
+//! client ──DirectRead { hash }────▶ replica B ──DirectReply { hash }──────────▶ client
 //! ```
 //!
-//! The client only compares. If the records differ, or an owner declines, it asks a coordinator, which merges and repairs.
-//! Since nothing is merged, reap epochs do not matter: the result is what each of the owners holds.
+//! The client only compares hashes. If they differ, or a replica declines, it falls back to a coordinator,
+//! which merges and repairs. GC epochs are not needed, because nothing is merged: the result is exactly what
+//! each replica holds.
 
 use super::env::ReplicationEnv;
 use super::get::{check_key, shown};
@@ -25,7 +26,7 @@ use crate::protocol::storage::op::{DiskRequest, HashedRecord, Lsn};
 use crate::protocol::wire::client::{Answer, Level, ReadAnswer};
 use crate::protocol::wire::direct_read::{DirectRead, DirectReply, Shown};
 
-/// A client asks for this node's record: reads it from the own disk, or declines.
+/// Handles a client's direct read by reading the local record, or declining.
 pub fn on_request(session: SessionId, id: u64, read: DirectRead, env: &mut ReplicationEnv<'_>) {
     let DirectRead { key, wants_values } = read;
     let can_read = check_key(&key, env.limits.key_bytes_max).is_ok() && !env.node.is_disk_behind();
@@ -38,14 +39,15 @@ pub fn on_request(session: SessionId, id: u64, read: DirectRead, env: &mut Repli
     env.node.ask_disk(DiskPurpose::DirectRead(pending), request);
 }
 
-/// The own disk has read the record. The client is sent this state of it once that is durable.
+/// Handles the disk's reply. The response is held back until the record is durable.
 pub fn on_read(
     pending: PendingDirectRead,
     lsn: Lsn,
     found: Option<HashedRecord>,
     env: &mut ReplicationEnv<'_>,
 ) {
-    // A damaged record is no reply. Registers are left to coordinators, and the owner that sends the values sees to that.
+    // Decline if the record is corrupt. Registers must go through a coordinator, which the replica that
+    // returns the values enforces.
     let Some(found) = found.filter(|found| !found.record.as_ref().is_some_and(Record::is_register)) else {
         return respond(pending.session, pending.id, None, env);
     };
@@ -56,7 +58,8 @@ pub fn on_read(
     }
 }
 
-/// The record that was read is durable: replies, unless the slot's digest or this node's vote has changed meanwhile.
+/// Responds now that the record is durable, or declines if the slot's digest has changed or it has become
+/// unreadable.
 pub fn on_durable(pending: PendingDirectRead, found: HashedRecord, env: &mut ReplicationEnv<'_>) {
     let PendingDirectRead { session, id, key, slot, digest, wants_values } = pending;
     let reply = countable(slot, &env.node).filter(|slot| slot.digest == digest).map(|slot| DirectReply {
@@ -74,8 +77,8 @@ pub fn on_durable(pending: PendingDirectRead, found: HashedRecord, env: &mut Rep
     respond(session, id, reply, env);
 }
 
-/// The owners of a slot, if a client may count this node towards their majority. In the joint stage of a change a read needs
-/// two majorities, which is left to coordinators.
+/// Returns the slot's view if a client may count this node towards a majority. During the joint stage of a
+/// ring change a read needs two majorities, which only coordinators handle.
 fn countable<'a>(slot: Slot, node: &LocalNode<'a>) -> Option<SlotView<'a>> {
     let votes = node.slots.statuses.status(slot) == SlotStatus::Votes;
     let slot = node.slots.view.slot(slot);
@@ -94,7 +97,8 @@ fn respond(session: SessionId, id: u64, reply: Option<DirectReply>, env: &mut Re
     env.node.out.push(Output::Respond { session, id, answer: Answer::Direct(reply) });
 }
 
-/// The client's side: the result of the read, if these are the answers of a majority that has one record under one digest.
+/// The client's side: returns the result if the replies come from a majority and agree on both the record
+/// hash and the slot digest.
 #[must_use]
 pub fn agreed(answers: impl IntoIterator<Item = Answer>) -> Option<ReadAnswer> {
     let (mut first, mut values, mut replies) = (None, None, Vec::new());

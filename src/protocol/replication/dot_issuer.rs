@@ -1,21 +1,21 @@
-//! Issues the dots of a node.
+//! Issues the dots that identify this node's writes.
 
 use crate::protocol::causality::Dot;
 use crate::protocol::config::CLOCK_SKEW_MAX;
 use crate::protocol::id::Actor;
 use crate::protocol::time::{HybridClock, Timestamp, WallTime};
 
-/// Earlier actors that are remembered, because operations that began under them may still be acknowledged.
+/// The number of earlier actors to remember. Writes that started under them may still be acknowledged.
 const FORMER_MAX: usize = 8;
 
-/// How many bits of an actor give the offset of its timestamps: at most 1/64 of a millisecond.
+/// The number of actor bits used as a per-actor timestamp offset, which is at most 1/64 ms.
 const OFFSET_BITS: u32 = 10;
 
-/// The node's present actor and its hybrid clock. All dots of the node are issued here.
+/// The node's current actor and its hybrid clock.
 ///
-/// An actor must never forget its own writes. When there is proof that the node has lost a record, or that
-/// the hybrid clock ran ahead of the wall clock, the actor is *doubted*: it issues no more dots, and the node
-/// draws a new actor, which issues dots once it is durable.
+/// An actor must never forget its own writes. If the node turns out to have lost a record, or its hybrid
+/// clock is too far ahead of the wall clock, the actor becomes *doubted* and stops issuing dots. The node
+/// then generates a new actor, which can issue dots once it is durable.
 #[derive(Debug)]
 pub struct DotIssuer {
     actor: Actor,
@@ -23,12 +23,12 @@ pub struct DotIssuer {
     is_doubted: bool,
     clock: HybridClock,
     issued: Timestamp,
-    /// The earlier actors of this run with their last timestamps, newest last.
+    /// This process's earlier actors, each with its last timestamp, oldest first.
     former: Vec<(Actor, Timestamp)>,
 }
 
 impl DotIssuer {
-    /// An issuer that issues no dots before [`became_durable`](DotIssuer::became_durable).
+    /// Creates an issuer that issues no dots until [`became_durable`](DotIssuer::became_durable) is called.
     #[must_use]
     pub fn new(actor: Actor) -> DotIssuer {
         DotIssuer {
@@ -41,13 +41,13 @@ impl DotIssuer {
         }
     }
 
-    /// The present actor.
+    /// The current actor.
     #[must_use]
     pub fn actor(&self) -> Actor {
         self.actor
     }
 
-    /// An actor is durable: if it is the present one, it may issue dots from now on.
+    /// Records that `actor` is durable. If it is the current actor, it may now issue dots.
     pub fn became_durable(&mut self, actor: Actor) {
         self.is_durable |= self.actor == actor;
     }
@@ -61,7 +61,7 @@ impl DotIssuer {
         *self = DotIssuer { former: std::mem::take(&mut self.former), ..DotIssuer::new(actor) };
     }
 
-    /// Doubts the actor, because there is proof that the node has lost writes of it.
+    /// Marks the actor as doubted, because the node has provably lost some of its writes.
     pub fn doubt(&mut self) {
         self.is_doubted = true;
     }
@@ -78,19 +78,19 @@ impl DotIssuer {
         self.issued != Timestamp::default()
     }
 
-    /// A new dot, unless the actor is doubted or not durable yet.
+    /// Issues a new dot, unless the actor is doubted or not yet durable.
     ///
-    /// When the wall clock has jumped back by more than the allowed skew, the actor and its clock are given
-    /// up. Going on would break no rule, but until the wall clock has caught up, all writes would carry
-    /// timestamps of the future.
+    /// If the wall clock has jumped back by more than the allowed skew, the actor becomes doubted. Continuing
+    /// would be safe, but every write would carry a future timestamp until the wall clock caught up.
     pub fn issue(&mut self, wall: WallTime) -> Option<Dot> {
         self.is_doubted |= self.clock.is_ahead(wall, CLOCK_SKEW_MAX);
         if self.is_doubted || !self.is_durable {
             return None;
         }
         let mut at = self.clock.issue(wall);
-        // The clock has jumped to a new millisecond or to an observed timestamp, and so may the clocks of other nodes.
-        // Timestamps are the versions of plain values, so concurrent writes should not share one.
+        // The clock jumped to a new millisecond or an observed timestamp, and other nodes may have jumped to
+        // the same one. Timestamps are the versions of plain values, so add a per-actor offset to keep
+        // concurrent writes from sharing one.
         if at.0 > self.issued.0 + 1 {
             at = self.clock.skip(self.actor.0 >> (u64::BITS - OFFSET_BITS));
         }
@@ -98,23 +98,22 @@ impl DotIssuer {
         Some(Dot { actor: self.actor, at })
     }
 
-    /// Moves the clock towards a timestamp that another node has issued, so that later writes carry later
+    /// Advances the clock towards a timestamp issued by another node, so that later writes get later
     /// timestamps.
     ///
-    /// It follows up to half the allowed skew. At the full skew the next dot would exceed it, and a peer with
-    /// a fast clock would make this node replace its actor again and again.
+    /// The clock follows only up to half the allowed skew. At the full skew the next dot would exceed the
+    /// limit, and a peer with a fast clock would make this node replace its actor repeatedly.
     pub fn observe(&mut self, seen: Timestamp, wall: WallTime) {
         self.clock.observe(seen, wall, CLOCK_SKEW_MAX / 2);
     }
 
-    /// Whether an acknowledgement proves that a replica has merged a record which covers `dot`. `entry` is
-    /// the replica's entry for the dot's actor.
+    /// Whether an acknowledgement proves that a replica has merged the write `dot`. `entry` is the replica's
+    /// context entry for the dot's actor. Two cases are rejected:
     ///
-    /// * An entry below the dot proves that the record was not merged, because merging never lowers an entry.
-    /// * An entry above all timestamps that an actor of this node has issued proves that this node has lost
-    ///   writes, or that a second process uses its identity. The replica may then have taken the write for
-    ///   one that it had seen and superseded. For actors of other nodes there is no such bound, because this
-    ///   node does not know what they have issued.
+    /// * The entry is below the dot. Merging never lowers an entry, so the record was not merged.
+    /// * The actor is one of this node's, and the entry is above everything that it has issued. Either this
+    ///   node has lost writes, or a second process is using its identity, and the replica may have discarded
+    ///   the write as already superseded. This cannot be checked for other nodes' actors.
     pub fn accepts_ack(&mut self, dot: Dot, entry: Timestamp) -> bool {
         if entry < dot.at {
             return false;

@@ -1,4 +1,4 @@
-//! What the operations of replication may use of the node that runs them.
+//! The environment in which replication operations run.
 
 use bytes::Bytes;
 
@@ -22,90 +22,90 @@ use crate::protocol::wire::client::{Answer, Code, Problem};
 use crate::protocol::wire::peer::PeerMessage;
 use crate::protocol::wire::reap::ReapWait;
 
-/// The reap rounds that this node drives, as `explain` reports them.
+/// The tombstone GC rounds that this node drives, as reported by `explain`.
 pub trait DrivenReapRounds {
-    /// Why the tombstones of a slot are not reaped yet.
+    /// Why the slot's tombstones have not been garbage-collected yet.
     fn wait(&self, slot: Slot, now: Moment) -> ReapWait;
 }
 
-/// Where a request came from, and its answer goes to.
+/// Where a request came from, and where to send the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// A client of this node.
     Client {
         /// The client's connection.
         session: SessionId,
-        /// The client's number for the request.
+        /// The client's request id.
         id: u64,
     },
     /// A node that forwarded a client's request.
     Peer {
-        /// The node.
+        /// The forwarding node.
         node: NodeId,
-        /// The node's number for the request.
+        /// The forwarding node's request id.
         request: RequestId,
     },
 }
 
-/// What an operation may use of the node that runs it, for the time of one input.
+/// The node state that an operation borrows while handling one input.
 pub struct ReplicationEnv<'a> {
-    /// Identity, time, slots, peers, disk and outputs of the node.
+    /// The node's identity, time, slots, peers, disk and outputs.
     pub node: LocalNode<'a>,
     /// The incarnation in which the node's data directory was created.
     pub directory: Incarnation,
-    /// Timeouts and bounds of requests.
+    /// Request timeouts and limits.
     pub config: &'a ReplicationConfig,
     /// Maximum sizes of keys, values and records.
     pub limits: &'a Limits,
-    /// The keys that authenticate the context tokens which clients hold.
+    /// The secrets that sign and verify context tokens.
     pub keyring: Keyring<'a>,
     /// Issues the dots of this node's writes.
     pub dots: &'a mut DotIssuer,
     /// Issues the ballots for registers.
     pub ballots: &'a mut BallotIssuer,
-    /// The additions to counters that this node has executed lately.
+    /// Recently executed increments, for deduplicating retries.
     pub additions: &'a mut RecentAdditions,
-    /// How long replicas take to answer reads.
+    /// Tracks the read latency of replicas.
     pub latency: &'a mut Latency,
-    /// Which replicas the reads of this batch have asked.
+    /// The replicas that reads in the current batch have contacted.
     pub read_affinity: &'a mut ReadAffinity,
-    /// Acknowledgements of bulk inserts that wait for the own disk.
+    /// Bulk insert acknowledgements that are waiting for the local disk.
     pub insert_acks: &'a mut PendingAcks,
-    /// How often reads of one owner were stale.
+    /// Statistics on stale single-replica reads.
     pub staleness: &'a mut Staleness,
-    /// Nodes that seemed reachable and did not answer in time: the failure detector probes them at once.
+    /// Nodes that seemed reachable but did not reply in time. The failure detector probes them promptly.
     pub unresponsive: &'a mut Vec<NodeId>,
-    /// The durable register of the nodes that may keep hints of this node's slots.
+    /// The durable list of nodes that may hold hints for this node's slots.
     pub hint_holders: &'a mut HintHolders,
-    /// What read repair may cost.
+    /// Limits the rate of read repair.
     pub repair_budget: &'a mut RepairBudget,
-    /// The reap rounds that this node drives.
+    /// The tombstone GC rounds that this node drives.
     pub reap_rounds: &'a dyn DrivenReapRounds,
 }
 
 impl ReplicationEnv<'_> {
-    /// Whether this node's clock is so far from the median that another owner should issue the dots of its
+    /// Whether this node's clock is so far from the median that another replica should coordinate its
     /// clients' writes.
     #[must_use]
     pub fn is_clock_off(&self) -> bool {
         u128::from(self.node.peers.clock_offset().unsigned_abs()) > CLOCK_SKEW_MAX.as_millis()
     }
 
-    /// When an operation checks again whether owners that have just become unreachable are back. Until then
-    /// they may also answer what they were sent before.
+    /// When to check again on replicas that have just become unreachable. Until then they may come back, or
+    /// reply to messages already sent.
     #[must_use]
     pub fn recheck_at(&self) -> Moment {
         self.node.now.monotonic + self.config.resend_after
     }
 
-    /// Reports a node that seemed reachable and did not answer in time.
+    /// Reports a node that seemed reachable but did not reply in time.
     pub fn report_unresponsive(&mut self, node: NodeId) {
         if !self.unresponsive.contains(&node) {
             self.unresponsive.push(node);
         }
     }
 
-    /// Answers a request.
+    /// Sends the response to a request.
     pub fn answer(&mut self, origin: Origin, answer: Answer) {
         match origin {
             Origin::Client { session, id } => self.node.out.push(Output::Respond { session, id, answer }),
@@ -116,8 +116,8 @@ impl ReplicationEnv<'_> {
         }
     }
 
-    /// Sends a record, which was read under the reap epoch `epoch`, to another owner. The acknowledgement
-    /// tells up to which timestamp the owner's record covers the writes of `actor`.
+    /// Sends a record that was read at GC epoch `epoch` to another replica. The acknowledgement reports that
+    /// replica's context entry for `actor`.
     pub fn replicate(
         &mut self,
         owner: NodeId,
@@ -132,8 +132,7 @@ impl ReplicationEnv<'_> {
         self.node.send(owner, PeerMessage::Replicate { request, digest, epoch, actor, key, record });
     }
 
-    /// The problem of a request of which nothing was done, because fewer than `need` of the `owners` can be
-    /// reached.
+    /// The error for a request that was not executed because fewer than `need` of the `owners` are reachable.
     #[must_use]
     pub fn unavailable(&self, owners: &[NodeId], need: usize) -> Problem {
         let has_owner = owners.iter().any(|owner| self.node.can_reach(*owner));
@@ -146,7 +145,7 @@ impl ReplicationEnv<'_> {
         Problem::new(Code::Unavailable, message)
     }
 
-    /// Names the `owners` that can be reached and those that cannot, for a message to a person.
+    /// Lists the reachable and unreachable `owners`, for an error message.
     #[must_use]
     pub fn describe_reachable(&self, owners: &[NodeId], need: usize) -> String {
         let name = |node: &NodeId| self.node.peers.name(*node);

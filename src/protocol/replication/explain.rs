@@ -1,4 +1,4 @@
-//! Shows what each owner of a key holds, for `explain`.
+//! The `explain` operation, which shows each replica's record for a key.
 
 use std::time::Duration;
 
@@ -14,14 +14,14 @@ use crate::protocol::wire::frame::RESPONSE_BYTES_MAX;
 use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
 use crate::protocol::wire::reap::{Reap, ReapWait};
 
-/// The time after which owners that have not replied are reported as silent.
+/// Replicas that have not replied within this time are reported as timed out.
 const REPLIES_WITHIN: Duration = Duration::from_millis(1_500);
 
-/// Bytes of records in one answer. The rest of a response is left to everything else in the answer.
+/// The maximum total size of the records in one response, leaving room for the other fields.
 pub(super) const RECORDS_BYTES_MAX: u64 = RESPONSE_BYTES_MAX as u64 - (64 << 10);
 
-/// Reads the record of every owner and changes nothing. If an owner holds a tombstone, the slot's reap
-/// driver, which is its first owner, is asked why the tombstone is not reaped yet.
+/// Reads the record from every replica without repairing anything. If one has a tombstone, also asks the
+/// slot's GC driver (its first replica) why the tombstone has not been removed yet.
 #[derive(Debug)]
 pub(super) struct Explain {
     request: RequestId,
@@ -29,14 +29,14 @@ pub(super) struct Explain {
     key: Bytes,
     owners: Vec<NodeId>,
     replies: Vec<(NodeId, Result<Option<Record>, Problem>)>,
-    /// The reap driver, once it was asked.
+    /// The GC driver, once it has been asked.
     reap_driver: Option<NodeId>,
     reap_wait: Option<Result<ReapWait, Problem>>,
     deadline: Moment,
 }
 
 impl Explain {
-    /// Asks all owners.
+    /// Sends the read to all replicas.
     pub(super) fn start(
         request: RequestId,
         origin: Origin,
@@ -56,7 +56,7 @@ impl Explain {
                 replies.push((*owner, Err(refilling())));
             }
         }
-        // A little earlier than the client's own deadline, so that the answer still arrives.
+        // Finish slightly before the client's deadline, so that the response arrives in time.
         let now = env.node.now.monotonic;
         let deadline = now + (deadline.since(now) * 7 / 8).min(REPLIES_WITHIN);
         Some(Explain { request, origin, key, owners, replies, reap_driver: None, reap_wait: None, deadline })
@@ -71,15 +71,15 @@ impl Explain {
         if self.owners.contains(&from) && !self.replies.iter().any(|(known, _)| *known == from) {
             self.replies.push((from, reply));
         }
-        // Does not wait for the other replies: an unreachable owner may be the very reason why the tombstone
-        // is kept.
+        // Do not wait for the other replies: an unreachable replica may be the very reason that the tombstone
+        // is still there.
         if self.reap_driver.is_none() && self.has_tombstone(env.node.node_time()) {
             self.ask_reap_driver(env);
         }
         self.answer_if_complete(env)
     }
 
-    /// Whether an owner holds a deletion, or a value that has expired by now.
+    /// Whether any replica's record contains only deletions and expired values.
     fn has_tombstone(&self, now: WallTime) -> bool {
         let is_gone = |record: &Record| record.gone_from().is_some_and(|from| from <= now);
         self.replies.iter().any(|(_, reply)| matches!(reply, Ok(Some(record)) if is_gone(record)))
@@ -164,8 +164,8 @@ impl Operation for Explain {
     }
 }
 
-/// Replaces records that would make the answer longer than a response may be by a problem. Equal records are
-/// sent once.
+/// Replaces any record that does not fit into the response with an error. Equal records are sent only once,
+/// and count once.
 fn limit_record_bytes(replicas: &mut [ReplicaView]) {
     let (mut included, mut bytes): (Vec<Record>, u64) = (Vec::new(), 0);
     for replica in replicas {

@@ -1,4 +1,4 @@
-//! Forwards an operation to an owner of its key.
+//! Forwards an operation to one of its key's replicas.
 
 use std::time::Duration;
 
@@ -14,13 +14,13 @@ use crate::protocol::time::Moment;
 use crate::protocol::wire::client::{Answer, Code, Outcome, Problem, Request};
 use crate::protocol::wire::peer::PeerMessage;
 
-/// An operation that an owner runs for a client of this node.
+/// An operation that another node coordinates on behalf of this node's client.
 ///
-/// If an owner does not answer, the next one is asked, and after the last one the first again. For a write
-/// each of these requests is a further attempt of the operation, so that the owners look for what an earlier
-/// attempt has done. A write is *not applied* only if every owner that was asked has answered so.
+/// If a replica does not respond, the next one is tried, wrapping around after the last. Each such request
+/// counts as a new attempt of a write, so that the replicas check for earlier attempts. A write is reported
+/// as *not applied* only if every replica that was asked has said so.
 ///
-/// An addition to a counter goes to a second owner only after the first one has refused it: see
+/// An increment goes to a second replica only after the first has refused it; see
 /// [`additions`](super::additions).
 #[derive(Debug)]
 pub(super) struct Forward {
@@ -28,16 +28,15 @@ pub(super) struct Forward {
     origin: Origin,
     operation: Request,
     deadline: Moment,
-    /// The owners that were asked, the latest last.
+    /// The replicas asked so far, most recent last.
     asked: Vec<Asked>,
-    /// The number of requests that were sent.
+    /// The number of requests sent.
     sends: u32,
     next_send_at: Moment,
-    /// The time that the latest owner has for its answer; it doubles each time.
+    /// How long to wait for the current replica. Doubles after each timeout.
     pause: Duration,
 }
 
-/// An owner that was asked.
 #[derive(Debug)]
 struct Asked {
     owner: NodeId,
@@ -46,7 +45,7 @@ struct Asked {
 }
 
 impl Forward {
-    /// Sends the operation to an owner. Answers at once and returns `None` if none can be reached.
+    /// Sends the operation to a replica. If none is reachable, responds immediately and returns `None`.
     pub(super) fn start(
         request: RequestId,
         origin: Origin,
@@ -59,7 +58,7 @@ impl Forward {
         {
             env.additions.add(write.operation, Memory::PassedOn, env.node.now.monotonic);
         }
-        // Long enough for the owner to resend its own messages once.
+        // Long enough for the replica to resend its own messages once.
         let pause = env.config.resend_after * 4;
         let mut forward = Forward {
             request,
@@ -81,7 +80,7 @@ impl Forward {
         None
     }
 
-    /// The key's owners, and how many of them the client's level needs.
+    /// The key's replicas, and how many of them the consistency level requires.
     fn quorum(&self, env: &ReplicationEnv<'_>) -> (Vec<NodeId>, usize) {
         let owners = key_of(&self.operation).map(|key| env.node.slots.of_key(key).read_set().to_vec());
         let owners = owners.unwrap_or_default();
@@ -93,7 +92,7 @@ impl Forward {
         (owners, required)
     }
 
-    /// Ends an operation that some owner may still execute.
+    /// Fails an operation that a replica may still execute, so a write's outcome is *unknown*.
     fn give_up(&mut self, problem: Problem, env: &mut ReplicationEnv<'_>) -> Progress {
         let answer = match &self.operation {
             Request::Write(_) => Answer::Written(uncommitted(Outcome::Unknown, problem)),
@@ -102,7 +101,7 @@ impl Forward {
         self.finish(answer, env)
     }
 
-    /// The first owner that can be reached and was not asked yet.
+    /// The first reachable replica that has not been asked yet.
     fn next_unasked(&self, env: &ReplicationEnv<'_>) -> Option<NodeId> {
         let is_first_awaited = is_addition(&self.operation) && !self.is_fully_answered();
         #[cfg(test)]
@@ -127,8 +126,8 @@ impl Forward {
             write.attempt = write.attempt.saturating_add(earlier_attempts);
         }
         let now = env.node.now.monotonic;
-        // The owner's deadline is a little earlier than this node's, so that its answer, which names the dot,
-        // still arrives.
+        // Give the replica a slightly earlier deadline, so that its response, which includes the dot, arrives
+        // in time.
         let left = self.deadline.since(now) * 7 / 8;
         let deadline_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1);
         env.node.send(owner, PeerMessage::Forward { request: self.request, deadline_ms, ask });
@@ -138,8 +137,8 @@ impl Forward {
         self.next_send_at = now + self.pause;
     }
 
-    /// Whether every request was answered. An owner that was asked twice may have answered one request and
-    /// still execute the other, so such an operation never counts as fully answered.
+    /// Whether every request has been answered. This is never true once a replica has been asked twice,
+    /// because it may have refused one request and still execute the other.
     fn is_fully_answered(&self) -> bool {
         self.asked.iter().all(|asked| asked.has_answered && asked.requests == 1)
     }
@@ -156,7 +155,7 @@ impl Forward {
             self.send(next, env);
             return Progress::Pending;
         }
-        // A refusal of one owner says nothing about the others that were asked.
+        // One replica's refusal says nothing about the others that were asked.
         if self.is_fully_answered() { self.finish(answer, env) } else { Progress::Pending }
     }
 
@@ -167,7 +166,7 @@ impl Forward {
             return self.give_up(Problem::new(Code::Timeout, message), env);
         }
         if now >= self.next_send_at {
-            // An addition goes again to the owner that has not answered, and to no other.
+            // An increment is resent only to the replica that has not responded.
             let may_ask = |asked: &&Asked| !is_addition(&self.operation) || !asked.has_answered;
             let asked = self.asked.iter().filter(may_ask);
             let first_asked = || asked.map(|asked| asked.owner).find(|owner| env.node.can_reach(*owner));
@@ -220,7 +219,7 @@ impl Operation for Forward {
     }
 }
 
-/// Why nothing was done, if the answer says that nothing was done.
+/// Returns the error code if the response guarantees that the request had no effect.
 fn refusal_code(answer: &Answer) -> Option<Code> {
     let problem = match answer {
         Answer::Written(written) if written.outcome == Outcome::NotApplied => written.problem.as_ref(),
@@ -231,7 +230,7 @@ fn refusal_code(answer: &Answer) -> Option<Code> {
     Some(problem.map_or(Code::NotReady, |problem| problem.code))
 }
 
-/// Whether another owner might execute what one has refused with this code.
+/// Whether a request that was refused with this code might succeed on another replica.
 fn may_succeed_elsewhere(code: Code) -> bool {
     matches!(
         code,
@@ -244,12 +243,12 @@ fn may_succeed_elsewhere(code: Code) -> bool {
     )
 }
 
-/// Whether the request adds to a counter.
+/// Whether the request is an increment.
 pub(super) fn is_addition(request: &Request) -> bool {
     matches!(request, Request::Write(write) if write.adds.is_some())
 }
 
-/// The key of a request; `None` if the request is about the whole node.
+/// The key of a single-key request, or `None` for requests that are not routed by key.
 pub(super) fn key_of(request: &Request) -> Option<&bytes::Bytes> {
     match request {
         Request::Write(write) => Some(&write.key),
@@ -269,7 +268,7 @@ pub(super) fn key_of(request: &Request) -> Option<&bytes::Bytes> {
     }
 }
 
-/// The answer to a request of which nothing was done.
+/// Builds the response to a request that had no effect.
 pub(super) fn refusal(request: &Request, problem: Problem) -> Answer {
     match request {
         Request::Write(_) => Answer::Written(uncommitted(Outcome::NotApplied, problem)),

@@ -1,4 +1,4 @@
-//! A read by quorum.
+//! Quorum reads and read repair.
 
 use std::time::Duration;
 
@@ -21,14 +21,13 @@ use crate::protocol::time::{Moment, Timestamp, WallTime};
 use crate::protocol::wire::client::{Answer, Code, Level, Problem, Read, ReadAnswer};
 use crate::protocol::wire::peer::PeerRefusal;
 
-/// A get: reads R owners, answers with their merged records, and then repairs the owners whose records were
-/// stale.
+/// A get: reads from R replicas, responds with their merged record, and repairs any that were stale.
 ///
-/// An *atomic* get answers only when a majority holds what it shows, so that no later majority read can see
-/// less (the write-back of Attiya, Bar-Noy and Dolev, *Sharing Memory Robustly in Message-Passing Systems*,
-/// 1995).
+/// An *atomic* get responds only once a majority holds the result, so that no later majority read can return
+/// an older one. This is the write-back phase of Attiya, Bar-Noy and Dolev, *Sharing Memory Robustly in
+/// Message-Passing Systems*, 1995.
 ///
-/// A majority read of a [register](super::register) is always atomic: what it shows is chosen.
+/// A majority read of a [register](super::register) is always atomic, and returns only a chosen state.
 #[derive(Debug)]
 pub(super) struct Get {
     request: RequestId,
@@ -36,43 +35,44 @@ pub(super) struct Get {
     read: Read,
     deadline: Moment,
     state: State,
-    /// How often the key was read again, because a register was about to change.
+    /// How often the key has been reread because a proposal was in progress.
     rereads: u32,
-    /// In node time.
+    /// When the read started, in node time.
     started: WallTime,
-    /// Goes on after the answer.
+    /// The staleness check that continues after the response, if this read was sampled.
     check: Option<Box<StalenessCheck>>,
 }
 
-/// How often a register that is about to change is read again before the change is stopped by a higher ballot.
+/// How often to reread a register while a proposal is in progress, before pre-empting it with a higher
+/// ballot.
 pub(super) const REREADS_MAX: u32 = 4;
 
 #[derive(Debug)]
 enum State {
     Reading(QuorumRead),
-    /// The register is about to change: reads it again at this time.
+    /// A proposal for the register is in progress. Waiting until this time to read again.
     Waiting(Moment),
-    /// The owners of a register are asked to confirm its state.
+    /// Using Paxos to confirm the register's state.
     Confirming(Box<RegisterProposer>, Vec<NodeId>),
-    /// Writes the merged record back to a majority, for an atomic get.
+    /// Writing the merged record back to a majority, for an atomic get.
     WritingBack {
         record: Record,
-        /// The reap epoch under which the record was read.
+        /// The GC epoch at which the record was read.
         epoch: ReapEpoch,
-        /// The owners that replied to the read.
+        /// The replicas that replied to the read.
         replies: Vec<NodeId>,
-        /// The newest write that the answer will show. Owners acknowledge the record with their entry for
-        /// this dot's actor.
+        /// The newest write in the result. Replicas acknowledge with their context entry for this dot's
+        /// actor.
         newest: Dot,
         quorum: Quorum,
         resend_at: Moment,
-        /// The time between the latest two sends; it doubles each time.
+        /// The current resend interval. Doubles with each resend.
         pause: Duration,
     },
 }
 
 impl Get {
-    /// Starts a get. Answers at once and returns `None` if it cannot be done.
+    /// Starts a get. If it cannot reach a quorum, responds immediately and returns `None`.
     pub(super) fn start(
         request: RequestId,
         origin: Origin,
@@ -93,8 +93,8 @@ impl Get {
         }
     }
 
-    /// Enough owners have replied: writes their merged record back if the get is atomic, otherwise answers
-    /// and repairs.
+    /// Handles a complete read quorum. Writes the merged record back first if the get is atomic; otherwise
+    /// starts read repair and responds.
     fn on_replies(&mut self, replies: MergedReplies, env: &mut ReplicationEnv<'_>) -> Progress {
         let MergedReplies { record, from, stale, epoch } = replies;
         let Some(record) = record else { return self.answer(None, from, env) };
@@ -110,9 +110,8 @@ impl Get {
         }
         for owner in stale {
             if !repair(owner, &self.read.key, &record, epoch, env) {
-                // The repair budget is used up: leaves the repair to an anti-entropy exchange, in which this
-                // node compares the slot with one peer. If the own copy is the stale one, the peer is another
-                // owner that replied.
+                // The repair budget is exhausted, so leave the repair to an anti-entropy session with the
+                // stale replica. If the local replica is the stale one, use another replica that replied.
                 let peer = if owner == env.node.id {
                     from.iter().find(|other| **other != owner)
                 } else {
@@ -129,7 +128,8 @@ impl Get {
         self.read.atomic || self.read.r.of(owners) >= Level::Majority.of(owners)
     }
 
-    /// The state of a register may not be chosen: lets a change that is under way go first, and then has the state confirmed.
+    /// Handles a register state that may not be chosen yet. Gives a proposal in progress time to finish, then
+    /// confirms the state with a majority.
     fn settle(
         &mut self,
         record: Record,
@@ -183,7 +183,7 @@ impl Get {
             env.node.merge(DiskPurpose::Operation(self.request), &self.read.key, record);
         }
         let pause = env.config.resend_after;
-        // Reaping may remove dots of dead siblings from a context, but never the dot of a live one.
+        // Compaction may remove dead dots from a context, but never the dot of a live sibling.
         let dots = record.siblings().iter().map(|sibling| sibling.dot);
         let none = Dot { actor: env.node.actor, at: Timestamp::default() };
         self.state = State::WritingBack {
@@ -199,7 +199,7 @@ impl Get {
         Progress::Pending
     }
 
-    /// Sends the merged record to every other owner that can be reached and has not acknowledged it.
+    /// Sends the merged record to every other reachable replica that has not acknowledged it.
     fn write_back(&self, env: &mut ReplicationEnv<'_>) {
         let State::WritingBack { record, epoch, newest, quorum, .. } = &self.state else { return };
         for owner in quorum.unanswered() {
@@ -209,7 +209,7 @@ impl Get {
         }
     }
 
-    /// An owner has the merged record on disk.
+    /// Handles a replica's acknowledgement of the write-back.
     fn on_stored(&mut self, owner: NodeId, env: &mut ReplicationEnv<'_>) -> Progress {
         let State::WritingBack { record, replies, quorum, .. } = &mut self.state else {
             return Progress::Pending;
@@ -222,7 +222,7 @@ impl Get {
         self.answer(Some(&record), replies, env)
     }
 
-    /// An owner cannot store the merged record.
+    /// Handles a replica's refusal of the write-back.
     fn on_store_refused(&mut self, owner: NodeId, env: &mut ReplicationEnv<'_>) -> Progress {
         let State::WritingBack { quorum, .. } = &mut self.state else { return Progress::Pending };
         quorum.decline(owner);
@@ -270,8 +270,8 @@ impl Get {
         }
     }
 
-    /// The slot's digest has changed. Replies and acknowledgements from before and after the change must not
-    /// be added up: asks the owners again under the number `fresh`.
+    /// Restarts the current phase under the request id `fresh`, because the slot digest has changed. Replies
+    /// from before and after the change must not count towards the same quorum.
     fn on_ring_change(&mut self, fresh: RequestId, env: &mut ReplicationEnv<'_>) -> Progress {
         let slot = env.node.slots.of_key(&self.read.key);
         if !slot.is_owner(env.node.id) {
@@ -343,8 +343,8 @@ impl Operation for Get {
                 }
             }
             (State::WritingBack { .. }, Event::Logged) => self.on_stored(env.node.id, env),
-            // An owner has completed a reap round since the record was read, so the record may hold a value
-            // whose tombstone is reaped: reads again.
+            // A replica has completed a GC round since the read, so the record may contain a value whose
+            // tombstone has been removed. Read again.
             (State::WritingBack { .. }, Event::Applied(Applied::Refused(Refusal::Reaped)))
             | (State::WritingBack { .. }, Event::Refused { reason: PeerRefusal::Reaped, .. }) => {
                 self.read_again(env)
@@ -353,7 +353,7 @@ impl Operation for Get {
                 State::WritingBack { .. },
                 Event::Applied(Applied::Changed { record, .. } | Applied::Unchanged { record }),
             ) if record.is_register() => self.read_again(env),
-            // The key has become a register since.
+            // The key has become a register since the read.
             (State::WritingBack { .. }, Event::Fetched { from, reply })
                 if from != env.node.id && reply.record.as_ref().is_some_and(Record::is_register) =>
             {
@@ -401,14 +401,14 @@ impl Operation for Get {
     }
 }
 
-/// A majority of the owners, of which those count that replied with a record that lacks nothing.
+/// A majority quorum in which the replicas that replied with an up-to-date record are already counted.
 fn up_to_date(key: &[u8], from: &[NodeId], stale: &[NodeId], env: &ReplicationEnv<'_>) -> Quorum {
     let mut quorum = Quorum::of_writes(&env.node.slots.of_key(key), Level::Majority);
     from.iter().filter(|owner| !stale.contains(owner)).for_each(|owner| quorum.accept(*owner));
     quorum
 }
 
-/// Whether a majority of the owners holds this state of a register and has promised nothing since.
+/// Whether a majority of the replicas holds this register state and has promised no higher ballot.
 fn is_chosen(
     record: &Record,
     key: &[u8],
@@ -423,8 +423,8 @@ fn is_chosen(
     record.is_settled() && up_to_date(key, from, stale, env).status() == QuorumStatus::Reached
 }
 
-/// Read Repair: sends the merged record to an owner whose record was stale. No client waits for it, so it is
-/// done only if the repair budget allows it. Returns whether it was done.
+/// Read Repair: sends the merged record to a stale replica. No client waits for it, so it is skipped if the
+/// repair budget is exhausted. Returns whether the record was sent.
 fn repair(
     owner: NodeId,
     key: &Bytes,
@@ -440,7 +440,7 @@ fn repair(
     true
 }
 
-/// Sends the merged record to an owner whose record was stale. Nothing waits for the result.
+/// Sends the merged record to a stale replica without waiting for an acknowledgement.
 pub(super) fn bring_up_to_date(
     owner: NodeId,
     key: &Bytes,
@@ -450,12 +450,12 @@ pub(super) fn bring_up_to_date(
     if owner == env.node.id {
         env.node.merge(DiskPurpose::Repair, key, record.clone());
     } else {
-        // Request number 0 asks for no acknowledgement.
+        // Request id 0 means that no acknowledgement is wanted.
         env.replicate(owner, RequestId::default(), env.node.actor, key, &record.record, record.epoch);
     }
 }
 
-/// The answer to a read: what clients are shown of a record.
+/// Builds the response to a read from the client's view of the record.
 pub(super) fn shown(
     record: Option<&Record>,
     key: &[u8],
@@ -466,7 +466,7 @@ pub(super) fn shown(
     let record = record.map(|record| record.shown_at(env.node.node_time()));
     let record = record.as_ref();
     let values = record.map(Record::distinct_values).unwrap_or_default();
-    // They are in the order of their timestamps.
+    // `values` is sorted by timestamp, so the last one is the newest.
     let expiry_of = |sibling: &Sibling| expiring?.expiry_of(sibling.value.as_ref()?);
     let expires = values.last().and_then(expiry_of);
     let others = || values.iter().take(values.len().saturating_sub(1)).map(expiry_of);
@@ -483,7 +483,7 @@ pub(super) fn shown(
     }
 }
 
-/// The answer to a read that failed.
+/// Builds the response to a failed read.
 pub(super) fn unavailable(problem: Problem) -> ReadAnswer {
     ReadAnswer {
         available: false,

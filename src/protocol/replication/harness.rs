@@ -1,5 +1,5 @@
-//! The test harness of replication and hinted handoff: one node among three owners, whose clock, disk and
-//! peers do what the test says.
+//! The test harness for replication and hinted handoff: one of three replicas, with its clock, disk and peers
+//! under the test's control.
 
 mod disk;
 mod messages;
@@ -53,25 +53,25 @@ use crate::protocol::wire::ring::RingMessage;
 
 /// The node under test.
 pub(super) const OWN: NodeId = NodeId(1);
-/// Another owner.
+/// The second replica.
 pub(super) const B: NodeId = NodeId(2);
-/// The third owner.
+/// The third replica.
 pub(super) const C: NodeId = NodeId(3);
-/// A member that owns nothing.
+/// A member that owns no slots.
 pub(super) const STRANGER: NodeId = NodeId(9);
 
 /// The actor of the node under test.
 pub(super) const ACTOR: Actor = Actor(0xa);
-/// The actor of another owner.
+/// Another replica's actor.
 pub(super) const OTHER: Actor = Actor(0xb);
 
 /// The wall clock at the start of each test.
 pub(super) const WALL: WallTime = WallTime(1_000_000_000);
 
-/// The timeout of client requests, unless a test sets another one.
+/// The default timeout of client requests.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The key of all requests.
+/// The key that all requests use.
 pub(super) fn key() -> Bytes {
     Bytes::from_static(b"starling")
 }
@@ -80,7 +80,7 @@ pub(super) fn key() -> Bytes {
 #[derive(Debug, Default)]
 pub(super) struct TestPeers {
     pub(super) unreachable: Vec<NodeId>,
-    /// How far the own wall clock is ahead of the median, in milliseconds.
+    /// How far the local wall clock is ahead of the median, in milliseconds.
     pub(super) clock_offset: i64,
 }
 
@@ -127,7 +127,7 @@ fn view(members: &[NodeId], amnesia: u32) -> RingView {
     RingView::build(ClusterId(7), Replicas::default(), &entries).unwrap()
 }
 
-/// One node, without the parts that belong to neither replication nor hinted handoff.
+/// A node with only the components that replication and hinted handoff need.
 pub(super) struct Harness {
     pub(super) now: Now,
     pub(super) config: ReplicationConfig,
@@ -157,9 +157,9 @@ pub(super) struct Harness {
     pub(super) records: BTreeMap<Bytes, Record>,
     /// Keys whose records the disk cannot read.
     pub(super) damaged_keys: Vec<Bytes>,
-    /// Whether the disk knows what its slots contain, and so can list them.
+    /// Whether the disk has verified its slots, and can therefore list them.
     pub(super) can_list_slots: bool,
-    /// Set if the disk refuses every change.
+    /// If set, the disk refuses every change with this reason.
     pub(super) disk_refusal: Option<Refusal>,
     /// The metadata on the disk; `None` for entries that were removed.
     pub(super) meta: BTreeMap<MetaKey, Option<Bytes>>,
@@ -169,11 +169,11 @@ pub(super) struct Harness {
     pub(super) log_end: Lsn,
     /// The position of each key's newest entry.
     positions: BTreeMap<Bytes, Lsn>,
-    /// The number of the newest client request.
+    /// The id of the newest client request.
     last_client_request: u64,
 }
 
-/// Reap rounds that all wait for tombstones to grow old enough.
+/// Reports that every GC round is waiting for tombstones to be old enough.
 struct YoungTombstones;
 
 impl DrivenReapRounds for YoungTombstones {
@@ -215,12 +215,12 @@ fn joint_ring(members: &[NodeId], next: &[NodeId]) -> VersionedRing {
 }
 
 impl Harness {
-    /// A node that owns every key together with [`B`] and [`C`].
+    /// A node that replicates every key, along with [`B`] and [`C`].
     pub(super) fn new() -> Harness {
         Harness::with_members(&[OWN, B, C])
     }
 
-    /// A node while the ring changes from `members` to `next`.
+    /// A node in the joint stage of a ring change from `members` to `next`.
     pub(super) fn in_joint_stage(members: &[NodeId], next: &[NodeId]) -> Harness {
         Harness::with_ring(&joint_ring(members, next))
     }
@@ -235,7 +235,7 @@ impl Harness {
         Harness { view, ..Harness::new() }
     }
 
-    /// What the node knows of slots.
+    /// The node's view of the slots.
     pub(super) fn slots(&self) -> LocalSlots<'_> {
         LocalSlots {
             view: &self.view,
@@ -286,7 +286,7 @@ impl Harness {
         }
     }
 
-    /// Runs replication code. Returns its outputs without disk requests, which are queued.
+    /// Runs replication code. Queues its disk requests and returns the other outputs.
     pub(super) fn with_env(
         &mut self,
         act: impl FnOnce(&mut Coordinator, &mut ReplicationEnv<'_>),
@@ -314,7 +314,7 @@ impl Harness {
         self.queue_disk_requests(out)
     }
 
-    /// Runs code of hinted handoff. Returns its outputs without disk requests, which are queued.
+    /// Runs hinted handoff code. Queues its disk requests and returns the other outputs.
     fn with_hints_env(&mut self, act: impl FnOnce(&mut HintsEnv<'_>)) -> Vec<Output> {
         let mut out = Vec::new();
         let mut env = HintsEnv {
@@ -414,7 +414,7 @@ impl Harness {
         self.with_env(|coordinator, env| coordinator.handle(request, event, env))
     }
 
-    /// Time passes, and every operation that becomes due gets its deadline in time.
+    /// Advances time, firing each operation's deadline on schedule.
     pub(super) fn wait_for(&mut self, span: Duration) -> Vec<Output> {
         let end = self.now.monotonic + span;
         let mut out = Vec::new();
@@ -431,7 +431,7 @@ impl Harness {
         out
     }
 
-    /// Time passes, and then hinted handoff gets its deadline.
+    /// Advances time, then ticks hinted handoff.
     pub(super) fn tick_hints(&mut self, after: Duration) -> Vec<Output> {
         self.advance_clock(after);
         self.with_hints_env(|env| {
@@ -447,25 +447,25 @@ impl Harness {
         self.now.wall = self.now.wall.plus(span);
     }
 
-    /// Replaces the hint store by that of a restarted node, which has only read the metadata.
+    /// Resets the hint store to its state after a restart, with only the metadata loaded.
     pub(super) fn restart_hints(&mut self) {
         let meta = self.meta.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?)));
         self.hints = HintStore::parse(&meta.collect()).unwrap();
     }
 
-    /// The ring changes to one of these members, and the digests of all slots with it.
+    /// Switches to a ring with these members, which changes every slot's digest.
     pub(super) fn change_ring(&mut self, members: &[NodeId]) -> Vec<Output> {
         self.view = view(members, 1);
         self.with_env(|coordinator, env| coordinator.on_ring_change(env))
     }
 
-    /// These members become unreachable, and the coordinator is told.
+    /// Makes these members unreachable and notifies the coordinator.
     pub(super) fn lose_connections_to(&mut self, nodes: &[NodeId]) -> Vec<Output> {
         self.peers.unreachable = nodes.to_vec();
         self.with_env(|coordinator, env| coordinator.on_members_change(env))
     }
 
-    /// The node loses its vote for the key's slot. Unless the slot is closed, the node still merges writes.
+    /// Makes the key's slot unreadable. Unless `is_closed`, the node still accepts writes to it.
     pub(super) fn lose_vote(&mut self, is_closed: bool) {
         let slot = Slot::of_key(&key());
         self.slot_table.apply(slot, SlotEvent::DamageFound);

@@ -1,15 +1,16 @@
-//! A [bulk insert](crate::protocol::wire::insert) at its coordinator: a Request Batch (*Patterns of Distributed Systems*) all the
-//! way to the other owners.
+//! The coordinator's side of a [bulk insert](crate::protocol::wire::insert), which writes many new keys and
+//! skips those that already exist. The keys stay batched all the way to the replicas (Request Batch,
+//! *Patterns of Distributed Systems*).
 //!
 //! ```text
-//! Probing ─────────────▶ Applying ─────────▶ Replicating ──▶ answered
-//!   until a majority       the own disk        until W owners
-//!   lacks each key, or     writes the keys     have each record
-//!   some owner has it      that are new        on disk
+//! Probing ─────────────────▶ Applying ─────────▶ Replicating ──▶ respond
+//!   until each key is          writing the         until each record
+//!   absent on a majority,      new keys            is durable on
+//!   or found on a replica      locally             W replicas
 //! ```
 //!
-//! This is the quick way for healthy clusters only. It forwards nothing, sends nothing twice, makes no hints, and ends at a change
-//! of the ring. The client puts what it leaves.
+//! This is a fast path for healthy clusters. It does not forward, resend or create hints, and it stops at a
+//! ring change. The client falls back to ordinary puts for any keys that were not committed.
 
 use std::collections::BTreeMap;
 
@@ -37,28 +38,28 @@ pub(super) struct BulkInsert {
     request: RequestId,
     origin: Origin,
     deadline: Moment,
-    /// The answer, if it were given now.
+    /// The outcome of each key so far.
     outcomes: Vec<Insertion>,
-    /// The entries that take part in the present state.
+    /// The entries that have reached the current state.
     entries: Vec<Entry>,
-    /// For each owner that was asked and has not replied, the places in `entries` of the keys in its question.
+    /// For each replica that has yet to reply, the indices in `entries` of the keys that it was sent.
     asked: BTreeMap<NodeId, Vec<usize>>,
     state: State,
-    /// Changes that the own disk has made, and that are not known to be in the synced log.
+    /// The number of local writes that are applied but not yet known to be durable.
     unlogged: usize,
 }
 
 #[derive(Debug)]
 struct Entry {
-    /// In the request.
+    /// The entry's index in the request.
     place: usize,
     slot: Slot,
     write: Write,
-    /// Of the probe at first, then of the write.
+    /// The quorum for the probe, and later for the write.
     quorum: Quorum,
-    /// Once it is issued.
+    /// Set once the dot has been issued.
     dot: Option<Dot>,
-    /// Whether it has dropped out.
+    /// Whether the entry has been abandoned and left to the client.
     is_dropped: bool,
 }
 
@@ -84,7 +85,7 @@ pub(super) fn check(insert: &Insert, env: &ReplicationEnv<'_>) -> Result<(), Pro
 }
 
 impl BulkInsert {
-    /// Starts an insert. Answers at once and returns `None` if it can write no entry.
+    /// Starts a bulk insert. If no entry can be written, responds immediately and returns `None`.
     pub(super) fn start(
         request: RequestId,
         origin: Origin,
@@ -107,7 +108,7 @@ impl BulkInsert {
         (insert.advance(env) == Progress::Pending).then_some(insert)
     }
 
-    /// Asks all owners, so that a slow one needs no second round.
+    /// Probes all replicas at once, so that a slow one does not cost a second round trip.
     fn probe(&mut self, env: &mut ReplicationEnv<'_>) {
         for (place, entry) in self.entries.iter().enumerate() {
             entry.quorum.members().for_each(|owner| self.asked.entry(owner).or_default().push(place));
@@ -125,7 +126,7 @@ impl BulkInsert {
         }
     }
 
-    /// Has the own disk write the keys that a majority lacks.
+    /// Writes the keys that are absent on a majority to the local disk.
     fn apply(&mut self, env: &mut ReplicationEnv<'_>) {
         self.entries.retain_mut(|entry| {
             if !entry.is_dropped && entry.quorum.status() == QuorumStatus::Reached {
@@ -159,7 +160,8 @@ impl BulkInsert {
             Applied::Refused(_) => {
                 (entry.is_dropped, self.outcomes[entry.place]) = (true, Insertion::NotApplied)
             }
-            // Another write of the key came in between. The client resolves that; such records together might not fit into a frame.
+            // A concurrent write got in first. Leave the key to the client: a batch of such records might not
+            // fit into a frame.
             _ => entry.is_dropped = true,
         }
         *applied += 1;
@@ -186,7 +188,7 @@ impl BulkInsert {
         }
     }
 
-    /// Goes on to the next state, as far as no entry is waited for.
+    /// Moves through as many states as possible without waiting.
     fn advance(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
         let is_decided = |entry: &Entry| entry.is_dropped || entry.quorum.status() != QuorumStatus::Pending;
         if matches!(self.state, State::Probing)
@@ -201,7 +203,7 @@ impl BulkInsert {
         if let State::Applying { applied, records } = &mut self.state
             && *applied == self.entries.len()
         {
-            // All dots were issued within one input, so they have one actor.
+            // All dots were issued within one input, so they have the same actor.
             let actor =
                 self.entries.iter().find_map(|entry| entry.dot).map_or(env.node.actor, |dot| dot.actor);
             for (owner, records) in std::mem::take(records) {
@@ -235,7 +237,7 @@ impl BulkInsert {
 }
 
 impl Entry {
-    /// `None` unless the write is valid, this node can coordinate it, and all owners can be reached.
+    /// Returns `None` unless the write is valid, this node can coordinate it, and all replicas are reachable.
     fn admit(place: usize, write: Write, env: &ReplicationEnv<'_>) -> Option<Entry> {
         let slot = Slot::of_key(&write.key);
         let view = env.node.slots.view.slot(slot);
@@ -261,7 +263,7 @@ impl Operation for BulkInsert {
             Event::Insert { from, reply } => self.on_reply(from, reply, env),
             Event::Applied(applied) => self.on_applied(applied, env),
             Event::Logged => self.unlogged -= 1,
-            // While the own disk applies, no question is open.
+            // No replies are outstanding while applying, so a refusal in that state is stale.
             Event::Refused { from, .. } if !matches!(self.state, State::Applying { .. }) => {
                 let places = self.asked.remove(&from).into_iter().flatten();
                 places.for_each(|place| self.entries[place].quorum.decline(from));
@@ -274,7 +276,7 @@ impl Operation for BulkInsert {
                     .for_each(|owner| env.report_unresponsive(*owner));
                 return self.answer(env);
             }
-            // Quorums that are complete were so under one digest.
+            // Quorums that are already complete were reached under one digest, so they still count.
             Event::RingChanged { .. } => return self.answer(env),
             _ => {}
         }

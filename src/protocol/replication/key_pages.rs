@@ -1,4 +1,4 @@
-//! What an owner does for a listing of keys: a page of its own index.
+//! The replica's side of a key listing: returns one page of the local key index.
 
 use super::env::ReplicationEnv;
 use crate::protocol::disk_tracker::{DiskPurpose, SyncWaiter};
@@ -9,10 +9,11 @@ use crate::protocol::storage::op::{DiskRequest, KeyPage, KeyRange};
 use crate::protocol::wire::keys::KeysMessage;
 use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
 
-/// A coordinator, perhaps this node, asked for keys: reads the own index.
+/// Reads a page of the local index for a coordinator, which may be this node.
 ///
 /// # Errors
-/// The node knows another ring, or has lost records of some slot: keys might be missing from its index.
+/// Refuses if the two nodes disagree about the ring, if the disk is overloaded, or if any local slot is
+/// unreadable, because the index may then be missing keys.
 pub fn read(
     from: NodeId,
     request: RequestId,
@@ -23,7 +24,7 @@ pub fn read(
 ) -> Result<(), PeerRefusal> {
     let slots = &env.node.slots;
     if slots.view.digest() != digest {
-        // Gossip brings the two together, so no entries are attached.
+        // No member entries are attached; gossip will bring the two nodes into agreement.
         return Err(PeerRefusal::OtherRing(Vec::new()));
     }
     let owns = |slot: Slot| slots.view.slot(slot).is_owner(env.node.id);
@@ -38,11 +39,11 @@ pub fn read(
     Ok(())
 }
 
-/// The own disk has read a page. Returns what waits until the page is durable, so that no crash can undo what a client was
-/// shown.
+/// Handles a page from the local disk. Returns a waiter that holds the page back until it is durable, so that
+/// a crash cannot undo what a client has seen.
 ///
 /// # Errors
-/// The disk does not trust its index yet.
+/// Refuses if the disk has not verified its index yet.
 pub fn on_read(
     from: NodeId,
     request: RequestId,
@@ -50,12 +51,12 @@ pub fn on_read(
     env: &ReplicationEnv<'_>,
 ) -> Result<SyncWaiter, PeerRefusal> {
     let mut page = page.ok_or(PeerRefusal::NotReady)?;
-    // The others are hints, or left from slots that other nodes own now.
+    // Skip hints, and leftovers from slots that this node no longer owns.
     page.keys.retain(|(key, _)| env.node.slots.of_key(key).is_owner(env.node.id));
     Ok(SyncWaiter::KeyPage { to: from, request, page })
 }
 
-/// The page is durable: sends it to another coordinator.
+/// Sends a page, which must be durable, to a remote coordinator.
 pub fn send(to: NodeId, request: RequestId, page: KeyPage, env: &mut ReplicationEnv<'_>) {
     let progress = env.node.log_progress;
     env.node.send(to, PeerMessage::Keys(KeysMessage::Page { request, page, progress }));

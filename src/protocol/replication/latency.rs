@@ -1,11 +1,12 @@
-//! Estimates how long replicas take to answer reads.
+//! Estimates the read latency of replicas, to decide when to hedge a read.
 
 use std::time::Duration;
 
-/// A running estimate of the 95th percentile of latency. It rises by 19 steps for each sample above it and
-/// falls by one step for each below, so it settles where one sample in twenty is above. It keeps no samples
-/// (after Ma, Muthukrishnan, Sandler: *Frugal Streaming for Estimating Quantiles*, 2013, with a step in
-/// proportion to the estimate).
+/// A running estimate of the 95th percentile latency that stores no samples.
+///
+/// The estimate rises by 19 steps for each sample above it, and falls by one step for each sample below, so
+/// it settles where one sample in twenty is above. This follows Ma, Muthukrishnan and Sandler, *Frugal
+/// Streaming for Estimating Quantiles*, 2013, with a step size proportional to the estimate.
 #[derive(Clone, Debug)]
 pub struct Latency {
     p95_us: u64,
@@ -29,7 +30,7 @@ impl Latency {
         }
     }
 
-    /// The time within which 19 of 20 answers arrive.
+    /// The estimated 95th percentile.
     #[must_use]
     pub fn p95(&self) -> Duration {
         Duration::from_micros(self.p95_us)

@@ -1,4 +1,4 @@
-//! Lists the keys of the cluster in order: the coordinator asks all owners, and merges their pages.
+//! Lists the cluster's keys in order, by merging a page from each node's key index.
 
 use std::time::Duration;
 
@@ -18,9 +18,11 @@ use crate::protocol::wire::client::{Answer, Code, Problem};
 use crate::protocol::wire::keys::{KEYS_MAX, KeysMessage, ListKeys, ListedKeys};
 use crate::protocol::wire::peer::PeerMessage;
 
-/// A listing: a *quorum read* of the key index. Keys are spread over all slots, so all owners are asked at once. The answer
-/// is complete once a majority of the owners of each slot has answered: every key that a majority holds is on one of their
-/// pages.
+/// A listing: a quorum read of the key index.
+///
+/// Keys are hashed across all slots, so the coordinator asks every node in the ring at once. The result is
+/// complete when a majority of the replicas of every slot has replied, because any key that a majority holds
+/// is then on at least one page.
 #[derive(Debug)]
 pub(super) struct Listing {
     request: RequestId,
@@ -30,12 +32,12 @@ pub(super) struct Listing {
     quorum: RingQuorum,
     pages: Vec<KeyPage>,
     resend_at: Moment,
-    /// The time between the latest two sends; it doubles each time.
+    /// The current resend interval. Doubles with each resend.
     pause: Duration,
 }
 
 impl Listing {
-    /// Asks all owners. Answers at once and returns `None` if too few of them can be reached.
+    /// Starts a listing. If too few replicas are reachable, responds immediately and returns `None`.
     pub(super) fn start(
         request: RequestId,
         origin: Origin,
@@ -56,10 +58,10 @@ impl Listing {
         Some(listing)
     }
 
-    /// Asks the owners that have not answered yet, this node among them.
+    /// Sends the request to every replica that has not replied yet, including this node.
     fn ask_owners(&self, env: &mut ReplicationEnv<'_>) {
         let owners = env.node.slots.view.owner_sets().owner_count();
-        // An owner holds about this share of all keys. A few more make up for those that are spread unevenly.
+        // Each node holds about this share of the keys. Ask for a few more to allow for uneven distribution.
         let share =
             (self.ask.keys_max as usize * env.node.slots.view.fewest_owners()).div_ceil(owners.max(1));
         let keys_max = self.ask.keys_max.min((share + share / 4 + 16) as u32);
@@ -67,7 +69,7 @@ impl Listing {
         for owner in self.quorum.unanswered() {
             let (request, range) = (self.request, self.ask.range.clone());
             if owner == env.node.id {
-                // If it cannot answer now, the others have to do.
+                // If this node cannot reply now, the other replicas must form the quorum.
                 let _ = key_pages::read(owner, request, digest, range, keys_max, env);
             } else if env.node.can_reach(owner) {
                 let message = KeysMessage::Ask { request, digest, range, keys_max };
@@ -138,7 +140,7 @@ impl Operation for Listing {
     fn handle(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> Progress {
         match event {
             Event::KeysListed { from, page } => self.on_page(from, page, env),
-            // Pages from before and after the change must not be added up.
+            // Pages from before and after the change must not count towards the same quorum.
             Event::RingChanged { fresh } => {
                 self.request = fresh;
                 self.quorum = RingQuorum::new(env.node.slots.view.owner_sets());
@@ -153,7 +155,8 @@ impl Operation for Listing {
                 Progress::Pending
             }
             Event::Deadline => self.on_deadline(env),
-            // Who refuses is asked again: it may have learned the ring, or have finished its start.
+            // A replica that refuses is asked again later, when it may have learned the ring or finished
+            // starting.
             _ => Progress::Pending,
         }
     }
@@ -163,8 +166,8 @@ impl Operation for Listing {
     }
 }
 
-/// Makes one page of several. It ends where the first of them does: behind that key, the others alone do not have every
-/// key.
+/// Merges pages into one. The result ends where the earliest-ending page does, because beyond that key the
+/// remaining pages may not form a quorum.
 fn merge(pages: Vec<KeyPage>, keys_max: usize) -> ListedKeys {
     let mut through: Option<Bytes> = pages.iter().filter_map(|page| page.through.clone()).min();
     #[cfg(test)]
@@ -174,7 +177,7 @@ fn merge(pages: Vec<KeyPage>, keys_max: usize) -> ListedKeys {
         through = through_all;
     }
     let mut entries: Vec<(Bytes, KeyState)> = pages.into_iter().flat_map(|page| page.keys).collect();
-    // Stable, and so quick for lists that are in order.
+    // The stable sort is fast on concatenated sorted runs.
     entries.sort_by(|one, other| one.0.cmp(&other.0));
     let mut listed = ListedKeys::default();
     for same in entries.chunk_by(|one, other| one.0 == other.0) {

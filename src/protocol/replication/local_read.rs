@@ -1,4 +1,4 @@
-//! Shows what this node alone holds of a key. Unlike `explain` it sees hints, and waits for no other node.
+//! Reads a key from this node only. Unlike `explain`, it also sees hints and never waits for another node.
 
 use bytes::Bytes;
 
@@ -10,7 +10,7 @@ use crate::protocol::id::RequestId;
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::{Answer, Code, LocalRecord, Problem};
 
-/// Reads the own disk, whether or not the node owns the key or votes for it. Sends nothing to other nodes.
+/// Reads the local disk, even if this node is not a replica of the key or the slot is unreadable.
 #[derive(Debug)]
 pub(super) struct LocalRead {
     origin: Origin,
@@ -18,7 +18,7 @@ pub(super) struct LocalRead {
 }
 
 impl LocalRead {
-    /// Asks the disk.
+    /// Submits the read to the disk.
     pub(super) fn start(
         request: RequestId,
         origin: Origin,

@@ -1,16 +1,22 @@
-//! Reads and writes by quorum: what a coordinator does for a client, and what an owner does for a
-//! coordinator.
+//! Leaderless replication: quorum reads and writes, from both the coordinator's and the replica's side.
+//!
+//! Each key is stored on N replicas, called *owners* in identifiers. Any of them can coordinate a request,
+//! and other nodes forward requests to one. A write commits once W replicas have it on disk, and a read
+//! merges the records of R replicas. If R + W > N, as with the default of majorities, the two sets overlap
+//! and every read sees every committed write. Sloppy writes are the exception; see
+//! [`hints`](crate::protocol::hints).
 //!
 //! ```text
-//!  client ──Write──▶ coordinator ──Update──▶ own disk ──Applied──▶ coordinator ──Replicate──▶ the other owners
-//!                        ▲                      └─────Durable────▶ first acknowledgement          │
-//!                        └──────────────────────Stored (durable there)────────────────────────────┘
-//!  client ◀──Written──── as soon as W owners have it on disk
+//!  client ──Write──▶ coordinator ──Update──▶ local disk ──Applied──▶ coordinator ──Replicate──▶ other replicas
+//!                        ▲                       └─────Durable────▶ first acknowledgement             │
+//!                        └──────────────────────Stored (durable on that replica)──────────────────────┘
+//!  client ◀──Written──── as soon as W replicas have it on disk
 //! ```
 //!
-//! Each kind of operation is a state machine in a file of its own: `put`,
-//! `conditional_put`, `insert`, `get`, `listing`, `watch`, `forward` and `explain`. The
-//! [`coordinator`] keeps those that are running. A [`direct_read`] has no coordinator but the client.
+//! Each kind of operation is a state machine in its own module: `put`, `conditional_put`, `insert`, `get`,
+//! `listing`, `watch`, `forward` and `explain`. The [`coordinator`] tracks the operations in flight, and
+//! [`replica`] serves requests from other coordinators. In a [`direct_read`], the client acts as the
+//! coordinator.
 
 pub mod additions;
 mod admission;

@@ -1,4 +1,4 @@
-//! A write by quorum: puts and deletes.
+//! Quorum writes: puts, deletes and increments.
 
 use std::time::Duration;
 
@@ -30,23 +30,24 @@ pub(super) mod addition;
 mod answer;
 mod check;
 
-/// A put or a delete, run by an owner of the key.
+/// A write, coordinated by one of the key's replicas.
+///
+/// The coordinator applies the write locally, sends the whole resulting record to the other replicas, and
+/// responds once W replicas have it on disk.
 ///
 /// ```text
-/// Reading ───────▶ Applying ──▶ Replicating ──▶ answered ──▶ done
-///   for retries,     the own      until W owners   until fallback
-///   deletes without  disk makes   have the record  nodes have
-///   a context, and   the change   on disk          answered
-///   if the own copy
-///   is behind the
-///   client's context
+/// (Reading) ─────────▶ Applying ──▶ Replicating ─────▶ responded ────▶ done
+///   only for retries,    to the       until the record   until fallback
+///   deletes without a    local        is durable on      nodes have
+///   context, or a stale  replica      W replicas         replied
+///   local replica
 /// ```
 ///
-/// For every owner that cannot be reached a fallback node is asked to keep a hint. A hint counts towards W
-/// only if the client asked for a *sloppy* quorum.
+/// For each unreachable replica, a fallback node is asked to hold a hint. Hints count towards W only if the
+/// client asked for a *sloppy* quorum.
 ///
-/// Until the own disk has made the change, a failure is answered as *not applied*. From then on this node's
-/// log holds the dot, so a failure to reach W is *unknown*.
+/// A failure before the write is applied locally is reported as *not applied*. After that the write is in
+/// this node's log and may still spread, so a failure to reach W is reported as *unknown*.
 #[derive(Debug)]
 pub(super) struct Put {
     request: RequestId,
@@ -56,40 +57,40 @@ pub(super) struct Put {
     state: State,
     fallbacks: FallbackNodes,
     is_answered: bool,
-    /// Whether this is a further attempt of an addition that was made already.
+    /// Whether this is a retry of an increment that was already applied.
     is_repetition: bool,
     /// Set once an increment is known to have gone to a deleted partial sum.
     withdrawal: Option<Box<addition::Withdrawal>>,
-    /// What goes on with the write, if the key is a register.
+    /// The CAS operation that takes over when the key is a register.
     replacement: Option<ConditionalPut>,
 }
 
 #[derive(Debug)]
 enum State {
-    /// Reads what a majority holds: a retry must find its earlier attempts, a delete without a context needs
-    /// the values to delete, and an own copy that is behind the client's context must catch up.
+    /// Reading from a majority. A retry must find its earlier attempts, a delete without a context needs to
+    /// know what to delete, and a local replica that is behind the client's context must catch up.
     Reading { read: Box<QuorumRead>, context: VersionVector },
-    /// The own disk makes the change.
+    /// Applying the write locally.
     Applying { issued: Dot },
-    /// The own disk is asked for the record that includes an addition, which an earlier attempt has made.
+    /// Reading back the local record for an increment that an earlier attempt has already applied.
     Recalling { dot: Dot },
-    /// The other owners are sent the record.
+    /// Sending the record to the other replicas.
     Replicating {
         record: Record,
-        /// The reap epoch under which the record was read from the own store.
+        /// The GC epoch at which the record was read from the local store.
         epoch: ReapEpoch,
-        /// The dot of the operation: a new one, or that of an earlier attempt, which another node may have
-        /// issued. Owners acknowledge the record with their entry for the dot's actor.
+        /// The write's dot: either a new one, or that of an earlier attempt, possibly issued by another node.
+        /// Replicas acknowledge with their context entry for the dot's actor.
         dot: Dot,
         quorum: Quorum,
         resend_at: Moment,
-        /// The time between the latest two sends; it doubles each time.
+        /// The current resend interval. Doubles with each resend.
         pause: Duration,
     },
 }
 
 impl Put {
-    /// Starts a write. Answers at once and returns `None` if the write cannot be done.
+    /// Starts a write. If it is refused up front, responds immediately and returns `None`.
     pub(super) fn start(
         request: RequestId,
         origin: Origin,
@@ -135,8 +136,8 @@ impl Put {
         }
     }
 
-    /// A majority has replied. If its records contain the operation, the own disk will find it there and
-    /// adopt its dot.
+    /// Handles the majority read. If the result contains an earlier attempt, applying the write will adopt
+    /// that attempt's dot.
     fn on_read(
         &mut self,
         replies: MergedReplies,
@@ -145,16 +146,16 @@ impl Put {
     ) -> Progress {
         let MergedReplies { record, epoch, .. } = replies;
         if self.write.value.is_none() && self.write.context.is_none() {
-            // A delete writes a tombstone even if the key is absent, because the tombstone carries the mark
-            // of the operation. Without the mark, a delayed attempt of the same delete would find no trace of
-            // this one, and would delete what was written after the client had its answer.
+            // Write a tombstone even if the key is absent, because the tombstone carries the operation's
+            // mark. Without it, a delayed attempt of the same delete would not be recognised, and would
+            // remove values written after the client got its response.
             context = record.as_ref().map(|record| record.context().clone()).unwrap_or_default();
         }
         self.apply(context, record, epoch, env)
     }
 
-    /// The own disk makes the change, on top of what a majority holds (`base`), or of nothing if no majority
-    /// can be read.
+    /// Applies the write locally on top of `base`, the result of a majority read. `None` means that the key
+    /// was absent or that no majority was available.
     fn apply(
         &mut self,
         context: VersionVector,
@@ -174,9 +175,8 @@ impl Put {
         }
     }
 
-    /// The client's context covers writes that the own copy has not merged: reads them from a majority. If no
-    /// majority can be read, makes the change all the same, because the client asked for no more than W
-    /// owners.
+    /// Reads from a majority, because the client's context covers writes that the local replica is missing.
+    /// If no majority is available, applies the write anyway, since the client asked for only W replicas.
     fn catch_up(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
         let token = self.write.context.as_ref();
         let context =
@@ -190,8 +190,8 @@ impl Put {
         }
     }
 
-    /// The own disk has made the change with the dot `issued`, adopted the dot of an earlier attempt, or
-    /// refused.
+    /// Handles the local disk's result: it applied the write with the dot `issued`, adopted an earlier
+    /// attempt, or refused.
     fn on_applied(&mut self, applied: Applied, issued: Dot, env: &mut ReplicationEnv<'_>) -> Progress {
         match applied {
             Applied::Refused(Refusal::Behind | Refusal::Reaped) if self.write.adds.is_none() => {
@@ -215,7 +215,7 @@ impl Put {
         }
     }
 
-    /// The own record has the write `dot`: sends it to the other owners.
+    /// Sends the local record, which now contains the write `dot`, to the other replicas.
     fn start_replicating(&mut self, record: Record, dot: Dot, env: &mut ReplicationEnv<'_>) -> Progress {
         if self.write.adds.is_some() {
             env.additions.confirm(self.write.operation);
@@ -234,7 +234,7 @@ impl Put {
         Progress::Pending
     }
 
-    /// Sends the record to every other owner that can be reached and has not acknowledged it.
+    /// Sends the record to every other reachable replica that has not acknowledged it.
     fn replicate(&self, env: &mut ReplicationEnv<'_>) {
         let State::Replicating { record, epoch, dot, quorum, .. } = &self.state else { return };
         for owner in quorum.unanswered() {
@@ -244,7 +244,8 @@ impl Put {
         }
     }
 
-    /// Calls a method of [`FallbackNodes`] with the present record, if the owners would accept it as a hint.
+    /// Calls a method of [`FallbackNodes`] with the current record, provided that replicas would accept it as
+    /// a hint.
     fn update_fallbacks(
         &mut self,
         env: &mut ReplicationEnv<'_>,
@@ -265,11 +266,11 @@ impl Put {
         }
     }
 
-    /// A fallback node has the record on disk.
+    /// Handles a fallback node's acknowledgement of a hint.
     fn on_hinted(&mut self, from: NodeId, env: &mut ReplicationEnv<'_>) -> Progress {
         let Some(owner) = self.fallbacks.on_hinted(from) else { return Progress::Pending };
-        // A node that is no longer registered may already have delivered the hint, or may keep it without a
-        // reap round knowing.
+        // Ignore a node that is no longer in the hint-holder list. It may have delivered the hint already, or
+        // may be holding it without tombstone GC knowing.
         if !env.hint_holders.on_hinted(Slot::of_key(&self.write.key), from, env.node.now.monotonic) {
             return Progress::Pending;
         }
@@ -281,15 +282,15 @@ impl Put {
         self.answer_if_committed(env)
     }
 
-    /// An owner has the record on disk.
+    /// Handles a replica's acknowledgement.
     fn on_stored(&mut self, owner: NodeId, env: &mut ReplicationEnv<'_>) -> Progress {
         let State::Replicating { quorum, .. } = &mut self.state else { return Progress::Pending };
         quorum.accept(owner);
         self.answer_if_committed(env)
     }
 
-    /// Answers as soon as W owners have the record. The write is done when its fallback nodes have answered,
-    /// too.
+    /// Responds as soon as W replicas have the record. The operation finishes once its fallback nodes have
+    /// replied too.
     fn answer_if_committed(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
         let State::Replicating { quorum, .. } = &self.state else { return Progress::Pending };
         if !self.is_answered && self.withdrawal.is_none() && quorum.status() == QuorumStatus::Reached {
@@ -302,8 +303,9 @@ impl Put {
         if self.is_answered && self.fallbacks.is_settled() { Progress::Done } else { Progress::Pending }
     }
 
-    /// The slot's digest has changed. An owner may have lost since what it acknowledged under the old digest,
-    /// so old and new acknowledgements must not be added up: asks all owners again under the number `fresh`.
+    /// Restarts the current phase under the request id `fresh`, because the slot digest has changed. A
+    /// replica may have lost what it acknowledged under the old digest, so old and new acknowledgements must
+    /// not count towards the same quorum.
     fn on_ring_change(&mut self, fresh: RequestId, env: &mut ReplicationEnv<'_>) -> Progress {
         let slot = env.node.slots.of_key(&self.write.key);
         if !slot.is_owner(env.node.id) {
@@ -311,8 +313,8 @@ impl Put {
             return self.give_up(Problem::new(Code::RingChanged, message), env);
         }
         if self.is_answered {
-            // Only hints are left, and nodes refuse those of another digest: an exchange brings the owners up
-            // to date.
+            // Only hints are outstanding, and nodes refuse hints with an old digest. Leave the rest to
+            // anti-entropy.
             self.fallbacks.abandon(&self.write.key, &mut env.node);
             return Progress::Done;
         }
@@ -321,7 +323,8 @@ impl Put {
                 Ok(restarted) => **read = restarted,
                 Err(problem) => return self.give_up(problem, env),
             },
-            // No other owner was asked yet, and the own disk replies under the old number.
+            // No other replica has been contacted yet, and the local disk will reply under the old request
+            // id.
             State::Applying { .. } | State::Recalling { .. } => return Progress::Pending,
             State::Replicating { record, epoch, quorum, resend_at, pause, .. } => {
                 let next = Quorum::of_writes(&slot, self.write.w);
@@ -392,7 +395,7 @@ impl Put {
         let State::Reading { read, context } = &mut self.state else { return Progress::Pending };
         match status {
             QuorumStatus::Pending => Progress::Pending,
-            // The client has given up waiting, and nothing was written yet.
+            // The client has timed out and nothing has been written yet, so do not start now.
             QuorumStatus::Reached if env.node.now.monotonic >= self.deadline => self.on_deadline(env),
             QuorumStatus::Reached => {
                 let (replies, context) = (read.finish(), std::mem::take(context));
@@ -409,8 +412,8 @@ impl Put {
         }
     }
 
-    /// Ends a write that cannot reach its quorum: *not applied* before the own disk was asked to write,
-    /// *unknown* after.
+    /// Fails a write that cannot reach its quorum. The outcome is *not applied* if the write was never
+    /// submitted to the local disk, and *unknown* otherwise.
     fn give_up(&mut self, problem: Problem, env: &mut ReplicationEnv<'_>) -> Progress {
         #[cfg(test)]
         if planted::is(Planted::LoggedAsNotApplied) {
@@ -425,7 +428,7 @@ impl Put {
         }
     }
 
-    /// Ends a write of which nothing was logged.
+    /// Fails the write as *not applied*.
     fn refuse(&self, problem: Problem, env: &mut ReplicationEnv<'_>) -> Progress {
         env.answer(self.origin, Answer::Written(uncommitted(Outcome::NotApplied, problem)));
         Progress::Done
@@ -450,16 +453,16 @@ impl Operation for Put {
             (State::Recalling { .. }, Event::Applied(applied)) => self.on_recalled(applied, env),
             (State::Replicating { .. }, Event::Logged) => self.on_stored(env.node.id, env),
             (State::Replicating { dot, .. }, Event::Stored { from, entry }) => {
-                // Only an entry that covers the dot proves that the owner has merged the write.
+                // Only an entry that covers the dot proves that the replica has merged the write.
                 let is_proof = env.dots.accepts_ack(*dot, entry);
                 #[cfg(test)]
                 let is_proof = is_proof || planted::is(Planted::AckUnchecked);
                 if is_proof { self.on_stored(from, env) } else { Progress::Pending }
             }
-            // The owner has completed a reap round since the record was read: the record has to be read from
-            // the own store again.
+            // The replica has completed a GC round since the record was read, so reread it from the local
+            // store.
             (State::Replicating { epoch, .. }, Event::Refused { reason: PeerRefusal::Reaped, .. }) => {
-                // That helps only if this node has joined the round, too. If not, the next resend tries
+                // That only helps if this node has joined the round too. Otherwise the next resend tries
                 // again.
                 if *epoch < env.node.slots.read_epoch(Slot::of_key(&self.write.key)) {
                     env.node.read_for_operation(self.request, &self.write.key);
@@ -472,7 +475,7 @@ impl Operation for Put {
                 self.on_owner_disagrees(from, reply, env)
             }
             (State::Replicating { record, epoch, .. }, Event::Fetched { reply, .. }) => {
-                // A late reply to a read from before the write does not include the write.
+                // Ignore a late reply to an earlier read, which does not include this write.
                 let is_newer = |newer: &Record| newer.includes(record);
                 if let Some(newer) = reply.record.filter(is_newer) {
                     (*record, *epoch) = (newer, reply.raised);
@@ -545,8 +548,8 @@ impl Operation for Put {
     }
 }
 
-/// Issues a dot and sends the change to the own disk. Both happen within one input, so that the disk executes
-/// the puts of a key in the order of their dots.
+/// Issues a dot and submits the change to the local disk. Both happen within one input, so the disk applies a
+/// key's puts in dot order.
 pub(super) fn issue(
     request: RequestId,
     write: &Write,
@@ -563,7 +566,7 @@ pub(super) fn issue(
     env.node.out.push(Output::Notice(Notice::Issued(dot)));
     let (value, operation, limits) = (write.value.clone(), write.operation, *env.limits);
     let age = env.node.slots.age(&write.key, epoch);
-    // The same for all attempts.
+    // Based on the operation's start, so that all attempts get the same expiry time.
     let expires = write.ttl.filter(|_| value.is_some()).map(|ttl| operation.started.plus(ttl));
     let adds = write.adds;
     let change = Change::Put(PutChange { context, dot, value, operation, base, age, limits, expires, adds });

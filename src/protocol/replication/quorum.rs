@@ -1,4 +1,4 @@
-//! Counts the acknowledgements of a slot's owners.
+//! Counts replicas' acknowledgements towards a quorum.
 
 use smallvec::SmallVec;
 
@@ -8,29 +8,29 @@ use crate::protocol::planted::{self, Planted};
 use crate::protocol::ring::view::SlotView;
 use crate::protocol::wire::client::Level;
 
-/// Some owners of a slot; without an allocation for the usual numbers of replicas.
+/// A list of replicas that needs no allocation at the usual replication factors.
 pub(super) type Owners = SmallVec<[NodeId; 4]>;
 
-/// Whether enough owners have agreed.
+/// Whether enough replicas have agreed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QuorumStatus {
     /// Not yet, but it is still possible.
     Pending,
-    /// Enough owners have agreed, in every set.
+    /// Enough replicas have agreed in every set.
     Reached,
-    /// Too many owners have declined, in some set.
+    /// Too many replicas have declined in at least one set.
     Impossible,
 }
 
-/// A Majority Quorum (*Patterns of Distributed Systems*; Gifford, *Weighted Voting for Replicated Data*,
-/// 1979) over one or several sets of owners: during a ring change more than one set is in force, and an
-/// operation needs its quorum in each of them.
+/// A Majority Quorum (*Patterns of Distributed Systems*; Gifford, *Weighted Voting for Replicated
+/// Data*, 1979) over one or more replica sets. During a ring change both the old and the new set are in
+/// effect, and an operation needs a quorum in each.
 #[derive(Clone, Debug)]
 pub struct Quorum {
     sets: SmallVec<[OwnerSet; 1]>,
     accepted: Owners,
     declined: Owners,
-    /// The owners that a fallback node keeps a hint for.
+    /// The replicas for which a fallback node holds a hint.
     hinted: Owners,
 }
 
@@ -51,8 +51,8 @@ impl Quorum {
         Quorum::over(slot.quorum_sets(), level)
     }
 
-    /// A read quorum for a slot. Below a majority only the first set is asked: the owners that a change adds may lack
-    /// what these hold.
+    /// A read quorum for a slot. Below a majority, only the old replica set is used, because replicas that a
+    /// ring change is adding may not have the data yet.
     #[must_use]
     pub fn of_reads(slot: &SlotView<'_>, level: Level) -> Quorum {
         let is_below_majority = |owners: &[NodeId]| level.of(owners.len()) < Level::Majority.of(owners.len());
@@ -79,7 +79,7 @@ impl Quorum {
         Quorum { sets, accepted: Owners::new(), declined: Owners::new(), hinted: Owners::new() }
     }
 
-    /// An owner agrees. A second agreement, and one of a node outside of all sets, changes nothing.
+    /// Counts a replica's agreement. Duplicates and nodes outside all sets are ignored.
     pub fn accept(&mut self, node: NodeId) {
         if self.is_member(node) && !self.accepted.contains(&node) {
             self.accepted.push(node);
@@ -87,28 +87,27 @@ impl Quorum {
         }
     }
 
-    /// Counts the agreements of another quorum, too.
+    /// Also counts the agreements in `other`.
     #[cfg(test)]
     pub(super) fn accepted_by(mut self, other: &Quorum) -> Quorum {
         other.accepted.iter().for_each(|node| self.accept(*node));
         self
     }
 
-    /// Withdraws the agreement of an owner.
+    /// Stops counting a replica's agreement.
     pub fn withdraw(&mut self, node: NodeId) {
         self.accepted.retain(|accepted| *accepted != node);
     }
 
-    /// An owner declines, unless it has agreed before. It may still agree later.
+    /// Records that a replica declined, unless it has already agreed. It may still agree later.
     pub fn decline(&mut self, node: NodeId) {
         if self.is_member(node) && !self.accepted.contains(&node) && !self.declined.contains(&node) {
             self.declined.push(node);
         }
     }
 
-    /// Counts a hint as the agreement of the owner that it is kept for: a *sloppy* quorum (the Dynamo paper,
-    /// section 4.6). Until the hint has reached its owner, such a quorum may share no replica with a read
-    /// quorum.
+    /// Counts a hint in place of the replica that it is held for, which makes the quorum *sloppy* (the Dynamo
+    /// paper, section 4.6). Until the hint is delivered, such a quorum may not overlap with a read quorum.
     pub fn accept_hint_for(&mut self, node: NodeId) {
         if self.is_member(node) && !self.hinted.contains(&node) {
             self.hinted.push(node);
@@ -119,7 +118,7 @@ impl Quorum {
         self.accepted.contains(&node) || self.hinted.contains(&node)
     }
 
-    /// The present status.
+    /// The current status.
     #[must_use]
     pub fn status(&self) -> QuorumStatus {
         if self.sets.iter().all(|set| set.count(|node| self.has_agreed(node)) >= set.required) {
@@ -131,33 +130,33 @@ impl Quorum {
         }
     }
 
-    /// Whether enough owners have agreed or could still agree: those that have not declined and for which
-    /// `can_agree` is true.
+    /// Whether a quorum can still be reached, assuming that every replica agrees that has not declined and
+    /// for which `can_agree` is true.
     pub fn is_possible(&self, can_agree: impl Fn(NodeId) -> bool) -> bool {
         let could_agree =
             |node: NodeId| self.has_agreed(node) || (!self.declined.contains(&node) && can_agree(node));
         self.sets.iter().all(|set| set.count(could_agree) >= set.required)
     }
 
-    /// The owners that have agreed, in the order of arrival.
+    /// The replicas that have agreed, in arrival order.
     #[must_use]
     pub fn accepted(&self) -> &[NodeId] {
         &self.accepted
     }
 
-    /// The owners that have declined and not agreed since.
+    /// The replicas that have declined and not agreed since.
     #[must_use]
     pub fn declined(&self) -> &[NodeId] {
         &self.declined
     }
 
-    /// The owners that have neither agreed nor declined themselves, each once. A hint does not count as an
-    /// answer of its owner.
+    /// The replicas that have neither agreed nor declined, without duplicates. A hint does not count as a
+    /// reply.
     pub fn unanswered(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.members().filter(|node| !self.accepted.contains(node) && !self.declined.contains(node))
     }
 
-    /// The owners of all sets, each once, in the order of preference.
+    /// The replicas in all sets, in preference order and without duplicates.
     pub fn members(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.sets.iter().enumerate().flat_map(move |(at, set)| {
             set.members
@@ -167,13 +166,14 @@ impl Quorum {
         })
     }
 
-    /// How many owners are asked at first: as many as have to agree, or all if there are several sets.
+    /// How many replicas to contact initially: just enough for a quorum, or all of them if there are several
+    /// sets.
     #[must_use]
     pub fn first_asked(&self) -> usize {
         if self.sets.len() > 1 { self.members().count() } else { self.required() }
     }
 
-    /// The number of agreements that a set needs; the largest one if there are several sets.
+    /// The quorum size, or the largest one if there are several sets.
     #[must_use]
     pub fn required(&self) -> usize {
         self.sets.iter().map(|set| set.required).max().unwrap_or(0)

@@ -1,4 +1,4 @@
-//! Reading a key from enough owners.
+//! Reads a key from a quorum of replicas and merges the replies. Shared by gets and writes.
 
 use std::time::Duration;
 
@@ -15,47 +15,46 @@ use crate::protocol::time::Moment;
 use crate::protocol::wire::client::{Code, Level, Problem};
 use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
 
-/// Reads a key from as many owners as the level needs. The other owners are asked, too, when one of those
-/// refuses, or is slower than the usual time (a hedged request: Dean and Barroso, *The Tail at Scale*, 2013).
+/// Reads a key from as many replicas as the consistency level requires. If one of them refuses or is slower
+/// than usual, further replicas are asked (a hedged request; Dean and Barroso, *The Tail at Scale*, 2013).
 #[derive(Debug)]
 pub(super) struct QuorumRead {
     request: RequestId,
     key: Bytes,
     quorum: Quorum,
-    /// The owners that were asked, and when each was asked first.
+    /// The replicas asked so far, and when each was first asked.
     asked: SmallVec<[(NodeId, Moment); 3]>,
-    /// How many owners are asked as soon as the own disk has read the key.
+    /// In a digest read, the number of replicas to ask once the local read completes.
     deferred: usize,
-    /// The own record that those owners were told the hash of.
+    /// In a digest read, the local record and the hash that was sent to those replicas.
     known: Option<(RecordHash, Record)>,
     replies: SmallVec<[(NodeId, Reply); 2]>,
-    /// The owners whose first reply was read before a reap round that another owner has completed; they were
-    /// asked once more.
+    /// Replicas that were asked again because their first reply predated a GC round that another replica has
+    /// completed.
     outdated: Vec<NodeId>,
-    /// When all owners are asked that were not asked yet.
+    /// When to ask all remaining replicas.
     hedge_at: Moment,
-    /// When owners that have not answered are asked again.
+    /// When to resend to replicas that have not replied.
     resend_at: Moment,
-    /// The time between the latest two sends; it doubles each time.
+    /// The current resend interval. Doubles with each resend.
     pause: Duration,
 }
 
-/// The replies of a quorum, merged.
+/// The merged result of a quorum read.
 #[derive(Debug)]
 pub(super) struct MergedReplies {
-    /// All records merged; `None` if the key is absent everywhere.
+    /// The merged record; `None` if the key is absent from all replies.
     pub(super) record: Option<Record>,
-    /// The owners that replied, in the order of arrival.
+    /// The replicas that replied, in arrival order.
     pub(super) from: Vec<NodeId>,
-    /// The owners whose own record lacks something of the merged one.
+    /// The replicas whose record differs from the merged one.
     pub(super) stale: Vec<NodeId>,
-    /// The smallest reap epoch under which any of the records was read.
+    /// The lowest GC epoch at which any of the records was read.
     pub(super) epoch: ReapEpoch,
 }
 
 impl QuorumRead {
-    /// Asks as many owners as the level needs; this node first if it is one of them, because it answers
-    /// soonest.
+    /// Starts a read. This node is asked first if it is a replica, because it replies fastest.
     pub(super) fn start(
         request: RequestId,
         key: &Bytes,
@@ -67,8 +66,9 @@ impl QuorumRead {
         Ok(read)
     }
 
-    /// Like [`start`](QuorumRead::start), as a [digest read](crate::protocol::wire::digest_read): the other owners are asked
-    /// after the own disk. Events must be passed to [`on_event`](QuorumRead::on_event).
+    /// Like [`start`](QuorumRead::start), but as a [digest read](crate::protocol::wire::digest_read): reads
+    /// the local record first, then sends its hash to the other replicas. Events must be passed to
+    /// [`on_event`](QuorumRead::on_event).
     pub(super) fn start_digest_read(
         request: RequestId,
         key: &Bytes,
@@ -86,7 +86,7 @@ impl QuorumRead {
         Ok(read)
     }
 
-    /// A read that has asked nobody yet.
+    /// Creates a read without sending any requests.
     fn new(
         request: RequestId,
         key: &Bytes,
@@ -122,8 +122,8 @@ impl QuorumRead {
         })
     }
 
-    /// Starts again under a new request number after the slot's digest has changed: replies from before and
-    /// after the change must not be added up.
+    /// Restarts the read under a new request id after the slot digest has changed. Replies from before and
+    /// after the change must not count towards the same quorum.
     pub(super) fn restart(
         &self,
         request: RequestId,
@@ -133,12 +133,13 @@ impl QuorumRead {
         QuorumRead::start(request, &self.key, level, env)
     }
 
-    /// Handles an event that may concern the read.
+    /// Handles an event, ignoring any that do not concern the read.
     pub(super) fn on_event(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> QuorumStatus {
         match event {
             Event::Fetched { from, reply } => self.on_reply(from, reply, env),
             Event::Equal { from, reply } => self.on_equal(from, reply, env),
-            // The other owners have to sync the record, too, and should not begin to wait when this node has finished.
+            // The other replicas probably have to sync the record too. Ask them now, so that the waits
+            // overlap.
             Event::AwaitsSync => {
                 self.ask_more(0, env);
                 QuorumStatus::Pending
@@ -153,7 +154,7 @@ impl QuorumRead {
         }
     }
 
-    /// An owner replied. Replies of nodes that were not asked, and second replies, are ignored.
+    /// Handles a replica's reply. Duplicates, and replies from nodes that were not asked, are ignored.
     pub(super) fn on_reply(
         &mut self,
         from: NodeId,
@@ -168,7 +169,7 @@ impl QuorumRead {
                 env.latency.record(env.node.now.monotonic.since(*at));
             }
             if from == env.node.id && !env.node.slots.votes_for(&self.key) {
-                // This node has lost its vote for the slot while its disk was reading.
+                // The local slot became unreadable while the disk read was in flight.
                 self.quorum.decline(from);
                 self.ask_more(1, env);
                 return self.quorum.status();
@@ -184,7 +185,7 @@ impl QuorumRead {
         self.quorum.status()
     }
 
-    /// An owner replied with a hash.
+    /// Handles a replica's confirmation that its record matches our hash.
     fn on_equal(&mut self, from: NodeId, reply: EqualReply, env: &mut ReplicationEnv<'_>) -> QuorumStatus {
         let EqualReply { hash, raised, committed } = reply;
         match self.known.as_ref().filter(|(known, _)| *known == hash) {
@@ -195,10 +196,11 @@ impl QuorumRead {
         }
     }
 
-    /// Withdraws replies that were read before their owner joined a reap round which another owner has
-    /// completed: they may hold a value whose tombstone is reaped. Such an owner is asked once more. If its
-    /// second reply is outdated, too, the owner has lost the epoch that it had agreed to, and counts as
-    /// declined.
+    /// Discards replies that predate a GC round which another replica has completed. They may contain a value
+    /// whose tombstone has been removed.
+    ///
+    /// Each such replica is asked once more. If its second reply is also outdated, it has lost the epoch that
+    /// it agreed to, and counts as having declined.
     fn withdraw_outdated_replies(&mut self, env: &mut ReplicationEnv<'_>) {
         let committed = self.replies.iter().map(|(_, reply)| reply.committed).max().unwrap_or_default();
         let is_outdated = |reply: &Reply| reply.raised < committed;
@@ -217,7 +219,7 @@ impl QuorumRead {
         }
     }
 
-    /// An owner refused. It is asked again later, unless its copy is lost or being refilled.
+    /// Handles a replica's refusal. It is retried later, unless its copy is corrupt or being rebuilt.
     pub(super) fn on_refusal(
         &mut self,
         from: NodeId,
@@ -236,8 +238,8 @@ impl QuorumRead {
         self.hedge_at.min(self.resend_at)
     }
 
-    /// Sends hedged and repeated requests that are due. Returns `Impossible` if too few owners can be
-    /// reached.
+    /// Sends any hedged requests and resends that are due. Returns `Impossible` if too few replicas are
+    /// reachable.
     pub(super) fn on_deadline(&mut self, env: &mut ReplicationEnv<'_>) -> QuorumStatus {
         let now = env.node.now.monotonic;
         if now >= self.hedge_at {
@@ -251,7 +253,7 @@ impl QuorumRead {
                 return QuorumStatus::Impossible;
             }
             for owner in self.quorum.unanswered() {
-                // The own disk loses no requests.
+                // The local disk never loses requests, so it needs no resend.
                 if owner != env.node.id && self.was_asked(owner) && env.node.can_reach(owner) {
                     env.report_unresponsive(owner);
                     self.ask(owner, None, env);
@@ -262,15 +264,15 @@ impl QuorumRead {
         self.quorum.status()
     }
 
-    /// Members became reachable or unreachable. If too few owners are left, the read fails soon, not only
-    /// when it would resend.
+    /// Handles a change in reachability. If too few replicas are left, the read fails early instead of
+    /// waiting for its next resend.
     pub(super) fn on_members_change(&mut self, env: &ReplicationEnv<'_>) {
         if !self.quorum.is_possible(|owner| env.node.can_reach(owner)) {
             self.resend_at = env.recheck_at().min(self.resend_at);
         }
     }
 
-    /// Why the quorum is impossible.
+    /// The error that explains why the quorum is impossible.
     pub(super) fn problem(&self, env: &ReplicationEnv<'_>) -> Problem {
         if !self.quorum.declined().is_empty() {
             return copies_lost(&self.quorum, env);
@@ -285,7 +287,7 @@ impl QuorumRead {
         let epoch = replies.iter().map(|(_, reply)| reply.raised).min().unwrap_or_default();
         let mut replies: SmallVec<[(NodeId, Option<Record>); 3]> =
             replies.into_iter().map(|(owner, reply)| (owner, reply.record)).collect();
-        // The others are merged into the first record, so that equal replies need no copy.
+        // Merge the others into the first record, so that equal replies need no copy.
         let Some(first) = replies.iter().position(|(_, record)| record.is_some()) else {
             return MergedReplies { record: None, from, stale: Vec::new(), epoch };
         };
@@ -305,13 +307,13 @@ impl QuorumRead {
         self.asked.iter().any(|(asked, _)| *asked == owner)
     }
 
-    /// Asks the deferred owners and up to `count` more for their records.
+    /// Asks the deferred replicas, and up to `count` more, for their records.
     fn ask_more(&mut self, count: usize, env: &mut ReplicationEnv<'_>) {
         self.ask_next(count, None, env);
     }
 
-    /// Asks the deferred owners and up to `count` more, of those that can be reached: this node first, then those that
-    /// [other reads](super::read_affinity) ask.
+    /// Asks the deferred replicas and up to `count` more, skipping unreachable ones. Prefers this node, then
+    /// replicas that [other reads](super::read_affinity) in the batch are using.
     fn ask_next(&mut self, count: usize, known: Option<RecordHash>, env: &mut ReplicationEnv<'_>) {
         let count = count.saturating_add(std::mem::take(&mut self.deferred));
         let is_next = |owner: &NodeId| !self.was_asked(*owner) && env.node.can_reach(*owner);
@@ -338,7 +340,7 @@ impl QuorumRead {
     }
 }
 
-/// The problem of a read for which enough owners can be reached, but some of them have lost their copies.
+/// The error for a read where enough replicas are reachable, but some have lost their copy.
 fn copies_lost(quorum: &Quorum, env: &ReplicationEnv<'_>) -> Problem {
     let names: Vec<String> = quorum.declined().iter().map(|owner| env.node.peers.name(*owner)).collect();
     let message = format!(

@@ -1,11 +1,13 @@
-//! Keeps the reads that begin together on their way to the same owners.
+//! Steers reads in the same batch to the same replicas.
 
 use super::quorum::Owners;
 use crate::protocol::id::NodeId;
 use crate::protocol::time::Moment;
 
-/// The owners that reads have asked at the present moment, which all inputs of a batch share. A further request to one of them
-/// joins their datagrams and wake-ups, and its answer those to the client. Otherwise every batch would come back in pieces.
+/// The replicas that reads have contacted in the current batch, which is identified by its shared input time.
+///
+/// Further requests to the same replica share datagrams and wake-ups, and so do the responses to the client.
+/// Without this, the replies to each batch would come back in pieces.
 #[derive(Debug, Default)]
 pub struct ReadAffinity {
     at: Moment,
@@ -13,7 +15,7 @@ pub struct ReadAffinity {
 }
 
 impl ReadAffinity {
-    /// Whether a request to this owner is about to be sent.
+    /// Whether the current batch already has a request for this replica.
     pub(super) fn has_batch(&self, owner: NodeId, now: Moment) -> bool {
         self.at == now && self.asked.contains(&owner)
     }

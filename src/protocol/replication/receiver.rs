@@ -1,4 +1,5 @@
-//! Which writes a node accepts: operations that do not start in the future, and each forwarded attempt once.
+//! Checks on incoming writes: rejects operation ids from the future, and drops duplicates of forwarded
+//! attempts.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -8,17 +9,17 @@ use crate::protocol::id::{NodeId, RequestId};
 use crate::protocol::time::WallTime;
 use crate::protocol::wire::client::{Code, Problem};
 
-/// How far ahead of node time the start of an operation may be. A record forgets operations that are a
+/// How far ahead of node time an operation's start may be. A record forgets operations that are a
 /// [lifetime](crate::protocol::causality::OPERATION_LIFETIME) older than its newest one, so an operation from
-/// the future would make it forget all others. Clients learn node time when they connect, so their error is
-/// much smaller than this bound.
+/// the future would evict all the others. Clients learn node time when they connect, so their error is far
+/// below this limit.
 pub(super) const STARTED_AHEAD_MAX: Duration = Duration::from_secs(10);
 
 /// Refuses an operation that starts too far in the future.
 ///
-/// Only the node that the client is connected to checks this, because the client learned node time from it.
-/// An owner that gets the write forwarded may have another estimate of node time, and would refuse every
-/// attempt of such a client.
+/// Only the node that the client is connected to checks this, because the client learned node time from it. A
+/// replica that receives the forwarded write may have a different estimate of node time, and would refuse
+/// every attempt.
 pub(super) fn check_start(operation: OperationId, node_time: WallTime) -> Result<(), Problem> {
     if operation.started <= node_time.plus(STARTED_AHEAD_MAX) {
         return Ok(());
@@ -28,24 +29,24 @@ pub(super) fn check_start(operation: OperationId, node_time: WallTime) -> Result
     Err(Problem::new(Code::BadRequest, message))
 }
 
-/// The number of forwarded attempts that are remembered. If the network repeats a message after so many
-/// others, the attempt is executed again: the operation's mark in the record prevents a second sibling, but a
-/// write that was answered *not applied* might be applied.
+/// The number of forwarded attempts to remember. A duplicate that arrives after this many other attempts is
+/// executed again. The operation's mark still prevents a second sibling, but a write reported as *not
+/// applied* could be applied.
 const ATTEMPTS_MAX: usize = 1 << 16;
 
-/// The Idempotent Receiver (*Patterns of Distributed Systems*) of forwarded writes: executes each attempt
+/// An Idempotent Receiver (*Patterns of Distributed Systems*) for forwarded writes: each attempt is executed
 /// once, however often its message arrives.
 ///
-/// The record recognises an operation that was *applied*. This type is for an attempt that was *refused*: the
-/// client has been told that the write is not applied, so a late copy of the message must not apply it.
+/// Records already deduplicate attempts that were *applied*. This type covers attempts that were *refused*.
+/// The client has been told that the write was not applied, so a late duplicate must not apply it.
 #[derive(Debug, Default)]
 pub(super) struct IdempotentReceiver {
     seen: BTreeSet<Attempt>,
-    /// The same attempts in the order of arrival, to forget the oldest.
+    /// The same attempts in arrival order, for evicting the oldest.
     order: VecDeque<Attempt>,
 }
 
-/// The node that forwarded the write, its number for the request, and the number of the attempt.
+/// The forwarding node, its request id, and the attempt number.
 type Attempt = (NodeId, RequestId, u32);
 
 impl IdempotentReceiver {

@@ -1,4 +1,7 @@
-//! Changes and reads registers: the proposer of Paxos, with the owners of the key as voters.
+//! The CASPaxos proposer, which changes or confirms the state of a register (a key with conditional writes).
+//!
+//! The key's replicas are the voters. Their side of the protocol is just record merging, described in
+//! `causality/record/register.rs`.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -21,77 +24,78 @@ use crate::protocol::time::{Moment, Timestamp, WallTime};
 use crate::protocol::wire::client::{Code, Level, Problem};
 use crate::protocol::wire::peer::PeerRefusal;
 
-/// The longest pause after the first ballot that a higher one has stopped. It doubles each time.
+/// The maximum backoff after the first pre-empted ballot. It doubles with each further one.
 const BACKOFF_MIN: Duration = Duration::from_millis(4);
 
-/// The longest pause between two ballots.
+/// The upper limit for the backoff between ballots.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// How long after the begin of a ballot a state may be proposed under it.
+/// A state must be proposed within this time of the start of its ballot.
 const BALLOT_LIFETIME: Duration = Duration::from_secs(20);
 
-/// How far the ballots of all registers may follow one that is ahead of the time.
+/// How far a register with a ballot ahead of node time may pull the ballots of other registers ahead.
 const AHEAD_MAX: Duration = Duration::from_secs(10);
 
-/// Turns the state of a register into the next one, or confirms it.
+/// Advances a register to its next state, or confirms the current one.
 ///
 /// ```text
 /// Preparing ──a majority has promised──▶ Accepting ──a majority has accepted──▶ the state is chosen
 ///     ▲                                     │
-///     └──── an owner has promised a higher ballot, or the ring has changed ─────┘
+///     └─── a replica has promised a higher ballot, or the ring has changed ─────┘
 /// ```
 ///
-/// Both phases send a record, which the owners merge into theirs. They answer with the merged record once it is durable.
+/// In both phases the proposer sends a record. Each replica merges it, and replies with the merged record
+/// once that is durable.
 #[derive(Debug)]
 pub(super) struct RegisterProposer {
     request: RequestId,
     key: Bytes,
-    /// What is to be done to the state; `None` to read it.
+    /// The write to apply, or `None` for a read.
     write: Option<ConditionalWrite>,
-    /// How many owners have to accept the state; a majority at least.
+    /// How many replicas must accept the state. At least a majority is always required.
     w: Level,
     ballot: Ballot,
-    /// When the ballot began, in node time.
+    /// When the ballot started, in node time.
     begun: WallTime,
     phase: Phase,
     phase_began: Moment,
-    /// The owners that have agreed in this phase.
+    /// The replicas that have agreed in this phase.
     quorum: Quorum,
-    /// Records that the own disk has merged and not synced.
+    /// Local replies that are waiting for the log to be synced.
     unsynced: VecDeque<Reply>,
-    /// The highest ballot that an owner was seen to have promised.
+    /// The highest ballot that any replica is known to have promised.
     highest_seen: Option<Ballot>,
-    /// Whether a state in which the write is done was sent.
+    /// Whether a state that includes the write has been proposed.
     may_be_done: bool,
     resend_at: Moment,
-    /// The time between the latest two sends; it doubles each time.
+    /// The current resend interval. Doubles with each resend.
     pause: Duration,
-    /// When to begin the next ballot.
+    /// When to start the next ballot.
     restart_at: Moment,
     backoff: Duration,
 }
 
 #[derive(Debug)]
 enum Phase {
-    /// The owners are asked to promise the ballot. These have, and had this.
+    /// Phase 1: collecting promises, along with each replica's record.
     Preparing { replies: Vec<(NodeId, Reply)> },
-    /// The owners are asked to accept the next state.
+    /// Phase 2: asking the replicas to accept the next state.
     Accepting { state: Record, epoch: ReapEpoch, decision: Option<Decision> },
 }
 
-/// How far a proposer is.
+/// The proposer's progress after an event.
 #[derive(Debug)]
 pub(super) enum Step {
-    /// It waits for further events.
+    /// Waiting for more events.
     Pending,
     /// This state is chosen.
     Chosen(Record, Option<Decision>),
-    /// Too few owners can vote.
+    /// Too few replicas can vote.
     Failed(Problem),
 }
 
 impl RegisterProposer {
-    /// Begins a ballot.
+    /// Starts a ballot higher than `seen`.
     pub(super) fn start(
         request: RequestId,
         key: &Bytes,
@@ -104,8 +108,8 @@ impl RegisterProposer {
         proposer
     }
 
-    /// Sends a state that some owners have accepted to the others, under its own ballot. So the proposer of that ballot is
-    /// helped and not stopped.
+    /// Completes a partially accepted proposal by resending it at its original ballot. This helps the
+    /// original proposer instead of pre-empting it.
     pub(super) fn confirm(
         request: RequestId,
         key: &Bytes,
@@ -146,31 +150,32 @@ impl RegisterProposer {
         }
     }
 
-    /// Lets as many owners accept the state, if that is more than a majority.
+    /// Requires `w` replicas to accept the state, if that is more than a majority.
     pub(super) fn with_level(self, w: Level) -> RegisterProposer {
         RegisterProposer { w, ..self }
     }
 
-    /// Whether the write may be done although no majority is known to have accepted it.
+    /// Whether the write has been proposed, and so may take effect even if no majority is known to have
+    /// accepted it.
     pub(super) fn may_be_done(&self) -> bool {
         self.may_be_done
     }
 
-    /// When the owners were first asked to agree in this phase. A state that they choose is the newest one at some time after
-    /// that.
+    /// When the current phase started. A state chosen in this phase was the register's latest at some point
+    /// after that time.
     pub(super) fn phase_began(&self) -> Moment {
         self.phase_began
     }
 
-    /// The owners that have accepted the chosen state.
+    /// The replicas that have accepted the chosen state.
     pub(super) fn accepted_by(&self) -> &[NodeId] {
         self.quorum.accepted()
     }
 
-    /// Begins the next ballot.
+    /// Starts the next ballot.
     ///
-    /// Ballots rise with the time. So a round of reaping may remove a register: ballots that come after it are higher than
-    /// those that an owner which has not removed it still knows.
+    /// Ballots are derived from node time. This lets tombstone GC remove a register: later ballots are still
+    /// higher than any that a lagging replica remembers.
     fn begin_ballot(&mut self, env: &mut ReplicationEnv<'_>) {
         self.begun = env.node.node_time();
         let round = Timestamp::at(self.begun).0;
@@ -197,7 +202,7 @@ impl RegisterProposer {
         self.send(env);
     }
 
-    /// What the owners are to merge in this phase, and the reap epoch that it was read under.
+    /// The record for the replicas to merge in this phase, and the GC epoch at which it was read.
     fn message(&self, env: &ReplicationEnv<'_>) -> (Record, ReapEpoch) {
         let slot = Slot::of_key(&self.key);
         match &self.phase {
@@ -209,7 +214,7 @@ impl RegisterProposer {
         }
     }
 
-    /// Sends the record of the phase to every other owner that can be reached and has not agreed.
+    /// Sends this phase's record to every other reachable replica that has not replied.
     fn send(&self, env: &mut ReplicationEnv<'_>) {
         let (record, epoch) = self.message(env);
         for owner in self.quorum.unanswered() {
@@ -219,10 +224,10 @@ impl RegisterProposer {
         }
     }
 
-    /// Handles an event that may concern the register.
+    /// Handles an event, ignoring any that do not concern the proposer.
     pub(super) fn on_event(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> Step {
         match event {
-            // The own disk tells by the events below what it holds.
+            // The local replica reports through `Applied` and `Logged` instead.
             Event::Fetched { from, reply } if from != env.node.id => self.on_reply(from, reply, env),
             Event::Refused { from, reason } => self.on_refusal(from, &reason, env),
             Event::Applied(applied) => self.on_applied(applied, env),
@@ -236,7 +241,7 @@ impl RegisterProposer {
         }
     }
 
-    /// An owner has merged the record of a phase, and holds this now.
+    /// Handles a replica's merged record.
     fn on_reply(&mut self, from: NodeId, reply: Reply, env: &mut ReplicationEnv<'_>) -> Step {
         let Some(record) = &reply.record else { return Step::Pending };
         if record.promised() > Some(self.ballot) {
@@ -267,8 +272,8 @@ impl RegisterProposer {
         self.step(env)
     }
 
-    /// Asks owners again whose reply was read before a round of reaping that another owner has completed: it may hold what
-    /// all owners have removed.
+    /// Discards promises that predate a GC round which another replica has completed, and schedules a new
+    /// ballot. Their records may contain data that the round removed.
     fn withdraw_outdated_replies(&mut self, env: &mut ReplicationEnv<'_>) {
         let Phase::Preparing { replies } = &mut self.phase else { return };
         let committed = replies.iter().map(|(_, reply)| reply.committed).max().unwrap_or_default();
@@ -280,7 +285,7 @@ impl RegisterProposer {
         }
     }
 
-    /// Goes on if enough owners have agreed.
+    /// Advances to the next phase if a quorum has agreed.
     fn step(&mut self, env: &mut ReplicationEnv<'_>) -> Step {
         if self.quorum.status() != QuorumStatus::Reached {
             return Step::Pending;
@@ -293,12 +298,12 @@ impl RegisterProposer {
                 for record in replies.into_iter().filter_map(|(_, reply)| reply.record) {
                     merged.merge(&record);
                 }
-                // A round of reaping takes old promises for given up.
+                // Tombstone GC treats old promises as abandoned, so do not propose at an old ballot.
                 if self.begun.plus(BALLOT_LIFETIME) < env.node.node_time() {
                     self.begin_ballot(env);
                     return Step::Pending;
                 }
-                // The timestamps of plain values come from other clocks, and versions have to rise.
+                // Versions must increase, but plain values got their timestamps from other clocks.
                 let newest =
                     merged.siblings().iter().map(|sibling| sibling.dot.at.0).max().unwrap_or_default();
                 if newest >= self.ballot.round {
@@ -316,7 +321,8 @@ impl RegisterProposer {
         }
     }
 
-    /// Begins another ballot after a random pause: two proposers could stop each other for ever otherwise.
+    /// Schedules a new ballot after a random backoff. Without it, two proposers could pre-empt each other
+    /// forever.
     fn restart_soon(&mut self, env: &ReplicationEnv<'_>) {
         if self.restart_at == Moment::NEVER {
             let seed = [self.ballot.round, self.ballot.actor.0].map(u64::to_le_bytes).concat();
@@ -326,11 +332,11 @@ impl RegisterProposer {
         }
     }
 
-    /// An owner has refused to merge a record.
+    /// Handles a replica's refusal to merge the record.
     fn on_refusal(&mut self, from: NodeId, reason: &PeerRefusal, env: &mut ReplicationEnv<'_>) -> Step {
         match reason {
             PeerRefusal::Lost | PeerRefusal::Refilling | PeerRefusal::DiskFull => self.decline(from, env),
-            // It has completed a round of reaping since the state was read.
+            // The replica has completed a GC round since the state was read.
             PeerRefusal::Reaped => {
                 self.restart_soon(env);
                 Step::Pending
@@ -354,7 +360,7 @@ impl RegisterProposer {
         Step::Failed(Problem::new(Code::Unavailable, message))
     }
 
-    /// The own disk has merged the record of a phase, or has refused to.
+    /// Handles the local disk's result of merging this phase's record.
     fn on_applied(&mut self, applied: Applied, env: &mut ReplicationEnv<'_>) -> Step {
         let record = match applied {
             Applied::Changed { record, .. }
@@ -370,7 +376,7 @@ impl RegisterProposer {
         Step::Pending
     }
 
-    /// The oldest record that the own disk has merged is durable.
+    /// Counts the oldest pending local reply, which is now durable.
     fn on_logged(&mut self, env: &mut ReplicationEnv<'_>) -> Step {
         match self.unsynced.pop_front() {
             Some(reply) if env.node.slots.votes_for(&self.key) => self.on_reply(env.node.id, reply, env),
@@ -379,22 +385,22 @@ impl RegisterProposer {
         }
     }
 
-    /// The slot's digest has changed: an owner may have lost since what it has agreed to. Begins a ballot under the number
-    /// `fresh`.
+    /// Starts a new ballot under the request id `fresh`, because the slot digest has changed. A replica may
+    /// have lost its promise or vote.
     pub(super) fn on_ring_change(&mut self, fresh: RequestId, env: &mut ReplicationEnv<'_>) {
         self.request = fresh;
         self.unsynced.clear();
         self.begin_ballot(env);
     }
 
-    /// Members became reachable or unreachable.
+    /// Handles a change in reachability.
     fn on_members_change(&mut self, env: &ReplicationEnv<'_>) {
         if !self.quorum.is_possible(|owner| env.node.can_reach(owner)) {
             self.resend_at = env.recheck_at().min(self.resend_at);
         }
     }
 
-    /// Begins the next ballot, or repeats messages, if that is due.
+    /// Starts the next ballot or resends messages, whichever is due.
     fn on_deadline(&mut self, env: &mut ReplicationEnv<'_>) -> Step {
         let now = env.node.now.monotonic;
         if now >= self.restart_at {
@@ -416,13 +422,13 @@ impl RegisterProposer {
         Step::Pending
     }
 
-    /// When to hand over [`Event::Deadline`].
+    /// When the proposer next needs an [`Event::Deadline`].
     pub(super) fn due(&self) -> Moment {
         self.resend_at.min(self.restart_at)
     }
 }
 
-/// As many owners as the level needs, and a majority at least, without this node if it has no vote.
+/// A quorum of `level` or a majority, whichever is larger. This node is excluded if its slot is unreadable.
 fn voters(key: &Bytes, level: Level, env: &ReplicationEnv<'_>) -> Quorum {
     let slot = env.node.slots.of_key(key);
     let owners = slot.read_set().len();

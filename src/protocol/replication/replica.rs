@@ -1,4 +1,8 @@
-//! An owner's side of reads and writes that another node coordinates.
+//! The replica's side of reads and writes that another node coordinates.
+//!
+//! Each request takes three steps: check it and submit it to the disk, handle the disk's reply, and respond
+//! once the result is durable. A crash can therefore never undo a write that was acknowledged or a value that
+//! was read.
 
 use bytes::Bytes;
 
@@ -18,8 +22,8 @@ use crate::protocol::wire::digest_read::{Equal, FetchUnlessEqual};
 use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
 use crate::protocol::wire::ring::{OfferAnswer, OfferedRecord, RingMessage};
 
-/// A coordinator sent a record: merges it into the own store. A record is never refused for timestamps that
-/// are ahead of this node's clock, because no rule of merging compares the clocks of two actors.
+/// Merges a coordinator's record into the local store. Timestamps ahead of this node's clock are accepted,
+/// because merging never compares the clocks of different actors.
 pub fn on_replicate(
     from: NodeId,
     request: RequestId,
@@ -36,7 +40,8 @@ pub fn on_replicate(
     env.node.merge(DiskPurpose::Replicate { from, request, actor, slot, subtotal }, key, record);
 }
 
-/// Checks that this node takes a record of the key from a coordinator, and moves its clock towards the record's.
+/// Checks that this node can accept a record for the key, and advances its hybrid clock towards the record's
+/// timestamps.
 pub(super) fn admit_record(
     digest: SlotDigest,
     key: &Bytes,
@@ -53,8 +58,8 @@ pub(super) fn admit_record(
     Ok(())
 }
 
-/// The own disk has merged the record, or refused to. The coordinator is sent an acknowledgement once the
-/// record is durable.
+/// Handles the disk's result of merging a coordinator's record. The acknowledgement is sent once the record
+/// is durable.
 pub fn on_replicated(
     from: NodeId,
     request: RequestId,
@@ -77,7 +82,7 @@ pub fn on_replicated(
             return env.node.send(from, PeerMessage::Refused { request, reason });
         }
     };
-    // Request number 0 belongs to read repair, which needs no acknowledgement.
+    // Request id 0 is used by read repair, which needs no acknowledgement.
     if request != RequestId::default() {
         let is_register = record.is_register();
         #[cfg(test)]
@@ -92,8 +97,9 @@ pub fn on_replicated(
         let gone = gone.filter(|_| !planted::is(Planted::AdditionsToTheDead));
         let entry = gone.map_or_else(|| record.context().get(actor), |subtotal| subtotal.at);
         let stored = SyncWaiter::Stored { to: from, request, entry };
-        // The counter was deleted or replaced here, and later additions to it are gone, although the context covers them now.
-        // A coordinator that adds needs the record to add anew.
+        // The counter was deleted or replaced here, so later increments to that partial sum are lost even
+        // though the context now covers them. Send the record, which the coordinator needs before the
+        // increment can be retried.
         let fetched = gone.map(|_| {
             let reply = env.node.slots.reply(slot, Some(record));
             SyncWaiter::Fetched { to: from, request, reply }
@@ -106,8 +112,8 @@ pub fn on_replicated(
     }
 }
 
-/// The merged record is a register: the coordinator is sent the record, in which a proposer sees the vote of this node. That
-/// is no acknowledgement of a plain write.
+/// Replies with the merged record of a register, in which a proposer can see this node's promise or vote. The
+/// reply does not count as an acknowledgement of a plain write.
 fn send_register(
     from: NodeId,
     request: RequestId,
@@ -129,7 +135,7 @@ fn send_register(
     }
 }
 
-/// A former owner of slots has these records of them left: compares them with the own ones.
+/// Handles a former replica's offer of leftover records by comparing their hashes with the local records.
 pub fn on_offer(from: NodeId, request: RequestId, records: Vec<OfferedRecord>, env: &mut ReplicationEnv<'_>) {
     let can_say = |record: &OfferedRecord| {
         let is_closed = env.node.slots.status_of(&record.key) == SlotStatus::Closed;
@@ -140,8 +146,8 @@ pub fn on_offer(from: NodeId, request: RequestId, records: Vec<OfferedRecord>, e
     env.node.ask_disk(DiskPurpose::Offer { from, request, can_say }, DiskRequest::Compare { records });
 }
 
-/// The own disk has compared records that were offered. The former owner removes those that this node has, so it is
-/// answered once they are durable.
+/// Handles the disk's comparison of offered records. The reply waits until the local records are durable,
+/// because the former replica will then delete its copies.
 pub fn on_compared(
     (from, request): (NodeId, RequestId),
     can_say: &[bool],
@@ -160,9 +166,9 @@ pub fn on_compared(
     }
 }
 
-/// A coordinator asked for a record: reads it from the own disk, if this node
-/// [votes](crate::protocol::local_node::LocalSlots::votes_for) for the slot. If the coordinator has named its own record,
-/// the disk only compares the hashes at first.
+/// Handles a coordinator's read, provided that the slot is
+/// [readable](crate::protocol::local_node::LocalSlots::votes_for). If the coordinator sent a hash, the disk
+/// first compares only the hashes.
 pub fn on_fetch(
     from: NodeId,
     request: RequestId,
@@ -183,8 +189,8 @@ pub fn on_fetch(
     }
 }
 
-/// The own disk has compared its record with the coordinator's. An equal one is confirmed once it is durable; any other is
-/// fetched as if the request had come now.
+/// Handles the disk's hash comparison for a digest read. A match is confirmed once the record is durable.
+/// Otherwise the request is handled again as a full read.
 pub fn on_fetch_compared(
     from: NodeId,
     FetchUnlessEqual { request, digest, key, known }: FetchUnlessEqual,
@@ -206,8 +212,8 @@ pub fn on_fetch_compared(
     }
 }
 
-/// The own disk has read a record. The coordinator is sent this state of the record once it is durable, so
-/// that no crash can undo what a client has read.
+/// Handles the record that the disk has read. The reply waits until this version of the record is durable, so
+/// that a crash cannot undo what a client has read.
 pub fn on_read(
     from: NodeId,
     request: RequestId,
@@ -219,7 +225,7 @@ pub fn on_read(
     let record = match stored {
         Stored::Absent => None,
         Stored::Present(record) => Some(record),
-        // A damaged record must not be taken for an absent one.
+        // A corrupt record must not be reported as absent.
         Stored::Lost => {
             return env.node.send(from, PeerMessage::Refused { request, reason: PeerRefusal::Lost });
         }
@@ -230,7 +236,7 @@ pub fn on_read(
     }
 }
 
-/// The log is synced up to what a coordinator waits for: sends the answer.
+/// Sends a reply that was waiting for the log to be synced.
 pub fn on_durable(waiter: SyncWaiter, env: &mut ReplicationEnv<'_>) {
     let progress = env.node.log_progress;
     match waiter {
@@ -250,9 +256,9 @@ pub fn on_durable(waiter: SyncWaiter, env: &mut ReplicationEnv<'_>) {
     }
 }
 
-/// Refuses a request if this node does not own the slot, if the coordinator knows another state of its
-/// owners, or if the disk is behind. In the first two cases the coordinator is sent the entries of the owners
-/// that this node knows.
+/// Refuses a request if this node is not a replica of the slot, if the slot digests differ, or if the disk is
+/// overloaded. In the first two cases, the refusal includes the gossip entries of the slot's replicas as this
+/// node knows them.
 pub(super) fn check_request(
     digest: SlotDigest,
     key: &Bytes,
@@ -266,8 +272,7 @@ pub(super) fn check_request(
     #[cfg(test)]
     let is_same_ring = is_same_ring || planted::is(Planted::AnyDigestServed);
     if is_same_ring && is_owner {
-        // Requests that wait for the disk hold whole records, and coordinators do not know how many there are
-        // already.
+        // Queued disk requests hold whole records, and coordinators cannot see how long the queue is.
         return if node.is_disk_behind() { Err(PeerRefusal::Overloaded) } else { Ok(()) };
     }
     let entries: Vec<Entry> = slot.read_set().iter().filter_map(|owner| node.peers.entry(*owner)).collect();

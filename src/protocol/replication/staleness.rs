@@ -1,4 +1,5 @@
-//! Measures how often a read of one owner is stale: a sample of such reads is repeated with a majority, behind the answer.
+//! Measures how often single-replica reads are stale. A sample of them is repeated as majority reads after
+//! the response has been sent.
 
 use bytes::Bytes;
 
@@ -11,32 +12,32 @@ use crate::protocol::id::RequestId;
 use crate::protocol::time::{Moment, WallTime};
 use crate::protocol::wire::client::Level;
 
-/// Counts of the sampled reads since the start of the node.
+/// Counts of sampled reads since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Staleness {
     /// Reads that were compared with a majority.
     pub compared: u64,
-    /// Those of them that lacked a write which had begun before them.
+    /// Compared reads that missed a write which started before them.
     pub stale: u64,
-    /// Reads for which no majority answered. They are the likeliest to be stale.
+    /// Sampled reads for which no majority replied. These are the most likely to be stale.
     pub unanswered: u64,
-    /// Thousandths of a sample that are due.
+    /// Accumulates the sampling rate, in thousandths. A read is sampled each time it reaches 1,000.
     due: u32,
 }
 
-/// The comparison of one answer. It repairs nothing, which would change what it measures.
+/// Compares one response with a majority read. It does no read repair, which would distort the measurement.
 #[derive(Debug)]
 pub(super) struct StalenessCheck {
     read: QuorumRead,
-    /// What the answer was made of.
+    /// The record that the response was built from.
     shown: Record,
-    /// When the client's read began, in node time.
+    /// When the client's read started, in node time.
     started: WallTime,
     deadline: Moment,
 }
 
 impl StalenessCheck {
-    /// Begins the comparison if this read belongs to the sample.
+    /// Starts a check if this read is sampled.
     pub(super) fn sample(
         request: RequestId,
         key: &Bytes,
@@ -54,7 +55,8 @@ impl StalenessCheck {
     }
 
     fn lacked_write_of(&self, record: &Record) -> bool {
-        // The context has only the newest write of each actor, which may be younger than the read.
+        // Check the marks too: the context has only each actor's newest write, which may be later than the
+        // read.
         let mut dots = record.context().iter().chain(record.operations().iter().map(|mark| mark.dot));
         dots.any(|dot| dot.at.millis() < self.started && !self.shown.context().covers(dot))
             && self.shown.values() != record.values()

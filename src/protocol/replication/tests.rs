@@ -1,4 +1,5 @@
-//! Tests of hinted handoff that need a whole coordinator, or the messages and the disk of the harness.
+//! Tests for hinted handoff and ring changes that need a full coordinator, or the harness's messages and
+//! disk.
 
 mod hint_holders;
 mod hint_scan;
@@ -16,7 +17,7 @@ use crate::protocol::wire::boot::LogProgress;
 use crate::protocol::wire::client::Request;
 use crate::protocol::wire::peer::PeerMessage;
 
-/// A coordinator that owns the key together with [`B`] and [`C`], in a cluster of five.
+/// A coordinator in a cluster of five that replicates the key along with [`B`] and [`C`].
 fn coordinator() -> Harness {
     let owns = |harness: &Harness| sorted(harness.view.slot(Slot::of_key(&key())).read_set().to_vec());
     let mut clusters = (4..).map(|id| Harness::with_members(&[OWN, B, C, NodeId(id), NodeId(id + 1)]));
@@ -28,14 +29,14 @@ fn sorted(mut nodes: Vec<NodeId>) -> Vec<NodeId> {
     nodes
 }
 
-/// The two members that do not own the key, in the order of preference.
+/// The two members that are not replicas of the key, in preference order.
 fn fallback_nodes(harness: &Harness) -> [NodeId; 2] {
     let list = harness.view.ring().preference(Slot::of_key(&key()));
     let others: Vec<NodeId> = list.iter().filter(|p| !p.owner).map(|p| p.node).collect();
     [others[0], others[1]]
 }
 
-/// A question about hints: the node that is asked, the number of the question, and the slots.
+/// An `AskHints` message: its recipient, request id and slots.
 type Question = (NodeId, RequestId, Vec<Slot>);
 
 fn questions_in(out: &[Output]) -> Vec<Question> {
@@ -55,7 +56,7 @@ fn no_hints((_, request, slots): &Question) -> PeerMessage {
 }
 
 impl Harness {
-    /// A coordinator that has sent a hint of a write, and the fallback node that was sent it.
+    /// A coordinator that has sent a hint, and the fallback node that it went to.
     pub(super) fn with_hinted_write() -> (Harness, NodeId) {
         let mut harness = coordinator();
         let [first, _] = fallback_nodes(&harness);
@@ -66,7 +67,7 @@ impl Harness {
         (harness, first)
     }
 
-    /// Time passes until the coordinator asks hint holders again.
+    /// Advances time until the coordinator polls its hint holders again.
     pub(super) fn wait_for_questions(&mut self) -> Vec<Question> {
         questions_in(&self.tick_hints(Duration::from_secs(11)))
     }

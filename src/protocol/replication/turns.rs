@@ -1,4 +1,4 @@
-//! The order of the conditional writes that this node coordinates.
+//! Per-key queues for the conditional writes that this node coordinates.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,37 +8,37 @@ use crate::protocol::causality::Record;
 use crate::protocol::id::RequestId;
 use crate::protocol::time::Moment;
 
-/// Conditional writes of one key run one after the other, in the order in which they came: side by side, their ballots
-/// would stop each other.
+/// Runs the conditional writes to each key one at a time, in arrival order. If they ran concurrently, their
+/// ballots would pre-empt each other.
 ///
-/// Each tells the next one which state it has left. So a write that cannot be done any more needs no messages.
+/// Each write passes the resulting state to the next, so a write whose condition no longer holds can be
+/// refused without any messages.
 #[derive(Debug, Default)]
 pub(super) struct Turns {
-    /// The first one of each key is running, the others wait.
+    /// The first write in each queue is running, and the others are waiting.
     by_key: BTreeMap<Bytes, VecDeque<RequestId>>,
 }
 
-/// The state of a register when a conditional write ended.
+/// A register's state when a conditional write finished.
 #[derive(Clone, Debug)]
 pub struct ChosenState {
-    /// The state.
     pub(super) record: Record,
-    /// It was the newest one at some time after this.
+    /// The state was the register's latest at some point after this moment.
     pub(super) after: Moment,
 }
 
 impl Turns {
-    /// Whether a write of the key that comes now can run at once.
+    /// Whether a new write to the key can run immediately.
     pub(super) fn is_free(&self, key: &Bytes) -> bool {
         !self.by_key.contains_key(key)
     }
 
-    /// Appends a write.
+    /// Appends a write to the key's queue.
     pub(super) fn join(&mut self, key: &Bytes, request: RequestId) {
         self.by_key.entry(key.clone()).or_default().push_back(request);
     }
 
-    /// Removes a write that has ended. Returns the one whose turn it is.
+    /// Removes a finished write, and returns the write now at the head of the queue.
     pub(super) fn leave(&mut self, key: &Bytes, request: RequestId) -> Option<RequestId> {
         let writes = self.by_key.get_mut(key)?;
         writes.retain(|other| *other != request);
@@ -49,7 +49,7 @@ impl Turns {
         first
     }
 
-    /// A write goes on under another number.
+    /// Updates a queued write's request id.
     pub(super) fn renumber(&mut self, key: &Bytes, from: RequestId, to: RequestId) {
         let writes = self.by_key.get_mut(key).into_iter().flatten();
         writes.filter(|request| **request == from).for_each(|request| *request = to);

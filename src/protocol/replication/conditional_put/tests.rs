@@ -1,4 +1,4 @@
-//! Writes on conditions, from the side of their coordinator.
+//! Tests for the coordinator's side of conditional writes.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ fn put_if(condition: Condition, attempt: u32) -> Request {
     Request::Write(Write { condition: Some(Box::new(condition)), attempt, ..put("new") })
 }
 
-/// The records that are sent to an owner.
+/// The records sent to `node`.
 fn sent_to(node: NodeId, out: &[Output]) -> Vec<Record> {
     let record = |output: &Output| match output {
         Output::Send { to: Destination::Node { id, .. }, message: PeerMessage::Replicate { record, .. } }
@@ -29,14 +29,14 @@ fn sent_to(node: NodeId, out: &[Output]) -> Vec<Record> {
     out.iter().filter_map(record).collect()
 }
 
-/// Runs the own disk to the end. Returns what the node does then.
+/// Runs and syncs the local disk, and returns the node's outputs.
 fn run_disk(harness: &mut Harness) -> Vec<Output> {
     let mut out = harness.run_disk();
     out.extend(harness.sync_disk());
     out
 }
 
-/// Two owners promise the ballot of a put, and this is the state that is proposed then.
+/// Runs a put until two replicas have promised its ballot, and returns the proposed state.
 fn proposed(harness: &mut Harness, request: Request) -> Record {
     harness.send_request(request);
     harness.run_disk();

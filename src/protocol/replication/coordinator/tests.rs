@@ -41,7 +41,7 @@ fn node_that_finishes_nothing_admits_few_large_values_until_they_end_or_are_stuc
             ..put("")
         })
     };
-    // The first ones end at their deadline; the others wait for owners that never answer.
+    // The first batch times out. The later ones wait for replicas that never reply.
     for (first, timeout_ms, running) in [(100, 10, 31), (200, 60_000, 31), (300, 60_000, 62)] {
         for number in first..first + 31 {
             harness.send_request_within(Duration::from_millis(timeout_ms), large(number));
@@ -128,7 +128,7 @@ fn explain_shows_the_record_of_each_owner_and_changes_nothing() {
 
 #[test]
 fn explain_leaves_out_records_that_do_not_fit_into_the_answer() {
-    // No two owners hold the same record, and each record is as large as merges can make it.
+    // Each replica has a different record, as large as merges can make it.
     let value: &'static str = "x".repeat(12 << 20).leak();
     let large = |at| written(at, Some(value));
     let mut harness = Harness::new();

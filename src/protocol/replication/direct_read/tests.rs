@@ -17,7 +17,7 @@ fn ask(harness: &mut Harness, key: Bytes, wants_values: bool) -> Vec<Output> {
     out
 }
 
-/// The answer among these outputs; `None` if the node has declined.
+/// The reply among these outputs; `None` if the node declined.
 fn reply_in(out: Vec<Output>) -> Option<DirectReply> {
     match &out[..] {
         [Output::Respond { id: 7, answer: Answer::Direct(reply), .. }] => reply.clone(),
@@ -50,7 +50,7 @@ fn owner_sends_the_hash_and_if_asked_the_values() {
     assert_eq!(reply_of(harness), Some(DirectReply { shown: Some(shown), ..of_hash }));
 }
 
-/// A harness whose record is not durable yet, and which a client has asked for it.
+/// A harness with a direct read that is waiting for the record to become durable.
 fn waiting_for_sync(write: Write) -> Harness {
     let mut harness = Harness::new();
     harness.send_request(Request::Write(write));

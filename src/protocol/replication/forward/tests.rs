@@ -10,7 +10,7 @@ use crate::protocol::wire::peer::PeerRefusal;
 const D: NodeId = NodeId(4);
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 
-/// A node that owns nothing, and the owners in the order in which it asks them.
+/// A node that owns no slots, and the key's replicas in the order in which it tries them.
 fn non_owner() -> (Harness, [NodeId; 3]) {
     let harness = Harness::with_members(&[B, C, D]);
     let owners = harness.view.ring().owners_of_key(&key()).to_vec();
@@ -99,7 +99,7 @@ fn start_of_an_operation_is_checked_only_by_the_node_that_the_client_asked() {
         );
         assert_eq!(harness.coordinator.len(), 1);
     }
-    // The node that the client asked checks the start, whether it owns the key or not.
+    // The node that receives the client's request checks the start time, whether or not it is a replica.
     for mut harness in [non_owner().0, Harness::new()] {
         let out = harness.send_request(starting_in_an_hour(1));
         assert_eq!(outcome(&out), (Outcome::NotApplied, Some(Code::BadRequest)));
@@ -279,7 +279,7 @@ fn addition_goes_to_a_second_owner_only_after_the_first_has_refused_it() {
 #[test]
 fn addition_that_was_passed_on_is_not_made_here_once_this_node_owns_the_key() {
     let (mut harness, _) = non_owner();
-    // So late that no former process of this node can have received it.
+    // Late enough that this node cannot have received the increment before its last restart.
     harness.wait_for(Duration::from_secs(71));
     let operation = crate::protocol::causality::OperationId { started: harness.now.wall, nonce: 1 };
     let addition =

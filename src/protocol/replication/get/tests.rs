@@ -139,7 +139,7 @@ fn reply_older_than_a_completed_reap_round_is_requested_once_more() {
     harness.run_disk();
     let fetch = harness.fetch(B);
     assert_eq!(harness.fetched_from(B, Some(&old)), [fetch], "B had not joined the reap round yet");
-    // A second outdated reply means that B has lost the epoch it had agreed to: another owner is asked.
+    // A second outdated reply means that B has lost the epoch it had agreed to, so another replica is asked.
     let fetch = harness.fetch(C);
     assert_eq!(harness.fetched_from(B, Some(&old)), [fetch]);
     let out = harness.receive(C, fetched_under(harness.request(), ReapEpoch(1), Some(&new)));
@@ -203,7 +203,7 @@ fn get_asks_another_owner_after_the_95th_percentile_of_latency() {
     assert_eq!(harness.wait_for(usual - Duration::from_micros(1)), []);
     assert_eq!(harness.wait_for(Duration::from_micros(1)), [harness.fetch(C)]);
     assert_eq!(read_answer(&harness.fetched_from(C, None)).replies, [OWN, C]);
-    // The latency of the hedged request counts from when it was sent.
+    // The hedged request's latency is measured from when it was sent.
     assert!(harness.latency.p95() < usual);
 }
 
@@ -372,7 +372,7 @@ fn read_repair_beyond_the_budget_is_left_to_an_exchange() {
     for (mine, theirs) in [(&newer, &older), (&older, &newer)] {
         let mut harness = Harness::new();
         harness.records.insert(key(), mine.clone());
-        // Another repair has spent the budget of more than a second.
+        // Other repair work has used up more than a second's budget.
         harness.repair_budget.charge(harness.now.monotonic, 10_000, 0);
         harness.send_request(Request::Read(get()));
         harness.run_disk();

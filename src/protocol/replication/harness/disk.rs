@@ -1,5 +1,4 @@
-//! The disk of the harness: it executes requests when the test says so, and routes the replies as a node
-//! does.
+//! The harness's disk. It executes requests when the test tells it to, and routes replies as a node would.
 
 use bytes::Bytes;
 
@@ -18,7 +17,7 @@ use crate::protocol::storage::sums::SlotSum;
 use crate::protocol::wire::peer::PeerRefusal;
 
 impl Harness {
-    /// The disk executes all its requests, and syncs none of them.
+    /// Executes all queued disk requests without syncing the log.
     pub(crate) fn run_disk(&mut self) -> Vec<Output> {
         let mut out = Vec::new();
         while let Some((ticket, request)) = self.disk_requests.pop_front() {
@@ -28,7 +27,7 @@ impl Harness {
         out
     }
 
-    /// The disk syncs its log.
+    /// Syncs the log.
     pub(crate) fn sync_disk(&mut self) -> Vec<Output> {
         let through = self.log_end;
         self.on_disk_reply(DiskReply::Durable { through })
@@ -122,7 +121,7 @@ impl Harness {
                 DiskReply::Compared { ticket, lsn: self.log_end, is_equal }
             }
             DiskRequest::ReadMany { keys, .. } => {
-                // One record per request, as if it had reached the limit of bytes.
+                // Return one record per request, as if the byte limit had been reached.
                 let found = keys.into_iter().take(1).map(|key| match self.records.get(&key) {
                     _ if self.damaged_keys.contains(&key) => (key, Stored::Lost),
                     Some(record) => (key.clone(), Stored::Present(record.clone())),

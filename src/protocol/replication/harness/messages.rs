@@ -1,4 +1,4 @@
-//! Requests, messages, records and expected outputs of the tests.
+//! Builders for the requests, messages, records and expected outputs used in tests.
 
 use std::time::Duration;
 
@@ -27,13 +27,13 @@ impl Harness {
         self.view.slot(Slot::of_key(&key())).digest
     }
 
-    /// The request number of the only running operation.
+    /// The request id of the only running operation.
     pub(crate) fn request(&self) -> RequestId {
         assert_eq!(self.coordinator.len(), 1, "not exactly one operation is running");
         self.last_request()
     }
 
-    /// The request number of the newest operation.
+    /// The request id of the newest operation.
     pub(crate) fn last_request(&self) -> RequestId {
         self.coordinator.newest()
     }
@@ -48,24 +48,24 @@ impl Harness {
         ContextToken::seal(record.context(), &key(), &self.secret)
     }
 
-    /// The first dot that the node issues at the present time.
+    /// The first dot that the node would issue now.
     pub(crate) fn dot(&self) -> Dot {
         Dot { actor: ACTOR, at: Timestamp::at(self.now.wall) }
     }
 
     // Expected outputs.
 
-    /// The record is sent to an owner.
+    /// The record being replicated to `to`.
     pub(crate) fn replicate(&self, to: NodeId, record: &Record) -> Output {
         self.replicate_as(self.last_request(), ACTOR, to, record)
     }
 
-    /// The record, whose newest write another node has coordinated, is sent to an owner.
+    /// The record being replicated to `to`, when another node coordinated its newest write.
     pub(crate) fn replicate_of_another(&self, to: NodeId, record: &Record) -> Output {
         self.replicate_as(self.last_request(), OTHER, to, record)
     }
 
-    /// The record is sent to an owner as a read repair.
+    /// The record being sent to `to` as a read repair.
     pub(crate) fn repair(&self, to: NodeId, record: &Record) -> Output {
         self.replicate_as(RequestId(0), ACTOR, to, record)
     }
@@ -82,50 +82,50 @@ impl Harness {
         send(to, message)
     }
 
-    /// An owner is asked for its record.
+    /// A `Fetch` being sent to `to`.
     pub(crate) fn fetch(&self, to: NodeId) -> Output {
         let request = self.last_request();
         send(to, PeerMessage::Fetch { request, digest: self.digest(), key: key(), known: None })
     }
 
-    /// An owner is asked for its record, unless that is this one.
+    /// A digest read being sent to `to`, with the hash of `record`.
     pub(crate) fn fetch_unless(&self, to: NodeId, record: &Record) -> Output {
         let (request, known) = (self.last_request(), Some(record.hash(&key())));
         send(to, PeerMessage::Fetch { request, digest: self.digest(), key: key(), known })
     }
 
-    /// The operation is forwarded to an owner, which has `left` to answer.
+    /// The operation being forwarded to `to`, with a timeout of `left`.
     pub(crate) fn forward(&self, to: NodeId, left: Duration, ask: Request) -> Output {
         let deadline_ms = left.as_millis() as u32;
         send(to, PeerMessage::Forward { request: self.last_request(), deadline_ms, ask })
     }
 
-    /// The answer to the newest client request.
+    /// The response to the newest client request.
     pub(crate) fn respond(&self, answer: Answer) -> Output {
         Output::Respond { session: SessionId(1), id: self.last_client_request, answer }
     }
 
-    // Messages of peers about the newest operation.
+    // Peer messages about the newest operation.
 
-    /// An owner acknowledges the record.
+    /// A replica acknowledges the record.
     pub(crate) fn stored_by(&mut self, from: NodeId, entry: Timestamp) -> Vec<Output> {
         let request = self.last_request();
         self.receive(from, stored(request, entry))
     }
 
-    /// An owner replies with its record.
+    /// A replica replies with its record.
     pub(crate) fn fetched_from(&mut self, from: NodeId, record: Option<&Record>) -> Vec<Output> {
         let request = self.last_request();
         self.receive(from, fetched(request, record))
     }
 
-    /// An owner refuses.
+    /// A peer refuses.
     pub(crate) fn refused_by(&mut self, from: NodeId, reason: PeerRefusal) -> Vec<Output> {
         let request = self.last_request();
         self.receive(from, PeerMessage::Refused { request, reason })
     }
 
-    /// The owner that the operation was forwarded to answers.
+    /// A replica responds to the forwarded operation.
     pub(crate) fn answered_by(&mut self, from: NodeId, answer: Answer) -> Vec<Output> {
         let request = self.last_request();
         self.receive(from, PeerMessage::Forwarded { request, progress: LogProgress::default(), answer })
@@ -136,13 +136,13 @@ pub(crate) fn fetched(request: RequestId, record: Option<&Record>) -> PeerMessag
     fetched_under(request, ReapEpoch::default(), record)
 }
 
-/// The reply of an owner that has joined reap rounds up to `raised` and completed none.
+/// The reply of a replica that has agreed to GC rounds up to `raised` and completed none.
 pub(crate) fn fetched_under(request: RequestId, raised: ReapEpoch, record: Option<&Record>) -> PeerMessage {
     let (committed, progress) = Default::default();
     PeerMessage::Fetched { request, raised, committed, progress, record: record.cloned() }
 }
 
-/// The reply of an owner that has this record, as the coordinator does.
+/// The reply of a replica whose record matches the coordinator's.
 pub(crate) fn equal(request: RequestId, record: &Record) -> PeerMessage {
     let (raised, committed, progress) = Default::default();
     PeerMessage::Equal(Equal { request, hash: record.hash(&key()), raised, committed, progress })
@@ -161,7 +161,7 @@ pub(crate) fn operation(nonce: u64) -> OperationId {
     OperationId { started: WALL, nonce }
 }
 
-/// A put without a context at level *majority*.
+/// A majority put without a context.
 pub(crate) fn put(value: &'static str) -> Write {
     Write {
         key: key(),
@@ -182,17 +182,17 @@ pub(crate) fn delete() -> Write {
     Write { value: None, ..put("") }
 }
 
-/// A read at level *majority*.
+/// A majority read.
 pub(crate) fn get() -> Read {
     Read { key: key(), r: Level::Majority, atomic: false }
 }
 
-/// The record after a write without a context by another owner's actor.
+/// The record after another replica's actor has written without a context.
 pub(crate) fn written(at: u64, value: Option<&'static str>) -> Record {
     write_on(None, at, value)
 }
 
-/// The record after another owner's actor has overwritten all values of `before`.
+/// The record after another replica's actor has overwritten all values in `before`.
 pub(crate) fn overwritten(before: &Record, at: u64, value: Option<&'static str>) -> Record {
     write_on(Some(before), at, value)
 }
@@ -220,12 +220,12 @@ pub(crate) fn mark(record: &Record, operation: OperationId) -> Option<OperationM
     record.operations().iter().copied().find(|mark| mark.operation == operation)
 }
 
-/// The answer to a write, which must be the only output.
+/// Extracts the response to a write, which must be the only output.
 pub(crate) fn written_answer(out: &[Output]) -> Written {
     match out {
         [Output::Respond { answer: Answer::Written(written), .. }] => {
-            // The problem must not say whether the write was applied: another attempt may have another
-            // outcome.
+            // The error message must not say whether the write was applied, because another attempt may have
+            // a different outcome.
             let why = written.problem.as_ref().map_or("", |problem| &problem.message);
             assert!(!why.contains("nothing was") && !why.contains(" may "), "{why}");
             written.clone()
@@ -234,7 +234,7 @@ pub(crate) fn written_answer(out: &[Output]) -> Written {
     }
 }
 
-/// The answer to a read, which must be the last output.
+/// Extracts the response to a read, which must be the last output.
 pub(crate) fn read_answer(out: &[Output]) -> ReadAnswer {
     match out {
         [.., Output::Respond { answer: Answer::Read(read), .. }] => read.clone(),
@@ -242,7 +242,7 @@ pub(crate) fn read_answer(out: &[Output]) -> ReadAnswer {
     }
 }
 
-/// The outcome and the problem of the answer to a write, which must be the only output.
+/// Extracts the outcome and error code of a write's response, which must be the only output.
 pub(crate) fn outcome(out: &[Output]) -> (Outcome, Option<Code>) {
     let written = written_answer(out);
     (written.outcome, written.problem.map(|problem| problem.code))

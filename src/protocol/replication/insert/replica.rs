@@ -1,4 +1,4 @@
-//! An owner's side of a [bulk insert](super).
+//! The replica's side of a [bulk insert](super).
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::protocol::time::Timestamp;
 use crate::protocol::wire::insert::{InsertMessage, InsertReply, InsertedRecord};
 use crate::protocol::wire::peer::PeerMessage;
 
-/// The acknowledgements that wait until the own disk has merged all records of their messages.
+/// Acknowledgements that are waiting for the local disk to merge all the records in their batch.
 #[derive(Debug, Default)]
 pub struct PendingAcks {
     last_number: u64,
@@ -30,13 +30,13 @@ struct PendingAck {
     actor: Actor,
     stored: Vec<Timestamp>,
     unmerged: usize,
-    /// The newest log entry that a merged record rests on.
+    /// The highest log position that any of the merged records depends on.
     lsn: Lsn,
 }
 
 impl PendingAcks {
-    /// The own disk has merged the record at this place of a message, or refused to. After the last one, returns what is to be
-    /// sent once the log is synced up to the position.
+    /// Records the disk's result for the record at index `place` of a batch. After the last record, returns
+    /// the acknowledgement and the log position that must be durable before it is sent.
     pub fn on_merged(
         &mut self,
         number: u64,
@@ -45,7 +45,7 @@ impl PendingAcks {
         applied: &Applied,
     ) -> Option<(Lsn, SyncWaiter)> {
         let ack = self.by_number.get_mut(&number)?;
-        // A register takes no plain write.
+        // A register never acknowledges a plain write.
         if let Applied::Changed { record, .. } | Applied::Unchanged { record } = applied
             && !record.is_register()
         {
@@ -61,7 +61,7 @@ impl PendingAcks {
     }
 }
 
-/// A coordinator, which may be this node, asks which keys have no record here.
+/// Handles a probe, which asks which of the keys are absent here. The coordinator may be this node.
 pub fn on_probe(
     from: NodeId,
     request: RequestId,
@@ -76,14 +76,14 @@ pub fn on_probe(
     env.node.ask_disk(DiskPurpose::Probe { from, request, votes }, DiskRequest::Compare { records });
 }
 
-/// The answer to a probe, from what the own disk has found.
+/// Builds the reply to a probe from the disk's result.
 #[must_use]
 pub fn probed(to: NodeId, request: RequestId, votes: &[bool], is_absent: &[bool]) -> SyncWaiter {
     let is_absent = votes.iter().zip(is_absent).map(|(votes, is_absent)| *votes && *is_absent);
     SyncWaiter::Insert { to, request, reply: InsertReply::Absent(is_absent.collect()) }
 }
 
-/// A coordinator sent records: merges those that it would take one by one.
+/// Merges a batch of records from a coordinator. Each record passes the same checks as a single write.
 pub fn on_replicate(
     from: NodeId,
     request: RequestId,
@@ -107,7 +107,7 @@ pub fn on_replicate(
     env.insert_acks.by_number.insert(number, ack);
 }
 
-/// Sends a reply whose grounds are durable.
+/// Sends a reply. The data that it depends on must already be durable.
 pub fn send(to: NodeId, request: RequestId, reply: InsertReply, env: &mut ReplicationEnv<'_>) {
     let progress = env.node.log_progress;
     env.node.send(to, PeerMessage::Insert(InsertMessage::Reply { request, progress, reply }));

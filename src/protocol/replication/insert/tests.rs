@@ -22,7 +22,7 @@ fn start(harness: &mut Harness, keys: &[&'static str], w: Level) -> Vec<Output> 
     out
 }
 
-/// The reply of an owner, and all that the own disk does about it without a sync.
+/// Delivers a replica's reply, and runs the local disk without syncing it.
 fn reply(harness: &mut Harness, from: NodeId, reply: InsertReply) -> Vec<Output> {
     let request = harness.last_request();
     let mut out =
@@ -31,14 +31,14 @@ fn reply(harness: &mut Harness, from: NodeId, reply: InsertReply) -> Vec<Output>
     out
 }
 
-/// An owner acknowledges the own records of these keys, and refuses where there is none.
+/// A replica acknowledges each of these keys that exists locally, and refuses the rest.
 fn stored(harness: &mut Harness, from: NodeId, keys: &[&'static str]) -> Vec<Output> {
     let entry = |key: &&str| harness.records.get(key.as_bytes()).map(|record| record.siblings()[0].dot.at);
     let entries = keys.iter().map(|key| entry(key).unwrap_or_default()).collect();
     reply(harness, from, InsertReply::Stored(entries))
 }
 
-/// The answer, which must be the only output: a letter for each entry.
+/// Renders the response, which must be the only output, as one character per entry.
 fn outcomes(out: &[Output]) -> String {
     let [Output::Respond { answer: Answer::Inserted(inserted), .. }] = out else { panic!("{out:?}") };
     let letter = |outcome: &Insertion| match outcome {
@@ -49,7 +49,7 @@ fn outcomes(out: &[Output]) -> String {
     inserted.outcomes.iter().map(letter).collect()
 }
 
-/// The receivers of records, each with the number that it gets.
+/// The nodes that were sent records, and how many each was sent.
 fn replicated(out: &[Output]) -> Vec<(NodeId, usize)> {
     let records = |output: &Output| match output {
         Output::Send {

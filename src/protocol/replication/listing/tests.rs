@@ -52,7 +52,7 @@ fn start(harness: &mut Harness) -> Vec<Output> {
     })
 }
 
-/// The request numbers and receivers of the questions among these outputs.
+/// The recipient and request id of each listing request among these outputs.
 fn asked(out: &[Output]) -> Vec<(NodeId, RequestId)> {
     let question = |output: &Output| match output {
         Output::Send {

@@ -1,4 +1,4 @@
-//! Additions to counters: what differs from other writes.
+//! The parts of a write that are specific to counter increments ("additions").
 
 use super::{Put, State, issue, uncommitted};
 use crate::protocol::causality::{Applied, Dot, Record, Refusal, VersionVector};
@@ -13,8 +13,8 @@ use crate::protocol::replication::quorum::{Quorum, QuorumStatus};
 use crate::protocol::ring::view::SlotDigest;
 use crate::protocol::wire::client::{Answer, Code, Level, Outcome, Problem, Write};
 
-/// An increment went to a partial sum that another replica has deleted. The client may repeat it only when a majority has that
-/// deletion on disk: until then a read could count both attempts.
+/// Tracks an increment that went to a partial sum which another replica has deleted. The client may retry
+/// only once that deletion is durable on a majority. Until then, a read could count both attempts.
 #[derive(Debug)]
 pub(super) struct Withdrawal {
     /// The replicas that have the deletion.
@@ -22,8 +22,7 @@ pub(super) struct Withdrawal {
     digest: SlotDigest,
 }
 
-/// Executes an addition, unless an earlier attempt was executed: then the own disk is asked for the record that includes
-/// it.
+/// Starts an increment. If an earlier attempt was already applied, reads back the local record instead.
 pub(super) fn start(
     request: RequestId,
     origin: Origin,
@@ -44,7 +43,7 @@ pub(super) fn start(
         }
         Memory::PassedOn => Err(forgotten()),
         Memory::Forgotten if write.attempt > 1 => Err(forgotten()),
-        // A copy of a message that a former process has handled.
+        // This may be a duplicate of a message that the node handled before it restarted.
         Memory::Forgotten
             if matches!(origin, Origin::Peer { .. }) && env.additions.may_be_older(write.operation) =>
         {
@@ -59,14 +58,14 @@ pub(super) fn start(
     }
 }
 
-/// Whether the record has the partial sum that this increment went to. If it was deleted since, the increment may have come before
-/// or after the deletion.
+/// Whether the record still has the partial sum that this increment went to. If that sum has been deleted,
+/// the increment may have come before or after the deletion.
 fn includes(record: &Record, increment: Dot) -> bool {
     record.context().covers(increment)
         && record.subtotal_of(increment.actor).is_some_and(|first| first <= increment)
 }
 
-/// The answer to a retry of which nobody can tell whether it would add a second time.
+/// The *unknown* outcome for a retry that cannot be proven safe from counting twice.
 pub(in crate::protocol::replication) fn forgotten() -> (Outcome, Problem) {
     let message = "the node that was asked cannot tell whether an earlier attempt was made: it has passed that on to an owner \
                    which does not answer, or has restarted since, or the owners of the key have changed";
@@ -74,7 +73,7 @@ pub(in crate::protocol::replication) fn forgotten() -> (Outcome, Problem) {
 }
 
 impl Put {
-    /// The own disk has returned the record that should include an earlier attempt.
+    /// Handles the local record that should include an earlier attempt.
     pub(super) fn on_recalled(&mut self, applied: Applied, env: &mut ReplicationEnv<'_>) -> Progress {
         let State::Recalling { dot } = self.state else { return Progress::Pending };
         let memory = env.additions.find(self.write.operation, env.node.now.monotonic);
@@ -96,8 +95,9 @@ impl Put {
         Progress::Done
     }
 
-    /// A replica has sent its record instead of an acknowledgement: the key has become a register there, or the partial sum of
-    /// this increment is deleted. The local replica merges the record.
+    /// Handles a replica that sent its record instead of an acknowledgement. Either the key has become a
+    /// register there, or this increment's partial sum has been deleted. The record is merged into the local
+    /// replica.
     pub(super) fn on_owner_disagrees(
         &mut self,
         from: NodeId,
@@ -118,14 +118,14 @@ impl Put {
             self.fallbacks.abandon(&self.write.key, &mut env.node);
         }
         if is_register {
-            // The first state of the register may have been made with this write, or without it. A retry finds out.
+            // The register's first state may or may not include this write. A retry will find out.
             let problem = match self.write.adds {
                 Some(_) => Problem::new(Code::BadRequest, Refusal::Register.to_string()),
                 None => Problem::new(Code::NotReady, "somebody writes the key on a condition; try again"),
             };
             return self.give_up(problem, env);
         }
-        // If an earlier attempt was answered, the deletion may have come later.
+        // An earlier attempt may have been acknowledged before the deletion.
         if self.is_repetition {
             return self.give_up(forgotten().1, env);
         }
@@ -135,8 +135,8 @@ impl Put {
         self.on_deletion_stored(from, env)
     }
 
-    /// Sends the deletion to the replicas other than its `source`, followed by the increment. Like `source`, they answer that
-    /// with their record once it is durable.
+    /// Sends the deletion, followed by the increment, to all replicas except `source`. Like `source`, each
+    /// replies to the increment with its record once that is durable.
     fn start_withdrawal(&mut self, source: NodeId, deletion: &RecordAtEpoch, env: &mut ReplicationEnv<'_>) {
         let State::Replicating { record, epoch, dot, .. } = &self.state else { return };
         let (key, slot) = (&self.write.key, env.node.slots.of_key(&self.write.key));

@@ -1,7 +1,7 @@
-//! Parts of the answer to a write.
+//! Builds the response to a write.
 //!
-//! The problem says *why* the write is not committed, never whether it was applied: that is the outcome, and
-//! other attempts of the same write may have another one.
+//! The `problem` field says *why* a write was not committed, but never whether it was applied. Only the
+//! outcome says that, and other attempts of the same write may have a different outcome.
 
 use super::{Put, State};
 use crate::protocol::causality::{Dot, Record, Refusal};
@@ -13,7 +13,7 @@ use crate::protocol::replication::env::ReplicationEnv;
 use crate::protocol::wire::client::{Answer, Code, Outcome, Problem, Written};
 
 impl Put {
-    /// Answers the write, which may go on to send hints.
+    /// Responds to the client. The operation may continue afterwards to deliver hints.
     pub(super) fn answer(
         &mut self,
         outcome: Outcome,
@@ -25,15 +25,15 @@ impl Put {
             let record = record.shown_at(env.node.node_time());
             let others = count_other_values(&record, *dot);
             written.dot = Some(*dot);
-            // Equal values count once, as in the answer to a get: a client must not be told of a conflict
-            // where a get shows a single value.
+            // Count equal values once, as a get does. The client must not be told of a conflict when a get
+            // would return a single value.
             written.siblings =
                 others.map_or_else(|| record.values().len().max(1), |others| others + 1) as u32;
             written.acks = quorum.accepted().to_vec();
             written.hinted = self.fallbacks.holding();
-            // The record's context also covers values that this client has not read. With that context the
-            // client's next write would erase them, so the client gets it only if there is no other value.
-            // Whoever adds does not learn the sum.
+            // Return the record's context only if there is no other value. Otherwise it would cover values
+            // that this client has not read, and the client's next write would erase them. An increment never
+            // gets it, because the client has not seen the sum.
             let is_only_value = others == Some(0) && self.write.adds.is_none();
             #[cfg(test)]
             let is_only_value = is_only_value || planted::is(Planted::ContextOfSiblings);
@@ -49,18 +49,18 @@ impl Put {
     }
 }
 
-/// The answer to a write that is not committed.
+/// The response to a write that was not committed.
 pub(in crate::protocol::replication) fn uncommitted(outcome: Outcome, problem: Problem) -> Written {
     without_copies(outcome, Some(problem))
 }
 
-/// An answer that names no copy of the write.
+/// A response that lists no acknowledgements.
 fn without_copies(outcome: Outcome, problem: Option<Problem>) -> Written {
     let (acks, hinted) = Default::default();
     Written { outcome, context: None, dot: None, siblings: 0, acks, hinted, problem, found: None }
 }
 
-/// Why the own disk refused a write.
+/// Converts the local disk's refusal into a client error.
 pub(super) fn problem_of(refusal: Refusal, node: &LocalNode<'_>) -> Problem {
     let code = match refusal {
         Refusal::TooManySiblings(_) => Code::TooManySiblings,
@@ -82,8 +82,8 @@ pub(super) fn problem_of(refusal: Refusal, node: &LocalNode<'_>) -> Problem {
     Problem::new(code, refusal.to_string())
 }
 
-/// The number of values that a get of the record shows beside the value written with `dot`. Equal values
-/// count once, and tombstones do not count. `None` if the write is superseded already.
+/// The number of values that a get would return besides the one written with `dot`. Equal values count once,
+/// and deletions do not count. Returns `None` if the write is already superseded.
 fn count_other_values(record: &Record, dot: Dot) -> Option<usize> {
     let own = record.siblings().iter().find(|sibling| sibling.dot == dot)?;
     if record.siblings().len() == 1 {

@@ -1,4 +1,4 @@
-//! Whether a write can be done: everything that is checked before a dot is issued.
+//! The checks that a write must pass before a dot is issued.
 
 use std::cell::Cell;
 
@@ -13,8 +13,7 @@ use crate::protocol::replication::quorum::Quorum;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::wire::client::{Code, Outcome, Problem, Write};
 
-/// Refuses a write that is invalid or cannot reach its quorum, before anything is done. Returns the
-/// opened context.
+/// Refuses a write that is invalid or cannot reach its quorum. Returns the verified context.
 pub(in crate::protocol::replication) fn check(
     write: &Write,
     env: &ReplicationEnv<'_>,
@@ -48,7 +47,7 @@ pub(in crate::protocol::replication) fn check(
     Ok(context)
 }
 
-/// Refuses a key or a value beyond the limits.
+/// Refuses a key or value that exceeds the size limits.
 pub(in crate::protocol::replication) fn check_size(
     write: &Write,
     env: &ReplicationEnv<'_>,
@@ -65,7 +64,7 @@ pub(in crate::protocol::replication) fn check_size(
     Ok(())
 }
 
-/// Whether a hint counts as an acknowledgement of the owner that it is kept for.
+/// Whether a hint counts as an acknowledgement from the replica that it is held for.
 pub(super) fn counts_hints(write: &Write) -> bool {
     #[cfg(test)]
     if planted::is(Planted::HintForStrict) {
@@ -74,8 +73,8 @@ pub(super) fn counts_hints(write: &Write) -> bool {
     write.sloppy
 }
 
-/// Whether enough owners can be reached. For a sloppy quorum, each owner that cannot be reached may be
-/// replaced by a fallback node.
+/// Whether enough replicas are reachable. In a sloppy quorum, a fallback node can stand in for each
+/// unreachable replica.
 pub(super) fn can_commit(quorum: &Quorum, write: &Write, node: &LocalNode<'_>) -> bool {
     if quorum.is_possible(|owner| node.can_reach(owner)) {
         return true;
@@ -88,8 +87,8 @@ pub(super) fn can_commit(quorum: &Quorum, write: &Write, node: &LocalNode<'_>) -
     quorum.is_possible(|owner| node.can_reach(owner) || take_fallback())
 }
 
-/// Refuses a retry whose earlier attempts may be forgotten: records remember operations for 60 s, and a reap
-/// round may have removed the whole record. Such a retry could execute the operation twice.
+/// Refuses a retry whose earlier attempts may have been forgotten, because it could apply the operation
+/// twice. Records remember operations for 60 s, and tombstone GC may have removed the whole record.
 pub(super) fn check_operation_is_remembered(
     write: &Write,
     env: &ReplicationEnv<'_>,
@@ -109,8 +108,8 @@ pub(super) fn check_operation_is_remembered(
     Ok(())
 }
 
-/// What the write depends on if the key is a register; `None` if it is refused there. A put without a context would add a
-/// value beside the others, so there must be none.
+/// The precondition that a plain write implies when the key is a register, or `None` if registers refuse it.
+/// A put without a context would add a sibling, so it requires the key to be absent.
 pub(super) fn guard_of(write: &Write, env: &ReplicationEnv<'_>) -> Option<Guard> {
     match &write.context {
         _ if write.adds.is_some() => None,

@@ -27,7 +27,7 @@ fn committed(harness: &Harness, dot: Dot, acks: &[NodeId]) -> Written {
     }
 }
 
-/// A put that the own disk has applied and no other owner has acknowledged.
+/// Starts a put and applies it locally. No other replica has acknowledged it yet.
 fn start_put(harness: &mut Harness, write: Write) -> Dot {
     let dot = harness.dot();
     harness.send_request(Request::Write(write));
@@ -123,7 +123,7 @@ fn record_is_resent_only_to_owners_that_have_not_answered() {
     assert_eq!(harness.wait_for(Duration::from_millis(1)), again);
     assert_eq!(harness.wait_for(Duration::from_millis(499)), []);
     assert_eq!(harness.wait_for(Duration::from_millis(1)), again);
-    // The failure detector is told, too.
+    // The failure detector is notified too.
     assert_eq!(harness.unresponsive, [C]);
 }
 
@@ -283,8 +283,8 @@ fn put_returns_the_record_context_only_when_there_is_no_other_sibling() {
     assert_eq!((written.context, written.siblings), (Some(harness.context(&harness.stored())), 1));
 }
 
-/// A get shows equal values once, and no tombstone beside a value. If a put counted them, clients would try
-/// to resolve conflicts that they cannot see.
+/// A get returns equal values once, and hides a deletion next to a value. If a put counted them, clients
+/// would try to resolve conflicts that they cannot see.
 #[test]
 fn put_counts_siblings_as_a_get_shows_them() {
     for beside in [Some("v1"), None] {
@@ -370,9 +370,8 @@ fn put_is_unknown_after_and_not_applied_before_the_log_when_the_coordinator_lose
     assert!(harness.coordinator.is_empty());
 }
 
-/// B acknowledges the write, loses its disk and returns with a higher generation, refilled from C before C
-/// had the write. If C's acknowledgement were added to that of B, the write would be committed with one copy
-/// too few.
+/// B acknowledges the write, loses its disk, and returns with a higher generation, rebuilt from C before C
+/// had the write. Counting both B's and C's acknowledgements would commit the write with one copy too few.
 #[test]
 fn acks_under_an_old_digest_do_not_count_under_a_new_one() {
     let mut harness = Harness::new();
@@ -390,7 +389,7 @@ fn acks_under_an_old_digest_do_not_count_under_a_new_one() {
         "the record is sent to all owners again"
     );
     assert_ne!(harness.last_request(), before);
-    // Late acknowledgements under the old digest carry the old request number and are ignored.
+    // Late acknowledgements under the old digest carry the old request id and are ignored.
     harness.run_disk();
     harness.sync_disk();
     assert_eq!(harness.receive(B, stored(before, dot.at)), []);
@@ -475,7 +474,7 @@ fn coordinator_behind_the_clients_context_reads_a_majority_first() {
     // The mark of the operation that wrote v1 is kept, so that its retries are recognised.
     assert!(mark(&record, seen.operations().iter().next().unwrap().operation).is_some());
 
-    // No other owner can be read: a write at level *one* is done all the same.
+    // A write with W = 1 succeeds even if no other replica can be read.
     let mut harness = Harness::new();
     harness.peers.unreachable = vec![B, C];
     harness.send_request(Request::Write(Write { context, w: Level::One, ..put("v2") }));
@@ -504,7 +503,7 @@ fn put_refused_as_reaped_resends_the_record_under_the_new_epoch() {
     harness.send_request(Request::Write(put("v1")));
     harness.run_disk();
     let sent = harness.stored();
-    // This node has not joined that reap round yet, so reading its own store again would not help.
+    // This node has not joined that GC round yet, so rereading the local store would not help.
     assert_eq!(harness.refused_by(B, PeerRefusal::Reaped), []);
     assert_eq!(harness.run_disk(), []);
 

@@ -1,4 +1,4 @@
-//! The register of hint holders: which nodes are added to it, and which answers remove them.
+//! Tests for the hint-holder list: when nodes are added, and which replies remove them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,7 +46,7 @@ fn answer_to_an_older_question_or_an_earlier_run_does_not_remove_a_holder() {
     harness.receive(first, no_hints(&old[0]));
     harness.run_disk();
     assert!(harness.hint_holders.is_empty());
-    // The node is registered again and asked again. Then its first answer arrives once more.
+    // The node is listed and polled again. Then a duplicate of its first reply arrives.
     harness.send_request(Request::Write(Write { operation: operation(2), ..put("v2") }));
     harness.run_disk();
     harness.sync_disk();
@@ -78,7 +78,7 @@ fn answer_to_a_question_before_the_suspicion_does_not_clear_it() {
     let _ = harness.hint_holders.suspect_members(&slots, &harness.view);
     harness.receive(first, no_hints(&old[0]));
     assert_eq!(harness.hint_holders.len(), 2);
-    // No question is asked about a slot whose hint may be on its way.
+    // A slot is not polled while one of its hints may be in flight.
     harness.send_request(Request::Write(put("v1")));
     harness.run_disk();
     harness.sync_disk();
@@ -157,7 +157,7 @@ fn hint_of_a_removed_holder_does_not_count() {
     harness.send_request(Request::Write(Write { sloppy: true, ..put("v1") }));
     harness.run_disk();
     harness.sync_disk();
-    // The holder answers a question before it receives the hint.
+    // The holder replies to a poll before it receives the hint.
     let questions = harness.wait_for_questions();
     assert_eq!(questions, [(first, RequestId(1), vec![slot])]);
     harness.receive(first, no_hints(&questions[0]));

@@ -10,7 +10,7 @@ use crate::protocol::ring::slot::Slot;
 use crate::protocol::time::Timestamp;
 use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
 
-/// A restarted node that holds a record of a key that it does not own.
+/// A restarted node with a record for a key that it does not replicate.
 fn restarted() -> Harness {
     let mut harness = Harness::with_members(&[B, C, STRANGER]);
     harness.records.insert(key(), written(7, Some("v1")));

@@ -16,7 +16,7 @@ use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
 
 const REPLAY_EVERY: Duration = Duration::from_millis(100);
 
-/// The owner and the record of the hint that is sent to `to`.
+/// The target replica and the record of the hint sent to `to`.
 fn hint_to(out: &[Output], to: NodeId) -> Option<(NodeId, Record)> {
     out.iter().find_map(|output| match output {
         Output::Send {
@@ -40,7 +40,7 @@ fn hint_is_sent_only_after_its_holder_is_registered_durably() {
     assert!(written.is_some(), "the holder is being registered");
     let out = harness.sync_disk();
     assert_eq!(hint_to(&out, first), Some((C, harness.stored())));
-    // The next hint of the slot can be sent at once.
+    // The next hint for the slot can be sent immediately.
     let out = harness.stored_by(B, dot.at);
     assert_eq!(written_answer(&out).outcome, Outcome::Committed);
     harness.send_request(Request::Write(Write { operation: operation(2), ..put("v2") }));
@@ -123,7 +123,8 @@ fn second_fallback_node_is_asked_when_the_first_refuses() {
     assert!(harness.coordinator.is_empty(), "no third fallback node is tried");
 }
 
-/// A node that does not own the key and may keep hints of it. [`STRANGER`] is an owner here, and unreachable.
+/// A node that is not a replica of the key and can hold hints for it. [`STRANGER`] is an unreachable replica
+/// here.
 fn hint_holder() -> Harness {
     let mut harness = Harness::with_members(&[B, C, STRANGER]);
     harness.peers.unreachable = vec![STRANGER];
@@ -141,7 +142,7 @@ fn hint(harness: &Harness, request: u64, record: &Record) -> PeerMessage {
     }
 }
 
-/// The records sent to owners, with their request numbers.
+/// The records sent to replicas, with their request ids.
 fn replays(out: &[Output]) -> Vec<(NodeId, RequestId, Record)> {
     out.iter()
         .filter_map(|output| match output {

@@ -3,8 +3,8 @@
 use super::*;
 use crate::protocol::wire::client::{Answer, Level, Outcome, Read};
 
-/// The key's owners are [`OWN`], [`B`] and [`C`], and a change is about to replace one of the others. Returns that one,
-/// the one that stays, and the new owner.
+/// The key's replicas are [`OWN`], [`B`] and [`C`], and a ring change is replacing B or C. Returns the
+/// replicas that are leaving, staying and joining.
 fn changing() -> (Harness, [NodeId; 3]) {
     (4..)
         .find_map(|id| {

@@ -1,4 +1,4 @@
-//! What a node does with the records of a slot that it has lost in a ring change.
+//! Tests for handing over the records of a slot that a node no longer owns after a ring change.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::protocol::wire::ring::{OfferedRecord, RingMessage};
 
 const OWNERS: [NodeId; 3] = [B, C, STRANGER];
 
-/// A node that has left the ring, and has a record left that it owned.
+/// A node that has left the ring with one leftover record.
 fn former_owner() -> Harness {
     let mut harness = Harness::after_ring_change(&[OWN, B, C], &OWNERS);
     harness.records.insert(key(), written(7, Some("v1")));
@@ -23,7 +23,7 @@ fn former_owner() -> Harness {
     harness
 }
 
-/// Lets the node look through its slots. Returns whom it has offered the record, and under which number.
+/// Runs the node's scan. Returns the recipient and request id of each offer.
 fn offers(harness: &mut Harness) -> Vec<(NodeId, RequestId)> {
     let mut out = harness.tick_hints(Duration::ZERO);
     out.extend(harness.run_disk());
@@ -109,7 +109,7 @@ fn record_stays_and_is_offered_again_if_an_owner_cannot_say_or_says_nothing() {
         harness.tick_hints(Duration::from_secs(1));
         let again = offers(&mut harness);
         assert_eq!(again.len(), OWNERS.len());
-        // Late answers to the first question do not count for the second.
+        // Late replies to the first offer do not count for the second.
         first.iter().for_each(|(owner, request)| drop(answer(&mut harness, *owner, *request, Held)));
         harness.run_disk();
         assert_eq!(harness.records.len(), 1);

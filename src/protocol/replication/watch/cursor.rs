@@ -1,7 +1,7 @@
-//! Moves the cursor of a watch, and finds out when changes may be lost.
+//! Advances a watch's cursor, and detects when changes may have been lost.
 //!
-//! A committed write is in the logs of a majority of its owners. So nothing is lost while a majority of the owners of
-//! every slot is read without a gap.
+//! A committed write is in the logs of a majority of its replicas. So no change is lost as long as the watch
+//! reads a majority of every slot's replicas without a gap.
 
 use std::collections::BTreeMap;
 
@@ -16,16 +16,16 @@ use crate::protocol::storage::op::Lsn;
 use crate::protocol::time::WallTime;
 use crate::protocol::wire::changes::{LogCursor, WatchCursor};
 
-/// The pages of the members that have answered, each with the member's data directory.
+/// The page returned by each member that has replied, with the id of its data directory.
 pub(super) type Pages = BTreeMap<NodeId, (Incarnation, HistoryPage)>;
 
-/// How far a member's log is read. One that has joined since is read from its beginning.
+/// The cursor's position in a member's log. The log of a newly joined member is read from the beginning.
 pub(super) fn of_member(cursor: &WatchCursor, member: NodeId) -> LogCursor {
     let beginning = LogCursor { directory: None, position: Some(Lsn(0)), gap_at: None };
     cursor.logs.get(&member).copied().unwrap_or(beginning)
 }
 
-/// A cursor at the ends of the logs.
+/// A cursor at the current end of every log.
 pub(super) fn at_present(view: &RingView, pages: &Pages, now: WallTime) -> WatchCursor {
     let log = |member| match pages.get(&member) {
         Some((directory, page)) => {
@@ -37,7 +37,8 @@ pub(super) fn at_present(view: &RingView, pages: &Pages, now: WallTime) -> Watch
     WatchCursor { cluster: view.cluster(), ring: view.version(), caught_up_at: now, logs }
 }
 
-/// The cursor behind these pages, which were asked for at `now`; `None` if changes may be lost.
+/// Returns the cursor after these pages, which were requested at `now`, or `None` if changes may have been
+/// lost.
 pub(super) fn advance(
     old: &WatchCursor,
     view: &RingView,
@@ -59,8 +60,8 @@ pub(super) fn advance(
     if old.cluster != view.cluster() || !quorum.is_possible(is_whole) {
         return None;
     }
-    // What the log of a former member or of a lost disk had is copied into a new log, but for reaped tombstones. None is
-    // reaped within the lifetime of its operation.
+    // The contents of a departed member's log, or of a lost disk, are copied into a new log, except for
+    // tombstones that were garbage-collected. No tombstone is removed within the lifetime of its operation.
     let is_long_ago = |time: WallTime| time.plus(OPERATION_LIFETIME) < now;
     let is_unreadable = |(member, was): &(&NodeId, &LogCursor)| {
         !is_whole(**member) || (was.directory.is_some() && was.directory != logs[*member].directory)
@@ -75,7 +76,8 @@ pub(super) fn advance(
     let mut new = WatchCursor { ring: view.version(), logs, ..*old };
     if is_caught_up {
         new.caught_up_at = now;
-        // The writes in an old gap have ended. Those that are committed were read from other owners by now.
+        // Writes in an old gap have finished by now, and the committed ones have been read from other
+        // replicas.
         for log in new.logs.values_mut().filter(|log| log.position.is_some()) {
             log.gap_at.take_if(|at| is_long_ago(*at));
         }

@@ -17,13 +17,13 @@ use crate::protocol::time::Timestamp;
 use crate::protocol::wire::changes::Lineage;
 use crate::protocol::wire::client::ReadAnswer;
 
-/// The filter remembers at least this many of the keys that changed last.
+/// The filter remembers at least this many of the most recently changed keys.
 const KEYS_MIN: usize = 32_768;
 
-/// The same while the watch is catching up, when a read may be far ahead of the logs.
+/// The same limit while the watch is catching up, when a read may be far ahead of the logs.
 const KEYS_MIN_WHILE_BEHIND: usize = 8 * KEYS_MIN;
 
-/// The last delivered state of each key, by the hash of the key.
+/// The last delivered state of each key, indexed by the key's hash.
 #[derive(Debug, Default)]
 pub(super) struct OrderFilter {
     recent: BTreeMap<u128, Summary>,
@@ -37,7 +37,7 @@ pub(super) enum Order {
     Newer,
     Same,
     Older,
-    /// Only a read can tell the current state.
+    /// Only a read can determine the current state.
     Unknown,
 }
 
@@ -72,7 +72,7 @@ impl OrderFilter {
         order
     }
 
-    /// Forgets the keys that changed longest ago.
+    /// Forgets the least recently changed keys.
     pub(super) fn trim(&mut self, is_behind: bool) {
         if self.recent.len() >= if is_behind { KEYS_MIN_WHILE_BEHIND } else { KEYS_MIN } {
             self.older = std::mem::take(&mut self.recent);
@@ -149,7 +149,8 @@ impl Summary {
         if self.context.dominates(&read.context) && !has_expired { Order::Older } else { Order::Newer }
     }
 
-    /// Two views of the same writes differ by expired values. A node whose clock is behind still shows those.
+    /// Orders two views of the same writes, which can differ only in expired values. A node whose clock is
+    /// behind still returns those values.
     fn order_of_same_writes(&self, new: &Summary) -> Order {
         match new.values.cmp(&self.values) {
             Ordering::Less => Order::Newer,

@@ -1,13 +1,18 @@
-//! Watches: the changes of keys, merged from the logs of their owners (change data capture).
+//! Watches: a stream of changes to keys, merged from the replicas' logs (change data capture).
 //!
-//! | file | job |
+//! Without a leader, there is no single log to follow. A watch's cursor instead holds a position in every
+//! member's log. The client polls any node, which reads the logs from those positions, filters out repairs
+//! and other old states, and returns the remaining changes with a new cursor. If the logs cannot settle a
+//! key's state, the key is *undecided*, and the client reads it from a majority.
+//!
+//! | file | purpose |
 //! | --- | --- |
-//! | `poll` | the coordinator's two rounds of questions |
-//! | `cursor` | how far each log is read, and when changes may be lost |
-//! | `versions` | which states of one key are reported |
-//! | `state` | at the client: what to request next, and when a checkpoint is safe |
-//! | `filter` | at the client: causal order, and duplicates |
-//! | `expiries` | at the client: expiry timers |
+//! | `poll` | coordinator: the two rounds of requests in a poll |
+//! | `cursor` | coordinator: log positions, and detecting lost changes |
+//! | `versions` | coordinator: which states of a key to report |
+//! | `state` | client: what to request next, and when a checkpoint is safe |
+//! | `filter` | client: causal ordering and deduplication |
+//! | `expiries` | client: expiry timers |
 
 mod cursor;
 mod expiries;
@@ -29,7 +34,8 @@ use crate::protocol::id::{Incarnation, NodeId, RequestId};
 use crate::protocol::storage::history::HistoryQuery;
 use crate::protocol::storage::op::{DiskRequest, Lsn};
 
-/// A coordinator, perhaps this node, asked about the history of changes: passes that to the disk, unless the disk is behind.
+/// Submits a history query from a coordinator, which may be this node, to the disk. The query is dropped if
+/// the disk is overloaded.
 pub fn read_history(
     from: NodeId,
     request: RequestId,

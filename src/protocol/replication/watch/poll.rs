@@ -1,4 +1,5 @@
-//! One poll of a watch: reads the members' logs behind the cursor, then the owners' records at the cursor.
+//! One poll of a watch, in two rounds. The first reads each member's log after the cursor. The second reads
+//! the records that the changed keys had at the cursor.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,40 +25,41 @@ use crate::protocol::wire::changes::{
 use crate::protocol::wire::client::{Answer, Code, Problem};
 use crate::protocol::wire::peer::PeerMessage;
 
-/// The most changes that one member returns at a time.
+/// The maximum number of changes that one member returns per poll.
 const CHANGES_MAX: usize = 256;
 
-/// The same for all members together. A client gets no checkpoint within a page.
+/// The maximum for all members together. A client cannot checkpoint in the middle of a page.
 const ALL_CHANGES_MAX: usize = 12 * CHANGES_MAX;
 
-/// Keys whose states do not fit into this many bytes of an answer are left to the client to read.
+/// The size limit of a response. Keys whose states do not fit are left for the client to read.
 const ANSWER_BYTES_MAX: u64 = 16 << 20;
 
-/// A poll. Each round ends when a majority of the owners of every slot has answered, and the other members have had
-/// their time.
+/// A poll in progress. A round ends when a majority of every slot's replicas has replied, and the other
+/// members have replied or timed out.
 #[derive(Debug)]
 pub(in super::super) struct Poll {
     request: RequestId,
     origin: Origin,
     deadline: Moment,
     started: WallTime,
-    /// The ring at the start. Logs do not depend on it, so the poll goes on when it changes.
+    /// The ring when the poll started. Logs do not depend on the ring, so the poll continues across a ring
+    /// change.
     view: RingView,
     /// The client's cursor.
     cursor: Option<WatchCursor>,
-    /// The questions of this round that have no answer yet.
+    /// This round's outstanding queries.
     open: BTreeMap<NodeId, (Option<Incarnation>, HistoryQuery)>,
     quorum: RingQuorum,
     resend_at: Moment,
     pages: Pages,
-    /// The cursor of the answer; `None` in the first round.
+    /// The cursor to return; `None` during the first round.
     next: Option<WatchCursor>,
     keys: BTreeMap<Bytes, KeyVersions>,
     collected: BTreeSet<Bytes>,
 }
 
 impl Poll {
-    /// Asks all members. Answers at once and returns `None` if the poll cannot be done.
+    /// Queries all members. If the poll cannot start, responds immediately and returns `None`.
     pub(in super::super) fn start(
         request: RequestId,
         origin: Origin,
@@ -106,7 +108,7 @@ impl Poll {
         (poll.ask(env) == Progress::Pending).then_some(poll)
     }
 
-    /// Sends the open questions, or fails if their answers would not be enough.
+    /// Sends the outstanding queries, or fails if they cannot produce a quorum.
     fn ask(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
         if !self.quorum.is_possible(|member| self.open.contains_key(&member) && env.node.can_reach(member)) {
             return self.fail(Code::Unavailable, env);
@@ -156,7 +158,8 @@ impl Poll {
         if let Some(next) = self.next.take() {
             return self.report(next, env);
         }
-        // Complete pages of a majority have every committed write. The copies of a new member must not hold them up.
+        // Complete pages from a majority contain every committed write. Skip alignment in that case, so that
+        // a new member's log of copied records does not hold them back.
         let is_complete = |member| {
             self.pages.get(&member).is_some_and(|(_, page)| page.through == page.end && !page.has_gap)
                 && self.cursor.iter().all(|cursor| cursor::of_member(cursor, member).gap_at.is_none())
@@ -178,7 +181,7 @@ impl Poll {
             return Progress::Done;
         };
         for (member, (_, page)) in &mut self.pages {
-            // Other members remove records when they have handed them over.
+            // Ignore removals by non-replicas, which delete records after handing them over.
             let is_owner = |key: &Bytes| self.view.ring().owners(Slot::of_key(key)).contains(member);
             self.collected.extend(page.collected.drain(..).filter(is_owner));
             for (_, key, value) in page.changes.drain(..) {
@@ -201,7 +204,7 @@ impl Poll {
         self.ask(env)
     }
 
-    /// Begins the second round.
+    /// Prepares the second round.
     fn prepare_snapshots(&mut self) {
         let mut keys_of: BTreeMap<NodeId, Vec<Bytes>> = BTreeMap::new();
         for key in self.keys.keys() {
@@ -247,7 +250,7 @@ impl Poll {
                 undecided.push(key);
             }
         }
-        // Stable, so the states of one key keep their order.
+        // The sort is stable, so the states of each key stay in order.
         changes.sort_by_key(|(at, _)| *at);
         let changes = changes.into_iter().map(|(_, change)| change).collect();
         let has_more = self.pages.values().any(|(_, page)| page.through < page.end);
@@ -289,8 +292,8 @@ impl Operation for Poll {
     }
 }
 
-/// Ends all pages at the time at which the first incomplete one ends. Otherwise the short log of an owner that was away
-/// would show the last state of a key before the other logs have shown the earlier ones.
+/// Truncates all pages at the timestamp where the earliest incomplete page ends. Otherwise the short log of a
+/// replica that was down could report a key's final state before the other logs reach its earlier states.
 fn align(pages: &mut Pages) {
     let time =
         |(_, key, value): &(Lsn, Bytes, StoredValue)| value.open(key).ok().map(|record| written_at(&record));

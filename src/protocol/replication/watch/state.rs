@@ -13,7 +13,7 @@ use crate::protocol::wire::changes::{ChangePage, Checkpoint, PollChanges, WatchC
 use crate::protocol::wire::client::ReadAnswer;
 use crate::protocol::wire::keys::{KEYS_MAX, ListKeys, ListedKeys};
 
-/// The most bytes of undecided keys in a checkpoint, which must fit into an HTTP header.
+/// The maximum total size of the undecided keys in a checkpoint, which must fit into an HTTP header.
 const UNDECIDED_BYTES_MAX: usize = 2 << 10;
 
 /// The state of one watch.
@@ -35,7 +35,7 @@ pub struct WatchState {
 #[derive(Debug)]
 struct Scan {
     purpose: Purpose,
-    /// The keys that are not listed yet.
+    /// The range that has not been listed yet.
     rest: Option<KeyRange>,
     unread: BTreeSet<Bytes>,
 }
@@ -68,7 +68,7 @@ impl WatchState {
         }
     }
 
-    /// Forgets what was reported, and reports every key that exists before the next checkpoint.
+    /// Forgets what was reported. Every existing key will be reported again before the next checkpoint.
     pub fn reset(&mut self) {
         let (cursor, scan) = (self.cursor.take(), Some(Scan::new(Purpose::Reset, &self.prefix)));
         *self = WatchState { cursor, scan, ..WatchState::new(self.prefix.clone(), None) };
@@ -80,19 +80,19 @@ impl WatchState {
         self.scan.as_ref().is_some_and(|scan| scan.purpose == Purpose::Reset && !scan.is_done())
     }
 
-    /// Whether the next poll will find more changes at once.
+    /// Whether more changes are already available for the next poll.
     #[must_use]
     pub fn is_behind(&self) -> bool {
         self.is_behind
     }
 
-    /// The next poll.
+    /// The next poll request.
     #[must_use]
     pub fn poll(&self) -> PollChanges {
         PollChanges { prefix: self.prefix.clone(), cursor: self.cursor.clone() }
     }
 
-    /// Handles the answer to a poll. Returns the changes to report.
+    /// Handles the response to a poll, and returns the changes to report.
     pub fn on_page(&mut self, page: ChangePage) -> Vec<(Bytes, ReadAnswer)> {
         if page.is_reset {
             self.reset();
@@ -107,7 +107,8 @@ impl WatchState {
             }
         }
         self.undecided.extend(page.undecided);
-        // A key that was garbage-collected escapes the scan after a resume. Its timer would not be in a checkpoint either.
+        // The scan after a resume cannot find a key that was garbage-collected, and checkpoints do not store
+        // timers.
         let is_resuming = self.scan.as_ref().is_some_and(|scan| scan.purpose == Purpose::Resume);
         let is_owed =
             |key: &Bytes| is_resuming || self.expiries.contains(key) || self.expired.contains_key(key);
@@ -128,13 +129,13 @@ impl WatchState {
         Some(ListKeys { range: scan.rest.clone()?, keys_max: KEYS_MAX })
     }
 
-    /// Handles the answer to [`listing`](WatchState::listing).
+    /// Handles the response to [`listing`](WatchState::listing).
     pub fn on_listed(&mut self, listed: ListedKeys) {
         let Some(scan) = &mut self.scan else { return };
         if scan.purpose == Purpose::Reset {
             scan.unread.extend(listed.keys);
         } else {
-            // A listing calls every key with an expiring value undecided.
+            // Listings mark every key with an expiring value as undecided.
             let key = |place: &u32| listed.keys.get(*place as usize).cloned();
             scan.unread.extend(listed.undecided.iter().filter_map(key));
         }

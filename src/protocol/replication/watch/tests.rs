@@ -5,7 +5,7 @@ use crate::protocol::consensus::Ballot;
 use crate::protocol::id::{Actor, NodeId, ReapEpoch};
 use crate::protocol::time::{Timestamp, WallTime};
 
-/// The record after another actor has replaced its values by the number `at`.
+/// The record after another actor has overwritten its values with the number `at`.
 fn put(old: &Record, at: u64) -> Record {
     let put = Put {
         context: old.context().clone(),
@@ -26,7 +26,7 @@ fn ballot(round: u64) -> Ballot {
     Ballot { round, actor: Actor(1) }
 }
 
-/// The state of a register after the ballot has written its number.
+/// The register's state after ballot `round` has written its own number.
 fn swap(old: &Record, round: u64) -> Record {
     let operation = OperationId { started: WallTime(round), nonce: round };
     let value = Some(round.to_string().into());
@@ -34,7 +34,8 @@ fn swap(old: &Record, round: u64) -> Record {
     old.next_state(ballot(round), Some(&write), WallTime(0)).0
 }
 
-/// The reported states, and `?` for a read. `before` is of the owners `OWN`, `B` and `C`, as far as they answer.
+/// Renders the reported states, followed by `?` if the key is undecided. `before` has the records of `OWN`,
+/// `B` and `C` in that order; a shorter list means that the rest did not reply.
 fn report(before: &[&Record], logged: &[(NodeId, &Record)]) -> String {
     let owners = [OWN, B, C];
     let versions = KeyVersions {
@@ -50,7 +51,7 @@ fn report(before: &[&Record], logged: &[(NodeId, &Record)]) -> String {
 fn logs_are_merged_in_causal_order_and_repairs_are_no_news() {
     let none = &Record::default();
     let (one, rival) = (&put(none, 5), &put(none, 7));
-    // Its clock is behind.
+    // This writer's clock is behind.
     let two = &put(one, 2);
     assert_eq!(report(&[none; 3], &[(OWN, two), (B, one), (B, two), (C, one)]), "5 2");
     assert_eq!(report(&[two, two, none], &[(C, one), (C, two)]), "");

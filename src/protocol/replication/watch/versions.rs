@@ -1,8 +1,9 @@
-//! Decides which states of one key a page of a watch reports.
+//! Decides which states of a key a watch reports in one page.
 //!
-//! Every owner logs every write, each at its own time, and repairs log old states again. A logged record is *news* unless
-//! a majority of the owners already had it at the cursor. The last state that a page reports includes what the owners had
-//! at the cursor. So a watch may repeat a state, and never ends on an outdated one.
+//! Each replica logs each write at a different time, and repairs log old states again. A logged record counts
+//! as *news* unless a majority of the replicas already had it at the cursor. The last state reported includes
+//! everything that the replicas had at the cursor. So a watch may repeat a state, but never ends on a stale
+//! one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,26 +14,27 @@ use crate::protocol::id::NodeId;
 use crate::protocol::planted::{self, Planted};
 use crate::protocol::time::{Timestamp, WallTime};
 
-/// What the members have told of one key.
+/// The records that the members returned for one key.
 #[derive(Debug, Default)]
 pub(super) struct KeyVersions {
-    /// The records that were logged behind the cursor.
+    /// The records logged after the cursor.
     pub(super) logged: Vec<(NodeId, Record)>,
-    /// The records of owners at the cursor.
+    /// Each replica's record at the cursor.
     pub(super) before: BTreeMap<NodeId, Record>,
 }
 
-/// What a page says of one key.
+/// What a page reports for one key.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Report {
     /// The states, oldest first.
     pub(super) states: Vec<Record>,
-    /// Whether only a read can tell the newest state.
+    /// Whether only a read can determine the latest state.
     pub(super) is_undecided: bool,
 }
 
 impl KeyVersions {
-    /// `has_gap` says whether the watch has skipped changes of an owner, so that it may not know what that one held.
+    /// Decides what to report. `has_gap` returns whether the watch has skipped part of a replica's log, and
+    /// so may not have reported what that replica held.
     pub(super) fn report(
         mut self,
         owners: &[NodeId],
@@ -51,17 +53,19 @@ impl KeyVersions {
         };
         let is_news = |record: &&Record| match record.accepted() {
             None => held_before(&|held| covers(held, record)) < majority,
-            // Those who are a majority now may not have been one when they logged it, and then it was not reported.
+            // The replicas that hold this state may not have been a majority when they logged it, in which
+            // case it was not reported.
             ballot => {
                 held_before(&|held| held.accepted() > ballot) < majority
                     && held_before(&|held| covers(held, record)) < owners.len()
             }
         };
-        // Hints, and what former owners have logged, may be older than a tombstone that the owners have reaped.
+        // Records logged by hint holders or former replicas may predate a tombstone that the replicas have
+        // garbage-collected.
         let is_at_owners = |record: &&Record| self.of_owners(owners).any(|(_, held)| covers(held, record));
         let (mut news, elsewhere): (Vec<&Record>, Vec<&Record>) =
             self.logged.iter().map(|(_, record)| record).filter(is_news).partition(is_at_owners);
-        // A context that dominates another one has the greater sum.
+        // Sort into causal order: a context that dominates another has a greater sum.
         news.sort_by_cached_key(|record| {
             (record.epoch(), record.context().iter().map(|dot| u128::from(dot.at.0)).sum::<u128>())
         });
@@ -69,7 +73,7 @@ impl KeyVersions {
             Some(first) => self.of_register(news, first, owners),
             None => Report { states: self.merged(&news), is_undecided: false },
         };
-        // So may what the watch reads late in the log of one owner.
+        // An old record found in the logs of only a minority may also predate such a tombstone.
         let is_lone = self.logged.iter().map(|(node, _)| node).collect::<BTreeSet<_>>().len() < majority;
         let is_old =
             report.states.last().is_some_and(|last| written_at(last).millis().plus(OPERATION_LIFETIME) < now);
@@ -78,13 +82,14 @@ impl KeyVersions {
         report
     }
 
-    /// All records that owners have told.
+    /// All records returned by the key's replicas.
     fn of_owners(&self, owners: &[NodeId]) -> impl Iterator<Item = (&NodeId, &Record)> {
         let logged = self.logged.iter().rev().map(|(node, record)| (node, record));
         logged.chain(&self.before).filter(|(node, _)| owners.contains(node))
     }
 
-    /// The states that arise when these records are merged, one by one, into what the owners had.
+    /// The successive states that result from merging `news`, one record at a time, into the records at the
+    /// cursor.
     fn merged(&self, news: &[&Record]) -> Vec<Record> {
         let mut state = Record::default();
         self.before.values().for_each(|held| absorb(&mut state, held));
@@ -98,8 +103,9 @@ impl KeyVersions {
         states
     }
 
-    /// Whether an owner accepted this ballot without having promised a higher one. The first register record on a new or
-    /// rebuilt replica does not count: it may be a copy of a proposal that was discarded long ago.
+    /// Whether a replica accepted this ballot without having promised a higher one. The first register record
+    /// on a new or rebuilt replica does not count: it may be a copy of a proposal that was discarded long
+    /// ago.
     fn has_voted(&self, owner: NodeId, ballot: Option<Ballot>) -> bool {
         let is_vote = |record: &Record| record.accepted() == ballot && record.is_settled();
         let before = self.before.get(&owner);
@@ -108,8 +114,8 @@ impl KeyVersions {
         before.is_some_and(is_vote) || after_first.any(is_vote)
     }
 
-    /// A state of a register that is not chosen may be dropped, and must not be shown. `first` is the lowest ballot of a
-    /// state among the records.
+    /// Builds the report for a register. Only chosen states are reported, because any other proposal may
+    /// still be discarded. `first` is the lowest accepted ballot among the records.
     fn of_register(&self, news: Vec<&Record>, first: Ballot, owners: &[NodeId]) -> Report {
         let majority = owners.len() / 2 + 1;
         let owners_with = |holds: &dyn Fn(&Record) -> bool| {
@@ -137,7 +143,7 @@ impl KeyVersions {
                 is_undecided |= owners_with(&|held| held.accepted() >= ballot) + silent >= majority;
             }
         }
-        // Plain writes are shown as far as they came before the key was a register.
+        // Report plain writes only if they happened before the key became a register.
         let was_plain = self.before.values().all(|held| held.accepted().is_none());
         plain.retain(|record| was_plain && written_at(record).0 < first.round);
         let mut states = self.merged(&plain);
@@ -151,7 +157,7 @@ pub(super) fn written_at(record: &Record) -> Timestamp {
     record.context().iter().map(|dot| dot.at).max().unwrap_or_default()
 }
 
-/// Whether `record` has nothing new for a client that was shown `held`.
+/// Whether `record` contains nothing new for a client that has seen `held`.
 fn covers(held: &Record, record: &Record) -> bool {
     if record.accepted().is_some() {
         return held.accepted() >= record.accepted();
@@ -161,7 +167,8 @@ fn covers(held: &Record, record: &Record) -> bool {
         && (held.context() != record.context() || held.includes(record) || values(held) == values(record))
 }
 
-/// Merges, unless a round of reaping lies between the two: the older record may hold what the round has removed.
+/// Merges `record` into `state`. If a GC round lies between them, keeps only the newer one, because the older
+/// may contain data that the round removed.
 fn absorb(state: &mut Record, record: &Record) {
     if record.epoch() == state.epoch() {
         state.merge(record);
@@ -170,7 +177,8 @@ fn absorb(state: &mut Record, record: &Record) {
     }
 }
 
-/// Whether `later` proves that `earlier` was not chosen: it has a higher ballot, and lacks a write that it would remember.
+/// Whether `later` proves that `earlier` was never chosen: it has a higher ballot, but is missing a write
+/// that it would still remember.
 fn discards(later: &Record, earlier: &Record) -> bool {
     let is_missing = |dot| {
         earlier.operations().of(dot).is_some_and(|operation| {
@@ -180,7 +188,8 @@ fn discards(later: &Record, earlier: &Record) -> bool {
     later.accepted() > earlier.accepted() && earlier.siblings().iter().any(|sibling| is_missing(sibling.dot))
 }
 
-/// Whether the writes of one state of a register are among the operations that led to another.
+/// Whether the register state `later` descends from `earlier`, meaning that its marks include the writes of
+/// `earlier`.
 fn descends_from(later: &Record, earlier: &Record) -> bool {
     let is_marked = |dot| later.operations().iter().any(|mark| mark.dot == dot);
     !earlier.siblings().is_empty() && earlier.siblings().iter().all(|sibling| is_marked(sibling.dot))

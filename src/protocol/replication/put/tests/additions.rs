@@ -1,4 +1,4 @@
-//! Additions to counters.
+//! Tests for counter increments.
 
 use super::*;
 
@@ -30,7 +30,7 @@ fn retry_that_a_former_process_may_have_made_is_unknown() {
     let out = harness.send_request(Request::Write(Write { attempt: 2, ..add(5) }));
     assert_eq!(outcome(&out), (Outcome::Unknown, Some(Code::OperationExpired)));
     assert!(harness.disk_requests.is_empty());
-    // By then everything that a former process made is too old for a retry.
+    // By then, any increment from before the restart is too old to be retried.
     harness.wait_for(Duration::from_secs(71));
     let operation = crate::protocol::causality::OperationId { started: harness.now.wall, ..add(5).operation };
     start_put(&mut harness, Write { attempt: 2, operation, ..add(5) });
@@ -51,7 +51,7 @@ fn retry_is_unknown_once_the_owners_have_changed() {
 fn addition_to_a_counter_that_is_deleted_elsewhere_is_made_anew() {
     let mut harness = Harness::new();
     start_put(&mut harness, add(5));
-    // Another owner has a deletion that this node has missed.
+    // Another replica has a deletion that this node has missed.
     let deleted = overwritten(&harness.stored(), 9, None);
     let record = harness.stored();
     let out = harness.fetched_from(B, Some(&deleted));

@@ -1,4 +1,4 @@
-//! Further attempts of a write.
+//! Tests for retried writes.
 
 use super::*;
 
@@ -15,7 +15,7 @@ fn retry_reads_a_majority_and_adopts_the_dot_of_an_earlier_attempt() {
     assert_eq!(harness.run_disk(), []);
     assert!(harness.records.is_empty());
     harness.fetched_from(B, Some(&earlier));
-    // The owners are asked for their entry of the actor that issued the dot, which is not this node's.
+    // The replicas are asked for their entry for the actor that issued the dot, not for this node's actor.
     assert_eq!(harness.run_disk(), [harness.replicate(B, &earlier), harness.replicate(C, &earlier)]);
     assert_eq!(harness.stored(), earlier);
     harness.sync_disk();
