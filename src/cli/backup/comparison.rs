@@ -1,4 +1,4 @@
-//! Goes through the keys of a backup and those of the cluster side by side (a merge join).
+//! A merge join of the keys in a backup with the keys in the cluster.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,13 +12,13 @@ use crate::cli::batches::{BYTES_MAX, KEYS_MAX};
 use crate::cli::failure::Failure;
 use crate::client::Client;
 
-/// A key of the backup, of the cluster, or of both.
+/// A key that is in the backup, in the cluster, or in both.
 pub(super) struct Pair {
     pub(super) key: Bytes,
     pub(super) saved: Option<Record>,
 }
 
-/// The keys of both sides, in order.
+/// Iterates over the keys of both sides in order.
 pub(super) struct Comparison<'a> {
     client: &'a Client,
     prefix: &'a str,
@@ -26,9 +26,9 @@ pub(super) struct Comparison<'a> {
     chain: Option<Chain>,
     /// The next record of the backup.
     saved: Option<Record>,
-    /// The next keys of the cluster.
+    /// Keys that have been listed from the cluster but not yet returned.
     listed: VecDeque<Bytes>,
-    /// Where the listing goes on; `None` at its end.
+    /// Where the listing resumes, or `None` once it is complete.
     list_after: Option<Bytes>,
 }
 
@@ -45,7 +45,7 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// The next keys; `None` when both sides were read to their ends.
+    /// Returns the next batch of keys, or `None` when both sides are exhausted.
     pub(super) fn next_batch(&mut self) -> Result<Option<Vec<Pair>>, Failure> {
         let (mut pairs, mut bytes) = (Vec::new(), 0);
         while pairs.len() < KEYS_MAX

@@ -1,4 +1,5 @@
-//! A directory of numbered backups. An incremental one needs all before it, back to the last full one.
+//! A directory of numbered backups. An incremental backup depends on all earlier ones back to the last full
+//! backup.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -44,7 +45,7 @@ impl Directory {
         self.path.join(format!("{number:06}-{}", if is_full { FULL } else { INCREMENTAL }))
     }
 
-    /// Opens a backup with those that it builds on.
+    /// Opens a backup together with the backups that it depends on.
     pub(super) fn chain(&self, number: u32) -> Result<Chain, Failure> {
         let missing = || {
             Failure::Failed(format!(
@@ -70,9 +71,9 @@ impl Directory {
     }
 }
 
-/// The keys of a backup in order, merged from its files.
+/// Iterates over the records of a backup in key order, merging its full and incremental files.
 pub(super) struct Chain {
-    /// Of the newest file.
+    /// The header of the newest file.
     pub(super) header: Header,
     /// Newest first, each with its next record.
     files: Vec<(Option<Record>, Reader)>,
@@ -84,7 +85,7 @@ impl Chain {
     }
 
     pub(super) fn next(&mut self) -> Result<Option<Record>, Failure> {
-        // Of equal keys `min_by_key` takes the first, which is the newest.
+        // For equal keys, `min_by_key` returns the first, which comes from the newest file.
         while let Some(newest) =
             self.files.iter().flat_map(|(next, _)| next).min_by_key(|record| &record.key).cloned()
         {

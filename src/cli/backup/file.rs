@@ -1,9 +1,9 @@
-//! One file of a backup: JSON lines in gzip.
+//! The backup file format: gzip-compressed JSON Lines.
 //!
 //! ```text
 //! {"starling_backup":1,"id":…,"base":…,"cluster":…,"prefix":…,"started_ms":…}
-//! {"key":…,"values":[…],"expires_at_ms":[…]}    in the order of the keys; no values: deleted since the base
-//! {"end":{"keys":…,"records":…,"checksum":…}}   xxh3-128 of all lines before it
+//! {"key":…,"values":[…],"expires_at_ms":[…]}    in key order; no values means deleted since the base
+//! {"end":{"keys":…,"records":…,"checksum":…}}   xxh3-128 of all preceding lines
 //! ```
 
 use std::fmt::Display;
@@ -26,10 +26,10 @@ use crate::client::Reading;
 use crate::json::to_line;
 use crate::text::Text;
 
-/// The format that this program writes and reads.
+/// The format version that this release reads and writes.
 pub(super) const FORMAT: u32 = 1;
 
-/// The largest record, with each of its bytes escaped, is shorter.
+/// Enough for the largest record, even if every byte is escaped.
 const LINE_BYTES_MAX: u64 = 256 << 20;
 
 /// The first line.
@@ -37,9 +37,9 @@ const LINE_BYTES_MAX: u64 = 256 << 20;
 pub(super) struct Header {
     #[serde(rename = "starling_backup")]
     pub(super) format: u32,
-    /// Random.
+    /// A random ID.
     pub(super) id: String,
-    /// The id of the backup before it, if it has only the differences from that one.
+    /// For an incremental backup, the ID of the previous backup.
     pub(super) base: Option<String>,
     pub(super) cluster: String,
     pub(super) prefix: String,
@@ -49,18 +49,18 @@ pub(super) struct Header {
 /// The last line.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Summary {
-    /// The keys of the cluster.
+    /// The number of keys in the backup as a whole, including those stored in its base.
     pub(super) keys: u64,
-    /// Those in this file.
+    /// The number of records in this file.
     pub(super) records: u64,
     checksum: String,
 }
 
-/// A key as clients see it.
+/// A key and its values, as clients see them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) key: Bytes,
-    /// Oldest first, each with the time at which it expires, in milliseconds since 1970.
+    /// The values, oldest first, each with its expiry time in milliseconds since 1970.
     pub(super) values: Vec<(Bytes, Option<u64>)>,
 }
 
@@ -91,7 +91,7 @@ struct EndLine {
     end: Summary,
 }
 
-/// Writes a file. It gets its name when it is complete.
+/// Writes a backup file under a temporary name, and renames it when it is complete.
 pub(super) struct Writer {
     path: PathBuf,
     out: BufWriter<GzEncoder<File>>,
@@ -130,14 +130,14 @@ impl Writer {
     }
 }
 
-/// Reads a file. Its records can be trusted once its end was read.
+/// Reads a backup file. The records are not verified until the checksum at the end has been read.
 pub(super) struct Reader {
     path: PathBuf,
     input: BufReader<MultiGzDecoder<File>>,
-    /// Of the lines before `line`.
+    /// The hash of all lines before `line`.
     hash: Xxh3,
     line: Vec<u8>,
-    /// Set at the end.
+    /// Set once the end of the file is reached.
     summary: Option<Summary>,
 }
 
@@ -167,7 +167,7 @@ impl Reader {
         }
         let EndLine { end } = self.parse()?;
         let is_right = end.checksum == checksum(&self.hash);
-        // At the end of the file gzip checks its own sum, which covers the last line, too.
+        // Reading to EOF makes gzip verify its own checksum, which also covers the last line.
         self.read_line()?;
         if !is_right || !self.line.is_empty() {
             return Err(self.damaged("its checksum is wrong"));
@@ -176,7 +176,7 @@ impl Reader {
         Ok(None)
     }
 
-    /// Reads all records.
+    /// Verifies the file by reading all of it.
     pub(super) fn check(mut self) -> Result<Summary, Failure> {
         while self.next()?.is_some() {}
         Ok(self.summary.unwrap_or_default())
@@ -199,7 +199,7 @@ impl Reader {
     }
 }
 
-/// What to do about a file that is damaged or missing.
+/// Advice for a backup file that is corrupt or missing.
 pub(super) const REMEDY: &str =
     "Put a copy in its place, restore an earlier backup (--number), or make a new one with --full";
 
@@ -239,7 +239,7 @@ mod tests {
         for bit in 0..8 * whole.len() {
             let mut damaged = whole.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            // Some bits of gzip's header mean nothing.
+            // Some bits in the gzip header are ignored.
             assert!(read(&damaged).ok().is_none_or(|records| records == [record.clone()]));
             assert!(read(&whole[..bit / 8]).is_err());
         }

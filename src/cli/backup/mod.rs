@@ -1,4 +1,4 @@
-//! `starling backup`, and `starling restore`.
+//! `starling backup` and `starling restore`.
 
 mod comparison;
 mod directory;
@@ -28,7 +28,7 @@ use crate::json::to_line;
 use crate::text;
 use crate::transport::validity::format_utc;
 
-/// A backup is full if it would otherwise need more files than this.
+/// The maximum number of files in a backup chain. When it is reached, the next backup is full.
 const CHAIN_FILES_MAX: usize = 30;
 
 /// Back up a running cluster to a directory
@@ -82,7 +82,6 @@ struct BackupJson {
 }
 
 impl BackupArgs {
-    /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         if self.check {
             return self.check();
@@ -106,7 +105,7 @@ impl BackupArgs {
         let path = directory.path_of(number, base.is_none());
         let copied = self.copy(session.client(), base, &header, &path);
         for is_full in [true, false] {
-            // Of this run if it has failed, or of one that was killed.
+            // Remove partial files left by this run, if it failed, or by an earlier run that was killed.
             let _ = fs::remove_file(files::partial(&directory.path_of(number, is_full)));
         }
         self.show(number, &path, &header, &copied?);
@@ -126,11 +125,12 @@ impl BackupArgs {
         }
     }
 
-    /// The backup that the new one builds on.
+    /// The base for an incremental backup, or `None` if the new backup must be full.
     fn base(&self, directory: &Directory, cluster: &str) -> Result<Option<Chain>, Failure> {
         let Some(newest) = directory.newest().ok().filter(|_| !self.full) else { return Ok(None) };
         let chain = directory.chain(newest)?;
-        // Otherwise the scheduled backup of a new, empty cluster would become the one that is restored.
+        // Without this check, a scheduled backup of a new, empty cluster would become the default for
+        // restores.
         if chain.header.cluster != cluster || chain.header.prefix != self.prefix {
             let what = if chain.header.cluster == cluster { "prefix" } else { "cluster" };
             return Err(Failure::Failed(format!(
@@ -229,7 +229,7 @@ fn title(number: u32, header: &Header) -> String {
     format!("backup {number} of {}{part}", format_utc((header.started_ms / 1_000) as i64))
 }
 
-/// A spinner on a terminal, and a line every ten seconds elsewhere.
+/// Shows a spinner on a terminal, and otherwise prints a line every ten seconds.
 struct Progress {
     spinner: indicatif::ProgressBar,
     printed_at: Instant,

@@ -1,4 +1,5 @@
-//! `starling restore`. It writes as any client does: the old versions would lose against every later write and delete.
+//! `starling restore`. It writes like any other client, because records restored with their original versions
+//! would lose to every later write and delete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -20,7 +21,7 @@ use crate::client::{Client, Code, Problem, Put, Reading};
 use crate::json::to_line;
 use crate::text;
 
-/// Keys that are named when they differ or are refused.
+/// How many keys are reported by name for each kind of problem.
 const NAMED_KEYS_MAX: u64 = 10;
 
 /// Restore a backup into the same cluster, or into another of any size
@@ -73,7 +74,7 @@ pub(crate) struct RestoreArgs {
     connection: ConnectionArgs,
 }
 
-/// What becomes of a key.
+/// What the restore does with a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
     Equal,
@@ -87,7 +88,7 @@ enum Verdict {
     Refused,
 }
 
-/// Each verdict in JSON and for people.
+/// The JSON field name and the display text of each verdict.
 const NAMES: [(Verdict, &str, &str); 9] = [
     (Verdict::Equal, "equal", "equal"),
     (Verdict::Added, "added", "added"),
@@ -101,13 +102,12 @@ const NAMES: [(Verdict, &str, &str); 9] = [
 ];
 
 impl RestoreArgs {
-    /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         let directory = Directory::open(&self.dir)?;
         let number = self.number.map_or_else(|| directory.newest(), Ok)?;
         let mut chain = directory.chain(number)?;
         let header = chain.header.clone();
-        // The narrower one, so that nothing is pruned which the backup never covered.
+        // Use the narrower prefix, so that keys which the backup never covered are not pruned.
         let prefix = match (&self.prefix, &header.prefix) {
             (narrow, wide) | (wide, narrow) if narrow.starts_with(wide) => narrow,
             _ => {
@@ -168,7 +168,7 @@ impl RestoreArgs {
         }
     }
 
-    /// Also returns the size of the values that the cluster had.
+    /// Also returns the size of the values read from the cluster.
     async fn read_and_restore(&self, client: &Client, pair: &Pair) -> (Result<Verdict, Problem>, usize) {
         match sized(client.get(&pair.key).deadline(self.patience)).await {
             (Ok(reading), size) => (self.restore_key(client, pair, &reading).await, size),
@@ -179,13 +179,14 @@ impl RestoreArgs {
     async fn restore_key(&self, client: &Client, pair: &Pair, reading: &Reading) -> Result<Verdict, Problem> {
         let saved = pair.saved.clone().map(without_expired);
         let saved_values = saved.as_ref().map_or(&[][..], |saved| &saved.values);
-        // Backups by 0.2.0 contain leases, and later ones those of 0.2.0 clients.
+        // Backups taken by 0.2.0 contain leases, and later backups contain the leases of 0.2.0 clients.
         if saved_values.iter().any(|(value, expiry)| is_saved_lease(value, expiry.is_some())) {
             return Ok(Verdict::Lease);
         }
         let has_saved_value = !saved_values.is_empty();
         let (verdict, writes) = self.plan(client, reading, saved);
-        // A lease that is acquired after the read is safe too: a register rejects writes whose context is older.
+        // A lease acquired after the read is safe too, because a register rejects writes with a stale
+        // context.
         if verdict != Verdict::Equal && reading.may_be_held_lease() {
             return if has_saved_value {
                 Err(Problem::new(Code::BadRequest, HELD))
@@ -204,7 +205,8 @@ impl RestoreArgs {
         Ok(verdict)
     }
 
-    /// The writes that give a key its saved values. They share one context, so none replaces another.
+    /// Plans the writes that restore a key's values. They share one context, so they do not replace each
+    /// other.
     fn plan(&self, client: &Client, reading: &Reading, saved: Option<Record>) -> (Verdict, Vec<Put>) {
         let present = Record::from(reading);
         let Some(saved) = saved.as_ref().filter(|saved| !saved.values.is_empty()) else {
@@ -215,7 +217,7 @@ impl RestoreArgs {
                 (_, false) => (Verdict::Extra, Vec::new()),
             };
         };
-        // The order of concurrent values follows the clocks of their coordinators.
+        // Compare as sets: the order of siblings depends on their coordinators' clocks.
         if BTreeSet::from_iter(&present.values) == BTreeSet::from_iter(&saved.values) {
             return (Verdict::Equal, Vec::new());
         }
@@ -245,7 +247,7 @@ impl RestoreArgs {
     }
 }
 
-/// Whether the other keys can be restored all the same.
+/// Whether the error affects only one key, so that the restore can continue.
 fn is_about_key(problem: &Problem) -> bool {
     use Code::{BadKey, BadRequest, ContextTooLong, RecordTooLarge, TooManySiblings, ValueTooLarge};
     matches!(

@@ -1,5 +1,5 @@
-//! Workers that write new keys in [bulk](crate::protocol::wire::insert), and pass all other records on to [those](super::load)
-//! that read and write them one by one.
+//! Workers that insert new keys in [bulk](crate::protocol::wire::insert). All other records are passed on to
+//! the [single-record workers](super::load).
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,20 +14,20 @@ use crate::client::Client;
 use crate::protocol::wire::client::Level;
 use crate::protocol::wire::insert::{INSERT_ENTRIES_MAX, Insertion};
 
-/// So many batches are under way, so that the nodes work on some while others are synced.
+/// The number of batches in flight, so that the nodes can process some while others are being synced.
 const BATCHES: usize = 4;
 
-/// A larger record gains little in a batch, and would be sent twice if its key is not new.
+/// Larger records gain little from batching, and would be sent twice if the key already exists.
 const RECORD_BYTES_MAX: u64 = 4 << 10;
 
-/// A batch takes no further record from this size on, since requests of other clients wait while a node handles it.
+/// A batch is closed once it reaches this size, because other clients' requests wait while a node handles it.
 const BATCH_BYTES_MAX: u64 = 256 << 10;
 
-/// For each record of a batch of which nothing was written, this many records are not tried in bulk.
+/// After a batch that inserted nothing, this many records bypass the bulk path for each record in that batch.
 const SKIPS_PER_RECORD: usize = 15;
 
-/// Suspends bulk inserts when they are in vain: the keys exist, or a node is missing. It counts records, since a batch
-/// has whatever was ready, which may be a single key.
+/// Suspends bulk inserts while they are futile, because the keys exist or a node is down. It counts records
+/// instead of batches, since a batch holds whatever was ready and may be a single key.
 #[derive(Default)]
 pub(super) struct Backoff {
     records_to_skip: AtomicUsize,
@@ -38,14 +38,14 @@ impl Backoff {
         self.records_to_skip.fetch_max(records * SKIPS_PER_RECORD, Ordering::Relaxed);
     }
 
-    /// A batch with more records than are left to skip is tried.
+    /// Whether to skip this batch. A batch that is larger than the remaining skip count is attempted.
     fn skips_batch(&self, records: usize) -> bool {
         let take = |left: usize| left.checked_sub(records);
         self.records_to_skip.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 }
 
-/// Loads the records of the queue in batches.
+/// Loads records from the queue in batches.
 #[derive(Clone)]
 pub(super) struct BulkWorker {
     pub(super) client: Client,
@@ -53,13 +53,13 @@ pub(super) struct BulkWorker {
     pub(super) w: Level,
     pub(super) stopped: Arc<AtomicBool>,
     pub(super) events: Sender<Event>,
-    /// To the workers that load records one by one.
+    /// The channel to the single-record workers.
     pub(super) singles: Sender<Job>,
     pub(super) backoff: Arc<Backoff>,
 }
 
 impl BulkWorker {
-    /// Starts workers that have `in_flight` records under way at most.
+    /// Starts workers that together have at most `in_flight` records in flight.
     pub(super) fn start(self, ready: &Receiver<Job>, in_flight: usize) {
         for _ in 0..BATCHES.min(in_flight) {
             let records_max = (in_flight / BATCHES).clamp(1, INSERT_ENTRIES_MAX);
@@ -113,12 +113,12 @@ impl BulkWorker {
             }
         }
         drop(queue);
-        // An error means that the import is just ending.
+        // Sending fails only if the import is shutting down.
         let _ = self.events.try_send(Event::Finished(finished));
     }
 
     fn pass_on(&self, job: Job) {
-        // The import notices by the end of their events if the workers are gone.
+        // If the workers have exited, the import notices when their event channel closes.
         let _ = self.singles.try_send(job);
     }
 }

@@ -1,4 +1,4 @@
-//! Detects the format of a text from its first lines, unless the user specifies it.
+//! Detects the format of the input from its first lines, unless the user specifies it.
 
 use std::ops::Range;
 
@@ -11,7 +11,7 @@ use super::table::{Columns, Table, find_columns, guess_delimiter};
 use super::window::{RECORD_BYTES_MAX, Window};
 use crate::cli::failure::Failure;
 
-/// What a file is.
+/// The input formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Format {
     /// One record per line: key, tab, value
@@ -37,7 +37,7 @@ impl Format {
     }
 }
 
-/// What the user says of the file.
+/// Options that describe the input file.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct LayoutArgs {
     /// Input format [default: detected from the first lines and the file name]
@@ -66,24 +66,24 @@ fn parse_delimiter(text: &str) -> Result<u8, String> {
     }
 }
 
-/// The format of a text, with its columns.
+/// The detected structure of the input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Layout {
-    /// A key, a tab, a value a line. The first tab ends the key, so values may hold tabs.
+    /// One key, tab and value per line. The first tab ends the key, so values may contain tabs.
     Pairs,
     /// Rows of cells.
     Table(Table),
-    /// A JSON object a line.
+    /// One JSON object per line.
     ObjectLines,
-    /// JSON objects in an array or one after the other, over as many lines as they like.
+    /// JSON objects in an array or concatenated, each of which may span several lines.
     Objects,
 }
 
-/// How much of a text is examined.
+/// How much of the input is examined.
 const SAMPLE_BYTES: usize = 64 << 10;
 
-/// Detects the format of the text, and skips a heading and everything above it. `name` is the file's; `say` prints
-/// what was assumed.
+/// Detects the layout, and skips the header row and everything above it. `name` is the file name, and `say`
+/// reports any assumptions to the user.
 pub(super) fn detect(
     window: &mut Window,
     args: &LayoutArgs,
@@ -113,7 +113,7 @@ pub(super) fn detect(
         (Some(format), _) => Some(format),
         (None, Some(_)) => Some(Format::Csv),
         (None, None) if looks_like_json(window.text(), &line, named) => Some(Format::Jsonl),
-        // The first line must be enough: a program that writes line by line into a pipe may wait before it writes the
+        // Decide from the first line alone: a program that writes to a pipe line by line may pause before the
         // next one.
         (None, None) if named != Some(Format::Csv) && filled_cells(first) > 1 => Some(Format::Tsv),
         (None, None) => None,
@@ -156,8 +156,8 @@ pub(super) fn detect(
     Ok(layout)
 }
 
-/// The first line that is not empty, without its line feed. Of an array, which may be on one line, only the
-/// beginning.
+/// Finds the first non-empty line, excluding its line feed. A whole JSON array may be on one line, so only
+/// its beginning is read.
 fn first_line(window: &mut Window) -> std::io::Result<Range<usize>> {
     let mut start = 0;
     loop {
@@ -176,7 +176,7 @@ fn first_line(window: &mut Window) -> std::io::Result<Range<usize>> {
     }
 }
 
-/// Whether the text has lines that end with carriage returns alone.
+/// Whether lines end in a bare carriage return.
 fn ends_lines_with_returns(text: &[u8]) -> bool {
     if memchr(b'\n', text).is_some() {
         return false;
@@ -187,7 +187,7 @@ fn ends_lines_with_returns(text: &[u8]) -> bool {
     memchr(b'\t', first).is_none() || memchr(b'\t', second).is_some()
 }
 
-/// The number of cells of a tab-separated line that are not empty.
+/// The number of non-empty cells in a tab-separated line.
 fn filled_cells(line: &[u8]) -> usize {
     line.split(|byte| *byte == b'\t').filter(|cell| !cell.trim_ascii().is_empty()).count()
 }
@@ -205,7 +205,8 @@ fn looks_like_json(text: &[u8], first: &Range<usize>, named: Option<Format>) -> 
     }
 }
 
-/// If the first line is a record, every line is one. If it ends within an object, objects span several lines.
+/// Chooses the JSON layout. If the first line is a complete record, every line is expected to be one. If it
+/// ends inside an object, objects may span several lines.
 fn json(window: &mut Window, line: &Range<usize>) -> std::io::Result<Layout> {
     let first = &window.text()[line.clone()];
     if parse::object(first, |_| {}).is_ok() {
@@ -223,7 +224,7 @@ fn json(window: &mut Window, line: &Range<usize>) -> std::io::Result<Layout> {
     Ok(if next.is_none_or(|byte| *byte == b'{') { Layout::ObjectLines } else { Layout::Objects })
 }
 
-/// The sample without its last line if that is incomplete.
+/// Drops the last line of the sample if it is incomplete.
 fn whole_lines(text: &[u8], ended: bool) -> &[u8] {
     match memchr::memrchr(b'\n', text) {
         Some(last) if !ended => &text[..=last],
@@ -235,7 +236,7 @@ fn whole_lines(text: &[u8], ended: bool) -> &[u8] {
 mod tests {
     use super::*;
 
-    /// The layout of a file, the position of its first record, and what was printed.
+    /// Returns the layout of a file, the offset of its first record, and the messages printed.
     fn found(name: &str, text: &'static str) -> (Layout, u64, Vec<String>) {
         let mut window = Window::new(Box::new(text.as_bytes()));
         let mut said = Vec::new();

@@ -1,4 +1,4 @@
-//! Workers that write records to the cluster one by one, each after a read.
+//! Workers that load one record at a time, by reading the key and then writing it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,21 +19,22 @@ pub(super) struct Job {
     pub(super) pair: KeyValue,
     /// The record's line number in the file.
     pub(super) line: u64,
-    /// The position in the decoded text where the record begins; the
-    /// [`LowWaterMark`](super::low_water_mark::LowWaterMark) identifies the record by it.
+    /// The record's start offset in the decoded text, which identifies it to the
+    /// [`LowWaterMark`](super::low_water_mark::LowWaterMark).
     pub(super) position: u64,
     pub(super) doubt: Option<Doubt>,
 }
 
-/// What an earlier write of a record has left open.
+/// The uncertainty left by an earlier attempt to write a record.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Doubt {
-    /// A bulk insert had an unknown outcome. It is repeated as the same operation: otherwise a copy that turns up later would be a
-    /// sibling of the key's next value.
+    /// A bulk insert had an unknown outcome. It is retried under the same operation ID; otherwise a copy that
+    /// surfaced later would become a sibling of the key's next value.
     Insert(OperationId),
-    /// That repetition is committed. It has replaced no other value if it found the insert applied.
+    /// The retried insert has committed. If it was deduplicated, it did not replace any other value, so the
+    /// key may have siblings.
     Siblings,
-    /// A put had an unknown outcome, so the value may be on too few owners.
+    /// A put had an unknown outcome, so the value may be on too few replicas.
     Put,
 }
 
@@ -51,11 +52,11 @@ impl Job {
     }
 }
 
-/// What workers report.
+/// A message from a worker to the import.
 pub(super) enum Event {
-    /// Records were loaded or given up.
+    /// Records were loaded or abandoned.
     Finished(Vec<Finished>),
-    /// The cluster has refused a record since `since`. It is being retried.
+    /// The cluster has been rejecting a record since `since`, and the worker is retrying.
     Refused { why: String, since: Instant },
 }
 
@@ -66,7 +67,7 @@ pub(super) struct Finished {
     pub(super) bytes: u64,
     /// When the first attempt began.
     pub(super) begun: Instant,
-    /// When the last attempt ended. The import may process this event later, when it waits for its input.
+    /// When the last attempt ended. The import may handle the event later if it is blocked on its input.
     pub(super) at: Instant,
     pub(super) result: Result<Loaded, NotLoaded>,
 }
@@ -75,7 +76,7 @@ pub(super) struct Finished {
 pub(super) enum Loaded {
     Written,
     Unchanged,
-    /// Left out, since its value has expired.
+    /// Skipped, because the value has expired.
     Expired,
     /// Skipped, because writing it would create a lease that nobody holds.
     Lease,
@@ -83,7 +84,7 @@ pub(super) enum Loaded {
 
 /// Why a record is not known to be loaded.
 pub(super) enum NotLoaded {
-    /// The cluster refused it for a permanent reason.
+    /// The cluster rejected it with a permanent error.
     Refused(String),
     /// The cluster did not accept it within `--patience`.
     Unavailable {
@@ -91,33 +92,33 @@ pub(super) enum NotLoaded {
         /// When the outage began.
         since: Instant,
     },
-    /// The import was stopped before.
+    /// The import was stopped first.
     Stopped,
 }
 
-/// A period in which the cluster refuses records. All workers share it, so `--patience` limits the whole outage and
-/// not each record.
+/// Tracks a period in which the cluster rejects records. All workers share it, so `--patience` limits the
+/// outage as a whole instead of each record.
 #[derive(Debug, Default)]
 pub(super) struct SharedOutage(Mutex<Option<Outage>>);
 
 #[derive(Debug)]
 struct Outage {
-    /// When it began.
+    /// When the outage began.
     first: Instant,
     /// When the last attempt failed.
     last: Instant,
 }
 
-/// An outage is over when no attempt has failed for this long: twice the time limit of a request.
+/// An outage is over when no attempt has failed for this long, which is twice the request timeout.
 const OUTAGE_QUIET: Duration = Duration::from_secs(10);
 
-/// Every record is tried for at least this long, even late in an outage, unless `--patience` is shorter: a busy
-/// cluster refuses some requests and accepts them a moment later.
+/// Every record is retried for at least this long, even late in an outage, unless `--patience` is shorter. A
+/// busy cluster rejects some requests and accepts them a moment later.
 const PATIENCE_MIN: Duration = Duration::from_secs(2);
 
 impl SharedOutage {
-    /// Records a failed attempt for a record that has been tried since `since`. Returns when the outage began, and
-    /// until when to retry the record.
+    /// Records a failure for a record whose first attempt was at `since`. Returns the start of the outage and
+    /// the deadline for retrying the record.
     fn record_failure(&self, now: Instant, since: Instant, patience: Duration) -> (Instant, Instant) {
         let mut outage = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let first = match &*outage {
@@ -129,15 +130,15 @@ impl SharedOutage {
     }
 }
 
-/// The import ends when the cluster has accepted nothing for this long and for longer than `--patience`.
+/// The import aborts when the cluster has accepted nothing for this long, and `--patience` has run out.
 const STALL_MIN: Duration = Duration::from_secs(15);
 
-/// Distinguishes a cluster that accepts nothing at all from one that lacks the owners of some records.
+/// Distinguishes a cluster that accepts no writes at all from one in which only some keys are unavailable.
 #[derive(Debug)]
 pub(super) struct StallDetector {
-    /// When a record was last loaded; the start of the import if none was.
+    /// When a record was last loaded, or the start of the import if none has been.
     last_loaded: Instant,
-    /// Of the first record that was given up since `last_loaded`: when its first attempt began.
+    /// The start time of the first record that was abandoned after `last_loaded`.
     first_refused: Option<Instant>,
 }
 
@@ -146,8 +147,8 @@ impl StallDetector {
         StallDetector { last_loaded: now, first_refused: None }
     }
 
-    /// Processes the result of a record. Returns for how long the cluster has accepted nothing, if that ends the
-    /// import. Time in which there was nothing to load does not count.
+    /// Handles the result for a record. If the import should abort, returns how long the cluster has been
+    /// stalled. Time with nothing to load does not count.
     pub(super) fn record_result(&mut self, finished: &Finished) -> Option<Duration> {
         match finished.result {
             Ok(_) => {
@@ -155,7 +156,7 @@ impl StallDetector {
                 self.first_refused = None;
                 None
             }
-            // If other records were loaded during the attempts for this one, the cluster accepts some.
+            // If other records were loaded while this one was being retried, the cluster is not stalled.
             Err(NotLoaded::Unavailable { since, .. }) if finished.begun >= self.last_loaded => {
                 let first_refused = *self.first_refused.get_or_insert(finished.begun);
                 let stall = finished.at.duration_since(first_refused.max(since));
@@ -166,7 +167,7 @@ impl StallDetector {
     }
 }
 
-/// Loads the records of the queue one by one.
+/// Loads records one at a time.
 pub(super) struct Worker {
     pub(super) client: Client,
     pub(super) queue: Arc<Mutex<JobQueue>>,
@@ -182,7 +183,7 @@ impl Worker {
         while let Some(mut job) = next {
             let begun = Instant::now();
             let result = self.load(&mut job, begun, &events).await;
-            // Before the event, at which the reader looks for room.
+            // Do this before sending the event, which prompts the reader to check for room in the queue.
             next = self.queue.lock().unwrap_or_else(PoisonError::into_inner).finish(&job);
             // This drops the job: an idle worker must not hold on to a value.
             let finished = job.finished(begun, Instant::now(), result);
@@ -195,8 +196,8 @@ impl Worker {
         }
     }
 
-    /// Retries until the record is loaded, the cluster refuses it for good, or patience ends. An unknown outcome is
-    /// retried like a failure: the next write replaces whatever it has left.
+    /// Retries until the record is loaded, the error is permanent, or `--patience` runs out. An unknown
+    /// outcome is retried like a failure, because the next write replaces whatever it left behind.
     async fn load(&self, job: &mut Job, begun: Instant, events: &Sender<Event>) -> Result<Loaded, NotLoaded> {
         let mut pause = Duration::from_millis(20);
         loop {
@@ -214,14 +215,14 @@ impl Worker {
             if now + pause > deadline {
                 return Err(NotLoaded::Unavailable { why, since });
             }
-            // An error means that the import is just ending.
+            // Sending fails only if the import is shutting down.
             let _ = events.send(Event::Refused { why, since: begun }).await;
             async_std::task::sleep(pause).await;
             pause = (pause * 2).min(Duration::from_secs(2));
         }
     }
 
-    /// `None` if the key has to be read once more.
+    /// Makes one attempt. Returns `None` if the key must be read again.
     async fn try_load(&self, Job { pair, doubt, .. }: &mut Job) -> Result<Option<Loaded>, (Code, String)> {
         if pair.expires.is_some_and(|moment| moment <= SystemTime::now()) {
             return Ok(Some(Loaded::Expired));
@@ -233,8 +234,8 @@ impl Worker {
             let (ReadError::Unavailable(problem) | ReadError::Refused(problem)) = error;
             (problem.code, problem.message)
         })?;
-        // If the key has a concurrent deletion beside this value, the record is written again: a client that merges the
-        // siblings could decide for the deletion.
+        // If the value has a tombstone as a sibling, write it again: a client that merges the siblings might
+        // choose the delete.
         let is_there = [pair.value.clone()] == reading.values()
             && reading.expires() == pair.expires
             && reading.siblings().iter().all(|sibling| sibling.value.is_some());
@@ -271,7 +272,7 @@ impl Worker {
     }
 }
 
-/// Whether a retry would fail the same way.
+/// Whether a retry would fail in the same way.
 fn is_final(code: Code) -> bool {
     matches!(
         code,

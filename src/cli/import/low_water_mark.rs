@@ -1,5 +1,5 @@
-//! The progress of an import: a Low-Water Mark (*Patterns of Distributed Systems*) over records that finish in any
-//! order.
+//! Tracks the progress of an import whose records finish out of order, using a Low-Water Mark (*Patterns of
+//! Distributed Systems*).
 
 use std::collections::BTreeMap;
 
@@ -8,16 +8,16 @@ use super::window::TextPosition;
 /// The position in the text before which everything is loaded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct LowWaterMark {
-    /// The beginnings of the records in flight, by position.
+    /// The start of each record in flight, by offset.
     open: BTreeMap<u64, TextPosition>,
-    /// The beginning of the first record that a later import has to read again. The mark never passes it.
+    /// The start of the first record that a resumed import must read again. The mark never moves past it.
     missing: Option<TextPosition>,
-    /// The beginning of the next record.
+    /// The start of the next record.
     reached: TextPosition,
 }
 
 impl LowWaterMark {
-    /// A mark at `place`: everything before it is loaded.
+    /// Creates a mark at `place`, treating everything before it as loaded.
     pub(super) fn new(place: TextPosition) -> LowWaterMark {
         LowWaterMark { open: BTreeMap::new(), missing: None, reached: place }
     }

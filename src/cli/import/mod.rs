@@ -1,13 +1,13 @@
-//! `starling import`: loads the records of a file into the cluster, many at once.
+//! `starling import`: loads the records of a file into the cluster, many at a time.
 //!
-//! Every key is read first: new ones in bulk by the nodes, others by the import. A record that the cluster already
-//! has is skipped; any other value is replaced, with the context of the read. So an import creates no concurrent values
-//! of its own, and a second import of the same file changes nothing: it can be repeated after any failure. `--resume`
-//! only saves the time to read again what was loaded.
+//! Every key is checked before it is written: by the nodes for a bulk insert of new keys, and otherwise by a
+//! read. A record that the cluster already has is skipped, and any other value is replaced using the context
+//! of the read. An import therefore creates no siblings of its own, and is idempotent: it can be repeated
+//! after any failure. `--resume` only saves the time of re-reading records that were already loaded.
 //!
-//! The stages of an import: [`source`] opens, decompresses and decodes the file, [`window`] buffers its text,
-//! [`layout`] detects its format, [`records`] finds the records, [`parse`] parses them, [`queue`] hands them to the
-//! workers, [`bulk`] writes new keys to the cluster, and [`load`] all others.
+//! The pipeline: [`source`] opens, decompresses and decodes the file, [`window`] buffers the text, [`layout`]
+//! detects its format, [`records`] splits it into records, [`parse`] parses them, and [`queue`] hands them to
+//! the workers. [`bulk`] inserts new keys, and [`load`] writes the rest.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -112,7 +112,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl ImportArgs {
-    /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         let interrupt = Interrupt::catch()?;
         let done = self.import(&interrupt);
@@ -151,7 +150,8 @@ impl ImportArgs {
         import.finish(self.json)
     }
 
-    /// Continues where an earlier import of the same file ended. Returns the identity under which progress is saved.
+    /// Skips ahead to where an earlier import of the same file stopped. Returns the identity under which to
+    /// save progress.
     fn resume(
         &self,
         path: &Path,
@@ -219,7 +219,8 @@ fn unreadable(file: &Path, error: &std::io::Error) -> Failure {
     Failure::Failed(format!("{} cannot be read: {error}", file.display()))
 }
 
-/// Catches the signals that stop an import in good order. A second one ends the process at once.
+/// Catches SIGINT and SIGTERM so that the import can stop gracefully. A second signal terminates the process
+/// immediately.
 struct Interrupt {
     /// Whether a signal was received.
     raised: Arc<AtomicBool>,
@@ -241,11 +242,11 @@ impl Interrupt {
         Ok(interrupt)
     }
 
-    /// If there was a signal, ends the process by the default action of that signal, so that a shell stops its loop.
+    /// If a signal was received, runs its default action, so that a calling shell breaks out of its loop.
     fn exit_by_signal(&self) {
         if self.raised.load(Ordering::Relaxed) {
             let signal = self.signal.load(Ordering::Relaxed) as i32;
-            // If that fails, the exit code 1 still says that not everything was loaded.
+            // If this fails, exit code 1 still shows that the import is incomplete.
             let _ = signal_hook::low_level::emulate_default_handler(signal);
         }
     }
@@ -254,14 +255,15 @@ impl Interrupt {
 /// The opened file.
 struct Input {
     records: Records,
-    /// The length of the file in bytes; 0 if that is not known.
+    /// The file size in bytes, or 0 if unknown.
     length: u64,
-    /// The bytes of the file that were read so far.
+    /// The number of bytes read from the file so far.
     read: Rc<Cell<u64>>,
 }
 
 impl Input {
-    /// Opens the file and skips its heading. If `prints_assumptions`, prints what was assumed about its format.
+    /// Opens the file and skips its header. With `prints_assumptions`, reports what was assumed about the
+    /// format.
     fn open(args: &ImportArgs, interrupt: &Interrupt, prints_assumptions: bool) -> Result<Input, Failure> {
         let path = &args.file;
         if args.resume.is_some()
@@ -288,7 +290,7 @@ struct Import {
     mark: LowWaterMark,
     report: Report,
     stall: StallDetector,
-    /// The file in which progress is saved (`--resume`), and the identity of the import in it.
+    /// The `--resume` file, and the identity of this import to record in it.
     progress: Option<(PathBuf, Identity)>,
     /// As in [`Input`].
     read: Rc<Cell<u64>>,
@@ -297,9 +299,9 @@ struct Import {
     interrupted: Arc<AtomicBool>,
     /// Tells the workers to stop.
     stopped: Arc<AtomicBool>,
-    /// When a stopped import stops waiting for the workers; `None` while it is not stopped.
+    /// When to stop waiting for the workers. `None` until the import is stopped.
     stop_deadline: Option<Instant>,
-    /// When progress was shown and saved last.
+    /// When progress was last shown and saved.
     ticked: Instant,
 }
 
@@ -321,7 +323,7 @@ impl Import {
             records.warnings.pending.drain(..).for_each(|warning| self.report.print(&warning));
             let position = self.mark.begin(records.text_position());
             if item.is_unterminated {
-                // If the file grows, the line may become longer and thereby another record.
+                // If the file grows, this line may be extended into a different record.
                 self.mark.hold(position);
             }
             match item.result {
@@ -337,7 +339,8 @@ impl Import {
             self.tick();
         }
         let line = records.line();
-        // If the whole file was read, check whether there was a further record. On a pipe this could block.
+        // If the whole file has been read, check whether any record is left. On a pipe this check could
+        // block.
         let is_read = self.length > 0 && self.read.get() >= self.length;
         if self.stop_deadline.is_some()
             && is_read
@@ -349,7 +352,7 @@ impl Import {
         self.report.summary.stopped_at_line = Some(line);
     }
 
-    /// Gives a record to the workers, once their queue has room.
+    /// Queues a record for the workers, waiting for room if necessary.
     fn queue_job(&mut self, queue: &Mutex<JobQueue>, job: Job) {
         let queue = || queue.lock().unwrap_or_else(PoisonError::into_inner);
         if queue().wake_for_refill() {
@@ -365,8 +368,8 @@ impl Import {
         queue().push(job);
     }
 
-    /// Processes the next event, or waits for [`TICK_INTERVAL`]. Returns false if there will be none, or a stopped
-    /// import has waited long enough.
+    /// Waits up to [`TICK_INTERVAL`] for an event and handles it. Returns false if the workers have exited,
+    /// or if a stopped import has timed out waiting for them.
     fn wait(&mut self) -> bool {
         let event = block_on(async_std::future::timeout(TICK_INTERVAL, self.events.recv()));
         match event {
@@ -400,8 +403,8 @@ impl Import {
         }
     }
 
-    /// Stops the import: no further record is read, and records in flight get [`STOP_TIMEOUT`]. Only the first call
-    /// has an effect.
+    /// Stops reading records, and gives those in flight [`STOP_TIMEOUT`] to finish. Only the first call has
+    /// any effect.
     fn stop(&mut self, why: &str) {
         if self.stop_deadline.is_none() {
             self.report.print(why);
@@ -423,7 +426,7 @@ impl Import {
         }
     }
 
-    /// Saves the progress.
+    /// Saves progress to the `--resume` file, if there is one.
     fn save(&mut self) {
         if let Some((path, identity)) = &self.progress
             && let Err(error) = resume::save(path, self.mark.done(), identity)
@@ -436,7 +439,7 @@ impl Import {
 
     fn finish(mut self, json: bool) -> CommandResult {
         self.save();
-        // Records that are still in flight may be loaded or not.
+        // Records that are still in flight may or may not have been written.
         self.report.count_not_loaded(self.mark.under_way());
         if self.report.finish(json, Instant::now()) { Ok(()) } else { Err(Failure::AlreadyReported) }
     }

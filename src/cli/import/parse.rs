@@ -11,7 +11,7 @@ use super::rows::Cells;
 use super::table::Table;
 use crate::cli::text::{Text, parse_bytes};
 
-/// The name of the column or field that says when a value expires.
+/// The name of the column or field that holds the expiry time.
 pub(super) const EXPIRY: &str = "expires_at_ms";
 
 /// Whether a name is [`EXPIRY`] in any spelling, such as `Expires At Ms` or `expiresAtMs`.
@@ -22,11 +22,8 @@ pub(super) fn is_expiry(name: &str) -> bool {
 /// The key and the value of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KeyValue {
-    /// The key.
     pub(super) key: Bytes,
-    /// The value.
     pub(super) value: Bytes,
-    /// When the value expires.
     pub(super) expires: Option<SystemTime>,
 }
 
@@ -38,20 +35,20 @@ impl KeyValue {
     }
 }
 
-/// A text without leading and trailing white space, including invisible spaces. Binary data is returned unchanged.
+/// Trims white space, including zero-width spaces, from both ends. Binary data is returned unchanged.
 pub(super) fn without_padding(text: &[u8]) -> &[u8] {
     let is_padding = |c: char| c.is_whitespace() || matches!(c, '\u{200b}' | '\u{feff}');
     str::from_utf8(text).map_or(text, |text| text.trim_matches(is_padding).as_bytes())
 }
 
-/// Why a text is no valid record.
+/// Why a record could not be parsed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ParseError {
-    /// The offset of the wrong byte in the text, if there is one.
+    /// The offset of the offending byte, if the error has one.
     pub(super) offset: Option<usize>,
-    /// What is wrong.
+    /// The error message.
     pub(super) why: String,
-    /// How to correct the file, if the advice is the same for all records; printed once.
+    /// How to fix the file, if the same advice applies to all records. Printed only once.
     pub(super) advice: Option<&'static str>,
     /// Whether the error concerns the whole file, so that it is printed only once.
     pub(super) is_general: bool,
@@ -70,8 +67,8 @@ impl ParseError {
         ParseError { advice: Some(advice), ..self }
     }
 
-    /// The error of serde_json about a part of a text that begins at `start`, without the line and column within that
-    /// part.
+    /// Converts a serde_json error in `piece`, which starts at offset `start` of the record. The line and
+    /// column in its message are relative to `piece`, so they are replaced by an offset.
     fn of_json(error: &serde_json::Error, piece: &str, start: usize) -> ParseError {
         let said = error.to_string();
         let place = format!(" at line {} column {}", error.line(), error.column());
@@ -91,7 +88,7 @@ pub(super) fn pair(line: &[u8], base64: bool) -> Result<KeyValue, ParseError> {
     of_bytes(&line[..tab], &line[tab + 1..], base64)
 }
 
-/// Takes the key and the value from the cells of a row.
+/// Extracts a record from the cells of a row.
 pub(super) fn row(cells: &Cells, table: &Table, base64: bool) -> Result<KeyValue, ParseError> {
     let (needed, used) = (table.key.max(table.value) + 1, cells.used());
     if cells.len() < needed || used > table.width {
@@ -138,7 +135,7 @@ fn checked(key: Bytes, value: Bytes) -> Result<KeyValue, ParseError> {
     }
 }
 
-/// A record as a JSON object, with its fields in lower case.
+/// A JSON record with lower-case field names.
 #[derive(Deserialize)]
 #[serde(expecting = "an object with the fields \"key\" and \"value\"")]
 struct Object<'a> {
@@ -146,21 +143,21 @@ struct Object<'a> {
     key: Option<&'a RawValue>,
     #[serde(borrow, default, deserialize_with = "present")]
     value: Option<&'a RawValue>,
-    /// As `starling export` writes it.
+    /// The field that `starling export` writes.
     #[serde(borrow)]
     expires_at_ms: Option<&'a RawValue>,
 }
 
-/// Deserializes a field that exists. A null is a value, not a missing field.
+/// Deserialises a field that is present, so that null is distinct from a missing field.
 fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<&'de RawValue>, D::Error> {
     <&RawValue>::deserialize(field).map(Some)
 }
 
-/// The advice for objects without the fields of a record.
+/// Advice for objects that are missing `key` or `value`.
 const FIELDS: &str = "a record is an object like {\"key\":\"K\",\"value\":\"V\"}. jq -c 'to_entries[]' FILE makes \
                       records of one object that holds all, and jq -c '{key: .id, value: .price}' FILE renames fields";
 
-/// The advice for values that are JSON themselves.
+/// Advice for values that are nested JSON.
 const STRINGS: &str = "jq -c '.value |= tojson' FILE stores JSON as text";
 
 /// Parses `{"key":K,"value":V}`, and calls `ignore` with the name of each field that it does not use.
@@ -169,7 +166,7 @@ pub(super) fn object(text: &[u8], mut ignore: impl FnMut(&str)) -> Result<KeyVal
         .map_err(|error| ParseError::new("these bytes are no UTF-8").at(error.valid_up_to()))?;
     let wrong = |error: serde_json::Error| ParseError::of_json(&error, text, 0);
     let Object { mut key, mut value, mut expires_at_ms } = serde_json::from_str(text).map_err(wrong)?;
-    // This fails for a record that is written as an array, which has no further fields.
+    // This fails for a record written as an array, which has no extra fields anyway.
     let mut others: BTreeMap<String, &RawValue> = serde_json::from_str(text).unwrap_or_default();
     for (wanted, field) in [("key", &mut key), ("value", &mut value), (EXPIRY, &mut expires_at_ms)] {
         let is_wanted = |name: &str| name.eq_ignore_ascii_case(wanted) || wanted == EXPIRY && is_expiry(name);
@@ -201,7 +198,7 @@ pub(super) fn object(text: &[u8], mut ignore: impl FnMut(&str)) -> Result<KeyVal
             },
             [b'[', ..] => Err(wrong("a list")),
             b"null" => Err(wrong("null")),
-            // A number, true or false keeps its spelling: 12.50 stays 12.50.
+            // Numbers and booleans are stored exactly as written: 12.50 stays 12.50.
             literal => Ok(Bytes::copy_from_slice(literal)),
         }
     };

@@ -1,7 +1,7 @@
-//! The records between the reader and the workers.
+//! The queue between the file reader and the workers.
 //!
-//! All workers take from one queue, so none is idle while another has a backlog. A record whose key is under way is held back
-//! until that has ended: the lines of one key are written in order.
+//! All workers share one queue, so none is idle while another has a backlog. A record is held back while
+//! another with the same key is in flight, so that the lines for each key are written in order.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -12,19 +12,19 @@ use async_std::channel::{Receiver, Sender, unbounded};
 
 use super::load::Job;
 
-/// The queue is full from this size of its keys and values on.
+/// The queue is full when its keys and values reach this size.
 const BYTES_MAX: u64 = 32 << 20;
 
-/// And from this many times the records that can be under way.
+/// The queue is also full when it holds this many times the in-flight limit.
 const JOBS_PER_IN_FLIGHT: usize = 4;
 
-/// A reader that waits for half of the queue makes do with less room after this time.
+/// How long the reader waits for the queue to drain to half before it settles for less room.
 pub(super) const REFILL_WAIT_MAX: Duration = Duration::from_millis(20);
 
-/// The records that are read, and have not ended.
+/// Records that have been read but have not finished loading.
 pub(super) struct JobQueue {
     ready: Sender<Job>,
-    /// By the hash of each key that is under way: its further records.
+    /// The records waiting behind each key in flight, by key hash.
     held_back: BTreeMap<u64, VecDeque<Job>>,
     jobs: usize,
     jobs_max: usize,
@@ -33,7 +33,7 @@ pub(super) struct JobQueue {
 }
 
 impl JobQueue {
-    /// A queue for workers that have so many records under way, and the end from which they take.
+    /// Creates a queue sized for `in_flight` concurrent records, and the receiver that the workers read from.
     pub(super) fn new(in_flight: usize) -> (JobQueue, Receiver<Job>) {
         let (ready, receiver) = unbounded();
         (
@@ -54,8 +54,8 @@ impl JobQueue {
         self.jobs >= self.jobs_max || self.bytes >= BYTES_MAX
     }
 
-    /// If the queue is full, returns true, and unparks this thread when it is half empty. A wake-up for each record would cost
-    /// more than reading it.
+    /// If the queue is full, returns true and arranges to unpark this thread once it is half empty. Waking
+    /// the reader for every record would cost more than reading the record.
     pub(super) fn wake_for_refill(&mut self) -> bool {
         self.waiting_reader = self.is_full().then(thread::current);
         self.waiting_reader.is_some()
@@ -68,18 +68,19 @@ impl JobQueue {
             Entry::Occupied(mut held_back) => held_back.get_mut().push_back(job),
             Entry::Vacant(place) => {
                 place.insert(VecDeque::new());
-                // The import notices by the end of their events if the workers are gone.
+                // If the workers have exited, the import notices when their event channel closes.
                 let _ = self.ready.try_send(job);
             }
         }
     }
 
-    /// No further record comes: workers end when they find none.
+    /// Closes the queue. The workers exit once it is empty.
     pub(super) fn close(&self) {
         self.ready.close();
     }
 
-    /// A record has ended. Returns the next one of its key, which the same worker loads: the reader may be waiting for input.
+    /// Marks a record as finished, and returns the next record with the same key. The worker must load that
+    /// one itself, because the reader may be blocked on its input.
     pub(super) fn finish(&mut self, job: &Job) -> Option<Job> {
         self.jobs -= 1;
         self.bytes -= job.bytes();

@@ -1,4 +1,4 @@
-//! Splits a text of any layout into its records.
+//! Splits the input into records, for any layout.
 
 use memchr::memchr;
 
@@ -9,13 +9,13 @@ use super::source::Encoding;
 use super::warnings::Warnings;
 use super::window::{RECORD_BYTES_MAX, TextPosition, Window};
 
-/// One record, or the error in its place.
+/// A record, or the error found in its place.
 pub(super) struct Item {
-    /// Its first line, from 1.
+    /// The line on which it starts, counting from 1.
     pub(super) line: u64,
     /// The record, or why it is malformed.
     pub(super) result: Result<KeyValue, MalformedRecord>,
-    /// Whether the file ends without a line feed. The line may become longer when the file grows.
+    /// Whether this is the last line and has no line feed. It may be extended if the file grows.
     pub(super) is_unterminated: bool,
 }
 
@@ -24,13 +24,12 @@ pub(super) struct Item {
 pub(super) struct MalformedRecord {
     /// The line, from 1.
     pub(super) line: u64,
-    /// The column, from 1, if a single character is wrong.
+    /// The column, from 1, if the error is at a specific character.
     pub(super) column: Option<u64>,
-    /// The error.
     pub(super) fault: ParseError,
 }
 
-/// Reads the records of a text.
+/// Iterates over the records in the input.
 pub(super) struct Records {
     window: Window,
     layout: Layout,
@@ -40,9 +39,9 @@ pub(super) struct Records {
     cells: Cells,
     /// Whether the next objects are elements of an array.
     in_array: bool,
-    /// Whether the end of a record was not found. Then the next one begins at the next `{`.
+    /// Set when the end of a record could not be found. Parsing then resumes at the next `{`.
     resyncing: bool,
-    /// Whether the rest of the text cannot be split into records any more.
+    /// Whether the rest of the input can no longer be split into records.
     pub(super) is_unparsable: bool,
     /// Whether the end of the text was reached.
     ended: bool,
@@ -58,7 +57,7 @@ enum Extent {
 }
 
 impl Records {
-    /// Reads the records of a text, from behind its heading.
+    /// Creates a reader. `window` must be positioned after the header.
     pub(super) fn new(
         window: Window,
         layout: Layout,
@@ -104,10 +103,10 @@ impl Records {
         self.window.locate(0).0
     }
 
-    /// Skips the text that an earlier import has loaded. Returns false if that was another text.
+    /// Skips the text that an earlier import loaded. Returns false if that text has changed.
     pub(super) fn skip_to(&mut self, place: &TextPosition) -> std::io::Result<bool> {
         self.window.fill(1)?;
-        // A position within an array is followed by further elements.
+        // If the resume position is inside an array, more elements follow.
         let is_array = self.window.text().trim_ascii_start().starts_with(b"[");
         self.in_array = self.layout == Layout::Objects && is_array && place.position > 0;
         self.window.skip_to(place)
@@ -213,7 +212,7 @@ impl Records {
         }
     }
 
-    /// Skips a line that is too long, except for its last piece, which the result covers.
+    /// Discards an overlong line up to its last chunk, which the returned extent covers.
     fn too_long(&mut self) -> std::io::Result<Extent> {
         let fault = ParseError::new(format!("longer than {} MiB, and no record is", RECORD_BYTES_MAX >> 20));
         loop {
@@ -247,14 +246,14 @@ impl Records {
                 if length <= RECORD_BYTES_MAX && !scan.is_quoted() {
                     return Ok((length > 0).then_some(Extent::Whole(length, 0)));
                 }
-                // The rest may be inside the cell, and must not be loaded as records.
+                // The rest of the input may belong to this cell, so it must not be loaded as records.
                 self.is_unparsable = true;
                 let fault = ParseError::new("the quote that begins this cell has no end");
                 return Ok(Some(Extent::Broken(0, fault.at(scan.opened))));
             }
         };
-        // If all quotes in the first line are closed, the row ends there. Otherwise the beginning of the next row is
-        // unknown.
+        // If the quotes in the first line are balanced, the row ends there. Otherwise there is no way to tell
+        // where the next row starts.
         let text = self.window.text();
         let end = memchr(b'\n', text).map_or(text.len(), |feed| feed + 1);
         let quotes = text[..end].iter().filter(|byte| **byte == b'"').count();
@@ -281,8 +280,8 @@ impl Records {
                     return Ok(Some(Extent::Whole(scanned, 0)));
                 }
                 match byte {
-                    // JSON strings contain no line feed, so a closing quote is missing, and the end of the record is
-                    // unknown.
+                    // JSON strings cannot contain a raw line feed, so a closing quote is missing and the end
+                    // of the record is unknown.
                     b'\n' if quoted => {
                         self.resyncing = true;
                         return Ok(Some(Extent::Whole(scanned, 1)));
@@ -357,7 +356,7 @@ impl Records {
 /// The byte-order mark in UTF-8.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// The error for bytes that are no characters of the encoding.
+/// The error for bytes that are invalid in the encoding.
 fn undecodable(encoding: Encoding) -> ParseError {
     let fault = if encoding == Encoding::Text(encoding_rs::UTF_8) {
         ParseError::new(

@@ -1,4 +1,4 @@
-//! The messages of an import: malformed records, progress and the summary.
+//! The output of an import: errors, progress and the summary.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ pub(super) struct Summary {
     pub(super) records: u64,
     pub(super) written: u64,
     pub(super) unchanged: u64,
-    /// Records that were left out, since their values have expired.
+    /// Records that were skipped because they have expired.
     pub(super) expired: u64,
     /// Records that were skipped because they are leases.
     pub(super) leases: u64,
@@ -25,32 +25,32 @@ pub(super) struct Summary {
     pub(super) bytes: u64,
     pub(super) seconds: f64,
     pub(super) records_per_second: f64,
-    /// The first line that was not read, if the import ended before the file.
+    /// The first unread line, if the import stopped before the end of the file.
     pub(super) stopped_at_line: Option<u64>,
 }
 
 /// After this many messages of a kind, further ones are only counted.
 const MESSAGES_MAX: u64 = 100;
 
-/// For how long the cluster must have refused records before the user is told.
+/// How long the cluster must keep rejecting records before that is reported.
 const REFUSAL_REPORT_AFTER: Duration = Duration::from_secs(4);
 
-/// The least time between two such messages.
+/// The minimum time between two such reports.
 const REFUSAL_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Prints messages and the progress bar, and counts results.
 pub(super) struct Report {
     pub(super) summary: Summary,
     bar: indicatif::ProgressBar,
-    /// Messages that are printed only once and already were.
+    /// Print-once messages that have already been printed.
     printed: BTreeSet<String>,
     begun: Instant,
-    /// When the user was last told about refusals.
+    /// When rejections were last reported.
     warned: Option<Instant>,
     refusals: Option<Refusals>,
 }
 
-/// An uninterrupted series of attempts that the cluster refused.
+/// An unbroken series of rejected attempts.
 struct Refusals {
     since: Instant,
     last: Instant,
@@ -139,7 +139,7 @@ impl Report {
         self.summary.failed += records;
     }
 
-    /// Records that the cluster has refused a record since `since`. It is being retried.
+    /// Notes that the cluster has been rejecting a record since `since`, and that it is being retried.
     pub(super) fn refused(&mut self, why: String, since: Instant, now: Instant) {
         let known = self
             .refusals
@@ -149,7 +149,7 @@ impl Report {
             Some(Refusals { since: known.map_or(since, |refusals| refusals.since), last: now, why });
     }
 
-    /// Updates the progress bar, and says why if the cluster accepts nothing.
+    /// Updates the progress bar, and reports the reason if the cluster keeps rejecting records.
     pub(super) fn tick(&mut self, read: u64, now: Instant) {
         self.bar.set_position(read);
         let (records, seconds) = (self.summary.records, now.duration_since(self.begun).as_secs_f64());

@@ -1,4 +1,4 @@
-//! The file of `--resume`: the progress of an import, and the identity of that import.
+//! The `--resume` file, which records an import's progress and identifies the import.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -9,23 +9,23 @@ use super::window::TextPosition;
 use crate::cli::answer::to_line;
 use crate::cli::failure::Failure;
 
-/// What must be equal for an import to be resumed, besides the text itself.
+/// The settings that must match, in addition to the text itself, for an import to be resumed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Identity {
-    /// The cluster that the records went to.
+    /// The ID of the target cluster.
     pub(super) cluster: String,
     /// How the text was parsed.
     pub(super) reading: String,
 }
 
-/// The content of the file.
+/// The contents of the resume file.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Content {
-    /// Bytes of text that were loaded, decoded and without a byte-order mark.
+    /// The number of bytes loaded, counted after decoding and without a byte-order mark.
     position: u64,
-    /// The number of lines in them.
+    /// The number of lines in those bytes.
     lines: u64,
-    /// Their xxh3.
+    /// The xxh3 hash of those bytes.
     digest: u64,
     #[serde(flatten)]
     identity: Identity,
@@ -36,9 +36,9 @@ struct Content {
 pub(super) enum PreviousImport {
     /// There was no earlier import.
     None,
-    /// An earlier import has loaded everything before this position of the same text.
+    /// An earlier import loaded everything before this position.
     Reached(TextPosition),
-    /// The file is of another import; the field says why.
+    /// The file cannot be used for this import, for the given reason.
     Unusable(&'static str),
 }
 
@@ -47,14 +47,15 @@ pub(super) fn load(path: &Path, identity: &Identity) -> Result<PreviousImport, F
     let text = match std::fs::read_to_string(path) {
         Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(PreviousImport::None),
-        // A file that is no text holds other data. It is refused below.
+        // A file that is not UTF-8 holds some other data, and is rejected below.
         Err(error) if error.kind() == ErrorKind::InvalidData => String::from("?"),
         Err(error) => return Err(Failure::Failed(format!("{} cannot be read: {error}", path.display()))),
     };
     if text.trim().is_empty() {
         return Ok(PreviousImport::None);
     }
-    // Earlier releases stored only a position, which does not identify the file, and moved it past malformed lines.
+    // Earlier releases stored only an offset, which does not identify the input, and advanced it past
+    // malformed lines.
     if text.trim().parse::<u64>().is_ok() {
         return Ok(PreviousImport::Unusable(
             "an earlier release wrote it, without saying which file it is of",

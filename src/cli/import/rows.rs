@@ -3,7 +3,7 @@
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder, Terminator};
 use memchr::memchr;
 
-/// Finds the end of a row whose cells may be quoted and then contain line feeds. The text may arrive in pieces.
+/// Finds the end of a row whose quoted cells may contain line feeds. The text may arrive in pieces.
 #[derive(Debug)]
 pub(super) struct RowScan {
     delimiter: u8,
@@ -29,7 +29,7 @@ pub(super) enum RowEnd {
     At(usize),
     /// At this position there is text after a closing quote.
     Stray(usize),
-    /// The text ends before the row.
+    /// The row is not complete yet.
     Open,
 }
 
@@ -38,7 +38,7 @@ impl RowScan {
         RowScan { delimiter, state: State::CellStart, scanned: 0, opened: 0 }
     }
 
-    /// Continues the scan. `text` begins with the text of the previous call.
+    /// Continues the scan. `text` must extend the text passed to the previous call.
     pub(super) fn scan(&mut self, text: &[u8]) -> RowEnd {
         while let Some(&byte) = text.get(self.scanned) {
             let at = self.scanned;
@@ -117,7 +117,7 @@ impl Cells {
         self.count
     }
 
-    /// A cell; empty if the row has no cell of this index.
+    /// Returns a cell, or an empty slice if `index` is out of range.
     pub(super) fn get(&self, index: usize) -> &[u8] {
         if index >= self.count {
             return b"";
@@ -126,7 +126,7 @@ impl Cells {
         &self.text[start..self.ends[index]]
     }
 
-    /// The number of cells without empty ones at the end.
+    /// The number of cells, ignoring trailing empty ones.
     pub(super) fn used(&self) -> usize {
         (0..self.count)
             .rev()
@@ -139,7 +139,7 @@ impl Cells {
         (0..self.count).filter(|index| !self.get(*index).trim_ascii().is_empty()).count()
     }
 
-    /// The text of all cells, without empty ones at the end.
+    /// The text of each cell, ignoring trailing empty ones.
     pub(super) fn names(&self) -> Vec<String> {
         (0..self.used()).map(|index| String::from_utf8_lossy(self.get(index)).trim().to_owned()).collect()
     }
@@ -151,7 +151,7 @@ mod tests {
 
     fn end(text: &str) -> RowEnd {
         let mut scan = RowScan::new(b',');
-        // Every byte on its own, as a slow producer may deliver them.
+        // Feed one byte at a time, as a slow producer might.
         for length in 0..text.len() {
             let end = scan.scan(&text.as_bytes()[..length]);
             if end != RowEnd::Open {

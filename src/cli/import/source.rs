@@ -16,7 +16,7 @@ use nix::poll::{PollFd, PollFlags, poll};
 use super::zstd_frames::ZstdFrames;
 use crate::cli::failure::Failure;
 
-/// The most bytes that are examined to detect the format.
+/// The maximum number of bytes examined to detect the format.
 const HEAD_BYTES: usize = 64 << 10;
 
 /// How often a read from a slow producer checks whether the import was interrupted.
@@ -32,7 +32,7 @@ pub(super) enum Encoding {
 }
 
 impl Encoding {
-    /// Parses the name of an encoding as in the web's Encoding Standard, or `binary`.
+    /// Parses a WHATWG Encoding Standard label, or `binary`.
     pub(super) fn parse(name: &str) -> Result<Encoding, String> {
         if name.eq_ignore_ascii_case("binary") {
             return Ok(Encoding::Binary);
@@ -47,7 +47,6 @@ impl Encoding {
         }
     }
 
-    /// The name of the encoding.
     pub(super) fn name(self) -> &'static str {
         match self {
             Encoding::Binary => "binary",
@@ -58,11 +57,11 @@ impl Encoding {
 
 /// An opened input.
 pub(super) struct Source {
-    /// The text. Bytes that are no character of the encoding are replaced by [`NO_CHARACTER`].
+    /// The decoded text. Bytes that are invalid in the encoding are replaced by [`NO_CHARACTER`].
     pub(super) text: Box<dyn Read>,
     /// How the bytes are decoded.
     pub(super) encoding: Encoding,
-    /// The length of the file in bytes; 0 if it is not known.
+    /// The file size in bytes, or 0 if unknown.
     pub(super) length: u64,
     /// The number of bytes that were read from the file so far.
     pub(super) read: Rc<Cell<u64>>,
@@ -84,7 +83,7 @@ impl Source {
             if std::io::stdin().is_terminal() {
                 eprintln!("reading records from the terminal; end with Ctrl-D");
             }
-            // Not `Stdin`: `poll` would not see what is in its buffer.
+            // Bypass `Stdin`, because `poll` cannot see data in its buffer.
             File::from(std::io::stdin().as_fd().try_clone_to_owned().map_err(failed)?)
         } else {
             File::open(path).map_err(failed)?
@@ -121,17 +120,17 @@ impl Source {
     }
 }
 
-/// A reader that begins with bytes that were already read.
+/// A reader that first replays the bytes that were peeked.
 type Peeked<R> = std::io::Chain<Cursor<Vec<u8>>, R>;
 
-/// Reads up to the first line feed, because a program that writes line by line into a pipe may wait before it writes
-/// more. Returns what was read up to there, and a reader that begins with it.
+/// Returns the first line, and a reader that replays it. Reads no further than necessary, because a program
+/// that writes to a pipe line by line may pause after each one.
 fn peek<R: Read>(mut reader: R) -> std::io::Result<(Vec<u8>, Peeked<R>)> {
     let mut read = Vec::new();
     let mut chunk = vec![0; HEAD_BYTES];
     let end = loop {
         if let Some(at) = memchr::memchr(b'\n', &read) {
-            // Include the next byte: in UTF-16 a line feed has two.
+            // Include the next byte, because a line feed is two bytes long in UTF-16.
             break (at + 2).min(read.len());
         }
         let count = if read.len() < HEAD_BYTES { read_uninterrupted(&mut reader, &mut chunk)? } else { 0 };
@@ -143,7 +142,7 @@ fn peek<R: Read>(mut reader: R) -> std::io::Result<(Vec<u8>, Peeked<R>)> {
     Ok((read[..end].to_vec(), Cursor::new(read).chain(reader)))
 }
 
-/// Reads once, and repeats a read that a signal interrupted.
+/// Reads once, retrying on `EINTR`.
 pub(super) fn read_uninterrupted(reader: &mut impl Read, out: &mut [u8]) -> std::io::Result<usize> {
     loop {
         match reader.read(out) {
@@ -153,7 +152,7 @@ pub(super) fn read_uninterrupted(reader: &mut impl Read, out: &mut [u8]) -> std:
     }
 }
 
-/// If the bytes are of a format that cannot be imported: its name, and how to convert it.
+/// Recognises formats that cannot be imported, and returns a message that says how to convert the file.
 fn unsupported_format(head: &[u8]) -> Option<&'static str> {
     let what = match head {
         [b'P', b'K', 3, 4, ..] => {
@@ -174,8 +173,8 @@ fn unsupported_format(head: &[u8]) -> Option<&'static str> {
     Some(what)
 }
 
-/// Detects UTF-16 without a byte-order mark: one of the two bytes of an ASCII character is zero, and always the same
-/// one.
+/// Detects UTF-16 without a byte-order mark. ASCII characters then have a zero byte, always at an even or
+/// always at an odd offset.
 fn unmarked_utf16(head: &[u8]) -> Option<&'static encoding_rs::Encoding> {
     let zeros = |odd: usize| head.iter().skip(odd).step_by(2).filter(|byte| **byte == 0).count();
     let (high, low) = (zeros(0), zeros(1));
@@ -189,11 +188,11 @@ fn unmarked_utf16(head: &[u8]) -> Option<&'static encoding_rs::Encoding> {
     }
 }
 
-/// A file that counts the bytes read, and whose reads fail when the import is interrupted. So Ctrl-C works while a
-/// producer is silent, and an incomplete line is not taken for a line.
+/// A file that counts the bytes read, and whose reads fail once the import is interrupted. This makes Ctrl-C
+/// work while a producer is idle, without a partial line being mistaken for the last one.
 struct InterruptibleFile {
     file: File,
-    /// Its length in bytes; 0 if it is not known.
+    /// The file size in bytes, or 0 if unknown.
     length: u64,
     interrupted: Arc<AtomicBool>,
     read: Rc<Cell<u64>>,
@@ -217,7 +216,7 @@ impl Read for InterruptibleFile {
     }
 }
 
-/// Converts text of another encoding to UTF-8.
+/// Transcodes a stream to UTF-8.
 struct Decoded<R> {
     raw: R,
     decoder: encoding_rs::Decoder,

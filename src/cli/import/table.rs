@@ -1,4 +1,4 @@
-//! Detects the delimiter of a table, and the columns of its keys and values.
+//! Detects a table's delimiter, and its key and value columns.
 
 use std::cmp::Reverse;
 
@@ -28,7 +28,7 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// Names the columns that are not imported. `heading` is empty if the file has none.
+    /// Warns about the columns that are not imported. `heading` is empty if the file has no header row.
     fn report_ignored_columns(&self, heading: &[String], file: &str, say: &mut dyn FnMut(String)) {
         let is_used = |column| column == self.key || column == self.value || Some(column) == self.expiry;
         for column in (0..self.width).filter(|column| !is_used(*column)) {
@@ -40,12 +40,12 @@ impl Table {
     }
 }
 
-/// The columns of keys and values, as the user specifies them.
+/// The value of `--columns`: the key column and the value column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Columns {
-    /// Their names in the heading.
+    /// Column names from the header row.
     NodeNames(String, String),
-    /// Their positions, from 0.
+    /// Zero-based column indices.
     Positions(usize, usize),
 }
 
@@ -61,7 +61,7 @@ impl Columns {
     }
 }
 
-/// The most rows that are examined.
+/// The maximum number of rows examined.
 const SAMPLE_ROWS: usize = 200;
 
 /// The delimiters that are detected.
@@ -94,8 +94,9 @@ fn for_each_row(sample: &[u8], delimiter: u8, quoted: bool, mut visit: impl FnMu
     }
 }
 
-/// The delimiter that gives most rows the same number of cells; an error if two are equally good. If `is_table` is
-/// false, the text counts as a table only if it has a heading or all its rows have the same number of cells.
+/// Picks the delimiter that gives the most rows the same number of cells, and fails on a tie. Unless
+/// `is_table` is set, the text counts as a table only if it has a header or all of its rows have the same
+/// number of cells.
 pub(super) fn guess_delimiter(
     sample: &[u8],
     is_table: bool,
@@ -128,9 +129,9 @@ pub(super) fn guess_delimiter(
             torn += u32::from((0..cells.len()).any(|index| is_torn(index) || splits_number(index)));
             true
         });
-        // A row with misplaced quotes, which ends the sample, speaks against the delimiter as well.
+        // A row with misplaced quotes cuts the sample short, and also counts against the delimiter.
         torn += u32::from(seen < SAMPLE_ROWS && covered < sample.len());
-        // Rows without the delimiter speak against it.
+        // Rows that do not contain the delimiter count against it.
         let score = (headed, 10_000 * equal / (rows + prose).max(1), Reverse(torn));
         let enough = headed || is_table || prose == 0 && equal == rows;
         let has_columns = match columns {
@@ -173,12 +174,13 @@ fn ends_with_number(cell: &[u8], next: &[u8]) -> bool {
         && number.iter().all(is_number)
 }
 
-/// The columns of keys and values, if `names` is a heading.
+/// The indices of the key and value columns, if `names` is a header row.
 fn heading(names: &[String], columns: Option<&Columns>) -> Result<Option<(usize, usize)>, String> {
     let named = |wanted: &str| names.iter().position(|name| name.eq_ignore_ascii_case(wanted));
     match columns {
         None => Ok(named("key").zip(named("value"))),
-        // Positions do not depend on the heading, but a row with the names key and value is a heading, not a record.
+        // Indices do not depend on the header, but a row that contains "key" and "value" is still a header,
+        // not a record.
         Some(Columns::Positions(key, value)) => Ok(named("key").and(named("value")).map(|_| (*key, *value))),
         Some(Columns::NodeNames(key, value)) => {
             let found = |wanted: &String| named(wanted).ok_or_else(|| wanted.clone());
@@ -187,7 +189,7 @@ fn heading(names: &[String], columns: Option<&Columns>) -> Result<Option<(usize,
     }
 }
 
-/// What the user should do if the first row, which was taken for a record, is a heading.
+/// Advice for the case that the first row, which was imported as a record, is really a header.
 fn heading_advice(names: &[String], key: usize, value: usize) -> String {
     let name = |index: usize| names.get(index).map_or("", String::as_str);
     let columns = format!("{},{}", name(key), name(value));
@@ -196,7 +198,7 @@ fn heading_advice(names: &[String], key: usize, value: usize) -> String {
     if is_understood { format!("import it with --columns '{columns}'") } else { "remove it".to_owned() }
 }
 
-/// Finds the columns of a table, and the length of its heading including everything above it.
+/// Finds the columns of a table. Also returns the length of the header, including everything above it.
 pub(super) fn find_columns(
     sample: &[u8],
     delimiter: u8,
@@ -205,12 +207,13 @@ pub(super) fn find_columns(
     name: &str,
     say: &mut dyn FnMut(String),
 ) -> Result<(Layout, usize), Failure> {
-    // The first row with two filled cells is the heading or the first record. A row above the heading is a title.
+    // The first row with two non-empty cells is the header or the first record. Rows above the header are
+    // titles.
     let (mut titles, mut first) = (Vec::new(), None);
     for_each_row(sample, delimiter, quoted, |cells, end| {
         if cells.filled() > 1 {
-            // Empty cells at the end of the first row count as columns only if the user has specified columns.
-            // Otherwise a value that contains the delimiter would lose its end.
+            // Trailing empty cells in the first row count as columns only with `--columns`. Otherwise a value
+            // that contains the delimiter would be silently truncated.
             let width = if columns.is_none() { cells.used() } else { cells.len() };
             first = Some((cells.names(), width, end));
         } else if cells.filled() == 1 {
@@ -283,7 +286,8 @@ mod tests {
         guess_delimiter(sample.as_bytes(), true, columns.as_ref(), "a.csv")
     }
 
-    /// The columns of keys and values, the number of columns, the length of the heading, and what was printed.
+    /// Returns the key column, the value column, the number of columns, the header length and the messages
+    /// printed.
     fn find(sample: &str, columns: Option<&str>) -> (usize, usize, usize, usize, String) {
         let columns = columns.map(|columns| Columns::parse(columns).unwrap());
         let mut said = String::new();

@@ -7,10 +7,10 @@ use std::time::{Duration, SystemTime};
 use super::layout::Layout;
 use super::parse::{EXPIRY, KeyValue, without_padding};
 
-/// The most ignored fields that are named. A file may use different names in every record.
+/// The maximum number of ignored fields to report by name. A file may use different names in every record.
 const FIELDS_MAX: usize = 50;
 
-/// A time in seconds that is read as milliseconds lies before this, in 1973.
+/// A timestamp in seconds, misread as milliseconds, falls before this time in 1973.
 const PLAUSIBLE_EXPIRY_MIN: Duration = Duration::from_secs(100_000_000);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,7 +32,7 @@ pub(super) struct Warnings {
 }
 
 impl Warnings {
-    /// Checks a record that will be stored. `is_base64` says that its bytes were encoded, and so are intended.
+    /// Checks a record that will be stored. With `is_base64`, the bytes are assumed to be intentional.
     pub(super) fn check(&mut self, line: u64, record: &KeyValue, layout: &Layout, is_base64: bool) {
         let KeyValue { key, value, expires } = record;
         let mut warn = |kind, applies: bool, text: &str| {

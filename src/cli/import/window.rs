@@ -1,4 +1,4 @@
-//! A buffer over the text, which tracks the position in the file.
+//! A sliding buffer over the input that tracks the position in the file.
 
 use std::io::Read;
 
@@ -7,10 +7,10 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::source::read_uninterrupted;
 
-/// The most bytes per read.
+/// The maximum size of one read.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// The maximum length of a record: twice the largest value in JSON when every character is escaped.
+/// The maximum length of a record: twice the size of the largest value in JSON with every character escaped.
 pub(super) const RECORD_BYTES_MAX: usize = 16 << 20;
 
 /// A position in the text, with a digest of everything before it.
@@ -18,9 +18,9 @@ pub(super) const RECORD_BYTES_MAX: usize = 16 << 20;
 pub(super) struct TextPosition {
     /// The offset in bytes of UTF-8, without a byte-order mark.
     pub(super) position: u64,
-    /// The number of lines that end before it.
+    /// The number of complete lines before this position.
     pub(super) lines: u64,
-    /// The xxh3 of everything before it.
+    /// The xxh3 hash of everything before this position.
     pub(super) digest: u64,
 }
 
@@ -69,8 +69,7 @@ impl Window {
         if self.buffer.len() < self.end + CHUNK_BYTES {
             self.buffer.resize((self.end + CHUNK_BYTES).next_power_of_two(), 0);
         }
-        // Never read more than this at once, even if the buffer is large: a record that is too long must be detected
-        // in time.
+        // Read at most one chunk, even if the buffer is larger, so that an overlong record is detected early.
         let count = read_uninterrupted(&mut self.source, &mut self.buffer[self.end..self.end + CHUNK_BYTES])?;
         let fresh = self.end..self.end + count;
         self.end = fresh.end;
@@ -80,7 +79,7 @@ impl Window {
         Ok(count > 0)
     }
 
-    /// Reads until the window has `bytes` bytes or the file ends. Returns true if it ended.
+    /// Reads until the window holds `bytes` bytes. Returns true if it reached EOF first.
     pub(super) fn fill(&mut self, bytes: usize) -> std::io::Result<bool> {
         while self.text().len() < bytes {
             if !self.more()? {
@@ -119,7 +118,7 @@ impl Window {
         (self.lines + feeds + 1, before + column + 1)
     }
 
-    /// Skips to the position that an earlier import has reached. Returns false if the text before it is not the same.
+    /// Skips to the position that an earlier import reached. Returns false if the text before it has changed.
     pub(super) fn skip_to(&mut self, place: &TextPosition) -> std::io::Result<bool> {
         while self.position < place.position {
             if self.text().is_empty() && !self.more()? {
@@ -132,11 +131,11 @@ impl Window {
     }
 }
 
-/// The number of lines that end within the text, and the number of characters after the last line feed.
+/// Counts the line feeds in the text, and the characters after the last one.
 fn advance(text: &[u8]) -> (u64, u64) {
     let last = memrchr(b'\n', text).map_or(0, |at| at + 1);
     let feeds = if last == 0 { 0 } else { memchr_iter(b'\n', &text[..last]).count() as u64 };
-    // Continuation bytes of UTF-8 are no characters of their own.
+    // UTF-8 continuation bytes do not count as characters.
     (feeds, text[last..].iter().filter(|byte| **byte & 0xc0 != 0x80).count() as u64)
 }
 

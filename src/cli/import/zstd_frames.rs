@@ -1,4 +1,5 @@
-//! Unpacks zstd files, which may hold several frames: `pzstd` and `cat a.zst b.zst` write such.
+//! Decompresses zstd files, including those with several frames, such as the output of `pzstd` or
+//! `cat a.zst b.zst`.
 
 use std::io::{Error, ErrorKind, Read};
 
@@ -8,19 +9,18 @@ use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 
 use super::source::read_uninterrupted;
 
-/// The largest window that a frame may ask for, in bytes: `zstd --long=31` asks for this much.
+/// The largest window that a frame may request, in bytes. `zstd --long=31` needs this much.
 const WINDOW_BYTES_MAX: u64 = 1 << 31;
 
-/// Reads the unpacked contents of all frames, one after the other, and verifies their checksums.
+/// Decompresses all frames in sequence, and verifies their checksums.
 pub(super) struct ZstdFrames<R> {
     raw: R,
     decoder: FrameDecoder,
-    /// Whether a frame is being unpacked. Otherwise the next byte begins one, or the file ends.
+    /// Whether a frame is being decoded. If not, the input is at a frame boundary or at EOF.
     is_in_frame: bool,
 }
 
 impl<R: Read> ZstdFrames<R> {
-    /// A reader of the frames in `raw`.
     pub(super) fn new(raw: R) -> ZstdFrames<R> {
         let mut decoder = FrameDecoder::new();
         decoder.set_max_window_size(WINDOW_BYTES_MAX);
@@ -36,7 +36,7 @@ impl<R: Read> ZstdFrames<R> {
             }
             match self.decoder.reset(first.chain(&mut self.raw)) {
                 Ok(()) => return Ok(true),
-                // Frames with data of other programs, which have to be skipped.
+                // Skippable frames hold other programs' metadata.
                 Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame {
                     length,
                     ..
