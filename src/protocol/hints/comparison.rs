@@ -1,12 +1,12 @@
-//! Finds out which records of lost slots their owners have already, so that only the others are sent.
+//! Hands over leftover records after a ring change, sending only those that the new replicas are missing.
 //!
-//! After a ring change a node has whole slots left that it does not own any more, and the owners have copied them. It
-//! offers the records by their hashes, many at a time.
+//! After a ring change, a node still has whole slots that it no longer owns, and the new replicas have
+//! usually copied them already. So it first *offers* the records by sending their hashes in batches.
 //!
 //! ```text
-//!                 ┌── all owners have it ──▶ it is removed
-//! listed ──Offer──┼── an owner lacks it ───▶ it becomes a hint, which is sent to the owners
-//!                 └── not all have said ───▶ its slot is listed again later
+//!                 ┌── all replicas have it ─────▶ remove the record
+//! listed ──Offer──┼── a replica is missing it ──▶ make it a hint, and replay it
+//!                 └── some did not reply ───────▶ list its slot again later
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,22 +27,23 @@ use crate::protocol::time::Moment;
 use crate::protocol::wire::peer::PeerMessage;
 use crate::protocol::wire::ring::{OfferAnswer, OfferedRecord, RingMessage};
 
-/// Records that are offered at a time. An owner reads all of them with one disk request, which delays its other requests.
+/// The maximum number of records per offer. A replica reads them all in one disk request, which delays its
+/// other requests.
 const RECORDS_MAX: usize = 256;
 
-/// The most bytes of their keys, unless a single one is longer.
+/// The maximum total size of the keys in an offer. A single key may exceed it.
 const KEY_BYTES_MAX: usize = 256 << 10;
 
-/// The time that owners have to answer.
+/// How long replicas have to reply.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-/// The pause before a slot is listed again of which an owner could not be asked.
+/// The delay before a postponed slot is listed again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// The records of lost slots that are being compared.
+/// The state of comparing leftover records with their replicas.
 #[derive(Debug, Default)]
 pub struct Comparison {
-    /// Records that were listed, and are offered next.
+    /// Records that have been listed and are waiting to be offered.
     listed: Vec<(HintKey, RecordHash)>,
     offer: Option<Offer>,
     /// Slots with records that could not be compared.
@@ -50,39 +51,40 @@ pub struct Comparison {
     retry_at: Moment,
 }
 
-/// Records that were offered to their owners.
+/// An offer that is waiting for replies.
 #[derive(Debug)]
 struct Offer {
     request: RequestId,
     records: Vec<Candidate>,
-    /// The owners that have not answered, and the positions of the records that each of them was offered.
+    /// The replicas that have yet to reply, each with the indices of the records that it was offered.
     awaited: BTreeMap<NodeId, Vec<usize>>,
     deadline: Moment,
 }
 
-/// A record that is removed if all owners have it.
+/// A record that can be removed if all its replicas have it.
 #[derive(Debug)]
 struct Candidate {
     key: HintKey,
     hash: RecordHash,
-    /// The digest of the slot when the record was offered. Under another one an owner may have lost its disk since.
+    /// The slot digest at the time of the offer. If it changes, a replica may have lost its disk since
+    /// replying.
     digest: SlotDigest,
     held_by: usize,
     is_lacking: bool,
 }
 
 impl Comparison {
-    /// Whether no record is being compared. There may be slots that are listed again later.
+    /// Whether no records are being compared. Postponed slots may remain.
     pub(super) fn is_idle(&self) -> bool {
         self.listed.is_empty() && self.offer.is_none()
     }
 
-    /// Whether no more records should be listed for now.
+    /// Whether the scan should stop listing records for now.
     pub(super) fn is_full(&self) -> bool {
         self.listed.len() >= RECORDS_MAX
     }
 
-    /// The slots that are listed again later.
+    /// The slots that will be listed again later.
     pub(super) fn postponed(&self) -> &BTreeSet<Slot> {
         &self.postponed
     }
@@ -97,7 +99,7 @@ impl Comparison {
     }
 }
 
-/// Adds listed records of a slot.
+/// Queues a slot's listed records for the next offer.
 pub(super) fn add(slot: Slot, entries: Vec<(Bytes, RecordHash)>, env: &mut HintsEnv<'_>) {
     if env.node.is_holder(slot) {
         return;
@@ -107,8 +109,8 @@ pub(super) fn add(slot: Slot, entries: Vec<(Bytes, RecordHash)>, env: &mut Hints
     store.comparison.listed.extend(entries.filter(|(key, _)| !store.hints.contains_key(key)));
 }
 
-/// Offers what was listed, ends an offer that was not answered in time, and lists slots again whose owners can all be
-/// reached.
+/// Times out an unanswered offer, sends the next offer, and rescans postponed slots whose replicas are all
+/// reachable.
 pub fn tick(env: &mut HintsEnv<'_>) {
     let now = env.node.now.monotonic;
     if env.store.comparison.offer.as_ref().is_some_and(|offer| now >= offer.deadline) {
@@ -138,7 +140,7 @@ pub fn tick(env: &mut HintsEnv<'_>) {
     }
 }
 
-/// Offers the first listed records to all of their owners that can be reached.
+/// Offers the next batch of listed records to their reachable replicas.
 fn offer(env: &mut HintsEnv<'_>) {
     let now = env.node.now.monotonic;
     let request = env.store.next_request();
@@ -171,7 +173,7 @@ fn offer(env: &mut HintsEnv<'_>) {
     env.store.comparison.offer = Some(Offer { request, records, awaited, deadline });
 }
 
-/// An owner has compared the records that it was offered with its own.
+/// Handles a replica's reply to an offer.
 pub fn on_answer(from: NodeId, request: RequestId, answers: &[OfferAnswer], env: &mut HintsEnv<'_>) {
     let offer = env.store.comparison.offer.as_mut().filter(|offer| offer.request == request);
     let Some(offer) = offer else { return };
@@ -188,13 +190,14 @@ pub fn on_answer(from: NodeId, request: RequestId, answers: &[OfferAnswer], env:
     }
 }
 
-/// Decides about each record that was offered.
+/// Completes the offer: removes, replays or postpones each record.
 fn finish(env: &mut HintsEnv<'_>) {
     let Some(Offer { records, .. }) = env.store.comparison.offer.take() else { return };
     let mut lacking: BTreeMap<Slot, Vec<Bytes>> = BTreeMap::new();
     for Candidate { key, hash, digest, held_by, is_lacking } in records {
         let slot = env.node.slots.view.slot(key.0);
-        // A hint of the key may have arrived since: it is sent to the owners.
+        // Skip the record if this node has reacquired the slot, or if a hint for the key has arrived and will
+        // be replayed anyway.
         if env.node.is_holder(key.0) || env.store.hints.contains_key(&key) {
             continue;
         }

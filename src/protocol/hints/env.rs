@@ -1,4 +1,4 @@
-//! What hinted handoff may use of the node that runs it.
+//! The environment in which hinted handoff runs.
 
 use super::holders::HintHolders;
 use super::store::HintStore;
@@ -6,16 +6,16 @@ use crate::protocol::config::HintConfig;
 use crate::protocol::local_node::LocalNode;
 use crate::protocol::repair_budget::RepairBudget;
 
-/// What hinted handoff may use of the node that runs it, for the time of one input.
+/// The node state that hinted handoff borrows while handling one input.
 pub struct HintsEnv<'a> {
-    /// Identity, time, slots, peers, disk and outputs of the node.
+    /// The node's identity, time, slots, peers, disk and outputs.
     pub node: LocalNode<'a>,
-    /// Bounds of the hints that the node keeps, and the pace of their replay.
+    /// Size limits and replay rate for hints.
     pub config: &'a HintConfig,
-    /// What the replay of hints and the scan for them may cost.
+    /// Limits the rate of replay and scanning.
     pub repair_budget: &'a mut RepairBudget,
-    /// The hints that the node keeps for other nodes.
+    /// The hints that this node holds for other nodes.
     pub store: &'a mut HintStore,
-    /// The nodes that may keep hints of this node's slots.
+    /// The nodes that may hold hints for this node's slots.
     pub holders: &'a mut HintHolders,
 }

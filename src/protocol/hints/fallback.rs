@@ -1,4 +1,4 @@
-//! The coordinator's side of hinted handoff: the nodes that keep a write for owners that cannot be reached.
+//! The coordinator's side of hinted handoff: choosing the nodes that hold a write for unreachable replicas.
 
 use bytes::Bytes;
 
@@ -12,25 +12,25 @@ use crate::protocol::ring::slot::Slot;
 use crate::protocol::slots::table::SlotStatus;
 use crate::protocol::wire::peer::PeerMessage;
 
-/// Nodes that are asked to keep a write for one owner. When all have refused, the owner gets the write by an
-/// exchange.
+/// The number of fallback nodes to try for each replica. If they all fail, anti-entropy delivers the write
+/// instead.
 const ATTEMPTS_PER_OWNER_MAX: usize = 2;
 
-/// The fallback nodes of one write: for each owner that cannot be reached, the next node of the preference
-/// list that owns nothing of the key keeps the record (Hinted Handoff; the Dynamo paper, section 4.6).
+/// The fallback nodes of one write. For each unreachable replica, the next non-replica in the preference list
+/// holds the record (hinted handoff; the Dynamo paper, section 4.6).
 ///
 /// ```text
-/// Registering ───▶ Asked ─────▶ Held
-///   the node's       the          the record is in
-///   entry is not     record       the node's synced log
-///   durable yet      is sent
+/// Registering ─────────▶ Asked ───────▶ Held
+///   syncing the entry      the record     the record is
+///   in the hint-holder     has been       durable on the
+///   list                   sent           fallback node
 /// ```
 #[derive(Debug, Default)]
 pub struct FallbackNodes {
     assignments: Vec<Assignment>,
 }
 
-/// An owner, and the node that keeps the write for it.
+/// An unreachable replica, and the node that holds the write for it.
 #[derive(Debug)]
 struct Assignment {
     owner: NodeId,
@@ -40,43 +40,43 @@ struct Assignment {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// It is not durable yet that the fallback node may keep hints.
+    /// The fallback node's entry in the hint-holder list is not yet durable.
     Registering,
-    /// The fallback node was sent the record.
+    /// The record has been sent to the fallback node.
     Asked,
-    /// The fallback node has the record in its synced log.
+    /// The fallback node has stored the record durably.
     Held,
-    /// The fallback node refused, or went out of reach.
+    /// The fallback node refused or became unreachable.
     Failed,
 }
 
-/// A write that fallback nodes are to keep.
+/// A write to be stored as a hint.
 pub struct HintedWrite<'a> {
-    /// The number of the write.
+    /// The write's request id.
     pub request: RequestId,
     /// The key.
     pub key: &'a Bytes,
-    /// The record, as the write has left it.
+    /// The record after the write.
     pub record: &'a Record,
-    /// The reap epoch under which the record was read from the own store.
+    /// The GC epoch at which the record was read from the local store.
     pub epoch: ReapEpoch,
-    /// The owners that have not acknowledged the write and cannot be reached.
+    /// The unreachable replicas that have not acknowledged the write.
     pub unreachable: &'a [NodeId],
 }
 
 impl HintedWrite<'_> {
-    /// Returns whether the owners would accept this record from a hint holder. If they would not, leaves the
-    /// write to an exchange, or reads the record from the own store again.
+    /// Returns whether the replicas would accept this record from a hint holder. If not, either leaves the
+    /// write to anti-entropy or rereads the record from the local store.
     pub fn prepare(&self, node: &mut LocalNode<'_>) -> bool {
         if node.slots.status_of(self.key) != SlotStatus::Votes {
-            // Without a vote this node may not know the latest reap epochs. Owners would refuse the hint as
-            // reaped, although they have never had the record.
+            // While its slot is unreadable, this node may not know the latest GC epochs. Replicas would
+            // refuse the hint as garbage-collected, even though they never had the record.
             self.unreachable.iter().for_each(|owner| node.report_missed_write(*owner, self.key));
             return false;
         }
         if self.epoch < node.slots.read_epoch(Slot::of_key(self.key)) {
-            // This node has joined a reap round since it read the record, so owners would refuse the hint as
-            // reaped. The record in the own store belongs to the new epoch.
+            // This node has joined a GC round since it read the record, so replicas would refuse the hint as
+            // garbage-collected. Reread the record to get the new epoch.
             node.read_for_operation(self.request, self.key);
             return false;
         }
@@ -85,13 +85,13 @@ impl HintedWrite<'_> {
 }
 
 impl FallbackNodes {
-    /// The number of nodes that could keep hints of the slot.
+    /// The number of reachable nodes that could hold hints for the slot.
     #[must_use]
     pub fn count_available(slot: Slot, node: &LocalNode<'_>) -> usize {
         node.slots.view.fallback_nodes(slot).filter(|fallback| node.can_reach(*fallback)).count()
     }
 
-    /// Finds a fallback node for every unreachable owner that has none.
+    /// Assigns a fallback node to every unreachable replica that has none.
     pub fn assign(&mut self, write: &HintedWrite<'_>, holders: &mut HintHolders, node: &mut LocalNode<'_>) {
         for owner in write.unreachable {
             let of_owner = || self.assignments.iter().filter(|assignment| assignment.owner == *owner);
@@ -100,13 +100,13 @@ impl FallbackNodes {
             }
             if of_owner().count() >= ATTEMPTS_PER_OWNER_MAX || !self.assign_next(*owner, write, holders, node)
             {
-                // No fallback node is left: an exchange brings the owner up to date.
+                // No fallback node is left, so leave the write to anti-entropy.
                 node.report_missed_write(*owner, write.key);
             }
         }
     }
 
-    /// It is durable that `fallback` may keep hints of the key: sends it the record.
+    /// Sends the record to `fallback`, now that its entry in the hint-holder list is durable.
     pub fn on_registered(&mut self, fallback: NodeId, write: &HintedWrite<'_>, node: &mut LocalNode<'_>) {
         for assignment in &mut self.assignments {
             if assignment.fallback == fallback && assignment.state == State::Registering {
@@ -116,14 +116,14 @@ impl FallbackNodes {
         }
     }
 
-    /// `fallback` has the record on disk. Returns the owner that it keeps the record for.
+    /// Records that `fallback` has stored the hint. Returns the replica that it stands in for.
     pub fn on_hinted(&mut self, fallback: NodeId) -> Option<NodeId> {
         let assignment = self.assignments.iter_mut().find(|assignment| assignment.fallback == fallback)?;
         assignment.state = State::Held;
         Some(assignment.owner)
     }
 
-    /// A node refused a request of this write. If it was to keep the record, another fallback node is asked.
+    /// Handles a refusal. If it came from a fallback node, tries another one.
     pub fn on_refused(
         &mut self,
         from: NodeId,
@@ -140,8 +140,8 @@ impl FallbackNodes {
         }
     }
 
-    /// Sends the record again to fallback nodes that have not answered, and replaces those that have gone out
-    /// of reach.
+    /// Resends the record to fallback nodes that have not replied, and replaces any that have become
+    /// unreachable.
     pub fn resend(&mut self, write: &HintedWrite<'_>, holders: &mut HintHolders, node: &mut LocalNode<'_>) {
         let slot = Slot::of_key(write.key);
         for assignment in self.assignments.iter_mut().filter(|assignment| assignment.is_open()) {
@@ -151,28 +151,27 @@ impl FallbackNodes {
                 assignment.state = State::Asked;
                 send(assignment, write, node);
             } else {
-                // Its entry is not durable yet, or was removed and is written again.
+                // Its entry is not yet durable, or was removed and is being written again.
                 assignment.state = State::Registering;
             }
         }
         self.assign(write, holders, node);
     }
 
-    /// Ends the write: an exchange brings those owners up to date for which no fallback node is known to have
-    /// the record.
+    /// Gives up on outstanding hints, and reports their replicas to anti-entropy.
     pub fn abandon(&self, key: &[u8], node: &mut LocalNode<'_>) {
         for assignment in self.assignments.iter().filter(|assignment| assignment.is_open()) {
             node.report_missed_write(assignment.owner, key);
         }
     }
 
-    /// Whether no fallback node has yet to answer.
+    /// Whether all fallback nodes have replied or failed.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         !self.assignments.iter().any(Assignment::is_open)
     }
 
-    /// The fallback nodes that keep the record.
+    /// The fallback nodes that hold the record.
     #[must_use]
     pub fn holding(&self) -> Vec<NodeId> {
         let is_held = |assignment: &&Assignment| assignment.state == State::Held;
@@ -183,9 +182,9 @@ impl FallbackNodes {
         self.assignments.iter().filter(is_held).map(|assignment| assignment.fallback).collect()
     }
 
-    /// Assigns the first node of the preference list that owns nothing of the key, can be reached and has no
-    /// assignment yet. A node stands in for one owner only, so that as many nodes have the record as the
-    /// client is told. Returns whether there is such a node.
+    /// Assigns the first node in the preference list that is reachable, is not a replica, and has no
+    /// assignment yet. Returns whether there was one. A node stands in for only one replica, so the number of
+    /// copies reported to the client is accurate.
     fn assign_next(
         &mut self,
         owner: NodeId,
@@ -208,7 +207,7 @@ impl FallbackNodes {
 }
 
 impl Assignment {
-    /// Whether the fallback node has yet to answer.
+    /// Whether the fallback node has yet to reply.
     fn is_open(&self) -> bool {
         matches!(self.state, State::Registering | State::Asked)
     }

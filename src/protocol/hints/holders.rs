@@ -1,4 +1,4 @@
-//! The nodes that may keep hints of this node's slots.
+//! The hint-holder list: the nodes that may hold hints for this node's slots.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,49 +18,50 @@ use crate::protocol::storage::op::{DiskRequest, MetaKey};
 use crate::protocol::time::Moment;
 use crate::protocol::wire::peer::PeerMessage;
 
-/// How often holders are asked (`AskHints`, here called a *question*) whether they still keep hints.
+/// How often holders are polled with `AskHints` (a "question") to see whether they still hold hints.
 const ASK_EVERY: Duration = Duration::from_secs(10);
 
-/// Slots per question.
+/// The maximum number of slots per poll.
 const SLOTS_PER_QUESTION_MAX: usize = 1_024;
 
-/// An owner's durable register of the nodes that it has asked to keep hints, by slot.
+/// A replica's durable list of the nodes that it has sent hints to, for each slot.
 ///
-/// A tombstone may be reaped only when no older copy of its record can come back, and a hint is such a copy.
-/// So an owner writes down *durably* that a node may keep hints of a slot **before** it sends the first hint.
-/// It removes the node only when the node has answered that it keeps none, and only if the question was asked
-/// after the latest hint was sent: an earlier answer says nothing about that hint. Reaping asks this
-/// register, not every member, so a dead node that was never sent a hint blocks nothing.
+/// A tombstone can be garbage-collected only when no older copy of its record can come back, and a hint is
+/// such a copy. So a replica durably lists a node as a holder **before** sending it the first hint for a
+/// slot. Tombstone GC consults this list instead of asking every member, so a dead node that never received a
+/// hint does not block it.
 ///
-/// An owner that has lost its disk has lost its register, too. Until a member has answered that it keeps no
-/// hints of a slot, every member that does not own the slot is *suspected* to keep some.
+/// A holder is removed only when it reports that it has no hints for the slot, in reply to a poll sent after
+/// the latest hint. An earlier reply says nothing about that hint.
+///
+/// A replica that loses its disk also loses this list. It then *suspects* every non-replica of holding hints
+/// for a slot, until that member reports otherwise.
 #[derive(Debug, Default)]
 pub struct HintHolders {
     by_slot: BTreeMap<Slot, BTreeMap<NodeId, Holder>>,
-    /// The members that are suspected to keep hints since the register was lost, with the slots.
+    /// The members suspected of holding hints since the list was lost, and for which slots.
     suspects: BTreeMap<NodeId, SlotSet>,
-    /// The number of the newest question.
+    /// The request id of the latest poll.
     last_question: RequestId,
-    /// Answers to questions up to this one are ignored: they were asked by an earlier run of the node, or
-    /// before the present suspects were added.
+    /// Replies to polls up to this id are ignored. They were sent before the last restart, or before the
+    /// current suspects were added.
     ignored_through: RequestId,
     next_question_at: Moment,
 }
 
-/// A node that may keep hints of a slot.
+/// A node that may hold hints for a slot.
 #[derive(Clone, Copy, Debug)]
 struct Holder {
-    /// Whether the node's entry in this register is durable, so that hints may be sent to the node.
+    /// Whether this entry is durable, so that hints may be sent to the node.
     is_durable: bool,
-    /// When an operation last registered the node in order to send it a hint, or received its
-    /// acknowledgement.
+    /// When a write last chose this node for a hint, or received its acknowledgement.
     used_at: Moment,
-    /// The newest question at that time. The holder may have answered it before it received the hint.
+    /// The latest poll at that time. The holder may have replied to it before receiving the hint.
     last_question: RequestId,
 }
 
 impl HintHolders {
-    /// Reads the register that an earlier run of the node wrote.
+    /// Loads the list from the node's persisted metadata.
     pub fn parse(meta: &BTreeMap<MetaKey, Bytes>) -> Result<HintHolders, codec::DecodeError> {
         let mut register = HintHolders::default();
         for (key, bytes) in meta {
@@ -81,37 +82,40 @@ impl HintHolders {
         Ok(register)
     }
 
-    /// Sets the number after which questions are numbered. It is random at each start, so that answers to an
-    /// earlier run's questions match none of this run.
+    /// Sets the starting point for poll ids. It is random at each start, so that replies from before a
+    /// restart cannot match a new poll.
     pub fn number_from(&mut self, number: u64) {
-        // Leaves room to count up.
+        // Leave room to count up.
         self.last_question = RequestId(number >> 2);
         self.ignored_through = self.last_question;
     }
 
-    /// The nodes that may keep hints of a slot, suspects included.
+    /// The nodes that may hold hints for a slot, including suspects.
     pub fn holders(&self, slot: Slot) -> impl Iterator<Item = NodeId> + '_ {
         let registered = self.by_slot.get(&slot).into_iter().flat_map(|holders| holders.keys());
         let suspected = self.suspects.iter().filter(move |(_, slots)| slots.contains(slot));
         registered.chain(suspected.map(|(node, _)| node)).copied()
     }
 
-    /// The number of pairs of slot and holder, suspects included.
+    /// The number of (slot, holder) pairs, including suspects.
     #[must_use]
     pub fn len(&self) -> usize {
         let registered: usize = self.by_slot.values().map(BTreeMap::len).sum();
         registered + self.suspects.values().map(SlotSet::len).sum::<usize>()
     }
 
-    /// Whether no node may keep hints of this node's slots.
+    /// Whether the list has no holders or suspects.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.by_slot.is_empty() && self.suspects.is_empty()
     }
 
-    /// The register has lost its entries of these slots with the disk, or the ring gives the slots other owners:
-    /// suspects every member that does not own them, before and after a change of the ring. Returns the entry that the
-    /// own disk has to write *before* the node votes for any of the slots; the log keeps the order of requests.
+    /// Suspects every member of holding hints for these slots, unless it is a replica both before and after
+    /// the current ring change. Call this when the list was lost with the disk, or when the slots get
+    /// different replicas.
+    ///
+    /// Returns the entry that the disk must write *before* any of the slots becomes readable. The log
+    /// preserves request order.
     #[must_use]
     pub fn suspect_members(&mut self, slots: &SlotSet, view: &RingView) -> (MetaKey, Option<Bytes>) {
         for member in view.members() {
@@ -124,8 +128,8 @@ impl HintHolders {
         self.suspects_entry()
     }
 
-    /// Removes nodes that have left the ring and are released. What they may still send is refused, since they do not know
-    /// the present version of the ring. Returns the entries that the own disk has to write.
+    /// Removes nodes that have left the ring and been released. Anything that they still send is refused,
+    /// because they do not know the current ring version. Returns the entries for the disk to write.
     pub fn release(&mut self, is_released: impl Fn(NodeId) -> bool) -> Vec<(MetaKey, Option<Bytes>)> {
         let mut changed = Vec::new();
         self.by_slot.retain(|slot, holders| {
@@ -140,12 +144,12 @@ impl HintHolders {
         changed.into_iter().map(|slot| self.slot_entry(slot)).chain(suspects).collect()
     }
 
-    /// Ignores the answers to all questions so far: nodes may have gained or lost copies since.
+    /// Ignores replies to all polls sent so far, because nodes may have gained or lost copies since.
     pub fn ignore_earlier_answers(&mut self) {
         self.ignored_through = self.last_question;
     }
 
-    /// The entry of a node for a slot is in the synced log.
+    /// Records that a node's entry for a slot is durable.
     pub fn confirm(&mut self, slot: Slot, node: NodeId) {
         if let Some(holder) = self.holder_mut(slot, node) {
             holder.is_durable = true;
@@ -158,8 +162,8 @@ impl HintHolders {
         if self.is_empty() { Moment::NEVER } else { self.next_question_at }
     }
 
-    /// Registers `holder` for the operation `request`. Returns whether the entry is durable already; if not,
-    /// the operation is told when it is, and may send the hint then.
+    /// Lists `holder` on behalf of the operation `request`. Returns whether the entry is already durable. If
+    /// not, the operation is notified when it is, and may send the hint then.
     pub(super) fn register(
         &mut self,
         slot: Slot,
@@ -180,16 +184,16 @@ impl HintHolders {
         false
     }
 
-    /// A node has acknowledged a hint. Returns whether the node is still registered: if not, reaping would
-    /// not know of the hint, so the hint must not count.
+    /// Handles a node's acknowledgement of a hint. Returns whether the node is still listed. If it is not,
+    /// tombstone GC would not know about the hint, so the hint must not count.
     pub fn on_hinted(&mut self, slot: Slot, holder: NodeId, now: Moment) -> bool {
         let last_question = self.last_question;
-        // Answers to earlier questions may be older than the hint.
+        // Replies to earlier polls may predate the hint.
         let holder = self.holder_mut(slot, holder);
         holder.map(|holder| (holder.used_at, holder.last_question) = (now, last_question)).is_some()
     }
 
-    /// Asks the holders and suspects that can be reached whether they still keep hints, every 10 s.
+    /// Every 10 s, asks reachable holders and suspects whether they still hold hints.
     pub fn tick(&mut self, node: &mut LocalNode<'_>) {
         let now = node.now.monotonic;
         if now < self.next_question_at || self.is_empty() {
@@ -207,7 +211,7 @@ impl HintHolders {
                 }
             }
         }
-        // During a change of the ring their answers would be out of date at once.
+        // Skip suspects during a ring change, when their replies would be stale immediately.
         let suspects = self.suspects.iter().filter(|_| !node.slots.view.is_changing());
         for (suspect, suspected) in suspects {
             if node.can_reach(*suspect) {
@@ -223,7 +227,7 @@ impl HintHolders {
         }
     }
 
-    /// A node has answered the question `request`: it kept no hints of these slots, and that was durable.
+    /// Handles a reply to the poll `request`: the node has no hints for these slots, in memory or on disk.
     pub fn on_no_hints(
         &mut self,
         from: NodeId,
@@ -240,7 +244,7 @@ impl HintHolders {
         if !node.slots.view.is_changing() && self.clear_suspicion(from, slots) {
             entries.push(self.suspects_entry());
             if self.suspects.contains_key(&from) {
-                // One question does not hold all suspected slots: asks about the next ones at once.
+                // The suspected slots did not fit into one poll, so send the next one immediately.
                 self.next_question_at = node.now.monotonic;
             }
         }
@@ -253,13 +257,13 @@ impl HintHolders {
         self.by_slot.get_mut(&slot).and_then(|holders| holders.get_mut(&node))
     }
 
-    /// Whether an operation has used the holder within the last 10 s, so that a hint may be on its way.
+    /// Whether a write has used the holder within the last 10 s, so that a hint may be in flight.
     fn is_in_use(&self, slot: Slot, node: NodeId, now: Moment) -> bool {
         let holder = self.by_slot.get(&slot).and_then(|holders| holders.get(&node));
         holder.is_some_and(|holder| holder.used_at >= now - ASK_EVERY)
     }
 
-    /// Removes a holder of a slot, unless a hint may have reached it after the question `request`.
+    /// Removes a holder from a slot, unless a hint may have reached it after the poll `request`.
     fn remove(&mut self, from: NodeId, request: RequestId, slot: Slot) -> bool {
         #[cfg(test)]
         if planted::is(Planted::HoldersKept) {
@@ -276,7 +280,7 @@ impl HintHolders {
         true
     }
 
-    /// Ends the suspicion that a node keeps hints of these slots. Returns whether any of them was suspected.
+    /// Clears the suspicion that a node holds hints for these slots. Returns whether anything changed.
     fn clear_suspicion(&mut self, from: NodeId, slots: &[Slot]) -> bool {
         let Some(suspected) = self.suspects.get_mut(&from) else { return false };
         let before = suspected.len();
@@ -290,14 +294,14 @@ impl HintHolders {
         has_changed
     }
 
-    /// The durable form of a slot's holders.
+    /// Encodes a slot's holders as a metadata entry.
     fn slot_entry(&self, slot: Slot) -> (MetaKey, Option<Bytes>) {
         let holders: Vec<NodeId> =
             self.by_slot.get(&slot).into_iter().flat_map(BTreeMap::keys).copied().collect();
         (MetaKey::HintHolders(slot), (!holders.is_empty()).then(|| codec::encode(&holders).into()))
     }
 
-    /// The durable form of all suspects.
+    /// Encodes all suspects as a metadata entry.
     fn suspects_entry(&self) -> (MetaKey, Option<Bytes>) {
         let suspects: Vec<_> = self.suspects.iter().collect();
         (MetaKey::HintSuspects, (!suspects.is_empty()).then(|| codec::encode(&suspects).into()))

@@ -1,4 +1,4 @@
-//! Sends the hints that this node keeps to their owners, and removes them when all owners have them.
+//! Replays this node's hints to their replicas, and removes each hint once all replicas have it.
 
 use std::ops::Bound;
 use std::time::Duration;
@@ -16,25 +16,26 @@ use crate::protocol::ring::slot::Slot;
 use crate::protocol::storage::op::{DiskRequest, Lsn, Stored};
 use crate::protocol::wire::peer::PeerMessage;
 
-/// The pause before a hint is sent again to owners that have not acknowledged it. It doubles with each
+/// The initial delay before resending a hint to replicas that have not acknowledged it. It doubles with each
 /// attempt.
 const RESEND_AFTER: Duration = Duration::from_secs(1);
 
-/// Attempts after which the pause stays the same: 32 s.
+/// The number of doublings, which caps the delay at 32 s.
 const DOUBLINGS_MAX: u32 = 5;
 
-/// Hints checked per tick for each one that may be replayed: the owners of the others are still unreachable.
+/// How many hints a tick may examine for each one that it may replay. The others' replicas may still be
+/// unreachable.
 const CHECKS_PER_REPLAY: usize = 8;
 
-/// Replays hints whose owners can be reached, at most `replay_batch` per tick and as far as the repair budget
-/// allows. The next tick goes on where this one ended.
+/// Replays hints whose replicas are reachable, up to `replay_batch` per tick and within the repair budget.
+/// Each tick continues where the last one stopped.
 pub fn tick(env: &mut HintsEnv<'_>) {
     let now = env.node.now.monotonic;
     if now < env.store.next_replay_at || env.store.is_empty() {
         return;
     }
     if std::mem::replace(&mut env.store.is_replay_scheduled, true) {
-        // A late tick means that the node is busy: the budget slows all repair down.
+        // A late tick means that the node is busy, so the budget slows down all repair.
         env.repair_budget.on_wakeup(now, env.store.next_replay_at);
     }
     let after = env.store.replay_cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
@@ -59,28 +60,28 @@ pub fn tick(env: &mut HintsEnv<'_>) {
     env.store.next_replay_at = if has_reached_end {
         now + env.config.replay_every
     } else {
-        // The budget allows a few hints at a time: the next ones follow as soon as it does, and no faster than in
-        // whole batches.
+        // The budget allows only a few hints at a time. Continue as soon as it allows more, but never faster
+        // than the configured batch rate.
         let done = (replayed * CHECKS_PER_REPLAY).max(checked);
         let pause = env.config.replay_every * done as u32 / checks_max as u32;
         env.repair_budget.available_at(now).max(now + pause)
     };
 }
 
-/// Reads a hint from the own disk if an owner can be reached that has not acknowledged it. Returns whether it
+/// Starts reading a hint from disk if any reachable replica has yet to acknowledge it. Returns whether it
 /// did.
 fn read_if_deliverable(hint_key: &HintKey, env: &mut HintsEnv<'_>) -> bool {
     let now = env.node.now.monotonic;
     let slot = env.node.slots.view.slot(hint_key.0);
     if env.node.is_holder(hint_key.0) {
-        // The ring changes: the record is one of this node's own now, and its exchanges spread it.
+        // After a ring change the record belongs to this node, so anti-entropy will spread it.
         env.store.remove(hint_key);
         return false;
     }
     let Some(hint) = env.store.hints.get_mut(hint_key) else { return false };
     if hint.digest != Some(slot.digest) {
-        // An owner that acknowledged the hint under the old digest may have lost it since, and
-        // acknowledgements that are under way belong to the old digest, too.
+        // A replica that acknowledged the hint under the old digest may have lost it since. Acknowledgements
+        // in flight belong to the old digest too.
         hint.digest = Some(slot.digest);
         hint.acked_by.clear();
         if let Delivery::Sent { request, .. } = hint.delivery {
@@ -108,7 +109,7 @@ fn read_if_deliverable(hint_key: &HintKey, env: &mut HintsEnv<'_>) -> bool {
     true
 }
 
-/// The own disk has read a hint: sends it to every owner that can be reached and has not acknowledged it.
+/// Sends a hint that was read from disk to every reachable replica that has not acknowledged it.
 pub fn on_read(key: Bytes, stored: Stored, env: &mut HintsEnv<'_>) {
     let hint_key = (Slot::of_key(&key), key);
     let now = env.node.now.monotonic;
@@ -118,7 +119,8 @@ pub fn on_read(key: Bytes, stored: Stored, env: &mut HintsEnv<'_>) {
             env.store.remove(&hint_key);
             return;
         }
-        // The own disk will drop what it cannot read of the slot. Then the hint is present or absent.
+        // The disk will drop the slot's corrupt records. After that, the hint reads as either present or
+        // absent.
         Stored::Lost => {
             let hint = env.store.hints.get_mut(&hint_key);
             if let Some(hint) = hint.filter(|hint| hint.delivery == Delivery::Reading) {
@@ -132,7 +134,7 @@ pub fn on_read(key: Bytes, stored: Stored, env: &mut HintsEnv<'_>) {
     let request = store.next_request();
     let Some(hint) = store.hints.get_mut(&hint_key) else { return };
     if hint.delivery != Delivery::Reading {
-        // The record has changed since: the hint will be read again.
+        // The record changed during the read, so the hint will be read again.
         return;
     }
     let hash = record.hash(&hint_key.1);
@@ -165,7 +167,8 @@ fn send(owner: NodeId, request: RequestId, hint_key: &HintKey, record: &Record, 
     env.node.send(owner, message);
 }
 
-/// An owner has the record of a replay on disk, or refused it because it has reaped the record already.
+/// Handles a replica that has stored a replayed hint, or refused it as already garbage-collected. Both count
+/// as delivered.
 pub fn on_delivered(from: NodeId, request: RequestId, env: &mut HintsEnv<'_>) {
     let Some(hint_key) = env.store.replays.get(&request).cloned() else { return };
     let Some(hint) = env.store.hints.get_mut(&hint_key) else { return };
@@ -181,7 +184,7 @@ pub fn on_delivered(from: NodeId, request: RequestId, env: &mut HintsEnv<'_>) {
     }
 }
 
-/// Removes a hint from the own disk, unless its record no longer has this hash.
+/// Removes a hint from disk, provided that its record still has this hash.
 pub(super) fn remove_from_disk(hint_key: &HintKey, hash: RecordHash, env: &mut HintsEnv<'_>) {
     if let Some(hint) = env.store.hints.get_mut(hint_key) {
         hint.delivery = Delivery::Removing;
@@ -191,7 +194,7 @@ pub(super) fn remove_from_disk(hint_key: &HintKey, hash: RecordHash, env: &mut H
     env.node.ask_disk(purpose, DiskRequest::Remove { slot, key, certified: hash });
 }
 
-/// The own disk has removed a hint, or has kept it because its record has changed since it was sent.
+/// Handles the result of removing a hint. The disk keeps the record if it has changed since it was sent.
 pub fn on_removed(key: Bytes, lsn: Lsn, is_gone: bool, env: &mut HintsEnv<'_>) {
     if is_gone {
         if let Some(waiter) = env.node.disk.wait(lsn, SyncWaiter::RemoveHint(key)) {

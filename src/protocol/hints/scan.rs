@@ -1,5 +1,5 @@
-//! Finds what the own store holds of other nodes' slots: after a start the hints of earlier runs, and after a ring
-//! change what is left of slots that this node has lost.
+//! Scans the local store for records of slots that this node does not own: hints from before a restart, and
+//! leftovers from a ring change.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -17,79 +17,81 @@ use crate::protocol::storage::op::{DiskReply, DiskRequest, Page, Stored};
 use crate::protocol::storage::sums::SlotSum;
 use crate::protocol::time::Moment;
 
-/// Slots whose sums are read with one disk request.
+/// The number of slots whose sums are read per disk request.
 const SLOTS_PER_REQUEST: u16 = 1_024;
 
-/// Keys listed with one disk request.
+/// The number of keys listed per disk request.
 const KEYS_PER_REQUEST: usize = 256;
 
-/// Soft limit in bytes of the records read with one disk request: the record that exceeds it is the last one.
+/// A soft limit on the bytes read per disk request. The request stops after the record that exceeds it.
 const BYTES_PER_REQUEST: u64 = 256 << 10;
 
-/// Disk requests under way at a time. A slot often has few keys, and the disk answers many requests at once.
+/// The maximum number of disk requests in flight. Slots often have few keys, and the disk handles many
+/// requests at once.
 const REQUESTS_MAX: usize = 16;
 
-/// The scan pauses while the known hints take more memory than this many times the limit for new ones. A node that has
-/// lost slots in a ring change may have far more records of them than that.
+/// The scan pauses while known hints exceed this multiple of the limit for new hints. After a ring change, a
+/// node may have far more leftover records than that.
 const SCANNED_PER_LIMIT: u64 = 2;
 
-/// The pause before the scan returns to a slot whose contents the own disk cannot vouch for yet.
+/// The delay before retrying a slot that the disk has not verified yet.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// The scan runs in the background with a few disk requests at a time, paid from the repair budget.
+/// A background scan that issues a few disk requests at a time, within the repair budget.
 ///
 /// ```text
 /// all slots ──Sums──▶ non-empty slots of other nodes ──List──▶ their keys ──ReadMany──▶ hints
 ///                                                                  └──comparison──┘
 /// ```
 ///
-/// Once the ring has changed, most of the keys belong to slots that this node has lost, and the owners have copied them.
-/// Then only the records become hints that an owner lacks ([`comparison`]).
+/// After any ring change, most of these keys belong to slots that this node used to own, and the new replicas
+/// have already copied them. A record then becomes a hint only if a replica is missing it; see
+/// [`comparison`].
 ///
-/// Until it is complete, the node refuses new hints, and tells no owner that it keeps none.
+/// Until the scan is complete, the node refuses new hints and never reports that it has none.
 #[derive(Debug, Default)]
 pub struct HintScan {
-    /// The steps that are left, in order.
+    /// The remaining steps, in order.
     steps: VecDeque<Step>,
-    /// The steps that the own disk works on. It answers them in this order.
+    /// The steps submitted to the disk, which replies in this order.
     asked: VecDeque<Step>,
     next_step_at: Moment,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {
-    /// Read the sums of [`SLOTS_PER_REQUEST`] slots from this one on, to find those that are not empty.
+    /// Read the sums of [`SLOTS_PER_REQUEST`] slots, starting at this one, to find the non-empty slots.
     Sum(Slot),
-    /// List the keys of a slot after this one.
+    /// List a slot's keys, starting after the given key.
     List(Slot, Option<Bytes>),
-    /// Read the records of these keys of a slot.
+    /// Read the records for these keys in a slot.
     Read(Slot, Vec<Bytes>),
 }
 
 impl HintScan {
-    /// A scan of all slots that has not begun.
+    /// Creates a scan of all slots.
     pub(super) fn of_all_slots() -> HintScan {
         let firsts = (0..SLOTS).step_by(usize::from(SLOTS_PER_REQUEST));
         let steps = firsts.filter_map(|first| Slot::new(first).ok()).map(Step::Sum).collect();
         HintScan { steps, ..HintScan::default() }
     }
 
-    /// Looks through these slots, too.
+    /// Adds these slots to the scan.
     pub(super) fn resume(&mut self, slots: impl IntoIterator<Item = Slot>) {
         self.steps.extend(slots.into_iter().map(|slot| Step::List(slot, None)));
     }
 
-    /// Makes hints of these records of a slot.
+    /// Reads these records next, to turn them into hints.
     pub(super) fn read(&mut self, slot: Slot, keys: Vec<Bytes>) {
         self.steps.push_front(Step::Read(slot, keys));
     }
 
-    /// Whether all slots have been looked through.
+    /// Whether all slots have been scanned.
     pub(super) fn is_complete(&self) -> bool {
         self.steps.is_empty() && self.asked.is_empty()
     }
 
-    /// How many slots are left, roughly: it is not known yet which of them are empty.
+    /// An estimate of the slots left to scan, including those that will turn out to be empty.
     pub(super) fn slots_left(&self) -> usize {
         let slots = |step: &Step| if let Step::Sum(_) = step { usize::from(SLOTS_PER_REQUEST) } else { 1 };
         self.steps.iter().chain(&self.asked).map(slots).sum()
@@ -102,7 +104,7 @@ impl HintScan {
     }
 }
 
-/// Sends the next steps to the own disk, if the repair budget allows it.
+/// Submits the next steps to the disk, as far as the repair budget allows.
 pub fn tick(env: &mut HintsEnv<'_>) {
     let now = env.node.now.monotonic;
     while now >= env.store.scan.next_deadline() && !env.store.comparison.is_full() {
@@ -129,7 +131,7 @@ pub fn tick(env: &mut HintsEnv<'_>) {
     }
 }
 
-/// The own disk has answered the first of the steps that it was asked for.
+/// Handles the disk's reply to the oldest outstanding step.
 pub fn on_reply(reply: DiskReply, env: &mut HintsEnv<'_>) {
     let scan = &mut env.store.scan;
     let Some(step) = scan.asked.pop_front() else { return };
@@ -137,7 +139,7 @@ pub fn on_reply(reply: DiskReply, env: &mut HintsEnv<'_>) {
         (Step::Sum(_), DiskReply::Sums { sums, .. }) => on_sums(sums, env),
         (Step::List(slot, _), DiskReply::Listed { page: Some(page), .. }) => on_page(slot, page, env),
         (Step::Read(slot, keys), DiskReply::ReadMany { found, .. }) => on_records(slot, keys, found, env),
-        // The own disk is still checking what the slot contains.
+        // The disk is still verifying the slot.
         (step, _) => {
             scan.steps.push_back(step);
             scan.next_step_at = env.node.now.monotonic + RETRY_AFTER;
@@ -172,7 +174,7 @@ fn on_page(slot: Slot, page: Page, env: &mut HintsEnv<'_>) {
     }
 }
 
-/// The own disk has read the first of `keys`, as many as fit into one reply.
+/// Handles the records for a prefix of `keys`: as many as fitted into one reply.
 fn on_records(slot: Slot, mut keys: Vec<Bytes>, found: Vec<(Bytes, Stored)>, env: &mut HintsEnv<'_>) {
     env.repair_budget.charge_listing(env.node.now.monotonic, found.len() as u64);
     keys.drain(..found.len().max(1).min(keys.len()));
@@ -184,7 +186,7 @@ fn on_records(slot: Slot, mut keys: Vec<Bytes>, found: Vec<(Bytes, Stored)>, env
     for (key, stored) in found {
         let hint_key = (slot, key);
         match stored {
-            // A hint that has arrived since the start is known already.
+            // A hint that arrived after startup is already tracked.
             Stored::Present(record) if is_foreign && !env.store.hints.contains_key(&hint_key) => {
                 env.store.insert(hint_key, None, record.encoded_len());
             }
@@ -192,7 +194,7 @@ fn on_records(slot: Slot, mut keys: Vec<Bytes>, found: Vec<(Bytes, Stored)>, env
             Stored::Present(_) | Stored::Absent => {}
         }
     }
-    // The own disk will drop the records that it cannot read. Then these keys are present or absent.
+    // The disk will drop its corrupt records. After that, these keys read as either present or absent.
     if !unreadable.is_empty() {
         env.store.scan.steps.push_back(Step::Read(slot, unreadable));
         env.store.scan.next_step_at = env.node.now.monotonic + RETRY_AFTER;

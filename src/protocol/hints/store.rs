@@ -1,4 +1,4 @@
-//! The hints that this node keeps for other nodes.
+//! The hint holder's side: accepting and tracking hints for other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,48 +21,46 @@ use crate::protocol::storage::op::{DiskRequest, Lsn, MetaKey};
 use crate::protocol::time::Moment;
 use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
 
-/// Approximate memory of one hint in bytes, beside its key and record.
+/// The approximate memory overhead of one hint, in addition to its key and record.
 const MEMORY_OVERHEAD_BYTES: u64 = 400;
 
-/// Set in the numbers of this store's requests, and clear in those of the coordinator's operations.
+/// Set in this store's request ids, and clear in the coordinator's.
 const REQUEST_BIT: u64 = 1 << 63;
 
-/// Whether a request is the replay of a hint.
+/// Whether a request id belongs to a hint replay.
 #[must_use]
 pub fn is_replay(request: RequestId) -> bool {
     request.0 & REQUEST_BIT != 0
 }
 
-/// The hints that this node keeps: records of slots that it does not own.
+/// The hints that this node holds: records of slots that it does not own.
 ///
-/// The store on disk holds a hint under its own slot and key, as the owners' stores do, and merges several
-/// hints of a key into one record. A hint is addressed to the *slot*: it is sent to all owners that **this
-/// node** can reach, and removed only when every owner has acknowledged that it has the record on disk
-/// ([`replay`](super::replay)). That needs no state beside the records, so after a start the node finds its
-/// hints by listing what its store holds of other nodes' slots ([`scan`](super::scan)).
+/// On disk, a hint is an ordinary record under its own slot and key, so several hints for one key merge into
+/// one. A hint is addressed to the *slot* rather than to one replica. It is sent to all replicas that **this
+/// node** can reach, and removed only when every replica has acknowledged it ([`replay`](super::replay)). No
+/// delivery state needs to be persisted, and after a restart the node finds its hints by scanning the slots
+/// that it does not own ([`scan`](super::scan)).
 #[derive(Debug, Default)]
 pub struct HintStore {
     pub(super) hints: BTreeMap<HintKey, Hint>,
-    /// Replays that wait for acknowledgements of owners.
+    /// Replays that are waiting for acknowledgements.
     pub(super) replays: BTreeMap<RequestId, HintKey>,
-    /// Hints per slot that the own disk was asked to merge and has not answered yet.
+    /// For each slot, the number of hints that the disk is still merging.
     being_stored: BTreeMap<Slot, usize>,
     /// See [`bytes`](HintStore::bytes).
     bytes: u64,
-    /// The same by owner that a hint is kept for. A hint for two owners counts for both.
+    /// The same total for each target replica. A hint for two replicas counts for both.
     bytes_by_target: BTreeMap<NodeId, u64>,
     /// See [`epoch`](HintStore::epoch).
     epochs: BTreeMap<Slot, ReapEpoch>,
     pub(super) scan: HintScan,
     pub(super) comparison: Comparison,
-    /// The last hint that the latest tick of the replay checked; `None` if the next tick starts at the first
-    /// hint.
+    /// The last hint examined by the previous replay tick, or `None` to start from the beginning.
     pub(super) replay_cursor: Option<HintKey>,
     pub(super) next_replay_at: Moment,
-    /// Whether the node's next deadline takes `next_replay_at` into account, so that lateness can be
-    /// measured.
+    /// Whether the node's timer was set with `next_replay_at` in mind, so that its lateness is meaningful.
     pub(super) is_replay_scheduled: bool,
-    /// The number of the newest request, without the bit that marks the requests of this store.
+    /// The latest request id, without `REQUEST_BIT`.
     last_request: u64,
     pub(super) counts: HintCounts,
 }
@@ -70,51 +68,51 @@ pub struct HintStore {
 /// The slot and the key of a hint.
 pub(super) type HintKey = (Slot, Bytes);
 
-/// What a node has done with hints since its start.
+/// Hint statistics since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HintCounts {
-    /// Hints that were delivered to all owners.
+    /// Hints delivered to all replicas.
     pub delivered: u64,
-    /// Hints that the node refused to keep because a bound of [`HintConfig`] was reached.
+    /// Hints refused because a limit in [`HintConfig`] was reached, or because the scan was incomplete.
     pub refused: u64,
 }
 
-/// What is known of one hint, beside the record on disk.
+/// The in-memory state of one hint. The record itself is on disk.
 #[derive(Debug, Default)]
 pub(super) struct Hint {
-    /// Bytes of key and record, and [`MEMORY_OVERHEAD_BYTES`].
+    /// The size of the key and record, plus [`MEMORY_OVERHEAD_BYTES`].
     pub(super) bytes: u64,
-    /// The owners that coordinators named as unreachable. Empty for hints that the scan found.
+    /// The replicas that coordinators reported as unreachable. Empty for hints found by the scan.
     targets: BTreeSet<NodeId>,
-    /// The owners that have the present record on disk.
+    /// The replicas that have acknowledged the current record.
     pub(super) acked_by: BTreeSet<NodeId>,
-    /// The slot's digest under which they acknowledged it. Under another digest an owner may have lost its
-    /// disk since.
+    /// The slot digest under which they acknowledged it. If it changes, a replica may have lost its disk
+    /// since.
     pub(super) digest: Option<SlotDigest>,
     pub(super) delivery: Delivery,
     /// When the hint may be sent again.
     pub(super) retry_at: Moment,
-    /// How often this run of the node has sent the hint. The pause before the next replay grows with it.
+    /// How often the hint has been sent since the node started. Determines the backoff.
     pub(super) attempts: u32,
 }
 
 /// The state of a hint's delivery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Delivery {
-    /// Nothing is under way.
+    /// Nothing is in flight.
     #[default]
     Idle,
-    /// The own disk reads the record.
+    /// Reading the record from disk.
     Reading,
-    /// The record with this hash was sent to owners.
+    /// The record with this hash has been sent to the replicas.
     Sent { request: RequestId, hash: RecordHash },
-    /// The own disk removes the record.
+    /// Removing the record from disk.
     Removing,
 }
 
 impl HintStore {
-    /// The state at a start: only the reap epochs are known, and the scan for the hints of earlier runs is
-    /// yet to begin.
+    /// Loads the store at startup. Only the GC epochs are persisted as metadata; the scan finds the hints
+    /// themselves.
     pub fn parse(meta: &BTreeMap<MetaKey, Bytes>) -> Result<HintStore, codec::DecodeError> {
         let mut store = HintStore { scan: HintScan::of_all_slots(), ..HintStore::default() };
         for (key, bytes) in meta {
@@ -124,10 +122,10 @@ impl HintStore {
         Ok(store)
     }
 
-    /// Sets the number after which requests are numbered. It is random at each start, so that answers to an earlier
-    /// run match no request of this run.
+    /// Sets the starting point for request ids. It is random at each start, so that replies from before a
+    /// restart cannot match a new request.
     pub fn number_from(&mut self, number: u64) {
-        // Two bits less: one marks requests of this store, the other leaves room to count up.
+        // Drop two bits: one for `REQUEST_BIT`, and one to leave room to count up.
         self.last_request = number >> 2;
     }
 
@@ -142,13 +140,14 @@ impl HintStore {
         self.hints.len()
     }
 
-    /// Whether the node keeps no hint.
+    /// Whether there are no known hints.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.hints.is_empty()
     }
 
-    /// Whether the node is known to keep no hint, and stores none either.
+    /// Whether the node definitely has no hints: none known, none being stored, and none left for the scan to
+    /// find.
     #[must_use]
     pub fn has_none(&self) -> bool {
         self.is_scan_complete()
@@ -157,7 +156,8 @@ impl HintStore {
             && self.being_stored.is_empty()
     }
 
-    /// Whether this node knows that it keeps a hint of the key, or the own disk is storing one of its slot.
+    /// Whether this node has a known hint for the key, is storing a hint for its slot, or has postponed the
+    /// slot's comparison.
     #[must_use]
     pub fn keeps(&self, slot: Slot, key: &Bytes) -> bool {
         self.being_stored.contains_key(&slot)
@@ -165,32 +165,32 @@ impl HintStore {
             || self.hints.contains_key(&(slot, key.clone()))
     }
 
-    /// Whether the scan has found all hints of earlier runs.
+    /// Whether the scan has found all existing hints.
     #[must_use]
     pub fn is_scan_complete(&self) -> bool {
         self.scan.is_complete() && self.comparison.is_idle()
     }
 
-    /// The slots of others in which this node may hold records that it has not looked through, roughly.
+    /// An estimate of the slots that are still to be scanned.
     #[must_use]
     pub fn slots_left(&self) -> usize {
         self.scan.slots_left() + self.comparison.postponed().len()
     }
 
-    /// Bytes of all keys and records, and the approximate memory that hints need beside them.
+    /// The total size of all hints, including their approximate memory overhead.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Bytes of all keys and records: what is yet to be sent to owners.
+    /// The total size of the keys and records that are still to be delivered.
     #[must_use]
     pub fn bytes_to_move(&self) -> u64 {
         let count = self.hints.len() + self.being_stored.values().sum::<usize>();
         self.bytes - MEMORY_OVERHEAD_BYTES * count as u64
     }
 
-    /// What the node has done with hints since its start.
+    /// Hint statistics since the node started.
     #[must_use]
     pub fn counts(&self) -> HintCounts {
         self.counts
@@ -205,21 +205,21 @@ impl HintStore {
         replay.min(scan).min(self.comparison.next_deadline())
     }
 
-    /// The reap epoch under which the hints of a slot were read from owners' stores. All hints of a slot
-    /// share it. What this node has left of a slot that it owned once was read under its own epoch.
+    /// The GC epoch at which a slot's hints were read from their coordinators' stores. All hints for a slot
+    /// share one epoch. Leftovers from a slot that this node used to own have the node's own epoch.
     #[must_use]
     pub fn epoch(&self, slot: Slot, slots: &LocalSlots<'_>) -> ReapEpoch {
         self.epochs.get(&slot).copied().unwrap_or_else(|| slots.read_epoch(slot))
     }
 
-    /// The own disk has counted the records of a slot anew: it may hold some that the scan did not find, since the scan
-    /// trusts the earlier count.
+    /// Rescans a slot after the disk has dropped its corrupt records and recounted it. The earlier scan
+    /// trusted the old count, and may have missed records.
     pub fn on_mended(&mut self, slot: Slot) {
         self.scan.resume([slot]);
     }
 
-    /// The owners of slots have changed. The records of slots that this node does not own any more are hints from now
-    /// on: it hands them to the owners, and removes them. Returns the entries that the own disk has to write.
+    /// Handles a ring change. Records in slots that this node no longer owns become hints, to be handed over
+    /// and then removed. Returns the entries for the disk to write.
     pub fn on_ring_change(
         &mut self,
         own: NodeId,
@@ -236,8 +236,8 @@ impl HintStore {
         owned.map(|(slot, _)| (MetaKey::HintEpoch(slot), None)).collect()
     }
 
-    /// Whether a hint of `bytes` for `target` fits into the bounds of `config`. Before the scan is complete
-    /// nothing fits: the hints that it has yet to find may need all the room.
+    /// Whether a hint of `bytes` for `target` fits within the limits in `config`. Nothing fits until the scan
+    /// is complete, because the hints that it has yet to find may use up all the space.
     fn has_room(&self, key: &HintKey, target: NodeId, bytes: u64, config: &HintConfig) -> bool {
         let is_scan_complete = self.is_scan_complete();
         #[cfg(test)]
@@ -245,21 +245,21 @@ impl HintStore {
         if !is_scan_complete {
             return false;
         }
-        // A hint of the key that is kept for other targets will count for this one too.
+        // An existing hint for the same key, held for other targets, will now count for this target too.
         let shared = self.hints.get(key).filter(|hint| !hint.targets.contains(&target));
         let of_target = self.bytes_by_target.get(&target).copied().unwrap_or_default();
         let added_to_target = bytes + shared.map_or(0, |hint| hint.bytes);
         self.bytes + bytes <= config.bytes_max && of_target + added_to_target <= config.bytes_per_target_max
     }
 
-    /// Counts the bytes of a hint that the own disk is asked to store.
+    /// Reserves space for a hint that is being submitted to the disk.
     fn reserve(&mut self, slot: Slot, target: NodeId, bytes: u64) {
         *self.being_stored.entry(slot).or_default() += 1;
         self.bytes += bytes;
         *self.bytes_by_target.entry(target).or_default() += bytes;
     }
 
-    /// Undoes [`reserve`](HintStore::reserve): the own disk has answered.
+    /// Undoes [`reserve`](HintStore::reserve) once the disk has replied.
     fn release(&mut self, slot: Slot, target: NodeId, bytes: u64) {
         if let Some(count) = self.being_stored.get_mut(&slot) {
             *count -= 1;
@@ -280,12 +280,12 @@ impl HintStore {
         }
     }
 
-    /// Adds a hint that the own disk holds, or replaces what is known of it because its record has changed.
-    /// `target` is the owner that the coordinator could not reach, `None` if the scan found the hint.
+    /// Tracks a hint that is on disk, or resets its delivery state because the record has changed. `target`
+    /// is the replica that the coordinator could not reach, or `None` if the scan found the hint.
     pub(super) fn insert(&mut self, key: HintKey, target: Option<NodeId>, record_bytes: u64) {
         let mut hint = self.remove(&key).unwrap_or_default();
         hint.bytes = key.1.len() as u64 + record_bytes + MEMORY_OVERHEAD_BYTES;
-        // The owners have acknowledged an earlier record.
+        // The acknowledgements were for an earlier version of the record.
         hint.acked_by.clear();
         hint.delivery = Delivery::Idle;
         hint.retry_at = Moment::default();
@@ -297,7 +297,7 @@ impl HintStore {
         self.hints.insert(key, hint);
     }
 
-    /// Removes a hint that the own disk does not hold any more, or whose slot this node has come to own.
+    /// Stops tracking a hint that is no longer on disk, or whose slot this node now owns.
     pub(super) fn remove(&mut self, key: &HintKey) -> Option<Hint> {
         let hint = self.hints.remove(key)?;
         self.subtract_bytes(hint.bytes, hint.targets.iter().copied());
@@ -308,8 +308,8 @@ impl HintStore {
         Some(hint)
     }
 
-    /// Whether the own disk holds a hint of the slot, is storing one, or may hold one that the scan has not
-    /// found yet. It does not look through slots that this node copies.
+    /// Whether this node has a hint for the slot, is storing one, or may have one that the scan has not
+    /// found. Always true for a slot that this node is acquiring, because the scan skips those.
     fn may_hold_any_of(&self, slot: Slot, node: &LocalNode<'_>) -> bool {
         let is_copied = node.is_holder(slot) && !node.slots.view.slot(slot).is_owner(node.id);
         is_copied
@@ -319,15 +319,15 @@ impl HintStore {
             || self.hints.range((slot, Bytes::new())..).next().is_some_and(|((of, _), _)| *of == slot)
     }
 
-    /// Whether a hint that was read under `epoch` can be kept beside the other hints of the slot, which share
-    /// one epoch. Under the smaller of two epochs every owner would refuse the newer hint as reaped, although
-    /// none has ever had it; under the larger one the older hint could bring back a reaped value.
+    /// Whether a hint read at `epoch` can join the slot's other hints, which all share one epoch. Two epochs
+    /// cannot be combined. With the lower one, replicas would refuse the newer hint as garbage-collected
+    /// although they never had it. With the higher one, the older hint could resurrect a deleted value.
     fn accepts_epoch(&self, slot: Slot, epoch: ReapEpoch, node: &LocalNode<'_>) -> bool {
         self.epoch(slot, &node.slots) == epoch || !self.may_hold_any_of(slot, node)
     }
 
-    /// Sets the epoch of a slot's hints. Returns the entry that the own disk has to write *before* the hint;
-    /// the log keeps the order of requests.
+    /// Sets the epoch of a slot's hints. Returns the entry that the disk must write *before* the hint. The
+    /// log preserves request order.
     fn set_epoch(
         &mut self,
         slot: Slot,
@@ -342,19 +342,19 @@ impl HintStore {
     }
 }
 
-/// A record that a coordinator asks this node to keep.
+/// A record that a coordinator asks this node to hold as a hint.
 pub struct IncomingHint {
-    /// The slot's digest, as the coordinator knows it.
+    /// The coordinator's digest for the slot.
     pub digest: SlotDigest,
-    /// The owner that the coordinator cannot reach.
+    /// The replica that the coordinator cannot reach.
     pub target: NodeId,
     /// The key.
     pub key: Bytes,
-    /// The record, with the epoch under which the coordinator read it.
+    /// The record, with the GC epoch at which the coordinator read it.
     pub record: RecordAtEpoch,
 }
 
-/// A coordinator asks this node to keep a record for an owner that the coordinator cannot reach.
+/// Handles a coordinator's request to hold a hint.
 pub fn on_hint(from: NodeId, request: RequestId, hint: IncomingHint, env: &mut HintsEnv<'_>) {
     let IncomingHint { digest, target, key, record } = hint;
     let slot = env.node.slots.of_key(&key);
@@ -379,7 +379,7 @@ pub fn on_hint(from: NodeId, request: RequestId, hint: IncomingHint, env: &mut H
     env.node.send(from, PeerMessage::Refused { request, reason });
 }
 
-/// The own disk has merged a hint, or refused to. The coordinator is answered once the record is durable.
+/// Handles the disk's result of merging a hint. The acknowledgement is sent once the record is durable.
 pub fn on_stored(purpose: DiskPurpose, lsn: Lsn, applied: Applied, env: &mut HintsEnv<'_>) {
     let DiskPurpose::Hint { from, request, target, key, bytes } = purpose else { return };
     let hint_key = (Slot::of_key(&key), key);
@@ -403,7 +403,7 @@ pub fn on_stored(purpose: DiskPurpose, lsn: Lsn, applied: Applied, env: &mut Hin
     }
 }
 
-/// The log is synced up to a hint that was stored, or up to the removal of one.
+/// Completes the storing or removal of a hint, now that it is durable.
 pub fn on_durable(waiter: SyncWaiter, env: &mut HintsEnv<'_>) {
     match waiter {
         SyncWaiter::Hinted { to, request } => {
@@ -422,8 +422,7 @@ pub fn on_durable(waiter: SyncWaiter, env: &mut HintsEnv<'_>) {
     }
 }
 
-/// An owner asks whether this node still keeps hints of these slots. The answer names the slots of which it
-/// keeps none.
+/// Handles a replica's `AskHints` poll. The reply lists the slots for which this node has no hints.
 pub fn on_ask(from: NodeId, request: RequestId, slots: Vec<Slot>, env: &mut HintsEnv<'_>) {
     let keeps_none = |slot: &Slot| !env.store.may_hold_any_of(*slot, &env.node);
     let none: Vec<Slot> = slots.into_iter().filter(keeps_none).collect();
