@@ -1,4 +1,5 @@
-//! The lab: its node processes, the faults of the links between them, and the commands that change both.
+//! A lab cluster: its node processes, the faults on the links between them, and the commands that control
+//! both.
 
 mod faults;
 pub mod layout;
@@ -21,22 +22,22 @@ use crate::client::{Client, ConnectOptions};
 use crate::protocol::ring::entry::Name;
 use crate::protocol::wire::client::{Health, RingRequest, Status, Topology};
 
-/// How long a started node may take until it answers.
+/// How long a node may take to respond after it is started.
 const START_DEADLINE: Duration = Duration::from_secs(60);
 
-/// How long a node may take to answer the lab; after that it counts as silent.
+/// How long the lab waits for a node to reply before treating it as unresponsive.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(2);
 
 /// How often the lab polls while it waits.
 const POLL: Duration = Duration::from_millis(50);
 
-/// What is said of a node that has left.
+/// The status text for a node that has left.
 const LEFT: &str = "has left the cluster";
 
 /// How many ports are tried for a node.
 const PORT_ATTEMPTS: usize = 3;
 
-/// A running lab. Dropping it kills its nodes; [`shutdown`](Lab::shutdown) stops them in good order.
+/// A running lab. Dropping it kills the nodes; [`shutdown`](Lab::shutdown) stops them gracefully.
 #[derive(Debug)]
 pub struct Lab {
     dir: PathBuf,
@@ -45,7 +46,7 @@ pub struct Lab {
     faults: LinkFaults,
     layout: layout::SharedLayout,
     clients: BTreeMap<String, Client>,
-    /// What it wants changed about the members.
+    /// The pending membership change, which is resent until it completes.
     wanted: RingRequest,
     waits_for_changes: bool,
     // Declared after `nodes`, so that it is dropped after them.
@@ -57,23 +58,23 @@ pub struct Lab {
 /// The state of one node, as the lab knows it.
 #[derive(Clone, Debug)]
 pub struct NodeReport {
-    /// n1, n2, ...
+    /// The node's name, such as `n1`.
     pub name: String,
     /// The address on which it listens.
     pub address: SocketAddr,
     /// The state of its process.
     pub state: State,
-    /// What the node reports of itself, or why it does not answer.
+    /// The node's status, or why it could not be fetched.
     pub status: Result<Status, String>,
     /// The faults of its outgoing links, as text.
     pub faults: Vec<String>,
 }
 
 impl Lab {
-    /// Opens the lab in `dir`, or creates one there with this many nodes (default 5) and replicas (default 3).
-    /// Starts no node.
+    /// Opens the lab in `dir`, or creates one with the given number of nodes (default 5) and replicas
+    /// (default 3). Does not start any nodes.
     ///
-    /// Setting `interrupted` ends long waits early.
+    /// Setting `interrupted` aborts long waits.
     pub fn open(
         dir: &Path,
         nodes: Option<u16>,
@@ -121,25 +122,25 @@ impl Lab {
         })
     }
 
-    /// Its directory.
+    /// The lab's directory.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Its durable record.
+    /// The lab's persistent description.
     #[must_use]
     pub fn record(&self) -> &LabRecord {
         &self.record
     }
 
-    /// The active faults of the links.
+    /// The link faults in effect.
     #[must_use]
     pub fn faults(&self) -> &LinkFaults {
         &self.faults
     }
 
-    /// Starts all nodes and waits until all see each other. `say` gets progress messages.
+    /// Starts all nodes and waits until they can all reach each other. `say` receives progress messages.
     pub fn start(&mut self, say: &mut dyn FnMut(&str)) -> Result<(), LabError> {
         for _ in 1..PORT_ATTEMPTS {
             let started = self.start_all(say);
@@ -152,7 +153,7 @@ impl Lab {
         self.start_all(say)
     }
 
-    /// Whether a node has ended since another process had its port.
+    /// Whether a node exited because another process had taken its port.
     fn has_lost_port(&mut self) -> bool {
         self.nodes.iter_mut().any(|node| {
             matches!(node.state(&mut self.supervisor), State::Failed(_))
@@ -167,7 +168,8 @@ impl Lab {
             say(&format!("{} moves to {fresh}: its old port is taken", self.nodes[*index].name));
             self.record.nodes[*index].address = fresh;
         }
-        // Before the first node starts: otherwise the next start would find data of an unknown cluster.
+        // Save the record before any node starts. Otherwise a later start could find data from an unknown
+        // cluster.
         self.record.save(&self.dir)?;
         for index in 0..self.nodes.len() {
             self.start_process(index)?;
@@ -183,7 +185,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Starts one node and waits until it answers; on another port if its own was taken.
+    /// Starts one node and waits until it responds. Moves it to another port if its own is taken.
     fn start_and_wait(&mut self, index: usize) -> Result<(), LabError> {
         if self.nodes[index].state(&mut self.supervisor) == State::Left {
             let name = &self.nodes[index].name;
@@ -199,7 +201,7 @@ impl Lab {
             loop {
                 match self.nodes[index].state(&mut self.supervisor) {
                     State::Running { .. } => {}
-                    // It was removed while it was down, and has learnt that at once.
+                    // The node was removed while it was down, and found out on startup.
                     State::Left => return Ok(()),
                     // Another process took the port meanwhile.
                     _ if !is_free(self.record.nodes[index].address) => break,
@@ -239,7 +241,8 @@ impl Lab {
         self.interrupted.load(Ordering::Relaxed)
     }
 
-    /// Waits until all running nodes serve and see each other alive and reachable, and no member joins or leaves.
+    /// Waits until all running nodes are serving and see each other as alive and reachable, and no membership
+    /// change is in progress.
     pub fn wait(&mut self, span: Duration, say: &mut dyn FnMut(&str)) -> Result<(), String> {
         let deadline = Instant::now() + span;
         let mut last_message = String::new();
@@ -264,7 +267,7 @@ impl Lab {
         }
     }
 
-    /// Checks whether all running nodes serve and see each other.
+    /// Checks the condition that `wait` waits for.
     fn check_complete(&mut self) -> Result<(), Incomplete> {
         let mut running = Vec::new();
         for index in 0..self.nodes.len() {
@@ -301,7 +304,7 @@ impl Lab {
         }
     }
 
-    /// The state of every node. Running nodes are asked.
+    /// Reports the state of every node, querying those that are running.
     pub fn report(&mut self) -> Vec<NodeReport> {
         let mut reports = Vec::new();
         for index in 0..self.nodes.len() {
@@ -332,19 +335,19 @@ impl Lab {
         self.each(names, kill)
     }
 
-    /// Kills these nodes and deletes their disks. The next start recovers each of them from the others.
+    /// Kills these nodes and deletes their data. On their next start they rebuild it from the other replicas.
     pub fn wipe(&mut self, names: &[String]) -> Result<Vec<String>, String> {
         self.kill(names);
         self.each_or_fail(names, NodeProcess::wipe, "has lost its disk")
     }
 
-    /// Copies the disk of each of these nodes at one moment. An earlier copy is replaced.
+    /// Takes a point-in-time copy of each node's data directory, replacing any earlier copy.
     pub fn backup(&mut self, names: &[String]) -> Result<Vec<String>, String> {
         self.each_or_fail(names, NodeProcess::back_up, "is copied")
     }
 
-    /// Kills these nodes and restores the last copies of their disks. The next start detects whether they are too
-    /// old.
+    /// Kills these nodes and restores the last copy of their data directories. On its next start, each node
+    /// detects whether its copy is stale.
     pub fn restore(&mut self, names: &[String]) -> Result<Vec<String>, String> {
         let has_none = |node: &&NodeProcess| names.contains(&node.name) && !node.has_copy();
         if let Some(node) = self.nodes.iter().find(has_none) {
@@ -383,7 +386,7 @@ impl Lab {
         })
     }
 
-    /// Sends SIGCONT to these nodes, and sets the faults that have changed meanwhile.
+    /// Sends SIGCONT to these nodes, and applies any link faults that changed while they were paused.
     pub fn resume(&mut self, names: &[String]) -> Result<Vec<String>, String> {
         let mut resumed = Vec::new();
         let results = self.each(names, |lab, index| {
@@ -398,9 +401,9 @@ impl Lab {
         Ok(results)
     }
 
-    /// Starts these nodes, after stopping those that run. The lab sets their link faults again as soon as they answer.
-    /// Until then cuts stay in effect, since the nodes at the other end apply them too; delay and loss of the datagrams
-    /// that a restarted node sends do not.
+    /// Starts these nodes, first stopping any that are running. Their link faults are reapplied as soon as
+    /// they respond. Until then partitions still hold, because the nodes at the other end enforce them too,
+    /// but a restarted node's outgoing datagrams are neither delayed nor randomly dropped.
     pub fn restart(&mut self, names: &[String]) -> Result<Vec<String>, String> {
         let chosen: Vec<usize> =
             (0..self.nodes.len()).filter(|index| names.contains(&self.nodes[*index].name)).collect();
@@ -419,7 +422,7 @@ impl Lab {
             let running = self.running_names().into_iter().filter(|name| names.contains(name));
             self.apply_faults(&running.collect::<Vec<_>>())?;
         } else if !self.faults.is_empty() {
-            // Faults are set by address, so all nodes need to know a new one.
+            // Faults are keyed by address, so every node must be updated when an address changes.
             let running = self.running_names();
             self.apply_faults(&running)?;
         }
@@ -430,7 +433,7 @@ impl Lab {
         }))
     }
 
-    /// Stops these nodes in good order. Returns those that had to be killed.
+    /// Stops these nodes gracefully. Returns the names of those that had to be killed.
     pub fn stop(&mut self, names: &[String]) -> Vec<String> {
         let chosen = |node: &&mut NodeProcess| names.contains(&node.name);
         self.nodes.iter_mut().filter(chosen).for_each(NodeProcess::ask_to_stop);
@@ -444,14 +447,14 @@ impl Lab {
         killed
     }
 
-    /// Starts a stopped node and does not wait for it. Starts nothing if its port was taken.
+    /// Starts a stopped node without waiting for it. Does nothing if its port has been taken.
     pub fn start_without_waiting(&mut self, name: &str) -> Result<(), LabError> {
         let index = self.nodes.iter().position(|node| node.name == name);
         let index = index.ok_or_else(|| LabError::Process(format!("there is no node {name}")))?;
         if is_free(self.record.nodes[index].address) { self.start_process(index) } else { Ok(()) }
     }
 
-    /// The nodes that ended by themselves, and how.
+    /// The nodes that exited unexpectedly, with their exit status and last log lines.
     pub fn failures(&mut self) -> Vec<(String, String)> {
         let mut failures = Vec::new();
         for node in &mut self.nodes {
@@ -468,13 +471,13 @@ impl Lab {
         self.nodes.iter_mut().filter_map(|node| stays(node).then(|| node.name.clone())).collect()
     }
 
-    /// The nodes that do not run, or are paused.
+    /// The nodes that are stopped or paused.
     pub fn down(&mut self) -> Vec<String> {
         let running = self.running_names();
         self.record.names().into_iter().filter(|name| !running.contains(name)).collect()
     }
 
-    /// Calls `act` with the index of each of these nodes. Returns the results, each with the name of its node.
+    /// Calls `act` with the index of each named node, and returns the results prefixed with the node names.
     fn each(&mut self, names: &[String], mut act: impl FnMut(&mut Lab, usize) -> String) -> Vec<String> {
         let mut results = Vec::new();
         for index in 0..self.nodes.len() {
@@ -496,7 +499,7 @@ impl Lab {
         names
     }
 
-    /// A client that sends everything through this node, so that cuts between nodes do not affect it.
+    /// Returns a client that talks only to this node, so that partitions between nodes do not affect it.
     pub fn client(&mut self, name: &str) -> Result<Client, String> {
         if let Some(client) = self.clients.get(name) {
             return Ok(client.clone());
@@ -535,7 +538,8 @@ impl Lab {
         })
     }
 
-    /// Stops all nodes in good order, and kills those that miss the deadline. Returns the killed ones.
+    /// Stops all nodes gracefully, and kills any that miss the deadline. Returns the names of those that were
+    /// killed.
     pub fn shutdown(mut self) -> Vec<String> {
         self.clients.clear();
         for node in &mut self.nodes {
@@ -552,10 +556,10 @@ impl Lab {
     }
 }
 
-/// Why some running nodes do not serve or do not see each other.
+/// Why the cluster is not ready.
 enum Incomplete {
-    /// They may still start to.
+    /// It may still become ready.
     NotYet(String),
-    /// A node has failed, so they will not.
+    /// A node has failed, so there is no point in waiting.
     Failed(String),
 }

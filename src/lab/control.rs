@@ -1,7 +1,8 @@
-//! The control socket of a lab in its directory: one request and one answer per connection.
+//! The control socket in a lab's directory. Each connection carries one request and one reply.
 //!
-//! A command has no time limit, and a lab executes one at a time. Until there is an answer the lab sends an empty
-//! line every [`KEEP_ALIVE_INTERVAL`]; without these lines its process counts as stopped.
+//! Commands have no timeout, and the lab runs them one at a time. Until the reply is ready, the lab sends an
+//! empty line every [`KEEP_ALIVE_INTERVAL`]. If these stop, the client assumes that the lab process is
+//! suspended.
 
 use std::fs;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
@@ -13,10 +14,10 @@ use serde::{Deserialize, Serialize};
 
 use super::record::{LabError, holder};
 
-/// The interval at which a lab sends an empty line until it can answer.
+/// How often the lab sends an empty line while a reply is pending.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// After this silence the lab's process counts as stopped.
+/// After this long without any output, the lab process is assumed to be suspended.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 const SOCKET: &str = "control.sock";
@@ -24,7 +25,7 @@ const SOCKET: &str = "control.sock";
 /// The largest request: a put of the largest value, in its longest encoding.
 const REQUEST_BYTES_MAX: u64 = 16 << 20;
 
-/// The longest path that fits into the address of a Unix socket on every system.
+/// The longest path that fits in a Unix socket address on every platform.
 const PATH_BYTES_MAX: usize = 100;
 
 /// A command for the lab.
@@ -32,11 +33,11 @@ const PATH_BYTES_MAX: usize = 100;
 pub struct ControlRequest {
     /// The command line.
     pub line: String,
-    /// Whether the answer has to be JSON.
+    /// Whether to reply in JSON.
     pub json: bool,
     /// Whether keys and values are base64.
     pub base64: bool,
-    /// Whether a person reads the answer.
+    /// Whether the command is interactive.
     #[serde(default)]
     pub is_for_person: bool,
 }
@@ -44,9 +45,9 @@ pub struct ControlRequest {
 /// The result of a command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlReply {
-    /// For standard output.
+    /// Text for stdout.
     pub out: String,
-    /// For standard error.
+    /// Text for stderr.
     pub err: String,
     /// Whether it succeeded.
     pub ok: bool,
@@ -54,8 +55,8 @@ pub struct ControlReply {
 
 /// The address of a lab's socket.
 ///
-/// The operating system limits the length of such an address, here to [`PATH_BYTES_MAX`]. A longer path is reached
-/// through a descriptor of the directory, which has to stay open.
+/// Unix socket paths are limited in length, here to [`PATH_BYTES_MAX`]. A longer path is reached through a
+/// file descriptor for the directory, which must stay open.
 struct Address {
     path: PathBuf,
     _dir: Option<fs::File>,
@@ -72,7 +73,7 @@ fn address(dir: &Path) -> std::io::Result<Address> {
     Ok(Address { path, _dir: Some(dir) })
 }
 
-/// Listens in the directory of a lab whose lock the caller holds. Removes the socket of an earlier lab.
+/// Listens in a lab's directory, replacing any stale socket. The caller must hold the lab's lock.
 pub fn listen(dir: &Path) -> Result<UnixListener, LabError> {
     let failed = |error| LabError::File { path: dir.join(SOCKET), error };
     let _ = fs::remove_file(dir.join(SOCKET));
@@ -85,8 +86,8 @@ pub fn close(dir: &Path) {
     let _ = fs::remove_file(dir.join(SOCKET));
 }
 
-/// Sends a command to the lab of a directory and waits for its answer. Fails if the lab sends neither an answer nor an
-/// empty line for [`SILENCE_MAX`].
+/// Sends a command to the lab in `dir` and waits for the reply. Fails if the lab sends neither a reply nor a
+/// keep-alive for [`SILENCE_MAX`].
 pub fn ask(dir: &Path, request: &ControlRequest) -> Result<ControlReply, LabError> {
     ask_within(SILENCE_MAX, dir, request)
 }
@@ -102,7 +103,7 @@ fn ask_within(silence_max: Duration, dir: &Path, request: &ControlRequest) -> Re
     let mut stream = UnixStream::connect(&address.path).map_err(|_| not_running())?;
     let broken = |error: std::io::Error| {
         LabError::Process(match error.kind() {
-            // The error depends on the operating system.
+            // The error kind for a timeout depends on the platform.
             ErrorKind::WouldBlock | ErrorKind::TimedOut => silent(dir, silence_max),
             _ => format!("the lab in {} went away: {error}", dir.display()),
         })
@@ -120,7 +121,7 @@ fn ask_within(silence_max: Duration, dir: &Path, request: &ControlRequest) -> Re
     }
 }
 
-/// The message for a lab whose process does not run.
+/// The error message for an unresponsive lab.
 fn silent(dir: &Path, silence: Duration) -> String {
     let dir_shown = dir.display();
     let said = format!(
@@ -140,12 +141,12 @@ pub fn read_request(stream: &UnixStream) -> std::io::Result<ControlRequest> {
     read_line(stream)
 }
 
-/// Sends an empty line: the command is still being executed.
+/// Sends an empty line to show that the command is still running.
 pub fn write_keep_alive(stream: &mut UnixStream) -> std::io::Result<()> {
     stream.write_all(b"\n")
 }
 
-/// Writes the answer.
+/// Writes the reply.
 pub fn write_reply(stream: &mut UnixStream, reply: &ControlReply) -> std::io::Result<()> {
     write_line(stream, reply)
 }
@@ -208,7 +209,7 @@ mod tests {
         let error = ask_within(Duration::from_millis(50), dir.path(), &long).unwrap_err().to_string();
         assert!(error.contains("nothing for 50ms"), "{error}");
         let lab = std::thread::spawn(move || {
-            // After the two connections that were given up.
+            // Skip the two connections that timed out.
             let (mut stream, _) = listener.incoming().map(|stream| (stream.unwrap(), ())).nth(2).unwrap();
             read_request(&stream).unwrap();
             (0..3).for_each(|_| write_keep_alive(&mut stream).unwrap());

@@ -1,7 +1,8 @@
-//! The lab's built-in load: updates at a fixed rate, which check that no acknowledged write is lost.
+//! The lab's built-in load generator. It runs updates at a fixed rate, and checks that no acknowledged write
+//! is lost.
 //!
-//! An update reads a key from a majority, and replaces what it has read by a higher number. Each key has one update at a
-//! time, so the read must show at least the number that was acknowledged last.
+//! An update reads a key from a majority and replaces its value with a higher number. Each key has at most
+//! one update in flight, so a read must return at least the last acknowledged number.
 
 mod checker;
 
@@ -16,50 +17,51 @@ use crate::client::Client;
 use checker::WriteChecker;
 pub use checker::WriteCounts;
 
-/// How often the updates that are due begin.
+/// How often pending updates are started.
 const TICK: Duration = Duration::from_millis(20);
 
 /// The deadline of a read or a write.
 const DEADLINE: Duration = Duration::from_secs(2);
 
-/// While this many updates are under way, those that are due are dropped.
+/// While this many updates are in flight, new ones are dropped.
 const UNDER_WAY_MAX: usize = 128;
 
-/// With more unchecked writes than this, each update comes with a read that checks one: their keys may not have their next
-/// turn for long.
+/// Above this many unchecked writes, each update is accompanied by an extra read that checks one of them.
+/// With many keys, it could otherwise be a long time before a key is read again.
 const UNCHECKED_MAX: usize = 250;
 
-/// Seconds of traffic that are kept.
+/// How many seconds of traffic statistics are kept.
 const SECONDS_KEPT: usize = 90;
 
-/// How much load there is.
+/// The parameters of the load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct LoadOptions {
-    /// Operations a second. An update has two.
+    /// Operations per second. An update counts as two.
     pub rate: u32,
-    /// The keys are `load/0`, `load/1`, and so on. At least one.
+    /// The number of keys, at least one. They are named `load/0`, `load/1` and so on.
     pub keys: u32,
 }
 
-/// What the load has done since the lab began.
+/// Statistics of the load since the lab started.
 #[derive(Clone, Debug, Serialize)]
 pub struct LoadReport {
-    /// `None` while it is off.
+    /// `None` while the load is off.
     pub options: Option<LoadOptions>,
-    /// What has become of its writes.
+    /// The counts of acknowledged, checked and lost writes.
     pub writes: WriteCounts,
-    /// Its last seconds, oldest first.
+    /// Recent per-second statistics, oldest first.
     pub traffic: VecDeque<Traffic>,
 }
 
-/// A handle of the load, which is off at first.
+/// A handle to the load generator, which is initially off.
 #[derive(Clone, Debug, Default)]
 pub struct Load(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
     options: Option<LoadOptions>,
-    /// Present while the task runs, which goes on after [`Load::stop`] until every write is checked.
+    /// Set while the task is running. After [`Load::stop`], the task continues until every write has been
+    /// checked.
     client: Option<Client>,
     checker: WriteChecker,
     this_second: Vec<Option<Duration>>,
@@ -67,7 +69,7 @@ struct State {
 }
 
 impl Load {
-    /// Switches the load on, or changes it.
+    /// Starts the load, or changes its options.
     pub fn start(&self, client: Client, options: LoadOptions) {
         let mut state = self.state();
         state.options = Some(options);
@@ -76,12 +78,12 @@ impl Load {
         }
     }
 
-    /// Ends the writes. Those that no read has checked yet are still read.
+    /// Stops writing. Writes that have not been checked yet are still read back.
     pub fn stop(&self) {
         self.state().options = None;
     }
 
-    /// What it has done so far.
+    /// Returns the statistics so far.
     #[must_use]
     pub fn report(&self) -> LoadReport {
         let state = self.state();
@@ -106,7 +108,7 @@ impl Load {
             if options.is_none() && state.checker.is_settled() {
                 state.client = None;
                 state.end_second();
-                // The charts end at zero.
+                // Add an empty second, so that the charts end at zero.
                 state.end_second();
             }
             let Some(client) = state.client.clone() else { return };

@@ -1,13 +1,14 @@
-//! The lab: a cluster of real node processes on this machine, and the means to inject faults into it.
+//! The lab: a local cluster of real node processes, with fault injection.
 //!
 //! ```text
 //! starling lab ──┬── node n1 ─┐
-//!   (Lab)        ├── node n2  ├─ real processes, each with its own port, data and log below the lab's directory
+//!   (Lab)        ├── node n2  ├─ real processes, each with its own port, data and log in the lab's directory
 //!                ├── node n3 ─┘
 //!                └── supervisor   kills the nodes if the lab itself is killed
 //! ```
 //!
-//! Commands, link faults and scenarios are those of [`crate::check::scenario`], which the simulator runs too.
+//! Commands, link faults and scenarios are defined in [`crate::check::scenario`] and shared with the
+//! simulator.
 
 pub mod cluster;
 pub mod control;

@@ -1,5 +1,5 @@
-//! Takes snapshots of a lab. It asks every node directly, so it sees all sides of a partition, and causes no message
-//! between nodes: looking at a key does not repair it.
+//! Takes snapshots of a lab. It queries every node directly, so it sees all sides of a partition. It causes
+//! no traffic between nodes, so inspecting a key does not trigger read repair.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -18,32 +18,32 @@ use crate::protocol::ring::entry::Name;
 use crate::protocol::ring::version::VersionedRing;
 use crate::protocol::wire::client::{LocalRecord, RingRequest, Status, Topology};
 
-/// After this time a node counts as silent.
+/// A node that takes longer than this is shown as unresponsive.
 const ANSWER_DEADLINE: Duration = Duration::from_millis(1_500);
 
-/// The connections to the nodes of a lab, and what it has learnt from them.
+/// Connections to a lab's nodes, and the rings and actors learnt from them.
 #[derive(Debug)]
 pub struct Monitor {
     layout: SharedLayout,
     options: ConnectOptions,
-    /// By process id, so that a restarted node gets a new connection at once.
+    /// Keyed by PID, so that a restarted node gets a new connection immediately.
     clients: BTreeMap<u32, Client>,
     rings: Rings,
     actors: ActorNames,
 }
 
-/// The answers of one node.
+/// One node's replies.
 struct Answers {
     client: Client,
     topology: Topology,
     status: Status,
     record: Result<LocalRecord, String>,
-    /// Its ring, if that is newer than the known one.
+    /// The node's ring, if it is newer than the latest one seen.
     ring: Option<VersionedRing>,
 }
 
 impl Monitor {
-    /// A monitor that connects with the credentials in `options`, when it is first used.
+    /// Creates a monitor that connects on first use, with the credentials in `options`.
     #[must_use]
     pub fn new(layout: SharedLayout, mut options: ConnectOptions) -> Monitor {
         options.deadlines.connect = ANSWER_DEADLINE;
@@ -63,7 +63,7 @@ impl Monitor {
         self.rings.placement(number)
     }
 
-    /// Asks all running nodes at once, about themselves and about one key.
+    /// Queries all running nodes concurrently for their own state and for one key.
     pub async fn snapshot(&mut self, key: &str) -> Snapshot {
         let layout = self.layout.get();
         let mut tasks = Vec::new();
@@ -171,7 +171,8 @@ fn node_snapshot(name: &str, state: &State, answers: Option<&Answers>) -> NodeSn
     }
 }
 
-/// A node that was removed while it was down has left, although its process never said so.
+/// Marks nodes that were removed while they were down as having left, since their processes never reported
+/// it.
 fn mark_removed(nodes: &mut [NodeSnapshot], ring_version: u64) {
     let up_to_date = nodes.iter().filter(|node| node.ring_version == ring_version && ring_version > 1);
     let members: BTreeSet<String> =

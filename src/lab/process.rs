@@ -1,4 +1,4 @@
-//! A node process of the lab, which can be stopped, killed, paused and started again.
+//! A lab node's process, which can be stopped, killed, paused and restarted.
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -13,38 +13,38 @@ use super::program;
 use super::record::{LabError, LabRecord};
 use super::supervisor::{Identity, Supervisor};
 
-/// How long a node may take to stop in good order before it is killed.
+/// How long a node gets to shut down gracefully before it is killed.
 pub const STOP_DEADLINE: Duration = Duration::from_secs(15);
 
-/// The exit code of a node that must not be started again: it has left the cluster, or was removed.
+/// The exit code of a node that must not be restarted, because it has left the cluster or was removed.
 const NO_MEMBER_CODE: i32 = 3;
 
-/// The bearer tokens of all nodes, in the directory of the lab.
+/// The name of the bearer token file that all nodes share, in the lab's directory.
 pub const TOKENS_FILE: &str = "tokens";
 
 /// The state of a node process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum State {
-    /// It runs.
+    /// The process is running.
     Running {
-        /// Its process id.
+        /// The process ID.
         pid: u32,
     },
-    /// It is stopped by SIGSTOP.
+    /// The process is suspended by SIGSTOP.
     Paused {
-        /// Its process id.
+        /// The process ID.
         pid: u32,
     },
-    /// The lab killed or stopped it, or it was not started yet.
+    /// The lab killed or stopped the process, or has not started it yet.
     Down(String),
-    /// It ended by itself.
+    /// The process exited unexpectedly.
     Failed(String),
-    /// It ended since it is no member any more.
+    /// The process exited because the node is no longer a member.
     Left,
 }
 
 impl State {
-    /// Whether it can answer.
+    /// Whether the process is running and not paused.
     #[must_use]
     pub fn is_running(&self) -> bool {
         matches!(self, State::Running { .. })
@@ -54,14 +54,14 @@ impl State {
 /// One node of the lab.
 #[derive(Debug)]
 pub struct NodeProcess {
-    /// n1, n2, ...
+    /// The node's name, such as `n1`.
     pub name: String,
     directory: PathBuf,
     running: Option<Running>,
     paused: bool,
-    /// Whether it owns nothing before a command admits it.
+    /// Whether to start the node with `--join manual`.
     waits_to_join: bool,
-    /// Why it does not run.
+    /// The state to report while there is no process.
     ended: State,
 }
 
@@ -72,7 +72,7 @@ struct Running {
 }
 
 impl NodeProcess {
-    /// The node with this name of the lab in `dir`, not started.
+    /// Creates a handle for the named node of the lab in `dir`, without starting it.
     #[must_use]
     pub fn new(dir: &Path, name: &str) -> NodeProcess {
         NodeProcess {
@@ -85,13 +85,13 @@ impl NodeProcess {
         }
     }
 
-    /// The path of its log.
+    /// The path of the node's log file.
     #[must_use]
     pub fn log(&self) -> PathBuf {
         self.directory.join("log")
     }
 
-    /// Deletes the disk of a stopped node. A marker beside it makes the next start recover the node.
+    /// Deletes a stopped node's data directory. A marker file makes the next start use `--recover`.
     pub fn wipe(&mut self) -> Result<(), LabError> {
         let failed = |error: std::io::Error| {
             LabError::Process(format!("the disk of {} cannot be wiped: {error}", self.name))
@@ -100,7 +100,7 @@ impl NodeProcess {
         remove_tree(&self.directory.join("data")).map_err(failed)
     }
 
-    /// Makes a node that does not run a new one, without data.
+    /// Deletes a stopped node's data, so that it next starts as a new node.
     pub fn empty(&mut self, joins: bool) -> Result<(), LabError> {
         self.waits_to_join = !joins;
         self.ended = State::Down("not started".to_owned());
@@ -109,11 +109,13 @@ impl NodeProcess {
         })
     }
 
-    /// Copies the disk at one moment; a running node is paused meanwhile. An earlier copy is replaced.
+    /// Takes a point-in-time copy of the data directory, replacing any earlier copy. A running node is paused
+    /// during the copy.
     pub fn back_up(&mut self) -> Result<(), LabError> {
         let is_mine = !self.paused && self.pause();
         let (data, copy) = (self.directory.join("data"), self.copy());
-        // An interrupted copy must neither count as one nor destroy the earlier one.
+        // Copy to a temporary name, so that an interrupted copy is never used and does not destroy the
+        // previous one.
         let begun = self.directory.join("backup.begun");
         let copied = remove_tree(&begun)
             .and_then(|()| copy_tree(&data, &begun))
@@ -127,14 +129,14 @@ impl NodeProcess {
         })
     }
 
-    /// Whether there is a copy of its disk.
+    /// Whether a copy of the data directory exists.
     #[must_use]
     pub fn has_copy(&self) -> bool {
         self.copy().exists()
     }
 
-    /// Replaces the disk of a stopped node with its last copy. If other nodes remember more of the node, the next
-    /// start recovers it.
+    /// Replaces a stopped node's data directory with its last copy. If the other nodes show that the copy is
+    /// stale, the next start recovers the node.
     pub fn restore(&mut self) -> Result<(), LabError> {
         let data = self.directory.join("data");
         let restored = File::create(self.lost_marker())
@@ -149,7 +151,7 @@ impl NodeProcess {
         self.directory.join("backup")
     }
 
-    /// The node answers: removes the marker of a lost disk.
+    /// Removes the lost-disk marker. Called once the node responds again.
     pub fn clear_lost_marker(&self) {
         let _ = fs::remove_file(self.lost_marker());
     }
@@ -201,12 +203,13 @@ impl NodeProcess {
             .stdin(Stdio::piped())
             .stdout(log.try_clone().map_err(failed)?)
             .stderr(log)
-            // Signals of the terminal go to the lab only.
+            // Keep terminal signals away from the node; only the lab handles them.
             .process_group(0)
             .spawn()
             .map_err(failed)?;
         let mut running = Running { identity: Identity { pid: child.id(), started: 0 }, child };
-        // A child that has ended already is a zombie until it is waited for, so it still has an identity.
+        // A child that has already exited remains a zombie until it is waited for, so it still has an
+        // identity.
         match Identity::of(running.child.id()) {
             Some(identity) => running.identity = identity,
             None => {
@@ -241,7 +244,7 @@ impl NodeProcess {
         }
     }
 
-    /// Sends SIGKILL and waits for the end.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self, supervisor: &mut Supervisor) {
         if let Some(running) = &mut self.running {
             running.identity.signal(Signal::SIGKILL);
@@ -250,7 +253,7 @@ impl NodeProcess {
         }
     }
 
-    /// Asks it to stop in good order; resumes it first if it is paused.
+    /// Sends SIGTERM, and resumes the process if it is paused.
     pub fn ask_to_stop(&mut self) {
         if let Some(running) = &self.running {
             running.identity.signal(Signal::SIGTERM);
@@ -261,7 +264,7 @@ impl NodeProcess {
         }
     }
 
-    /// Waits until it has ended, and kills it at the deadline. Returns whether it ended by itself.
+    /// Waits for the process to exit, and kills it at the deadline. Returns false if it had to be killed.
     pub fn await_end(&mut self, deadline: Instant, supervisor: &mut Supervisor) -> bool {
         loop {
             let Some(running) = &mut self.running else { return true };
@@ -277,7 +280,7 @@ impl NodeProcess {
         }
     }
 
-    /// Sends SIGSTOP. Returns whether a process was there.
+    /// Sends SIGSTOP. Returns false if there is no process.
     pub fn pause(&mut self) -> bool {
         let paused = self.running.as_ref().is_some_and(|running| running.identity.signal(Signal::SIGSTOP));
         self.paused |= paused;
@@ -299,7 +302,7 @@ impl NodeProcess {
         self.ended = state;
     }
 
-    /// The last lines of its log, for messages.
+    /// The last few lines of the node's log, for error messages.
     #[must_use]
     pub fn log_tail(&self) -> String {
         let log = fs::read(self.log()).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Starts further processes of the running program, in the same version even if its file was replaced by a build.
+//! Spawns more instances of the running binary. They run the same version even if a build has replaced the
+//! file.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -6,13 +7,13 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The running program on Linux, even if its file was renamed or removed.
+/// On Linux, refers to the running binary even if its file was renamed or deleted.
 const HANDLE: &str = "/proc/self/exe";
 
 /// The suffix that Linux adds to the name of a removed or replaced file.
 const REMOVED: &str = " (deleted)";
 
-/// A command that runs this program.
+/// Returns a command that runs this binary.
 pub fn command() -> io::Result<Command> {
     let path = std::env::current_exe()?;
     if is_running(&path) {
@@ -23,7 +24,7 @@ pub fn command() -> io::Result<Command> {
     Ok(command)
 }
 
-/// A message for people if the file of the running program was replaced or removed.
+/// Returns a warning if the running binary has been replaced or deleted on disk.
 #[must_use]
 pub fn replaced() -> Option<String> {
     let path = std::env::current_exe().ok().filter(|path| !is_running(path))?;
@@ -34,7 +35,7 @@ pub fn replaced() -> Option<String> {
     ))
 }
 
-/// Whether the file at the path is the running program. On systems without a handle to it, the path is trusted.
+/// Whether the file at `path` is the running binary. Without `/proc`, it is assumed to be.
 fn is_running(path: &Path) -> bool {
     let identity = |path: &Path| std::fs::metadata(path).map(|file| (file.dev(), file.ino())).ok();
     let running = identity(Path::new(HANDLE));

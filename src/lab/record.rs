@@ -1,4 +1,4 @@
-//! The durable record of a lab: `lab.json` in its directory.
+//! A lab's persistent description, stored as `lab.json` in its directory.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Seek, Write};
@@ -15,38 +15,38 @@ use crate::transport::identity::Role;
 const FILE: &str = "lab.json";
 const LOCK: &str = "lab.lock";
 
-/// The record of a lab: enough to start the same cluster again, and to connect to it.
+/// Everything needed to restart a lab's cluster and to connect to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LabRecord {
-    /// The name of the cluster in certificates, different for each lab: labs of one user share an authority and may
-    /// reuse each other's ports, and must not accept each other's nodes.
+    /// The cluster name in the certificates, unique to each lab. A user's labs share a CA and may reuse each
+    /// other's ports, but must not accept each other's nodes.
     pub cluster: String,
-    /// Replicas of every key.
+    /// Replicas per key.
     pub replicas: u8,
-    /// The directory in place of the user's configuration directory, where the authority is.
+    /// The configuration directory that holds the CA. It overrides the current user's own.
     pub config_dir: PathBuf,
     /// The nodes, in order.
     pub nodes: Vec<NodeRecord>,
 }
 
-/// The record of one node.
+/// The persistent description of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeRecord {
-    /// n1, n2, ...
+    /// The node's name, such as `n1`.
     pub name: String,
     /// The address on which it listens.
     pub address: SocketAddr,
-    /// Whether it came after the founding.
+    /// Whether the node joined later, instead of being an initial member.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joined: bool,
 }
 
-/// A lab cannot be used; nothing was started.
+/// An error from opening, starting or contacting a lab.
 #[derive(Debug, Error)]
 pub enum LabError {
-    /// A file or directory failed.
+    /// An I/O error on a file or directory.
     #[error("{}: {error}", path.display())]
     File {
         /// The file.
@@ -54,10 +54,10 @@ pub enum LabError {
         /// The cause.
         error: io::Error,
     },
-    /// The directory holds no lab.
+    /// There is no lab in the directory.
     #[error("there is no lab in {}; start one with `starling lab --dir {}`", .0.display(), .0.display())]
     NoLab(PathBuf),
-    /// The record cannot be parsed.
+    /// `lab.json` cannot be parsed.
     #[error("{} does not describe a lab: {error}", path.display())]
     Damaged {
         /// The file.
@@ -65,7 +65,7 @@ pub enum LabError {
         /// The cause.
         error: serde_json::Error,
     },
-    /// Another process runs the lab.
+    /// Another process is already running the lab.
     #[error(
         "a lab is running in {dir} already ({holder}); speak to it with `starling lab --dir {dir} COMMAND`, \
          or end it with `starling lab --dir {dir} stop`"
@@ -76,13 +76,13 @@ pub enum LabError {
         /// The process that runs it.
         holder: String,
     },
-    /// The lab was created with other options than requested now.
+    /// The requested options conflict with the existing lab.
     #[error("{0}")]
     Mismatch(String),
-    /// The authority failed.
+    /// The CA could not be loaded or could not issue a certificate.
     #[error(transparent)]
     Authority(#[from] AuthorityError),
-    /// The certificate failed.
+    /// The issued credentials could not be loaded.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
     /// A child process failed.
@@ -90,14 +90,14 @@ pub enum LabError {
     Process(String),
 }
 
-/// The lock of a lab's directory. It is released when dropped, or when the process ends.
+/// An exclusive lock on a lab's directory. It is released on drop or when the process exits.
 #[derive(Debug)]
 pub struct LabLock {
     _file: File,
 }
 
 impl LabLock {
-    /// Takes the lock, or returns who holds it.
+    /// Takes the lock. If it is held, the error names the holder.
     pub fn take(dir: &Path) -> Result<LabLock, LabError> {
         let path = dir.join(LOCK);
         let failed = |error| LabError::File { path: path.clone(), error };
@@ -128,21 +128,21 @@ impl LabLock {
     }
 }
 
-/// The process that runs the lab of a directory, or ran it last. For messages only.
+/// The PID of the process that runs the lab in `dir`, or last ran it. For use in messages only.
 pub(super) fn holder(dir: &Path) -> Option<String> {
     let holder = fs::read_to_string(dir.join(LOCK)).ok()?;
     Some(holder.trim().to_owned()).filter(|holder| !holder.is_empty())
 }
 
 impl LabRecord {
-    /// A new lab with nodes n1, n2, ... on free ports.
+    /// Describes a new lab with nodes n1, n2, ... on free ports.
     pub fn new(nodes: u16, replicas: u8) -> Result<LabRecord, LabError> {
         let mut random = [0; 6];
         getrandom::fill(&mut random)
             .map_err(|error| LabError::Process(format!("the system gives no randomness: {error}")))?;
         let cluster = random.iter().fold("lab-".to_owned(), |name, byte| format!("{name}{byte:02x}"));
         let authority = development_directory()?;
-        // The authority is a subdirectory of the configuration directory.
+        // The CA is in a subdirectory of the configuration directory.
         let config_dir = authority.parent().unwrap_or(&authority);
         let config_dir = std::path::absolute(config_dir)
             .map_err(|error| LabError::File { path: config_dir.to_owned(), error })?;
@@ -197,26 +197,26 @@ impl LabRecord {
         self.nodes.iter().map(|node| node.name.clone()).collect()
     }
 
-    /// How many nodes have founded the cluster, as far as they are still there.
+    /// The number of initial members that have not been replaced by a new node with the same name.
     #[must_use]
     pub fn founders(&self) -> usize {
         self.nodes.iter().filter(|node| !node.joined).count()
     }
 
-    /// New admin credentials from the lab's authority.
+    /// Issues admin credentials from the lab's CA.
     pub fn client_credentials(&self) -> Result<Credentials, LabError> {
         let authority = Authority::load_or_create(&self.config_dir.join("authority"))?;
         Ok(authority.issue_client("lab", Role::Admin)?.credentials()?)
     }
 
-    /// The environment variable by which the nodes find the same authority.
+    /// The environment variable, and its value, that points the nodes to the lab's CA.
     #[must_use]
     pub fn environment(&self) -> (&'static str, &Path) {
         (CONFIG_DIR_VARIABLE, &self.config_dir)
     }
 }
 
-/// Loopback addresses with free ports. All are bound at the same time, so that they differ.
+/// Finds free loopback ports. They are all bound at the same time, so they are distinct.
 pub fn free_addresses(count: usize) -> Result<Vec<SocketAddr>, LabError> {
     let failed = |error| LabError::File { path: PathBuf::from("127.0.0.1"), error };
     let sockets =

@@ -20,10 +20,11 @@ use crate::protocol::wire::client::{
     Answer, Code, Inserted, ListedKeys, Outcome as Verdict, Problem, Written,
 };
 
-/// Runs a scenario on a lab that has just been started, with as many nodes and replicas as the scenario wants.
+/// Runs a scenario on a freshly started lab.
 ///
 /// # Errors
-/// When the lab is another one than the scenario is written for, or does not answer.
+/// Fails if the lab does not have the number of nodes and replicas that the scenario specifies, or does not
+/// respond.
 pub fn run_scenario(
     scenario: &Scenario,
     lab: &mut Lab,
@@ -40,7 +41,7 @@ pub fn run_scenario(
     let client = block_on(Client::connect(options)).map_err(|error| error.to_string())?;
     let mut pinned = BTreeMap::new();
     for name in lab.record().names() {
-        // Clients connect before the scenario breaks anything.
+        // Connect before the scenario injects any faults.
         pinned.insert(name.clone(), lab.client(&name)?);
     }
     let (sender, replies) = channel();
@@ -51,7 +52,7 @@ pub fn run_scenario(
 struct LabTarget<'a> {
     lab: &'a mut Lab,
     client: Client,
-    /// For each node a client that sends everything through it.
+    /// One client per node, which sends every request through that node.
     pinned: BTreeMap<String, Client>,
     began: Instant,
     sender: Sender<(usize, Reply)>,
@@ -152,7 +153,7 @@ impl ScenarioTarget for LabTarget<'_> {
                 Ok(client) => block_on(run(&client, target_request)),
                 Err(why) => Answer::Refused(Problem::new(Code::Connection, why)),
             };
-            // The receiver is gone if the scenario was broken off.
+            // The receiver is gone if the scenario was aborted.
             let _ = sender.send((number, Reply { answer, at: began.elapsed(), attempts: 1 }));
         });
     }
@@ -163,7 +164,7 @@ impl ScenarioTarget for LabTarget<'_> {
     }
 
     fn contents(&mut self, _key: &[u8], _owners: &[NodeId]) -> Option<Vec<ReplicaContent>> {
-        // Asking the nodes would add messages that the scenario does not contain.
+        // Querying the nodes would add messages that are not part of the scenario.
         None
     }
 

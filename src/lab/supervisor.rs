@@ -1,11 +1,12 @@
-//! The supervisor: a small process that kills the nodes if the lab's own process is killed.
+//! The supervisor ("guardian" in messages): a small process that kills the nodes if the lab process is
+//! killed.
 //!
-//! A lab that ends in good order stops its nodes first; a killed lab cannot. Its nodes end when their standard
-//! input is closed, but a paused node (SIGSTOP) does not notice that. So the supervisor reads from a pipe whose
-//! other end only the lab holds. The lab sends it the process ids of the nodes; when the pipe is closed, it sends
-//! SIGKILL to those that still exist, which ends paused processes too.
+//! A lab that exits normally stops its nodes first, but one that is killed cannot. Nodes exit when their
+//! stdin is closed, but a paused node (SIGSTOP) does not notice. So the supervisor reads from a pipe whose
+//! write end only the lab holds. The lab sends it the PID of each node, and when the pipe closes, the
+//! supervisor sends SIGKILL to those that still exist. SIGKILL also terminates paused processes.
 //!
-//! A process id may have been reused meanwhile, so each comes with the start time of its process.
+//! PIDs can be reused, so each one is paired with the start time of its process.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, Write};
@@ -21,17 +22,17 @@ use super::record::LabError;
 /// The hidden command that runs a supervisor.
 pub const COMMAND: &str = "lab-guardian";
 
-/// Identifies a process for all time: its id and its start time.
+/// Uniquely identifies a process by its PID and start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Identity {
-    /// The process id.
+    /// The process ID.
     pub pid: u32,
-    /// Clock ticks after the start of the system, 0 where the system does not tell.
+    /// The start time in clock ticks since boot, or 0 on platforms that do not report it.
     pub started: u64,
 }
 
 impl Identity {
-    /// The process that has this id now.
+    /// The identity of the process that currently has this PID.
     #[must_use]
     pub fn of(pid: u32) -> Option<Identity> {
         Some(Identity { pid, started: start_time(pid)? })
@@ -43,15 +44,15 @@ impl Identity {
         Identity::of(self.pid) == Some(*self)
     }
 
-    /// Sends a signal, unless the process has ended.
+    /// Sends a signal, unless the process has exited. Returns whether it was sent.
     pub fn signal(&self, signal: Signal) -> bool {
         let Ok(pid) = i32::try_from(self.pid) else { return false };
         self.exists() && kill(Pid::from_raw(pid), signal).is_ok()
     }
 }
 
-/// The 22nd field of `/proc/PID/stat`. The second field, the program's name, may contain blanks and parentheses, so
-/// fields are counted behind its end.
+/// Reads field 22 of `/proc/PID/stat`. Field 2, the command name, may contain spaces and parentheses, so
+/// fields are counted from its closing parenthesis.
 fn start_time(pid: u32) -> Option<u64> {
     if !cfg!(target_os = "linux") {
         let pid = i32::try_from(pid).ok()?;
@@ -62,7 +63,7 @@ fn start_time(pid: u32) -> Option<u64> {
     behind.split_whitespace().nth(19)?.parse().ok()
 }
 
-/// The lab's handle of its supervisor.
+/// The lab's handle to its supervisor process.
 #[derive(Debug)]
 pub struct Supervisor {
     child: Child,
@@ -80,7 +81,7 @@ impl Supervisor {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // Ctrl-C at the terminal goes to the lab only.
+            // Keep Ctrl-C away from the supervisor; only the lab handles it.
             .process_group(0)
             .spawn()
             .map_err(failed)?;
@@ -88,12 +89,12 @@ impl Supervisor {
         Ok(Supervisor { child, pipe })
     }
 
-    /// Adds a node to the processes that it kills.
+    /// Registers a node process, to be killed if the lab dies.
     pub fn watch(&mut self, process: Identity) -> Result<(), LabError> {
         self.tell('+', process)
     }
 
-    /// Removes a node that has ended.
+    /// Unregisters a node process that has exited.
     pub fn forget(&mut self, process: Identity) -> Result<(), LabError> {
         self.tell('-', process)
     }
@@ -109,7 +110,7 @@ impl Supervisor {
 
 impl Drop for Supervisor {
     fn drop(&mut self) {
-        // Closing the pipe ends the supervisor.
+        // Closing the pipe makes the supervisor exit.
         self.pipe = None;
         let _ = self.child.wait();
     }
@@ -119,7 +120,7 @@ impl Drop for Supervisor {
 pub fn run(orders: impl BufRead) {
     let mut watched = BTreeMap::new();
     for line in orders.lines() {
-        // An error on a pipe counts as its end.
+        // Treat a read error as EOF.
         let Ok(line) = line else { break };
         handle_line(&line, &mut watched);
     }

@@ -1,7 +1,7 @@
-//! Runs a detached lab in a process with its own session, until the command `stop` arrives.
+//! Runs a detached lab in a background process with its own session, until it receives `stop`.
 //!
-//! Users see this process as "the supervisor of the lab". It is not the [supervisor](crate::lab::supervisor) that
-//! kills the nodes when the process of a lab was killed.
+//! Messages call this process "the supervisor of the lab". It is distinct from the
+//! [supervisor](crate::lab::supervisor) that kills the nodes if the lab process is killed.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -20,16 +20,16 @@ use crate::lab::record::LabRecord;
 /// The hidden command that runs a detached lab.
 pub(crate) const COMMAND: &str = "lab-supervisor";
 
-/// The line on the process's standard output that says that all nodes are running.
+/// The line that the background process prints once all nodes are running.
 const READY: &str = "ready";
 
-/// Begins a line that says why the lab could not be started.
+/// The prefix of a line that says why the lab failed to start.
 const FAILED: &str = "failed ";
 
-/// Begins a line with a warning about a lab that is running.
+/// The prefix of a line that carries a warning.
 const NOTE: &str = "note ";
 
-/// Begins the line with the address of the web page.
+/// The prefix of the line that carries the URL of the web page.
 const PAGE: &str = "page ";
 
 #[derive(Debug, clap::Args)]
@@ -44,7 +44,7 @@ pub(crate) struct DetachedLabArgs {
     web: Option<u16>,
 }
 
-/// Starts a lab in a process of its own, and waits until all of its nodes are running.
+/// Starts a lab in a background process, and waits until all of its nodes are running.
 pub(super) fn detach(
     dir: &Path,
     nodes: Option<u16>,
@@ -65,7 +65,8 @@ pub(super) fn detach(
     if let Some(port) = web {
         command.args(["--web", &port.to_string()]);
     }
-    // It must not inherit this process's output: a program that reads it to the end would wait for the lab.
+    // The child must not inherit our stdout or stderr: a caller that reads them to EOF would block until the
+    // lab exits.
     let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn();
     let mut child = child.map_err(Failure::failed)?;
     let progress = output::spinner("starting");
@@ -102,10 +103,9 @@ pub(super) fn detach(
 }
 
 impl DetachedLabArgs {
-    /// Runs the lab.
     pub(crate) fn run(self) -> CommandResult {
-        // In its own session the lab outlives the terminal. `setsid` fails only for the leader of a process group,
-        // which a child that was just spawned is not.
+        // A new session lets the lab outlive the terminal. `setsid` fails only for a process group leader,
+        // and a newly spawned child is not one.
         let _ = nix::unistd::setsid();
         match self.start() {
             Ok((interpreter, mut events)) => {
@@ -141,13 +141,13 @@ impl DetachedLabArgs {
     }
 }
 
-/// Prints a line for the process that started this one. Errors are ignored, since it may have ended.
+/// Sends a line to the parent process. Errors are ignored, since the parent may have exited.
 fn tell(line: &str) {
     let mut out = std::io::stdout().lock();
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }
 
-/// Encodes several lines as one.
+/// Escapes newlines, so that a multi-line message fits on one line.
 fn escaped(text: &str) -> String {
     text.replace('\\', "\\\\").replace('\n', "\\n")
 }

@@ -1,5 +1,5 @@
-//! The queue of a lab's events: commands from standard input, from other processes and from the web page, and signals.
-//! A lab executes one command at a time.
+//! The lab's event queue: signals, and commands from stdin, other processes and the web page. The lab runs
+//! one command at a time.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,15 +22,15 @@ use crate::lab::control::{self, ControlReply, ControlRequest};
 const PROMPT: PromptText =
     PromptText { prompt: "lab>", how_to_leave: "to end the lab, press Ctrl-C again or Ctrl-D, or type stop" };
 
-/// The time without any other event after which there is a [tick](Event::Tick).
+/// A [tick](Event::Tick) is generated after this long without any other event.
 const TICK: Duration = Duration::from_millis(500);
 
 /// Where a command comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// A person at the lab's own prompt.
+    /// A user at the lab's own prompt.
     Person,
-    /// Standard input that is no terminal.
+    /// Standard input, when it is not a terminal.
     Script,
     /// Another process, through the control socket in the lab's directory.
     OtherProcess,
@@ -45,26 +45,23 @@ impl Origin {
     }
 }
 
-/// An event for the lab.
 pub(super) enum Event {
     /// A command to execute.
     Command(PendingCommand),
-    /// Nothing has happened for a while. A node may have ended by itself.
+    /// Nothing has happened for a while. A node may have exited in the meantime.
     Tick,
     /// A script on standard input has ended.
     EndOfScript,
-    /// The end of the prompt or of standard output, or a signal.
+    /// The user left the prompt, stdout was closed, or a signal arrived.
     End {
-        /// Whether reading standard input ended by a panic.
+        /// Whether the thread that reads stdin panicked.
         failed: bool,
     },
 }
 
-/// A command that waits for its reply.
+/// A queued command, and the channel for its reply.
 pub(super) struct PendingCommand {
-    /// The command.
     pub(super) request: ControlRequest,
-    /// Where it comes from.
     pub(super) origin: Origin,
     reply: Sender<ControlReply>,
     /// Receives whether the reply could be delivered.
@@ -72,24 +69,23 @@ pub(super) struct PendingCommand {
 }
 
 impl PendingCommand {
-    /// Replies, and waits until the reply is delivered, because the process may end right after. Returns false if it
-    /// could not be.
+    /// Sends the reply and waits for it to be delivered, because the process may exit right afterwards.
+    /// Returns false if delivery failed.
     pub(super) fn answer(self, reply: ControlReply) -> bool {
         self.reply.send(reply).is_ok() && self.passed_on.recv().unwrap_or(false)
     }
 }
 
-/// The queue of events.
 pub(super) struct Events {
     sender: Sender<Event>,
     receiver: Receiver<Event>,
-    /// Whether Ctrl-C interrupts the running command and does not end the lab.
+    /// Whether Ctrl-C interrupts the current command instead of stopping the lab.
     sigint_is_for_command: Arc<AtomicBool>,
     prompt: Option<CloseTerminalOnDrop>,
 }
 
 impl Events {
-    /// Starts to receive commands from other processes, and signals.
+    /// Starts listening for signals and for commands from other processes.
     pub(super) fn new(dir: &Path) -> Result<Events, Failure> {
         let (sender, receiver) = channel();
         let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP]).map_err(Failure::failed)?;
@@ -115,7 +111,7 @@ impl Events {
                 std::thread::spawn(move || {
                     let mut stream = stream;
                     if let Ok(request) = control::read_request(&stream) {
-                        // The process may have ended by now.
+                        // The client may have exited by now.
                         submit(&commands, request, Origin::OtherProcess, |progress| {
                             let written = match progress {
                                 Progress::Working => control::write_keep_alive(&mut stream),
@@ -130,8 +126,8 @@ impl Events {
         Ok(Events { sender, receiver, sigint_is_for_command, prompt: None })
     }
 
-    /// Starts to receive commands from standard input as well. Its end ends the lab. On a terminal there is a prompt,
-    /// and Ctrl-C interrupts commands only.
+    /// Starts reading commands from stdin as well. The lab stops at EOF. On a terminal this shows a prompt,
+    /// and Ctrl-C only interrupts commands.
     pub(super) fn read_standard_input(
         &mut self,
         terminal: Option<Terminal>,
@@ -148,7 +144,7 @@ impl Events {
         let mut input = EndLabOnDrop { events: self.sender.clone(), script_is_complete: false };
 
         std::thread::spawn(move || {
-            // Moves the whole guard into the thread, and not only the fields that are named.
+            // Capture the whole guard in the closure, not just the fields that it uses.
             let input = &mut input;
             loop {
                 let Some(line) = lines.next() else {
@@ -187,23 +183,22 @@ impl Events {
         Ok(())
     }
 
-    /// Ends the prompt and restores the terminal. From now on Ctrl-C ends the lab.
+    /// Closes the prompt and restores the terminal. From now on, Ctrl-C stops the lab.
     pub(super) fn close_prompt(&mut self) {
         self.sigint_is_for_command.store(false, Ordering::Relaxed);
         self.prompt = None;
     }
 
-    /// Whether there is a prompt.
     pub(super) fn has_prompt(&self) -> bool {
         self.prompt.is_some()
     }
 
-    /// The next event.
+    /// Blocks until the next event.
     pub(super) fn next(&mut self) -> Event {
         self.receiver.recv_timeout(TICK).unwrap_or(Event::Tick)
     }
 
-    /// The queue as the web page uses it.
+    /// A handle through which the web page queues commands.
     pub(super) fn web_commands(&self) -> WebCommands {
         WebCommands(self.sender.clone())
     }
@@ -214,7 +209,7 @@ impl Events {
 pub(super) struct WebCommands(Sender<Event>);
 
 impl WebCommands {
-    /// Runs a command and waits for its reply; `None` if the lab has ended.
+    /// Runs a command and waits for its reply. Returns `None` if the lab has stopped.
     pub(super) fn run(&self, line: String) -> Option<ControlReply> {
         let request = ControlRequest { line, json: false, base64: false, is_for_person: true };
         let mut replied = None;
@@ -228,7 +223,7 @@ impl WebCommands {
     }
 }
 
-/// Tells the lab when dropped: after the end of standard input, or when its thread panics.
+/// Notifies the lab when dropped, which happens at the end of stdin or if the reading thread panics.
 struct EndLabOnDrop {
     events: Sender<Event>,
     script_is_complete: bool,
@@ -241,16 +236,16 @@ impl Drop for EndLabOnDrop {
     }
 }
 
-/// The progress of a command, for the process or person that waits for it.
+/// A progress update for whoever is waiting for a command.
 enum Progress {
-    /// It is queued or running. Sent at intervals so that the other side does not time out.
+    /// The command is queued or running. Sent periodically as a keep-alive.
     Working,
-    /// It ended with this reply.
+    /// The command has finished.
     Finished(ControlReply),
 }
 
-/// Queues a command, and reports its progress to `pass_on` until it has ended. Returns whether the reply could be
-/// delivered; `None` if there was none because the lab has ended.
+/// Queues a command, and reports its progress to `pass_on` until it finishes. Returns whether the reply was
+/// delivered, or `None` if the lab stopped without replying.
 fn submit(
     commands: &Sender<Event>,
     request: ControlRequest,

@@ -1,4 +1,4 @@
-//! The command `http`: how to reach the nodes of a lab with an HTTP client.
+//! The lab's `http` command, which prints what an HTTP client needs to reach the nodes.
 
 use futures_lite::future::block_on;
 
@@ -9,15 +9,15 @@ use crate::lab::process::TOKENS_FILE;
 
 const TOKEN_NAME: &str = "lab";
 
-/// Issues the token of this run of the lab, in place of that of the last one.
+/// Issues a token for this run of the lab, replacing the token of the previous run.
 pub(super) fn issue_token(lab: &Lab) -> Result<String, String> {
     let file = lab.dir().join(TOKENS_FILE);
-    // There is none at first; `add` reports every other error.
+    // There is no token on the first run. `add` reports any other error.
     let _ = token::remove(&file, TOKEN_NAME);
     token::add(&file, TOKEN_NAME, Role::Writer)
 }
 
-/// Assignments for a shell: the token, the authority, and the addresses of the nodes that answer.
+/// Shell variable assignments for the token, the CA certificate and the URLs of the nodes that respond.
 pub(super) fn describe(lab: &mut Lab, token: &str) -> Vec<String> {
     let ca = lab.record().environment().1.join("authority/ca.pem");
     let mut lines =

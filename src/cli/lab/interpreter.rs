@@ -1,4 +1,4 @@
-//! Runs the commands of a lab: the ones that control it, and operations on keys.
+//! Interprets lab commands: cluster control, fault injection and operations on keys.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -63,7 +63,7 @@ pub(super) const WORDS: &[&str] = &[
     "help",
 ];
 
-/// Usage and meaning of the commands that are no [`Command`].
+/// The usage and description of the commands that [`Command`] does not cover.
 const OTHERS: &[(&str, &str)] = &[
     ("rolling-restart", "restart the nodes one at a time, waiting for each to catch up"),
     (
@@ -89,14 +89,14 @@ struct Outcome {
     ok: bool,
 }
 
-/// Runs commands one by one.
+/// Runs commands one at a time.
 pub(super) struct Interpreter {
     lab: Lab,
-    /// The connection for operations; opened by the first one.
+    /// The connection for operations on keys, opened on first use.
     session: Option<Session>,
     /// The contexts that were printed for commands from standard input, for `context=last`.
     contexts: ShownContexts,
-    /// The same for commands of the web page.
+    /// The same, for commands from the web page.
     web_contexts: ShownContexts,
     web_commands: WebCommands,
     /// The address of the web page, once it is served.
@@ -104,9 +104,9 @@ pub(super) struct Interpreter {
     /// The bearer token, once it is issued.
     http_token: Option<String>,
     load: Load,
-    /// Set by Ctrl-C. The running operation then ends.
+    /// Set by Ctrl-C to interrupt the current operation.
     interrupted: Option<Arc<AtomicBool>>,
-    /// Whether a person waits for the result of the current command.
+    /// Whether the current command is interactive.
     is_for_person: bool,
     stopping: bool,
 }
@@ -133,7 +133,6 @@ struct NodeJson {
 }
 
 impl Interpreter {
-    /// An interpreter for this lab.
     pub(super) fn new(
         lab: Lab,
         web_commands: WebCommands,
@@ -165,13 +164,13 @@ impl Interpreter {
         self.lab
     }
 
-    /// Lets the web page see the present processes and faults.
+    /// Publishes the current processes and faults to the web page.
     pub(super) fn publish_layout(&mut self) {
         self.lab.publish_layout();
     }
 
-    /// Keeps the web page up to date between commands. Its users do not type `wait`, so this goes on requesting changes of
-    /// the members.
+    /// Keeps the web page up to date between commands. Also resends any pending membership change, because
+    /// users of the page do not type `wait`.
     pub(super) fn tick(&mut self) {
         if self.serves_web() && self.lab.is_changing() {
             self.lab.open_change();
@@ -179,12 +178,11 @@ impl Interpreter {
         self.publish_layout();
     }
 
-    /// Whether the web page is served.
     pub(super) fn serves_web(&self) -> bool {
         self.web_address.is_some()
     }
 
-    /// Serves the web page from now on, and returns its address.
+    /// Starts serving the web page, and returns its URL.
     pub(super) fn serve_web(&mut self, listener: TcpListener) -> Result<String, String> {
         let monitor = Monitor::new(self.lab.layout(), self.lab.connect_options(Vec::new())?);
         let address = web::serve(listener, monitor, self.load.clone(), self.web_commands.clone())?;
@@ -406,7 +404,7 @@ impl Interpreter {
             Some(name) => self.lab.topology_of(name)?,
             None => block_on(self.session()?.client().topology()).map_err(|error| error.to_string())?,
         };
-        // What the lab has answered is shown even if no other node does.
+        // Show the topology even if the versions cannot be fetched.
         let programs = self.session().map(|session| members::program_versions(session.client()));
         let programs = programs.unwrap_or_default();
         Ok(Outcome { out: members::render(&topology, &programs, shown.json), ok: true })
@@ -423,7 +421,7 @@ impl Interpreter {
     }
 }
 
-/// The outcome of a command that has succeeded and says these lines.
+/// A successful outcome with these output lines.
 fn done(verb: &str, said: &[String], shown: OutputOptions) -> Outcome {
     let out = if shown.json {
         let said = said.iter().map(String::as_str).collect();
@@ -508,7 +506,7 @@ fn process_of(state: &State) -> (&'static str, Option<u32>) {
     }
 }
 
-/// Why a node does not serve, or does not accept writes.
+/// Why a node is not serving, or is rejecting writes.
 fn note_of(report: &NodeReport) -> Option<String> {
     match &report.status {
         Ok(status) => status.waiting_for.clone().or_else(|| status::disk_full_note(status)),

@@ -1,15 +1,14 @@
-//! The words of the lab's command `load`, and its report.
+//! Argument parsing and output for the lab's `load` command.
 
 use crate::lab::load::{LoadOptions, LoadReport, WriteCounts};
 
-/// Usage of the command.
 pub(super) const USAGE: &str = "load [on|off|RATE] [keys=200]";
 
 const DEFAULT: LoadOptions = LoadOptions { rate: 100, keys: 200 };
 const RATE_MAX: u32 = 10_000;
 const KEYS_MAX: u32 = 1_000_000;
 
-/// Parses the words behind the verb. `None` switches the load off.
+/// Parses the arguments of `load`. `None` means that the load should be turned off.
 pub(super) fn parse(words: &[&str]) -> Result<Option<LoadOptions>, String> {
     let number = |text: &str, max: u32, what: &str| {
         let number = text.replace('_', "").parse().ok().filter(|number| (1..=max).contains(number));

@@ -87,7 +87,6 @@ pub(crate) struct LabArgs {
 }
 
 impl LabArgs {
-    /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         match (&self.dir, self.detach) {
             (Some(dir), _) if !self.command.is_empty() => ask(dir, &self.command, self.shown),
@@ -140,7 +139,7 @@ impl LabArgs {
         let greeting = greeting(&dir, &record, page.as_deref());
         if terminal.is_some() {
             output::line(&greeting);
-            // From now on Ctrl-C interrupts commands and never ends the lab.
+            // From here on, Ctrl-C interrupts the current command instead of stopping the lab.
             signal_hook::low_level::unregister(by_ctrl_c);
         } else {
             eprintln!("{greeting}");
@@ -151,8 +150,8 @@ impl LabArgs {
     }
 }
 
-/// Executes commands until one stops the lab, standard input ends or a signal arrives, and then stops all nodes.
-/// Returns whether a command of a script failed, or a result could not be written to standard output.
+/// Runs commands until `stop`, the end of stdin or a signal, and then stops all nodes. Returns true if a
+/// script command failed or a result could not be written to stdout.
 fn serve(mut interpreter: Interpreter, events: &mut Events) -> bool {
     let mut failed = false;
     let last = loop {
@@ -180,7 +179,7 @@ fn serve(mut interpreter: Interpreter, events: &mut Events) -> bool {
     };
     if events.has_prompt() {
         events.close_prompt();
-        // A second Ctrl-C ends the process without waiting for the nodes.
+        // A second Ctrl-C exits without waiting for the nodes.
         let _ = catch_signal(SIGINT, &Arc::new(AtomicBool::new(false)));
     }
     let lab = interpreter.into_lab();
@@ -202,9 +201,10 @@ fn serve(mut interpreter: Interpreter, events: &mut Events) -> bool {
     failed
 }
 
-/// Sends a command to a lab that another process runs, and prints its reply.
+/// Sends a command to a lab running in another process, and prints the reply.
 fn ask(dir: &std::path::Path, command: &[String], shown: OutputOptions) -> CommandResult {
-    // A single word is a whole line that was quoted. Several words were split by the user's shell.
+    // A single argument is a whole quoted command line. Several arguments were already split by the user's
+    // shell.
     let (line, words) = match command {
         [line] => (line.clone(), super::words::split(line).unwrap_or_default()),
         words => (shell_words::join(words), words.to_vec()),
@@ -214,7 +214,7 @@ fn ask(dir: &std::path::Path, command: &[String], shown: OutputOptions) -> Comma
     let request = ControlRequest { line, json: shown.json, base64: shown.base64, is_for_person };
     let mut reply = control::ask(dir, &request).map_err(Failure::failed)?;
     if !std::io::stdout().is_terminal() {
-        // The reply has colours if the lab runs at a terminal.
+        // The reply is coloured if the lab itself runs on a terminal.
         reply.out = super::escape::without_styles(&reply.out);
     }
     if print(&reply) && reply.ok { Ok(()) } else { Err(Failure::AlreadyReported) }
@@ -229,8 +229,8 @@ fn print(reply: &ControlReply) -> bool {
     is_read
 }
 
-/// Returns a flag that the first SIGINT, SIGTERM or SIGHUP sets, so that the program can end in good order. The
-/// second one ends the process at once, and the guardian ends the nodes.
+/// Returns a flag that is set by the first SIGINT, SIGTERM or SIGHUP, so that the caller can shut down
+/// gracefully. A second signal exits immediately, and the supervisor then kills the nodes.
 pub(super) fn catch_signals() -> Result<Arc<AtomicBool>, Failure> {
     let interrupted = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM, SIGHUP] {
@@ -239,7 +239,8 @@ pub(super) fn catch_signals() -> Result<Arc<AtomicBool>, Failure> {
     Ok(interrupted)
 }
 
-/// Does so for one signal. Unregistering the returned id keeps the second signal from ending the process.
+/// Like `catch_signals`, for one signal. Unregister the returned ID to stop a second signal from terminating
+/// the process.
 fn catch_signal(signal: i32, interrupted: &Arc<AtomicBool>) -> Result<SigId, Failure> {
     let end = signal_hook::flag::register_conditional_shutdown(signal, 128 + signal, Arc::clone(interrupted));
     let end = end.map_err(Failure::failed)?;
@@ -247,7 +248,7 @@ fn catch_signal(signal: i32, interrupted: &Arc<AtomicBool>) -> Result<SigId, Fai
     Ok(end)
 }
 
-/// The nodes that refuse writes, with the reason.
+/// Lists the nodes that are rejecting writes, and why.
 fn refusals(lab: &mut Lab) -> Vec<String> {
     let refusal = |report: NodeReport| {
         let short = super::status::disk_full_note(report.status.as_ref().ok()?)?;
@@ -256,7 +257,7 @@ fn refusals(lab: &mut Lab) -> Vec<String> {
     lab.report().into_iter().filter_map(refusal).collect()
 }
 
-/// The addresses of the nodes and of the web page, and example commands.
+/// The startup message: node addresses, the URL of the web page, and example commands.
 fn greeting(dir: &std::path::Path, record: &LabRecord, page: Option<&str>) -> String {
     let addresses: Vec<_> =
         record.nodes.iter().map(|node| format!("  {}  {}", node.name, node.address)).collect();
@@ -288,12 +289,11 @@ impl TemporaryDirectory {
         Ok(TemporaryDirectory(path))
     }
 
-    /// Its path.
     pub(super) fn path(&self) -> &Path {
         &self.0
     }
 
-    /// Keeps the directory.
+    /// Keeps the directory instead of removing it.
     pub(super) fn keep(self) {
         std::mem::forget(self);
     }
@@ -301,7 +301,7 @@ impl TemporaryDirectory {
 
 impl Drop for TemporaryDirectory {
     fn drop(&mut self) {
-        // Files that cannot be removed stay in the system's temporary directory.
+        // Best effort: any leftovers are in the system's temporary directory.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }

@@ -1,4 +1,4 @@
-//! The command `rolling-restart`.
+//! The lab's `rolling-restart` command.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use crate::lab::cluster::Lab;
 /// How long the cluster may take to catch up before the first restart, and after each.
 const WAIT: (Duration, Duration) = (Duration::from_secs(90), Duration::from_secs(600));
 
-/// Restarts one node after the other, each when the cluster can do without it.
+/// Restarts the nodes one at a time, waiting for the cluster to catch up before each.
 pub(super) fn run(lab: &mut Lab) -> Result<Vec<String>, String> {
     if let Some(name) = absent_member(lab) {
         return Err(format!("{name} does not run: restart it first, or two nodes would be down at once"));

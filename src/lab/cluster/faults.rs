@@ -1,4 +1,4 @@
-//! Tells the nodes of a lab the faults of their links.
+//! Pushes link faults to the lab's nodes.
 
 use futures_lite::future::block_on;
 
@@ -10,8 +10,8 @@ use crate::protocol::ring::entry::Name;
 use crate::protocol::wire::client::{AdminAnswer, AdminRequest, Code};
 
 impl Lab {
-    /// Changes the link faults and sets them on the running nodes. Paused or stopped nodes get them when they run
-    /// again. Returns a message for each of those.
+    /// Changes the link faults and applies them on the running nodes. Paused and stopped nodes get them when
+    /// they run again; the result has a message for each such node.
     pub fn change_faults(
         &mut self,
         change: impl FnOnce(&mut LinkFaults, &[String]),
@@ -35,7 +35,7 @@ impl Lab {
         Ok(later)
     }
 
-    /// Sets the link faults of these running nodes, on all nodes in parallel.
+    /// Applies the link faults on these running nodes, in parallel.
     pub(super) fn apply_faults(&mut self, names: &[String]) -> Result<(), String> {
         let mut tasks = Vec::new();
         for name in names {
@@ -77,8 +77,8 @@ impl Lab {
     }
 }
 
-/// Sends a request that may be repeated. If the connection is lost because the node was paused for too long, sends
-/// it again on a new one.
+/// Sends an idempotent admin request. If the connection was lost, for example because the node was paused for
+/// too long, retries once on a new connection.
 async fn send_admin_request(
     client: &Client,
     node: &Name,

@@ -1,4 +1,4 @@
-//! What other threads may know of a lab while it runs a long command.
+//! A snapshot of the lab's state that other threads can read while it runs a long command.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,16 +12,16 @@ use crate::check::scenario::link_faults::LinkFaults;
 pub struct Layout {
     /// The name, address and state of each node.
     pub nodes: Vec<(String, SocketAddr, State)>,
-    /// The faults of the links.
+    /// The link faults in effect.
     pub faults: LinkFaults,
 }
 
-/// The layout that a lab has published last.
+/// The layout that the lab most recently published.
 #[derive(Clone, Debug, Default)]
 pub struct SharedLayout(Arc<Mutex<Layout>>);
 
 impl SharedLayout {
-    /// A copy of it.
+    /// Returns a copy of the layout.
     #[must_use]
     pub fn get(&self) -> Layout {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -29,13 +29,13 @@ impl SharedLayout {
 }
 
 impl Lab {
-    /// Where [`publish_layout`](Lab::publish_layout) puts the layout.
+    /// A handle to the layout that [`publish_layout`](Lab::publish_layout) updates.
     #[must_use]
     pub fn layout(&self) -> SharedLayout {
         self.layout.clone()
     }
 
-    /// Looks at the processes, and publishes the layout. Asks no node.
+    /// Checks the node processes and publishes the layout. Does not query any node.
     pub fn publish_layout(&mut self) {
         let nodes = self.nodes.iter_mut().zip(&self.record.nodes);
         let nodes = nodes

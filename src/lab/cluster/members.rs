@@ -1,4 +1,4 @@
-//! Members that join and leave a lab.
+//! Membership changes in a lab.
 
 use std::time::{Duration, Instant};
 
@@ -14,21 +14,21 @@ use crate::protocol::ring::entry::Name;
 use crate::protocol::ring::version::{RingStage, VersionedRing};
 use crate::protocol::wire::client::{Code, RingAnswer, RingRequest, Status};
 
-/// How long a command waits until the change has begun. If it has not, `wait` goes on requesting it.
+/// How long a command waits for a change to start. After that, `wait` keeps resending the request.
 const BEGIN_MAX: Duration = Duration::from_secs(10);
 
-/// How often a change is requested: the node that leads ring changes forgets it after some seconds.
+/// How often to resend the request. The ring-change leader forgets it after a few seconds.
 const REPEAT_EVERY: Duration = Duration::from_secs(1);
 
 impl Lab {
-    /// Starts a new node, which joins. Without a name it gets the next number.
+    /// Starts a new node that joins the ring. Without a name, it gets the next number.
     pub fn add(&mut self, name: Option<&str>) -> Result<Vec<String>, String> {
         let (name, node) = self.start_new(name, true)?;
         let said = format!("{name}: runs, and joins; `wait` waits until it owns its share");
         self.begin_change(vec![RingEdit::Add { node }], said)
     }
 
-    /// Lets members hand over what they hold, and end.
+    /// Decommissions members, which hand over their data and exit.
     pub fn leave(&mut self, names: &[String]) -> Result<Vec<String>, String> {
         let mut edits = Vec::new();
         for name in names {
@@ -43,12 +43,12 @@ impl Lab {
         self.begin_change(edits, format!("{}: leaves; `wait` waits until it has ended", names.join(", ")))
     }
 
-    /// Removes members that do not run.
+    /// Removes members that are not running.
     pub fn remove(&mut self, names: &[String]) -> Result<Vec<String>, String> {
         self.remove_by(names, |node| RingEdit::Remove { node, is_lost: true })
     }
 
-    /// Removes members that do not run, although what only they held is lost.
+    /// Removes members that are not running, accepting the loss of data that only they had (`--data-lost`).
     pub fn give_up(&mut self, names: &[String]) -> Result<Vec<String>, String> {
         self.remove_by(names, |node| RingEdit::GiveUp { node })
     }
@@ -70,7 +70,7 @@ impl Lab {
         self.begin_change(edits, format!("{}: is removed; `wait` waits until that is done", names.join(", ")))
     }
 
-    /// Lets a new node take over the slots of a member.
+    /// Starts a new node that takes over the slots of an existing member.
     pub fn replace(&mut self, old: &str, new: Option<&str>) -> Result<Vec<String>, String> {
         let is_lost = match self.state_of(old) {
             State::Running { .. } => false,
@@ -87,19 +87,19 @@ impl Lab {
         self.begin_change(vec![RingEdit::Replace { old: member, new: node, is_lost }], said)
     }
 
-    /// From now on, commands that change the members do not wait until the change has begun. It goes on with
-    /// [`open_change`](Lab::open_change).
+    /// Makes membership commands return without waiting for the change to start. The caller must then drive
+    /// it by calling [`open_change`](Lab::open_change).
     pub fn wait_for_no_change(&mut self) {
         self.waits_for_changes = false;
     }
 
-    /// Whether members were to join or leave, and it is not known yet that they have.
+    /// Whether a requested membership change has not been seen to complete yet.
     #[must_use]
     pub fn is_changing(&self) -> bool {
         !self.wanted.is_question()
     }
 
-    /// Requests a change, and waits for a while until it has begun.
+    /// Requests a change, and waits a limited time for it to start.
     fn begin_change(&mut self, edits: Vec<RingEdit>, said: String) -> Result<Vec<String>, String> {
         if !self.waits_for_changes {
             self.wanted.edits.extend(edits);
@@ -130,12 +130,12 @@ impl Lab {
         }
     }
 
-    /// What is left of changes that were begun; `None` if all nodes that run are members, and nobody leaves. Requests
-    /// again what the lab wants changed.
+    /// Resends the pending membership change, and describes what it is waiting for. Returns `None` once all
+    /// running nodes are members and none is leaving.
     pub fn open_change(&mut self) -> Option<String> {
         let answer = match self.ask_ring(&self.wanted.clone()) {
             Ok(answer) => answer,
-            // Nobody can say whether the ring changes, and the lab wants nothing changed.
+            // No node could report on the ring, but the lab has no change pending.
             Err(_) if self.wanted.is_question() => return None,
             Err(why) => return Some(why),
         };
@@ -166,8 +166,8 @@ impl Lab {
         self.wanted.edits.iter().all(|edit| edit.has_wanted_members(ring))
     }
 
-    /// Asks every node that runs, since only the one that leads ring changes acts on the request. Returns the answer with
-    /// the newest ring.
+    /// Sends the request to every running node, since only the ring-change leader acts on it. Returns the
+    /// reply with the newest ring.
     fn ask_ring(&mut self, request: &RingRequest) -> Result<RingAnswer, String> {
         let (mut newest, mut failed): (Option<RingAnswer>, _) = (None, "no node runs".to_owned());
         for name in self.running_names() {
@@ -185,7 +185,7 @@ impl Lab {
         newest.ok_or(failed)
     }
 
-    /// The id of the member that has this name; `None` if there is none.
+    /// The ID of the ring member with this name, if any.
     fn find_member(&mut self, name: &str) -> Result<Option<NodeId>, String> {
         let ring = self.ask_ring(&RingRequest::QUESTION)?.ring;
         let other = self.running_names().into_iter().next().ok_or("no node runs")?;
@@ -198,7 +198,7 @@ impl Lab {
         self.find_member(name)?.ok_or_else(|| format!("{name} is no member"))
     }
 
-    /// Starts a node with an empty disk. `joins` is false for one that waits for a command.
+    /// Starts a node with an empty data directory. If `joins` is false, it waits to be admitted.
     fn start_new(&mut self, name: Option<&str>, joins: bool) -> Result<(String, NodeId), String> {
         let number = |name: &String| name.strip_prefix('n').and_then(|number| number.parse::<u32>().ok());
         let last = self.record().names().iter().filter_map(number).max().unwrap_or_default();
@@ -233,13 +233,13 @@ impl Lab {
         self.start_and_wait(index)
     }
 
-    /// Whether a node was removed after it had lost its disk. Nobody can recover it.
+    /// Whether a node lost its disk and was then removed, so that it cannot be recovered.
     pub fn is_lost_for_good(&mut self, name: &str) -> bool {
         let has_lost_disk = self.nodes.iter().any(|node| node.name == name && node.has_lost_disk());
         has_lost_disk && matches!(self.find_member(name), Ok(None))
     }
 
-    /// Whether a node does not run, and is no member any more.
+    /// Whether a node is not running and is no longer a member.
     fn has_left(&mut self, index: usize) -> Result<bool, String> {
         match self.nodes[index].state(&mut self.supervisor) {
             State::Left => Ok(true),
@@ -254,7 +254,7 @@ impl Lab {
     }
 }
 
-/// Whether a node would refuse the request again.
+/// Whether the error is permanent, so that retrying is pointless.
 fn is_refusal(error: &AskError) -> bool {
     matches!(error, AskError::Refused(problem) if matches!(problem.code, Code::BadRequest | Code::Forbidden))
 }

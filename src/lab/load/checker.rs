@@ -1,33 +1,34 @@
-//! Remembers the acknowledged writes of the load, and compares later reads with them.
+//! Tracks the load's acknowledged writes, and checks later reads against them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-/// What has become of writes.
+/// Counts of writes by what is known about them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct WriteCounts {
-    /// A majority has committed them.
+    /// Writes that a majority has committed.
     pub acknowledged: u64,
-    /// Of those, a later read of a majority has checked these.
+    /// Acknowledged writes that a later majority read has checked.
     pub checked: u64,
-    /// Of those, a read did not show these, nor anything newer.
+    /// Acknowledged writes for which a read returned neither that value nor a newer one.
     pub lost: u64,
 }
 
-/// The state of the keys, by their numbers.
+/// The state of each key, by key number.
 #[derive(Debug, Default)]
 pub(super) struct WriteChecker {
-    /// The value that was acknowledged last.
+    /// The last acknowledged value of each key.
     acknowledged: BTreeMap<u32, u64>,
-    /// The keys that were not read since.
+    /// Keys that have not been read since their last acknowledged write.
     unchecked: BTreeSet<u32>,
     under_way: BTreeSet<u32>,
-    /// Keys take turns, from this one on.
+    /// The round-robin cursor for updates.
     next: u32,
-    /// The same for reads that only check.
+    /// The round-robin cursor for reads that only check.
     next_unchecked: u32,
-    /// The highest value so far. None is written twice, or a write of unknown outcome could pass for a lost one.
+    /// The highest value issued so far. Values are never reused, or a write with an unknown outcome could be
+    /// mistaken for a lost one.
     issued: u64,
     counts: WriteCounts,
 }
@@ -45,19 +46,19 @@ impl WriteChecker {
         self.unchecked.len()
     }
 
-    /// Whether every write has ended and is checked.
+    /// Whether every write has finished and has been checked.
     pub(super) fn is_settled(&self) -> bool {
         self.under_way.is_empty() && self.unchecked.is_empty()
     }
 
-    /// Reserves the next of so many keys that has no update under way.
+    /// Reserves the next key below `keys` that has no update in flight.
     pub(super) fn begin_next(&mut self, keys: u32) -> Option<u32> {
         let key = (self.next..keys).chain(0..keys).find(|key| self.under_way.insert(*key))?;
         self.next = key + 1;
         Some(key)
     }
 
-    /// Reserves the next key whose last write is not checked.
+    /// Reserves the next key whose last write has not been checked.
     pub(super) fn begin_unchecked(&mut self) -> Option<u32> {
         let key = *self
             .unchecked
@@ -68,7 +69,8 @@ impl WriteChecker {
         Some(key)
     }
 
-    /// Checks the highest value that a read has shown, 0 for none. Returns the value to write next.
+    /// Checks the highest value that a read returned, or 0 if it returned none. Returns the next value to
+    /// write.
     pub(super) fn on_read(&mut self, key: u32, highest: u64) -> u64 {
         self.counts.checked += u64::from(self.unchecked.remove(&key));
         let acknowledged = self.acknowledged.get(&key).copied().unwrap_or(0);
@@ -86,7 +88,7 @@ impl WriteChecker {
         self.unchecked.insert(key);
     }
 
-    /// Ends the reservation of a key.
+    /// Releases a reserved key.
     pub(super) fn end(&mut self, key: u32) {
         self.under_way.remove(&key);
     }

@@ -1,4 +1,4 @@
-//! Saves the history of a soak and the events of its cluster as JSON lines, for people and for checking them again.
+//! Saves a soak's history and cluster events as JSON Lines, so that they can be inspected and checked again.
 //!
 //! ```text
 //! {"what":"run","options":"starling soak --seed 7 ...","owners":3,"retries_are_exact":true}
@@ -9,8 +9,8 @@
 //! {"what":"remains","key":"k17","read":90211,"held":[["8c..",{"record":"base64"}],["11..","absent"]]}
 //! ```
 //!
-//! Times are microseconds since the clients began. `remains` refers to the last read of a key by its index among
-//! the operations, from 0.
+//! Times are in microseconds since the clients started. A `remains` line refers to the final read of a key by
+//! its zero-based index among the operations.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
@@ -30,17 +30,17 @@ use crate::protocol::id::{Actor, NodeId};
 use crate::protocol::time::{Moment, Timestamp};
 use crate::protocol::wire::client::Level;
 
-/// The name of the file in the directory of a soak.
+/// The name of the history file in a soak's directory.
 pub const FILE: &str = "history.jsonl";
 
-/// The history of a soak, and the events of its cluster.
+/// A soak's client history and cluster events.
 #[derive(Clone, Debug, Default)]
 pub struct Evidence {
-    /// The command of the run.
+    /// The command line of the run.
     pub options: String,
-    /// What clients did and saw.
+    /// The client operations and their results.
     pub history: History,
-    /// What was done to the cluster.
+    /// The faults and other cluster events.
     pub events: Vec<ClusterEvent>,
 }
 
@@ -71,7 +71,7 @@ enum Line {
     },
 }
 
-/// What an owner held: it did not reply, it had no record, or this record.
+/// A replica's final state for a key: no reply, no record, or a base64-encoded record.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Held {
@@ -90,10 +90,10 @@ struct OperationLine {
     asks: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     write: Option<u64>,
-    /// The writes that a write may supersede; absent if that is whatever it finds.
+    /// The writes that this write may supersede. Absent if it replaces whatever it finds.
     #[serde(skip_serializing_if = "Option::is_none")]
     shown: Option<Vec<u64>>,
-    /// Whether the context was invalid, so that the write must be refused.
+    /// Whether the context was invalid, so that the write must be rejected.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     must_be_refused: bool,
     level: String,
@@ -115,7 +115,7 @@ struct OperationLine {
 }
 
 impl Evidence {
-    /// Saves it in a directory.
+    /// Writes the history file to `dir`.
     pub fn save(&self, dir: &Path) -> io::Result<()> {
         let mut out = BufWriter::new(File::create(dir.join(FILE))?);
         let mut write = |line: &Line| -> io::Result<()> {
@@ -144,7 +144,7 @@ impl Evidence {
         out.flush()
     }
 
-    /// Loads it from a directory.
+    /// Reads the history file from `dir`.
     pub fn load(dir: &Path) -> io::Result<Evidence> {
         let mut evidence = Evidence::default();
         for (number, line) in BufReader::new(File::open(dir.join(FILE))?).lines().enumerate() {
@@ -312,7 +312,7 @@ impl OperationLine {
     }
 }
 
-/// The keys of a soak are text.
+/// Soak keys are always UTF-8.
 fn text(key: &Bytes) -> String {
     String::from_utf8_lossy(key).into_owned()
 }

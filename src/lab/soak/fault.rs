@@ -1,4 +1,4 @@
-//! The faults of a soak, drawn from its seed: what happens next, to which nodes, and for how long.
+//! Generates a soak's faults from its seed: which fault comes next, on which nodes, and for how long.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,26 +13,26 @@ use crate::protocol::rng::Rng;
 pub enum FaultKind {
     /// SIGKILL, sometimes again while the node starts.
     Kill,
-    /// A stop in good order.
+    /// A graceful shutdown.
     Stop,
     /// SIGSTOP.
     Pause,
-    /// The network falls into two parts.
+    /// A partition into two groups.
     Cut,
-    /// One node does not receive or is not heard, or one link works in one direction only.
+    /// A one-way partition: a node cannot send or cannot receive, or one link works in only one direction.
     OneWay,
     /// Datagrams arrive late.
     Delay,
     /// Datagrams are lost.
     Loss,
-    /// SIGKILL, and the loss of the disk.
+    /// SIGKILL, followed by the loss of the disk.
     Wipe,
-    /// A node joins, leaves, or takes the place of another one.
+    /// A node joins, leaves or is replaced.
     Members,
 }
 
 impl FaultKind {
-    /// All of them.
+    /// Every kind of fault.
     pub const ALL: [FaultKind; 9] = [
         FaultKind::Kill,
         FaultKind::Stop,
@@ -88,26 +88,26 @@ pub struct ScheduledFault {
 /// A fault with its nodes or links.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// These nodes are killed. With a duration they are killed once more, that long after they start again.
+    /// Kills these nodes. If a duration is given, kills them again that long after they are restarted.
     Kill(Vec<String>, Option<Duration>),
-    /// These nodes are stopped in good order.
+    /// Stops these nodes gracefully.
     Stop(Vec<String>),
-    /// These nodes are paused.
+    /// Pauses these nodes.
     Pause(Vec<String>),
-    /// This node loses its disk.
+    /// Kills this node and deletes its data.
     Wipe(String),
-    /// A new node joins.
+    /// Adds a new node.
     Add,
-    /// This member hands over what it holds, and ends.
+    /// Decommissions this member.
     Leave(String),
-    /// A new node takes over the slots of this member.
+    /// Replaces this member with a new node.
     Replace(String),
-    /// These links have a fault.
+    /// Injects a fault on these links.
     Links(FaultKind, Links, FaultChange),
 }
 
 impl Fault {
-    /// Its kind.
+    /// The kind of this fault.
     #[must_use]
     pub fn kind(&self) -> FaultKind {
         match self {
@@ -120,7 +120,7 @@ impl Fault {
         }
     }
 
-    /// Adds it to the faults of the links, if it is a fault of links.
+    /// If this is a link fault, adds it to `faults`.
     pub fn add_to(&self, faults: &mut LinkFaults, nodes: &[String]) {
         if let Fault::Links(_, links, change) = self {
             faults.change(links, *change, nodes);
@@ -129,7 +129,7 @@ impl Fault {
 }
 
 impl ScheduledFault {
-    /// Draws the next fault; `None` if there are no kinds.
+    /// Picks the next fault at random. Returns `None` if `kinds` is empty.
     pub fn draw(kinds: &[FaultKind], nodes: &[String], rng: &mut Rng) -> Option<ScheduledFault> {
         // Faults come in bursts with quiet times between them, so that nodes are also hit while they recover.
         let wait = if rng.chance(400) { rng.between(50, 500) } else { rng.between(500, 4_000) };
@@ -137,9 +137,9 @@ impl ScheduledFault {
         let mut order = nodes.to_vec();
         rng.shuffle(&mut order);
         let kind = *rng.pick(kinds)?;
-        // A cut needs two nodes.
+        // A partition needs two nodes.
         let can_cut = nodes.len() > 1;
-        // With two owners there may be a single copy of a write that was committed while one of them was down.
+        // With only two replicas, a write committed while one of them was down may have a single copy.
         let can_wipe = nodes.len() > 2;
         let fault = match kind {
             FaultKind::Kill => {
@@ -181,8 +181,8 @@ impl ScheduledFault {
     }
 }
 
-/// Mostly one node, sometimes two, and sometimes so many that no majority is left: then no request succeeds, and
-/// nothing may be lost either.
+/// Picks the victims: usually one node, sometimes two, and sometimes so many that no majority is left.
+/// Requests then fail, but still no data may be lost.
 fn some(mut order: Vec<String>, rng: &mut Rng) -> Vec<String> {
     let count = match rng.below(100) {
         0..60 => 1,
@@ -194,7 +194,7 @@ fn some(mut order: Vec<String>, rng: &mut Rng) -> Vec<String> {
     order
 }
 
-/// All links, or those of one node.
+/// Picks either all links or the links of one node.
 fn links(mut order: Vec<String>, rng: &mut Rng) -> Links {
     if order.len() < 2 || rng.chance(500) {
         return Links::All;

@@ -1,4 +1,4 @@
-//! The last reads of a soak: every key is read from all of its owners.
+//! The final phase of a soak, which reads every key from all of its replicas.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,20 +10,20 @@ use super::history_recorder::{HistoryRecorder, ReadRequest};
 use crate::check::history::FinalReads;
 use crate::client::{Client, Level};
 
-/// The number of keys that are read at the same time.
+/// The number of keys read concurrently.
 const READERS: usize = 16;
 
 /// The deadline of each read, which a healed cluster has to meet.
 pub const FINAL_READ_DEADLINE: Duration = Duration::from_secs(60);
 
-/// How long owners may take to become equal after the reads.
+/// How long the replicas may take to converge after the reads.
 const CONVERGENCE_MAX: Duration = Duration::from_secs(30);
 
 /// The client number of these reads in the history.
 const READER: u32 = 0;
 
-/// Reads every key from all of its owners, twice, and asks each owner for its record. The repair behind the first
-/// read makes the owners equal, so the second read and the records show the final state.
+/// Reads every key twice from all of its replicas, and then fetches each replica's record. Read repair after
+/// the first read makes the replicas converge, so the second read and the records show the final state.
 ///
 /// A read that takes longer than `deadline` is reported by the liveness checker.
 pub async fn read_all(recorder: &Arc<HistoryRecorder>, store: &Client, deadline: Duration) {
@@ -50,7 +50,7 @@ async fn read_one(recorder: &HistoryRecorder, store: &Client, key: &str, deadlin
         return;
     }
     let (read, Some(_)) = recorder.read(READER, store, request).await else { return };
-    // Read repair runs behind the answer, so owners become equal a little later.
+    // Read repair runs after the reply is sent, so the replicas converge slightly later.
     let deadline = Instant::now() + CONVERGENCE_MAX;
     let owners = loop {
         let held: Vec<_> = match store.explain(key).await {

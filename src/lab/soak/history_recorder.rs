@@ -1,4 +1,4 @@
-//! Records what clients did and saw, and what was done to the cluster, by one monotonic clock.
+//! Records client operations and cluster events against a single monotonic clock.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,9 +12,9 @@ use crate::protocol::time::Moment;
 
 /// Records the operations of all clients.
 ///
-/// An operation begins before the client library is called and ends after it has answered, so it took place between
-/// the two times, whatever the clocks of the nodes say. The library's attempts are recorded as one operation with
-/// one outcome.
+/// An operation's start time is taken before the client library is called, and its end time after the call
+/// returns. It therefore took place between the two, regardless of the nodes' clocks. Retries within the
+/// library are recorded as one operation with one outcome.
 #[derive(Debug)]
 pub struct HistoryRecorder {
     begun: Instant,
@@ -33,10 +33,10 @@ struct RecorderState {
     now: String,
 }
 
-/// An event of the cluster, such as a fault.
+/// A cluster event, such as a fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterEvent {
-    /// When the lab had finished it.
+    /// When the lab finished applying it.
     pub at: Moment,
     /// Its description.
     pub what: String,
@@ -60,14 +60,14 @@ pub struct Counts {
     pub unknown: u64,
     /// Writes that were not applied.
     pub not_applied: u64,
-    /// Reads that were answered.
+    /// Reads that succeeded.
     pub answered: u64,
-    /// Reads that were not answered.
+    /// Reads that failed.
     pub unavailable: u64,
 }
 
 impl Counts {
-    /// All operations.
+    /// The total number of operations.
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.committed + self.unknown + self.not_applied + self.answered + self.unavailable
@@ -112,13 +112,13 @@ impl Tally {
 pub struct ReadRequest<'a> {
     /// The key.
     pub key: &'a str,
-    /// How many owners must reply.
+    /// How many replicas must reply.
     pub r: Level,
     /// Whether the values must be on a majority before they are returned.
     pub atomic: bool,
     /// The deadline.
     pub deadline: Duration,
-    /// Whether the cluster has to answer within the deadline.
+    /// Whether failing to complete within the deadline is a liveness violation.
     pub must_succeed: bool,
 }
 
@@ -131,14 +131,14 @@ pub struct WriteRequest<'a> {
     pub value_size: Option<usize>,
     /// The writes that it may supersede.
     pub basis: Basis,
-    /// How many owners must have it.
+    /// How many replicas must acknowledge it.
     pub w: Level,
     /// The deadline.
     pub deadline: Duration,
 }
 
 impl HistoryRecorder {
-    /// Begins to record a cluster whose keys have this many owners.
+    /// Starts recording for a cluster with `owners` replicas per key.
     #[must_use]
     pub fn begin(owners: usize) -> Arc<HistoryRecorder> {
         Arc::new(HistoryRecorder {
@@ -162,7 +162,7 @@ impl HistoryRecorder {
         Moment(u64::try_from(self.begun.elapsed().as_micros()).unwrap_or(u64::MAX))
     }
 
-    /// Records an event of the cluster.
+    /// Records a cluster event.
     pub fn event(&self, what: impl Into<String>) {
         let event = ClusterEvent { at: self.now(), what: what.into() };
         self.state().events.push(event);
@@ -174,18 +174,18 @@ impl HistoryRecorder {
         self.state().lost_disks.extend(machine.map(|machine| (now, machine)));
     }
 
-    /// Sets the current state of the cluster, which the terminal shows.
+    /// Sets the status text that the progress bar shows.
     pub fn set_status(&self, what: &str) {
         what.clone_into(&mut self.state().now);
     }
 
-    /// The current state of the cluster.
+    /// The status text for the progress bar.
     #[must_use]
     pub fn status(&self) -> String {
         self.state().now.clone()
     }
 
-    /// Reads through the client library. Returns the number of the operation, for
+    /// Reads through the client library. Also returns the operation's index, for
     /// [`record_final_reads`](HistoryRecorder::record_final_reads).
     pub async fn read(
         &self,
@@ -209,7 +209,8 @@ impl HistoryRecorder {
         )
     }
 
-    /// Writes through the client library. `put` creates the request for the value; `None` deletes.
+    /// Writes through the client library. `put` builds the request from the value, which is `None` for a
+    /// delete.
     pub async fn write(
         &self,
         client: u32,
@@ -256,7 +257,7 @@ impl HistoryRecorder {
         state.operations.len() - 1
     }
 
-    /// Records the last reads of a key. `read` is the number that [`read`](HistoryRecorder::read) returned.
+    /// Records the final reads of a key. `read` is the index that [`read`](HistoryRecorder::read) returned.
     pub fn record_final_reads(&self, key: &str, final_reads: FinalReads) {
         self.state().final_reads.push((Bytes::copy_from_slice(key.as_bytes()), final_reads));
     }
@@ -271,13 +272,13 @@ impl HistoryRecorder {
         keys.into_iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect()
     }
 
-    /// Ends the recording. Returns the history, ordered by start times, and the events of the cluster.
+    /// Stops recording. Returns the history, ordered by start time, and the cluster events.
     #[must_use]
     pub fn close(&self) -> (History, Vec<ClusterEvent>) {
         let RecorderState { operations, final_reads, events, lost_disks, .. } =
             std::mem::take(&mut *self.state());
-        // Operations were recorded when they ended. Checkers need them in the order of their start, and the numbers
-        // of the last reads have to follow.
+        // Operations were recorded in order of completion, but the checkers need them in order of their
+        // start. The indices of the final reads must be remapped to match.
         let mut order: Vec<(usize, Operation)> = operations.into_iter().enumerate().collect();
         order.sort_by_key(|(_, operation)| operation.invoked);
         let mut place = vec![0; order.len()];
@@ -291,7 +292,8 @@ impl HistoryRecorder {
             hints: Vec::new(),
             owners: self.owners,
             lost_disks,
-            // All nodes of one machine have the same clock.
+            // Retries are deduplicated exactly, because all nodes run on one machine and share a clock. The
+            // caller sets `owners_change`.
             owners_change: false,
             retries_are_exact: true,
             reaped: None,

@@ -1,18 +1,19 @@
-//! The soak: clients and faults on a cluster of real processes, checked like a run of the simulator.
+//! Soak testing: runs clients and injects faults on a cluster of real processes, and checks the result like a
+//! simulator run.
 //!
 //! ```text
-//! seed ──▶ Nemesis    kills, stops, pauses, cuts, delays, loses ──▶ Lab ═══ real nodes
-//!     └──▶ Workload   reads, writes, deletes through the client library ═════╯
+//! seed ──▶ Nemesis    kills, pauses, partitions, packet loss, ... ──▶ Lab ═══ real nodes
+//!     └──▶ Workload   reads, writes, deletes through the client library ═══════╯
 //!                         │
-//!   HistoryRecorder ◀─────┴─ operations of clients and events of the cluster, by one monotonic clock
+//!   HistoryRecorder ◀─────┴─ client operations and cluster events, on one monotonic clock
 //!              │
-//!              ▼   heal, then read every key from all owners
+//!              ▼   heal, then read every key from all replicas
 //!           History ──▶ invariants::check ──▶ SoakReport ──▶ timeline of each violation, evidence on disk
 //! ```
 //!
-//! The checkers need clients' histories only, so they are those of the simulator. But a soak cannot be repeated:
-//! the seed decides the faults and the requests, while the operating system decides their timing. So the history is
-//! saved as [`evidence`] and can be checked again.
+//! The checkers need only the client history, so they are shared with the simulator. Unlike a simulation, a
+//! soak cannot be reproduced: the seed determines the faults and requests, but the operating system
+//! determines their timing. The history is therefore saved as [`evidence`], which can be checked again.
 
 pub mod evidence;
 pub mod fault;
@@ -45,10 +46,11 @@ use options::SoakOptions;
 use report::SoakReport;
 use workload::{Connections, RunningWorkload};
 
-/// The number of owners of each key, if there are so many nodes.
+/// Replicas per key, if there are enough nodes.
 const REPLICAS: u8 = 3;
 
-/// How long clients continue after healing, so that new writes meet the state that the faults left.
+/// How long the clients keep running after healing, so that new writes meet whatever state the faults left
+/// behind.
 const LOAD_AFTER_HEALING: Duration = Duration::from_secs(1);
 
 /// A running cluster with its clients.
@@ -60,15 +62,16 @@ pub struct Soak {
 }
 
 impl Soak {
-    /// Starts the nodes in `dir`, which must not hold a lab, and connects the clients. `say` gets progress
-    /// messages.
+    /// Starts the nodes in `dir`, which must not already contain a lab, and connects the clients. `say`
+    /// receives progress messages.
     pub fn start(options: SoakOptions, dir: &Path, say: &mut dyn FnMut(&str)) -> Result<Soak, LabError> {
         if LabRecord::exists(dir) {
-            // Its keys would hold values that no client of this run wrote.
+            // Its keys would hold values that no client in this run wrote.
             let text = format!("there is a lab in {} already; name a new directory", dir.display());
             return Err(LabError::Mismatch(text));
         }
-        // Never set: an interrupted soak still ends its faults, which needs the lab's waits, and checks the history.
+        // Never set: an interrupted soak still heals the cluster and checks the history, so the lab's waits
+        // must not be aborted.
         let interrupted = Arc::new(AtomicBool::new(false));
         let mut lab = Lab::open(dir, Some(options.nodes), Some(REPLICAS), interrupted)?;
         let started =
@@ -84,20 +87,20 @@ impl Soak {
         Ok(Soak { options, lab, connections, recorder: HistoryRecorder::begin(owners) })
     }
 
-    /// Its options.
+    /// The options of this run.
     #[must_use]
     pub fn options(&self) -> &SoakOptions {
         &self.options
     }
 
-    /// The recorder, for progress while it runs.
+    /// The recorder, for showing progress during the run.
     #[must_use]
     pub fn recorder(&self) -> &Arc<HistoryRecorder> {
         &self.recorder
     }
 
-    /// Injects faults while clients work, until the time is over or `stop` is set; heals, reads every key from all
-    /// of its owners, stops the nodes and checks the history.
+    /// Injects faults under client load until the duration has elapsed or `stop` is set. Then heals the
+    /// cluster, reads every key from all of its replicas, stops the nodes and checks the history.
     pub fn run(self, stop: &AtomicBool) -> SoakReport {
         let Soak { options, lab, connections, recorder } = self;
         let mut rng = Rng::from_number(options.seed);
@@ -129,7 +132,7 @@ impl Soak {
     }
 }
 
-/// Connects a client to the lab's cluster, or to a single node through which it sends everything.
+/// Connects a client to the lab. With `via`, it sends every request through that node.
 fn connect(lab: &Lab, via: Option<&str>) -> Result<Client, String> {
     let mut options = lab.connect_options(lab.record().addresses())?;
     options.via = via.map(Name::new).transpose()?;

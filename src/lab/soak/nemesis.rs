@@ -1,5 +1,4 @@
-//! The nemesis of a soak (the fault injector, a term of Jepsen): injects faults into the nodes of a lab and ends them
-//! again.
+//! The nemesis (Jepsen's term for a fault injector), which starts and heals faults during a soak.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,28 +13,28 @@ use crate::check::invariants::{Invariant, Violation};
 use crate::protocol::rng::Rng;
 use crate::protocol::wire::client::Status;
 
-/// How often the nemesis looks for faults to begin or end.
+/// How often the nemesis checks for faults that are due to start or end.
 const TICK: Duration = Duration::from_millis(10);
 
-/// How often it asks whether nodes have recovered.
+/// How often it checks whether nodes have recovered.
 const RECOVERY_POLL: Duration = Duration::from_millis(200);
 
-/// The most faults at the same time: with more of them hardly any write would be committed.
+/// The maximum number of simultaneous faults. With more, hardly any write would commit.
 const ACTIVE_FAULTS_MAX: usize = 4;
 
-/// How long a healed cluster may take until all nodes see each other and have recovered.
+/// How long a healed cluster may take to reconnect and recover.
 const RECOVERY_MAX: Duration = Duration::from_secs(60);
 
-/// The same while members join or leave: a change that had to go back is tried again after up to a minute.
+/// The same limit during a membership change. A change that was rolled back is retried after up to a minute.
 const RING_CHANGE_MAX: Duration = Duration::from_secs(180);
 
-/// How often a change of the members is requested and looked at.
+/// How often a pending membership change is resent and checked.
 const RING_CHANGE_POLL: Duration = Duration::from_secs(1);
 
 /// How long the nemesis tries to set the link faults on all running nodes.
 const SET_FAULTS_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The report of a violation shows the events of this time before it.
+/// How far back the timeline of a violation goes.
 const EVENTS_BEFORE: Duration = Duration::from_secs(30);
 
 /// Injects faults into a lab.
@@ -43,21 +42,21 @@ const EVENTS_BEFORE: Duration = Duration::from_secs(30);
 pub struct Nemesis {
     lab: Lab,
     recorder: Arc<HistoryRecorder>,
-    /// The nodes that can have faults.
+    /// The nodes that faults may target.
     nodes: Vec<String>,
-    /// The number of nodes at the beginning. There are never fewer.
+    /// The initial number of nodes. The cluster never shrinks below it.
     nodes_min: usize,
-    /// When the change of the members is looked at again.
+    /// When to check the membership change next.
     next_look: Instant,
     kinds: Vec<FaultKind>,
     rng: Rng,
     active: Vec<ActiveFault>,
-    /// Nodes that could not be restarted. They get no further faults and restarts.
+    /// Nodes that could not be restarted. They are excluded from further faults and restarts.
     abandoned: BTreeSet<String>,
     report: NemesisReport,
 }
 
-/// A fault that has begun and not ended.
+/// A fault that is in effect.
 #[derive(Debug)]
 struct ActiveFault {
     fault: Fault,
@@ -75,19 +74,19 @@ pub struct FaultCounts {
     pub majorities_lost: u64,
 }
 
-/// What the nemesis did and found, apart from what clients saw.
+/// The faults that the nemesis injected, and the problems that it observed itself.
 #[derive(Clone, Debug, Default)]
 pub struct NemesisReport {
-    /// What was injected.
+    /// The faults that were injected.
     pub faults: FaultCounts,
-    /// Nodes that ended by themselves, did not start, or did not find each other again.
+    /// Nodes that exited unexpectedly, failed to start, or did not reconnect.
     pub violations: Vec<Violation>,
-    /// Observations that are no violation.
+    /// Observations that are not violations.
     pub remarks: Vec<String>,
 }
 
 impl Nemesis {
-    /// A nemesis with these kinds of faults for a running lab.
+    /// Creates a nemesis that injects these kinds of faults into a running lab.
     #[must_use]
     pub fn new(mut lab: Lab, recorder: Arc<HistoryRecorder>, kinds: Vec<FaultKind>, rng: Rng) -> Nemesis {
         let nodes = lab.record().names();
@@ -97,7 +96,7 @@ impl Nemesis {
         Nemesis { lab, recorder, nodes, nodes_min, next_look, kinds, rng, active, abandoned, report }
     }
 
-    /// Injects faults until the time is over or `stop` is set.
+    /// Injects faults until `until`, or until `stop` is set.
     pub fn run(&mut self, until: Instant, stop: &AtomicBool) {
         let mut next = self.draw_fault();
         while Instant::now() < until && !stop.load(Ordering::Relaxed) {
@@ -114,7 +113,7 @@ impl Nemesis {
         }
     }
 
-    /// Ends all faults and waits until all nodes see each other.
+    /// Heals all faults, and waits until the nodes have reconnected and rebuilt any lost data.
     pub fn heal(&mut self) {
         self.recorder.set_status("healing");
         let active = std::mem::take(&mut self.active);
@@ -152,16 +151,16 @@ impl Nemesis {
         report
     }
 
-    /// Draws the next fault and its start time.
+    /// Picks the next fault and its start time.
     fn draw_fault(&mut self) -> Option<(ScheduledFault, Instant)> {
         let scheduled = ScheduledFault::draw(&self.kinds, &self.nodes, &mut self.rng)?;
         let begins = Instant::now() + scheduled.wait;
         Some((scheduled, begins))
     }
 
-    /// Whether the fault may begin now. A node that lost its disk needs the other owners to recover, and a record
-    /// that only one of them has must not be lost with the next disk. So a disk is only lost while there is no
-    /// other fault, and nothing else begins before its node runs again.
+    /// Whether the fault may start now. A wiped node needs the other replicas to rebuild, and a record that
+    /// only one of them has must not be lost in the next wipe. So a wipe starts only when there is no other
+    /// fault, and nothing else starts until the wiped node is running again.
     fn may_begin(&mut self, fault: &Fault) -> bool {
         let is_wipe = |fault: &Fault| matches!(fault, Fault::Wipe(_));
         if self.active.iter().any(|active| is_wipe(&active.fault)) {
@@ -183,7 +182,7 @@ impl Nemesis {
         is_well
     }
 
-    /// A node that has not recovered all records of its lost disk, or does not answer.
+    /// Finds a node that is still rebuilding after a wipe, or does not respond.
     fn refilling(&mut self) -> Option<String> {
         let is_refilled = |status: &Status| {
             let has_no_slot_left = |(name, count): &(String, u64)| name == "slots_refilling" && *count == 0;
@@ -196,7 +195,7 @@ impl Nemesis {
     }
 
     fn begin(&mut self, ScheduledFault { mut fault, span, .. }: ScheduledFault) {
-        // Nodes that are down or paused already get no second fault of this kind.
+        // Skip nodes that are already down or paused.
         let not_running: Vec<String> = self.down();
         if let Fault::Kill(nodes, _) | Fault::Stop(nodes) | Fault::Pause(nodes) = &mut fault {
             nodes.retain(|node| !not_running.contains(node));
@@ -281,8 +280,7 @@ impl Nemesis {
         }
     }
 
-    /// Lets a node join or leave, or replaces one. As many nodes stay as there were at the beginning, and there are at most
-    /// two more.
+    /// Adds, decommissions or replaces a node. The cluster stays between its initial size and two nodes more.
     fn change_members(&mut self, fault: &Fault) {
         let known = self.lab.record().names();
         let free = known.iter().find(|name| !self.nodes.contains(name)).cloned();
@@ -307,7 +305,7 @@ impl Nemesis {
         self.nodes = self.lab.members();
     }
 
-    /// Goes on with a change of the members, which the cluster may have given up.
+    /// Drives a pending membership change, which the cluster may have rolled back.
     fn look_at_ring_change(&mut self) {
         if !self.lab.is_changing() || Instant::now() < self.next_look {
             return;
@@ -319,7 +317,7 @@ impl Nemesis {
         self.next_look = Instant::now() + RING_CHANGE_POLL;
     }
 
-    /// Starts nodes and kills them again after `delay`, whether they have finished their start or not.
+    /// Starts nodes and kills them again after `delay`, whether or not they have finished starting.
     fn kill_while_starting(&mut self, nodes: &[String], delay: Duration) {
         for node in nodes {
             if let Err(error) = self.lab.start_without_waiting(node) {
@@ -327,7 +325,7 @@ impl Nemesis {
             }
         }
         std::thread::sleep(delay);
-        // Nodes that ended by themselves have to be reported before they are killed.
+        // Report any nodes that exited on their own before the kill hides it.
         self.restart_failed_nodes();
         self.lab.kill(nodes);
         self.report.faults.killed_while_starting += nodes.len() as u64;
@@ -335,13 +333,14 @@ impl Nemesis {
     }
 
     fn restart(&mut self, nodes: &[String]) {
-        // One by one, so that a node that does not start does not keep the others down.
+        // Restart one at a time, so that a node that fails to start does not keep the others down.
         for node in nodes.iter().filter(|node| !self.abandoned.contains(*node)).cloned().collect::<Vec<_>>() {
             let begun = Instant::now();
             match self.lab.restart(std::slice::from_ref(&node)) {
                 Ok(_) => self.recorder.event(format!("{node} answers again after {:.1?}", begun.elapsed())),
                 Err(why) if !self.down().contains(&node) => {
-                    // The node runs, but its link faults could not be set; the next change of faults sets them.
+                    // The node is running, but its link faults could not be applied. The next fault change
+                    // applies them.
                     self.recorder.event(format!("{node} runs again, but {why}"));
                 }
                 Err(why) => {
@@ -352,7 +351,7 @@ impl Nemesis {
         }
     }
 
-    /// Sets the active link faults on all running nodes.
+    /// Applies the active link faults on all running nodes.
     fn apply_link_faults(&mut self) {
         let active_faults: Vec<Fault> = self.active.iter().map(|active| active.fault.clone()).collect();
         let deadline = Instant::now() + SET_FAULTS_TIMEOUT;
@@ -369,7 +368,7 @@ impl Nemesis {
         }
     }
 
-    /// Reports nodes that ended by themselves, and starts them again.
+    /// Reports nodes that exited unexpectedly, and restarts them.
     fn restart_failed_nodes(&mut self) {
         for (node, how) in self.lab.failures() {
             if self.abandoned.contains(&node) {
@@ -380,12 +379,12 @@ impl Nemesis {
         }
     }
 
-    /// The nodes that do not run, or are paused.
+    /// The nodes that are stopped or paused.
     fn down(&mut self) -> Vec<String> {
         self.lab.down()
     }
 
-    /// Adds a violation that the nemesis itself has found to the report.
+    /// Records a violation that the nemesis found itself.
     fn violated(&mut self, invariant: Invariant, evidence: String) {
         self.recorder.event(evidence.clone());
         let span = (self.recorder.now() - EVENTS_BEFORE, self.recorder.now());
@@ -394,7 +393,7 @@ impl Nemesis {
             .push(Violation { span: Some(span), ..Violation::general(invariant, evidence) });
     }
 
-    /// Sets the active faults as the status on the terminal.
+    /// Shows the active faults in the progress bar.
     fn show_active_faults(&self) {
         let active_faults: Vec<String> = self.active.iter().map(|active| active.fault.to_string()).collect();
         self.recorder.set_status(&if active_faults.is_empty() {

@@ -6,12 +6,12 @@ use std::time::Duration;
 use super::fault::FaultKind;
 use super::workload::Workload;
 
-/// The options of a soak. The seed decides the rest, except for the timing.
+/// The options of a soak. The seed determines everything else, except timing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SoakOptions {
-    /// The seed of the faults and of the requests.
+    /// The seed for the faults and requests.
     pub seed: u64,
-    /// How long faults go on.
+    /// How long to inject faults.
     pub duration: Duration,
     /// The number of nodes.
     pub nodes: u16,
@@ -19,9 +19,9 @@ pub struct SoakOptions {
     pub clients: u32,
     /// The number of keys that all clients share.
     pub keys: u64,
-    /// The size of a value in bytes, at least as large as the name of its write.
+    /// The size of a value in bytes. A value is always at least long enough to hold its write ID.
     pub value_size: usize,
-    /// The kinds of faults.
+    /// The kinds of fault to inject.
     pub faults: Vec<FaultKind>,
 }
 
@@ -51,7 +51,8 @@ impl SoakOptions {
 }
 
 impl fmt::Display for SoakOptions {
-    /// As a command line, including defaults, which may change in later versions.
+    /// Formats the options as a command line. Defaults are included, because they may change in later
+    /// releases.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kinds: Vec<&str> = self.faults.iter().map(|kind| kind.name()).collect();
         write!(

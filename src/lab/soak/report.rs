@@ -14,31 +14,31 @@ use crate::protocol::time::Moment;
 /// The result of a soak.
 #[derive(Clone, Debug)]
 pub struct SoakReport {
-    /// The history, and the events of the cluster.
+    /// The client history and cluster events.
     pub evidence: Evidence,
-    /// The injected faults, and failures of nodes.
+    /// The injected faults, and any node failures.
     pub nemesis_report: NemesisReport,
-    /// Operations under load by outcome, without the last reads.
+    /// Operation counts by outcome, excluding the final reads.
     pub counts: Counts,
-    /// How long the clients worked.
+    /// How long the load ran.
     pub loaded: Duration,
-    /// The longest times without a successful operation.
+    /// The longest intervals without a successful operation.
     pub gaps: Gaps,
-    /// The violations.
+    /// The invariant violations that were found.
     pub violations: Vec<Violation>,
 }
 
-/// The longest times without a successful operation.
+/// The longest intervals without a successful operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gaps {
-    /// Of any client.
+    /// The longest interval in which no client had a success.
     pub of_all: Duration,
-    /// Of a single client.
+    /// The longest interval in which some single client had no success.
     pub of_one: Duration,
 }
 
 impl SoakReport {
-    /// Checks the history. `loaded` is the end of the load.
+    /// Checks the history. `loaded` is the time at which the load stopped.
     #[must_use]
     pub fn of(evidence: Evidence, nemesis_report: NemesisReport, loaded: Moment) -> SoakReport {
         let history = &evidence.history;
@@ -58,7 +58,7 @@ impl SoakReport {
         SoakReport::of(evidence, NemesisReport::default(), last)
     }
 
-    /// Whether nothing was violated.
+    /// Whether no invariant was violated.
     #[must_use]
     pub fn is_ok(&self) -> bool {
         self.violations.is_empty()
@@ -73,7 +73,7 @@ impl SoakReport {
 }
 
 impl Gaps {
-    /// The gaps in a history until this time.
+    /// Computes the gaps in a history up to `until`.
     #[must_use]
     pub fn of(history: &History, until: Moment) -> Gaps {
         let went_well = |ending: &Ending| matches!(ending, Ending::Committed(_) | Ending::Answered(_));

@@ -1,4 +1,4 @@
-//! The timeline of a violation: the operations on its key and the events of the cluster, in order.
+//! The timeline of a violation: the operations on its key, interleaved with the cluster events.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::protocol::wire::client::Level;
 /// The timeline begins this long before the violation and ends this long after it.
 const MARGIN: Duration = Duration::from_secs(5);
 
-/// The most lines; the evidence has all of them.
+/// The maximum number of lines shown. The saved history has all of them.
 const LINES_MAX: usize = 120;
 
 /// A violation with its timeline.
@@ -22,7 +22,7 @@ pub struct ViolationTimeline {
     pub violation: Violation,
     /// The lines, in order.
     pub lines: Vec<Line>,
-    /// The number of lines that were left out of the middle.
+    /// The number of lines omitted from the middle.
     pub left_out: usize,
 }
 
@@ -31,14 +31,14 @@ pub struct ViolationTimeline {
 pub struct Line {
     /// When it began.
     pub at: Moment,
-    /// When it ended, if it took time.
+    /// When it ended. `None` for a cluster event.
     pub until: Option<Moment>,
     /// The description.
     pub text: String,
 }
 
 impl ViolationTimeline {
-    /// The timeline of a violation. Without a key it consists of the events of the cluster.
+    /// Builds the timeline of a violation. If the violation has no key, it contains only cluster events.
     #[must_use]
     pub fn of(violation: &Violation, history: &History, events: &[ClusterEvent]) -> ViolationTimeline {
         let (from, to) = match violation.span {
@@ -142,7 +142,7 @@ fn ids<'a>(ids: impl IntoIterator<Item = &'a WriteId>) -> String {
     if ids.is_empty() { "nothing".to_owned() } else { ids.join(",") }
 }
 
-/// A level as on the command line.
+/// Formats a consistency level as on the command line.
 pub(super) fn level(level: Level) -> String {
     match level {
         Level::One => "one".to_owned(),

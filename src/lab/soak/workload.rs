@@ -1,4 +1,4 @@
-//! The clients of a soak: the operations that they choose, and the contexts that they hold.
+//! The soak's client workload: which operations the clients run, and which contexts they keep.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,17 +13,18 @@ use crate::check::history::{Basis, Seen, WriteId};
 use crate::client::{Client, Context, Level};
 use crate::protocol::rng::Rng;
 
-/// The most contexts that a client keeps for later writes.
+/// The maximum number of contexts that a client keeps for later writes.
 const HELD_MAX: usize = 32;
 
-/// One in so many of the shared keys is also deleted without a context. Such a delete explains the absence of
-/// whatever was there, and with an unknown outcome that of later writes too, so checkers find little on these keys.
+/// Only one in this many shared keys is ever deleted without a context. Such a delete can account for the
+/// disappearance of any earlier value, and of later ones too if its outcome is unknown, so the checkers can
+/// detect little on these keys.
 const BLIND_DELETE_EVERY: u64 = 10;
 
 /// The number of shared keys that are used much more often.
 const HOT_KEYS: u64 = 8;
 
-/// What the clients do.
+/// The parameters of the workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Workload {
     /// The number of clients.
@@ -32,15 +33,15 @@ pub struct Workload {
     pub keys: u64,
     /// The size of a value in bytes.
     pub value_size: usize,
-    /// The longest pause of a client between two operations.
+    /// The maximum think time between a client's operations.
     pub think_max: Duration,
-    /// Operations in a thousand with another level than majority.
+    /// Operations per thousand that use a consistency level other than majority.
     pub odd_level_per_mille: u32,
-    /// Reads in a thousand that are atomic.
+    /// Reads per thousand that are atomic.
     pub atomic_per_mille: u32,
-    /// Operations in a thousand that go through one random node, whatever its state, instead of the best one.
+    /// Operations per thousand that go through a random node, whatever its state, instead of the best one.
     pub pinned_per_mille: u32,
-    /// Weights of the steps, in the order of [`Step`].
+    /// The relative weights of the steps, in the order of [`Step`].
     pub weights: [u64; 8],
 }
 
@@ -68,11 +69,11 @@ pub enum Step {
     Update,
     /// Write without a context.
     PutBlind,
-    /// Write with a context from earlier.
+    /// Write with a context saved earlier.
     PutLate,
     /// Read, then delete with the context of the read.
     Delete,
-    /// Delete with a context from earlier.
+    /// Delete with a context saved earlier.
     DeleteLate,
     /// Delete without a context.
     Sweep,
@@ -94,14 +95,15 @@ const STEPS: [Step; 8] = [
 /// The connections of all clients.
 #[derive(Clone, Debug)]
 pub struct Connections {
-    /// Clients that choose the best node. They are assigned to the workers in turn.
+    /// Clients that choose the best node themselves. They are assigned to the workers round-robin.
     pub unpinned: Vec<Client>,
-    /// For each node a client that sends everything through it, and so sees partitions from the inside.
+    /// One client per node, which sends every request through that node and so sees partitions from the
+    /// inside.
     pub pinned: Vec<Client>,
 }
 
 impl Connections {
-    /// Connects this many clients to a lab, and one more for each node.
+    /// Connects `clients` unpinned clients to a lab, plus one pinned client per node.
     pub fn open(lab: &Lab, clients: u32) -> Result<Connections, String> {
         let unpinned = (0..clients.max(1)).map(|_| super::connect(lab, None)).collect::<Result<_, _>>()?;
         let names = lab.record().names();
@@ -109,13 +111,13 @@ impl Connections {
         Ok(Connections { unpinned, pinned })
     }
 
-    /// One connection that all clients share.
+    /// Uses a single connection for all workers.
     #[must_use]
     pub fn of(client: &Client) -> Connections {
         Connections { unpinned: vec![client.clone()], pinned: Vec::new() }
     }
 
-    /// Closes all of them.
+    /// Closes all connections.
     pub async fn close(self) {
         for client in self.unpinned.into_iter().chain(self.pinned) {
             client.close().await;
@@ -123,7 +125,7 @@ impl Connections {
     }
 }
 
-/// Clients that are working.
+/// A handle to the running clients.
 #[derive(Debug)]
 pub struct RunningWorkload {
     stop: Arc<AtomicBool>,
@@ -168,7 +170,7 @@ impl RunningWorkload {
     }
 }
 
-/// A context, and the writes whose values the client was shown with it.
+/// A context, and the writes whose values were returned with it.
 #[derive(Clone)]
 struct HeldContext {
     context: Context,
@@ -217,7 +219,7 @@ impl Worker {
             Step::Update | Step::Delete => {
                 let key = self.key();
                 let Some(held) = self.read(&key).await else { return };
-                // Immediate writes alone would hide how the store treats old contexts.
+                // Sometimes delay the write, to exercise how the store handles stale contexts.
                 if self.rng.chance(100) {
                     sleep(Duration::from_millis(self.rng.below(500))).await;
                 }
@@ -284,7 +286,7 @@ impl Worker {
         Some(held)
     }
 
-    /// Writes with a context, or without one.
+    /// Writes or deletes a key, with or without a context.
     async fn write(&mut self, key: String, value_size: Option<usize>, held: Option<HeldContext>) {
         let (store, w, deadline) = (self.connection(), self.level(), self.deadline());
         let basis = match &held {
@@ -305,8 +307,8 @@ impl Worker {
             self.held.remove(&key);
             return;
         }
-        // If the written value is the only one, the client has seen everything that the new context covers.
-        // Otherwise the context covers what was shown with the one that was sent.
+        // If the written value is now the only one, the client has seen everything that the new context
+        // covers. Otherwise the new context covers only what the client had seen before the write.
         let mut shown = held.map(|held| held.shown).unwrap_or_default();
         if receipt.siblings == 1 && value_size.is_some() {
             shown.insert(id);
@@ -315,7 +317,7 @@ impl Worker {
     }
 
     fn keep(&mut self, key: &str, held: HeldContext) {
-        // Sometimes the older context stays: a context may have any age.
+        // Sometimes keep the older context, since a context of any age is valid.
         if self.held.contains_key(key) && self.rng.chance(300) {
             return;
         }

@@ -1,4 +1,4 @@
-//! Keeps pages of other sites, and other users of this machine, away from the lab.
+//! Access control: keeps other websites and other local users away from the lab.
 
 use hyper::header::{AUTHORIZATION, HOST, ORIGIN};
 use hyper::{HeaderMap, StatusCode};
@@ -6,7 +6,7 @@ use subtle::ConstantTimeEq;
 
 use super::Refusal;
 
-/// The secret in the address that the lab prints.
+/// The secret in the URL that the lab prints.
 pub(super) struct Token(String);
 
 impl Token {
@@ -20,7 +20,7 @@ impl Token {
         &self.0
     }
 
-    /// Refuses a request that does not bear the token.
+    /// Rejects a request that does not carry the token.
     pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), Refusal> {
         let given = headers.get(AUTHORIZATION).and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
         if given.is_some_and(|given| given.ct_eq(self.0.as_bytes()).into()) {
@@ -31,8 +31,8 @@ impl Token {
     }
 }
 
-/// Refuses a request for another host, which a site can send by pointing its name to 127.0.0.1 (DNS rebinding), and one
-/// from a page of another origin. Any port will do, so that `ssh -L` works.
+/// Rejects cross-origin requests, and requests for another host name, which a site can send by pointing its
+/// own name at 127.0.0.1 (DNS rebinding). Any port is accepted, so that `ssh -L` works.
 pub(super) fn check_site(headers: &HeaderMap) -> Result<(), Refusal> {
     let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default().to_lowercase();
     let name = host

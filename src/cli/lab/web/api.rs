@@ -1,5 +1,5 @@
-//! What the page can ask for. Every call is a POST with text as its body and JSON as its answer. The calls are internal,
-//! and change with the page.
+//! The API behind the page. Every call is a POST with a text body and a JSON response. The API is internal
+//! and changes with the page.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ impl Api {
         Api { monitor: Arc::new(Mutex::new(monitor)), load, commands, simulator: Simulator::default() }
     }
 
-    /// Answers a call.
+    /// Handles one API call.
     pub(super) async fn call(&self, name: &str, body: Bytes) -> Result<String, String> {
         let text = decoded(body.into())?;
         match name {
@@ -53,7 +53,7 @@ impl Api {
                 let commands = self.commands.clone();
                 let mut reply =
                     spawn_blocking(move || commands.run(text)).await.ok_or("the lab has ended")?;
-                // The reply has colours if the lab runs at a terminal.
+                // The reply is coloured if the lab itself runs on a terminal.
                 reply.out = anstream::adapter::strip_str(&reply.out).to_string();
                 Ok(to_line(&reply))
             }

@@ -1,4 +1,4 @@
-//! The files of the page, which are part of the program.
+//! The page's static files, embedded in the binary.
 
 use bytes::Bytes;
 
@@ -31,7 +31,7 @@ const FILES: &[(&str, &str)] = files![
     "traffic.js"
 ];
 
-/// The type and the content of the file at this path.
+/// The content type and body of the file at this path.
 pub(super) fn find(path: &str) -> Option<(&'static str, Bytes)> {
     let wanted = if path == "/" { "index.html" } else { path.strip_prefix('/')? };
     let (name, content) = FILES.iter().find(|(name, _)| *name == wanted)?;

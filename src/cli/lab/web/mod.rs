@@ -32,19 +32,19 @@ use crate::lab::monitor::Monitor;
 use access::Token;
 use api::Api;
 
-/// The largest body of a request: a put of the largest value, or a scenario.
+/// The maximum request body, which is enough for a put of the largest value or for a scenario.
 const BODY_BYTES_MAX: usize = 2 << 20;
 
 /// Further connections wait until one closes. A browser opens six.
 const CONNECTIONS_MAX: usize = 128;
 
-/// How long a client may take for the head of a request, and for its body.
+/// The timeout for reading a request's headers, and again for its body.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The page loads only its own files, turns no text into markup, and appears in no frame.
+/// The page may load only its own files, cannot turn strings into markup, and cannot be framed.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
-/// Why a request is refused.
+/// The status and message for a rejected request.
 type Refusal = (StatusCode, String);
 
 struct Server {
@@ -52,7 +52,7 @@ struct Server {
     api: Api,
 }
 
-/// Takes this port on loopback, or a free one for 0.
+/// Binds this port on loopback, or any free port if it is 0.
 pub(super) fn listen(port: u16) -> Result<TcpListener, String> {
     TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
         format!(
@@ -61,7 +61,7 @@ pub(super) fn listen(port: u16) -> Result<TcpListener, String> {
     })
 }
 
-/// Serves the page until the process ends. Returns its address, which contains the token.
+/// Serves the page until the process exits. Returns its URL, which contains the token.
 pub(super) fn serve(
     listener: TcpListener,
     monitor: Monitor,
@@ -70,7 +70,7 @@ pub(super) fn serve(
 ) -> Result<String, String> {
     let failed = |error: std::io::Error| format!("the page cannot be served: {error}");
     let token = Token::random()?;
-    // Browsers do not send the fragment of an address to any server.
+    // Browsers never send the URL fragment to a server.
     let address = format!("http://{}/#{}", listener.local_addr().map_err(failed)?, token.as_str());
     let server = Arc::new(Server { token, api: Api::new(monitor, load, commands) });
     async_std::task::spawn(server.accept(Async::new(listener).map_err(failed)?));
@@ -94,7 +94,7 @@ impl Server {
                 let service = hyper::service::service_fn(|request| Arc::clone(&server).respond(request));
                 let mut http = http1::Builder::new();
                 http.timer(SmolTimer::new()).header_read_timeout(READ_TIMEOUT);
-                // An error concerns this client only.
+                // An error affects only this client.
                 let _ = http.serve_connection(FuturesIo::new(stream), service).await;
                 let _ = closed.try_recv();
             });
@@ -122,7 +122,7 @@ impl Server {
         Ok(response)
     }
 
-    /// The type and the content of the answer.
+    /// Routes a request, and returns the content type and body of the response.
     async fn route(&self, request: Request<Incoming>) -> Result<(&'static str, Bytes), Refusal> {
         let (head, body) = request.into_parts();
         access::check_site(&head.headers)?;

@@ -13,13 +13,13 @@ use crate::cli::sim::SimArgs;
 use crate::sim::Recording;
 use crate::sim::replay::{Progress, Replay};
 
-/// The seed of scenarios: that of their golden traces.
+/// Scenarios run with the same seed as their golden traces.
 const SEED: u64 = 1;
 
-/// How long the cluster runs on after a step that the user has added, to show its effects.
+/// How long the simulation continues after a step that the user added, to show its effects.
 const BRANCH_PAUSE: Duration = Duration::from_secs(15);
 
-/// Frames grow with the square of the nodes.
+/// The size of a frame is quadratic in the number of nodes.
 const NODES_MAX: usize = 30;
 const CLIENTS_MAX: usize = 1_000;
 const KEYS_MAX: usize = 100_000;
@@ -30,9 +30,9 @@ const LINES_MAX: usize = 2_000;
 /// A finished run.
 #[derive(Serialize)]
 pub(super) struct Run {
-    /// Of a scenario.
+    /// Set for a scenario run.
     tour: Option<Tour>,
-    /// Of a seed: the command that repeats it.
+    /// Set for a seed run: the command that reproduces it.
     command: Option<String>,
     #[serde(flatten)]
     replay: Replay,
@@ -42,7 +42,7 @@ pub(super) struct Run {
 #[derive(Default)]
 pub(super) struct Simulator(Mutex<Arc<Progress>>);
 
-/// Ends a run when dropped: hyper drops a request whose client has gone.
+/// Cancels a run when dropped. hyper drops the request's future if the client disconnects.
 struct CancelOnDrop(Arc<Progress>);
 
 impl Drop for CancelOnDrop {
@@ -52,7 +52,7 @@ impl Drop for CancelOnDrop {
 }
 
 impl Simulator {
-    /// Cancels the previous run, and returns this one as JSON.
+    /// Cancels the previous run, starts a new one, and returns its result as JSON.
     pub(super) async fn run(
         &self,
         simulate: fn(&str, Arc<Progress>) -> Result<Run, String>,
@@ -75,12 +75,12 @@ impl Simulator {
     }
 }
 
-/// Runs the text of a scenario.
+/// Runs a scenario from its source text.
 pub(super) fn scenario(text: &str, progress: Arc<Progress>) -> Result<Run, String> {
     play(text, Duration::ZERO, progress)
 }
 
-/// Runs the beginning of a scenario with steps of the user behind it.
+/// Runs the first part of a scenario, followed by steps that the user added.
 pub(super) fn branch(text: &str, progress: Arc<Progress>) -> Result<Run, String> {
     play(text, BRANCH_PAUSE, progress)
 }
@@ -115,7 +115,7 @@ pub(super) fn seed(text: &str, progress: Arc<Progress>) -> Result<Run, String> {
     let key = match &options.recording {
         _ if !key.is_empty() => key.to_owned().into(),
         Recording::Key(key) => key.clone(),
-        // The key that clients use most.
+        // The hottest key of the simulated clients.
         _ => "k0".into(),
     };
     Ok(Run {

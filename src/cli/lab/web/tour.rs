@@ -8,7 +8,7 @@ use crate::check::scenario::script::{Step, StepAction};
 /// The names and texts of the files in `tests/scenarios`.
 const SCENARIOS: &[(&str, &str)] = &include!(concat!(env!("OUT_DIR"), "/scenarios.rs"));
 
-/// Each of these begins a line of the top comment that is no part of the summary.
+/// Header comment lines with these prefixes are metadata, not part of the summary.
 const LABELS: [&str; 4] = ["Rule:", "Topic:", "Pattern:", "Fails with planted bugs:"];
 
 /// A scenario with its explanations.
@@ -34,15 +34,15 @@ struct Pattern {
 struct TourStep {
     /// The comment right above the step.
     explanation: String,
-    /// Its line in the file.
+    /// The step's source line.
     source: String,
-    /// The same without time and comment.
+    /// The source line without its time and comment.
     command: String,
     key: Option<String>,
     is_request: bool,
 }
 
-/// A tour that comes with the program.
+/// A tour that is embedded in the binary.
 #[derive(Serialize)]
 pub(super) struct BuiltIn {
     name: &'static str,
@@ -50,7 +50,6 @@ pub(super) struct BuiltIn {
     tour: Tour,
 }
 
-/// All tours that come with the program.
 pub(super) fn built_in() -> Vec<BuiltIn> {
     let tour = |&(name, script)| {
         Some(BuiltIn { name, script, tour: Tour::of(script, &Scenario::parse(script).ok()?) })
@@ -114,7 +113,7 @@ mod tests {
         assert!(tours.len() > 60 && tours.len() == SCENARIOS.len());
         for BuiltIn { name, tour, .. } in tours {
             assert!(!tour.summary.is_empty() && tour.topic.is_some(), "{name} lacks a summary or a topic");
-            // Other sources than the book stand in parentheses.
+            // Sources other than the book are given in parentheses.
             assert!(
                 tour.patterns.iter().any(|pattern| !pattern.name.contains('(')),
                 "{name} names no pattern of the book"
