@@ -1,11 +1,11 @@
-//! The `starling` program.
+//! The `starling` binary.
 
 use std::process::ExitCode;
 
 use mimalloc::MiMalloc;
 
-/// sled allocates every key and value of a page on its own, on one thread, and frees them on another. glibc's allocator
-/// spends a quarter of a node's time on that and keeps twice the memory.
+/// sled allocates each key and value of a page separately on one thread, and frees them on another. With
+/// glibc's allocator, a node spends a quarter of its time on this and uses twice the memory.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 

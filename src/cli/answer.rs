@@ -1,6 +1,6 @@
-//! The result of an operation, as one JSON object or as one line for people.
+//! Formats the result of an operation as a JSON object or as a line of text.
 //!
-//! The field names and their order are stable: programs and test suites read them.
+//! The names and order of the JSON fields are stable, because scripts and test suites depend on them.
 
 use std::time::SystemTime;
 
@@ -17,16 +17,13 @@ use crate::protocol::causality::Record;
 use crate::protocol::id::NodeId;
 use crate::protocol::wire::client::{Code, Explanation, Outcome, Problem, ReadAnswer, Written};
 
-/// The answer to one operation.
+/// The result of one operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// To a put, a delete or an increment.
+    /// The result of a put, delete or increment.
     Written(Written),
-    /// To a get.
     Read(ReadAnswer),
-    /// To an explain.
     Explained(Result<Explanation, Problem>),
-    /// To a list.
     Listed(Result<KeyList, Problem>),
 }
 
@@ -41,10 +38,10 @@ struct WriteJson {
     acks: Vec<String>,
     hinted: Vec<String>,
     error: Option<ErrorJson>,
-    /// Of a write on a condition: the version that it has written, or that the key has instead.
+    /// For a conditional write: the new version, or the key's current version if the condition was not met.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<String>,
-    /// What the key has instead.
+    /// The key's current values, if the condition was not met.
     #[serde(skip_serializing_if = "Option::is_none")]
     values: Option<Vec<Text>>,
 }
@@ -61,7 +58,7 @@ struct ReadJson {
     error: Option<ErrorJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at_ms: Option<u64>,
-    /// Of the newest value. A text, since programs in other languages round large numbers.
+    /// The version of the newest value. It is a string because some JSON parsers round large numbers.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<String>,
 }
@@ -101,14 +98,14 @@ struct BadLineJson {
     error: ErrorJson,
 }
 
-/// The answer to a line of `shell --json` that is no operation.
+/// The `shell --json` output for a line that is not a valid operation.
 pub(crate) fn bad_line_json(line: u64, message: &str) -> String {
     let error = ErrorJson { code: Code::BadRequest.name(), message: message.to_owned() };
     to_line(&BadLineJson { op: None, line, outcome: "not_applied", error })
 }
 
 impl Answer {
-    /// The answer to an operation that was not sent.
+    /// The result of an operation that was never sent.
     pub(crate) fn failed(operation: &Operation, problem: Problem) -> Answer {
         match operation.action {
             Action::Put(_) | Action::Delete | Action::Increment(_) => Answer::Written(Written {
@@ -136,7 +133,7 @@ impl Answer {
         }
     }
 
-    /// Whether the operation succeeded. A get of an absent key did.
+    /// Whether the operation succeeded. A get of a missing key counts as a success.
     pub(crate) fn is_success(&self) -> bool {
         match self {
             Answer::Written(written) => written.outcome == Outcome::Committed && written.found.is_none(),
@@ -146,7 +143,7 @@ impl Answer {
         }
     }
 
-    /// The answer as one line of JSON.
+    /// Formats the result as one line of JSON.
     pub(crate) fn json(&self, operation: &Operation, names: &NodeNames, base64: bool) -> String {
         let key = Text::of(&operation.key, base64);
         let op = operation.action.name();
@@ -187,7 +184,7 @@ impl Answer {
         }
     }
 
-    /// The answer on one line for people.
+    /// Formats the result as text.
     pub(crate) fn line(&self, operation: &Operation, names: &NodeNames, base64: bool) -> String {
         let key = text::shown(&operation.key, base64);
         match self {
@@ -230,7 +227,7 @@ impl Answer {
     }
 }
 
-/// The text beside the values of a get, for people: the nodes that replied, and the context.
+/// The note printed after the values of a get: which nodes replied, the expiry and the context.
 pub(crate) fn read_note(read: &ReadAnswer, values: usize, names: &NodeNames) -> String {
     let mut note = format!("  ({} replied", node_list(names, &read.replies));
     if values > 1 {
@@ -253,7 +250,7 @@ fn now_ms() -> u64 {
     u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// What a replica holds, as text: its siblings with their dots.
+/// Formats a replica's record as its siblings and their dots.
 pub(crate) fn record_text(record: &Result<Option<Record>, Problem>, base64: bool) -> String {
     match record {
         Err(problem) => format!("not known: {problem}"),
@@ -272,7 +269,7 @@ pub(crate) fn record_text(record: &Result<Option<Record>, Problem>, base64: bool
     }
 }
 
-/// Cuts a value for a table: values can be a mebibyte long.
+/// Truncates a value for display in a table. Values can be a mebibyte long.
 fn abridged(value: &[u8]) -> Vec<u8> {
     const BYTES_MAX: usize = 48;
     match std::str::from_utf8(value) {
@@ -283,10 +280,11 @@ fn abridged(value: &[u8]) -> Vec<u8> {
     }
 }
 
-/// The values to show: all, or the newest one with the option `latest`.
+/// The values to print: all of them, or only the newest with `latest`.
 ///
-/// The newest value has the largest timestamp, over all actors. Nothing else compares timestamps of different actors;
-/// here the user asked for it. If the newest write is a deletion, there is no value.
+/// The newest sibling is the one with the highest timestamp across all actors. Nothing else compares
+/// timestamps from different actors, but here the user asked for it. If that sibling is a tombstone, there is
+/// no value.
 pub(crate) fn shown_values<'a>(read: &'a ReadAnswer, operation: &Operation) -> Vec<&'a [u8]> {
     if operation.options.latest {
         let newest = read.values.iter().max_by_key(|sibling| (sibling.dot.at, sibling.dot.actor));
@@ -310,7 +308,7 @@ fn newest_version(read: &ReadAnswer) -> Option<String> {
     read.values.last().map(|newest| newest.dot.at.0.to_string())
 }
 
-/// The version that a write on a condition tells.
+/// The version to report for a conditional write.
 fn version_of(written: &Written, operation: &Operation) -> Option<String> {
     operation.options.condition.as_ref()?;
     match &written.found {
@@ -319,7 +317,7 @@ fn version_of(written: &Written, operation: &Operation) -> Option<String> {
     }
 }
 
-/// What a key has whose condition did not hold.
+/// Describes the key's current state after a condition was not met.
 fn found_text(found: &ReadAnswer, base64: bool) -> String {
     let values = found.values.iter().filter_map(|sibling| sibling.value.as_deref());
     let values: Vec<String> = values.map(|value| text::shown(value, base64)).collect();

@@ -11,15 +11,15 @@ use futures_lite::future::block_on;
 
 use crate::client::{Client, Get, ReadError, Reading};
 
-/// The budget for the values of a batch.
+/// The byte budget for the values in a batch.
 pub(crate) const BYTES_MAX: usize = 8 << 20;
 
 pub(crate) const KEYS_MAX: usize = 256;
 
-/// The keys of the first batch, when nothing is known about sizes.
+/// The size of the first batch, before any value sizes are known.
 const KEYS_FIRST: usize = 8;
 
-/// Sizes consecutive batches.
+/// Adapts the size of each batch to the values read in the previous one.
 pub(crate) struct Batches {
     client: Client,
     keys_max: usize,
@@ -30,8 +30,8 @@ impl Batches {
         Batches { client: client.clone(), keys_max: KEYS_FIRST }
     }
 
-    /// Runs `request` for the first few items, at least one, and removes them from `items`. A request returns its result
-    /// and the bytes that it has read.
+    /// Runs `request` for a batch of at least one item from the front of `items`, and advances `items` past
+    /// them. Each request returns its result and the number of bytes that it read.
     pub(crate) async fn run<'a, T, R, F: Future<Output = (R, usize)>>(
         &mut self,
         items: &mut &'a [T],
@@ -65,13 +65,14 @@ impl Batches {
     }
 }
 
-/// The limit for the next batch, after one with the limit `keys_max` has read `keys` and `bytes`.
+/// The key limit for the next batch, given that the previous one had the limit `keys_max` and read `keys`
+/// keys and `bytes` bytes.
 fn next_keys_max(keys_max: usize, keys: usize, bytes: usize) -> usize {
     let fitting = keys.saturating_mul(BYTES_MAX) / bytes.max(1);
     fitting.min(2 * keys_max).clamp(1, KEYS_MAX)
 }
 
-/// A read as a request for [`Batches`].
+/// Adapts a get for [`Batches`] by also returning the size of its values.
 pub(crate) async fn sized(get: Get) -> (Result<Reading, ReadError>, usize) {
     let reading = get.await;
     let size = reading.as_ref().map_or(0, value_bytes);

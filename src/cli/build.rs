@@ -1,5 +1,4 @@
-//! Build script: lets `starling --version` name the commit that the program was built from, and lists the scenarios
-//! for the tours of the lab.
+//! Build script. Embeds the commit hash for `starling --version`, and the scenarios for the lab's tours.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -11,7 +10,7 @@ fn main() -> std::io::Result<()> {
     list_scenarios()
 }
 
-/// Writes an array of the names and texts of all scenarios.
+/// Generates an array with the name and text of every scenario.
 fn list_scenarios() -> std::io::Result<()> {
     println!("cargo::rerun-if-changed={SCENARIOS}");
     let mut scenarios = Vec::new();
@@ -34,7 +33,7 @@ fn list_scenarios() -> std::io::Result<()> {
 
 fn name_version() {
     let version = std::env::var("CARGO_PKG_VERSION").unwrap_or_default();
-    // Not a checkout, or no git: the version alone has to do.
+    // Outside a checkout, or without git, fall back to the bare version.
     let commit = git(&["rev-parse", "--short=10", "HEAD"]);
     let suffix = commit.map_or(String::new(), |commit| format!(" ({commit})"));
     println!("cargo::rustc-env=STARLING_VERSION={version}{suffix}");

@@ -1,4 +1,4 @@
-//! `starling cert`: authorities and certificates for real clusters.
+//! `starling cert`: CAs and certificates for production clusters.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -98,7 +98,6 @@ fn parse_host(text: &str) -> Result<String, String> {
 }
 
 impl CertArgs {
-    /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         let load = |dir: &PathBuf, days: Option<i64>| -> Result<Authority, Failure> {
             let authority = Authority::load(dir).map_err(Failure::failed)?;
@@ -135,7 +134,7 @@ impl CertArgs {
     }
 }
 
-/// Saves the three files and prints the flags that name them.
+/// Saves the CA certificate, the certificate and the key, and prints the flags that refer to them.
 fn save(issued: &Issued, out: &Path, name: &str) -> CommandResult {
     let lifetime = issued.credentials().map_err(Failure::failed)?.lifetime();
     let paths = issued.save(out, name).map_err(Failure::failed)?;

@@ -1,4 +1,4 @@
-//! Completes the words of a prompt: commands, options, their values, and names of nodes.
+//! Tab completion at the prompts, for commands, options, option values and node names.
 
 use std::cell::Cell;
 
@@ -8,7 +8,7 @@ use rustyline::{Context, Helper, Highlighter, Validator};
 
 use super::operation;
 
-/// The words that can be completed, and the state of the edited line.
+/// The completion candidates, and the state of the line being edited.
 #[derive(Helper, Highlighter, Validator)]
 pub(crate) struct Completion {
     commands: &'static [&'static str],
@@ -18,17 +18,16 @@ pub(crate) struct Completion {
 }
 
 impl Completion {
-    /// First words complete to `commands`, later ones to options and to `nodes`.
+    /// The first word completes to `commands`, and later words to options or to `nodes`.
     pub(crate) fn new(commands: &'static [&'static str], nodes: Vec<String>) -> Completion {
         Completion { commands, nodes, is_empty: Cell::new(true), on_display: Box::new(|| {}) }
     }
 
-    /// Sets a function that is called when the editor shows its first line, and after every change.
+    /// Sets a callback that runs when the editor first draws the line and after every edit.
     pub(super) fn on_display(&mut self, call: impl Fn() + Send + 'static) {
         self.on_display = Box::new(call);
     }
 
-    /// Whether the edited line is empty.
     pub(super) fn line_is_empty(&self) -> bool {
         self.is_empty.get()
     }
@@ -85,7 +84,7 @@ impl Completer for Completion {
     }
 }
 
-/// Gives no hints. The editor asks for one whenever it shows a line, which is used to observe the line.
+/// Never returns a hint. The editor asks for one on every redraw, which lets us observe the line.
 impl Hinter for Completion {
     type Hint = String;
 

@@ -20,7 +20,6 @@ pub(crate) struct CompletionsArgs {
 }
 
 impl CompletionsArgs {
-    /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         let mut text = Vec::new();
         clap_complete::generate(self.shell, &mut Cli::command(), "starling", &mut text);

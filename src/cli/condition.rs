@@ -1,11 +1,11 @@
-//! The conditions of `starling put` and `starling delete`.
+//! The conditional-write flags of `starling put` and `starling delete`.
 
 use super::failure::Failure;
 use super::operation::parse_version;
 use super::text;
 use crate::protocol::causality::Condition;
 
-/// What has to hold of a key.
+/// The precondition of a write.
 #[derive(Debug, clap::Args)]
 #[group(id = "condition", multiple = false, conflicts_with_all = ["context", "sloppy", "w"])]
 pub(crate) struct ConditionArgs {
@@ -18,7 +18,6 @@ pub(crate) struct ConditionArgs {
 }
 
 impl ConditionArgs {
-    /// The condition, if there is one.
     pub(crate) fn condition(&self, base64: bool) -> Result<Option<Condition>, Failure> {
         let value = self.if_value.as_ref().map(|value| text::parse_bytes(value, base64)).transpose();
         let value = value.map_err(Failure::Usage)?.map(Condition::Value);

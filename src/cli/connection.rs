@@ -1,4 +1,4 @@
-//! The options with which every command connects to a cluster and identifies itself.
+//! The connection and authentication options that all client commands share.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ use crate::transport::authority::Authority;
 use crate::transport::certificate::Credentials;
 use crate::transport::identity::Role;
 
-/// How to find a cluster and who to be there.
+/// Cluster addresses and client credentials.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct ConnectionArgs {
@@ -43,13 +43,13 @@ pub(crate) struct ConnectionArgs {
     pub(crate) deadline: Option<Duration>,
 }
 
-/// Parses a node's name, for clap.
+/// Parses a node name, for clap.
 pub(crate) fn parse_name(text: &str) -> Result<Name, String> {
     Name::new(text)
 }
 
 impl ConnectionArgs {
-    /// With what the [environment and a file](super::connection_settings) say of the rest.
+    /// Fills in missing options from the [environment and `client.toml`](super::connection_settings).
     pub(crate) fn or_defaults(self) -> Result<ConnectionArgs, Failure> {
         let ConnectionArgs { connect, ca, cert, private_key, lab, via, deadline } = self;
         let given = ConnectionSettings { connect: Addresses(connect), lab, ca, cert, key: private_key };
@@ -58,7 +58,7 @@ impl ConnectionArgs {
         Ok(ConnectionArgs { connect, ca, cert, private_key, lab, via, deadline })
     }
 
-    /// The options for the client library.
+    /// Converts the flags to options for the client library.
     pub(crate) fn options(&self) -> Result<ConnectOptions, Failure> {
         let (seeds, credentials) = match &self.lab {
             Some(dir) => {
@@ -75,8 +75,8 @@ impl ConnectionArgs {
         Ok(options)
     }
 
-    /// The addresses of all nodes in `--connect`. Names that cannot be resolved are reported and skipped if there are
-    /// others.
+    /// Resolves the addresses in `--connect`. A name that does not resolve is reported and skipped, as long
+    /// as another one does.
     fn seeds(&self) -> Result<Vec<SocketAddr>, Failure> {
         if self.connect.is_empty() {
             return resolve(ADDRESS_DEFAULT).map_err(Failure::Usage);
@@ -105,8 +105,8 @@ impl ConnectionArgs {
     }
 }
 
-/// A new certificate from the development authority, with the admin role: on their own machine users may do
-/// everything.
+/// Issues a certificate from the development CA. It has the admin role, because users may do anything on
+/// their own machine.
 fn development_credentials() -> Result<Credentials, Failure> {
     let authority = Authority::load_or_create_development().map_err(Failure::failed)?;
     let issued = authority.issue_client("cli", Role::Admin).map_err(Failure::failed)?;

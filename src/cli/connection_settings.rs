@@ -1,4 +1,4 @@
-//! Where a cluster is and who to be there, if a command does not say so: environment variables, then a file.
+//! Defaults for the connection flags, taken from environment variables and then from `client.toml`.
 //!
 //! | flag | variable | in `client.toml` |
 //! | --- | --- | --- |
@@ -6,8 +6,9 @@
 //! | `--lab` | `STARLING_LAB` | `lab` |
 //! | `--ca`, `--cert`, `--key` | `STARLING_CA`, `STARLING_CERT`, `STARLING_KEY` | `ca`, `cert`, `key` |
 //!
-//! The file is in the configuration directory. An address excludes a lab, and the three files of a certificate belong
-//! together. So each group comes from the first source that has any of it.
+//! The file is in the configuration directory. Settings form two groups: the location (`connect` or `lab`,
+//! never both) and the credentials (all three files). Each group is taken as a whole from the first source
+//! that sets any part of it.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -18,10 +19,9 @@ use super::failure::Failure;
 use crate::server::config::{ConfigError, load_toml};
 use crate::transport::authority::config_directory;
 
-/// The name of the file.
 const FILE_NAME: &str = "client.toml";
 
-/// What one source says.
+/// The settings from one source: flags, environment or file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct ConnectionSettings {
@@ -32,7 +32,7 @@ pub(super) struct ConnectionSettings {
     pub(super) key: Option<PathBuf>,
 }
 
-/// Addresses as a list, or as one text with commas.
+/// Addresses, written as a list or as one comma-separated string.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(from = "AddressesText")]
 pub(super) struct Addresses(pub(super) Vec<String>);
@@ -56,7 +56,7 @@ impl From<AddressesText> for Addresses {
 }
 
 impl ConnectionSettings {
-    /// Adds what the environment and the file say, where it is needed.
+    /// Fills in missing settings from the environment, then from the file.
     pub(super) fn or_defaults(self) -> Result<ConnectionSettings, Failure> {
         let settings = self.or_else(ConnectionSettings::of_environment)?;
         settings.or_else(|| match config_directory() {
@@ -65,13 +65,13 @@ impl ConnectionSettings {
         })
     }
 
-    /// Adds the groups of `other` that are not set here. Does not ask for it if nothing is missing.
+    /// Takes the groups that are unset here from `other`, which is called only if something is missing.
     fn or_else(
         self,
         other: impl FnOnce() -> Result<ConnectionSettings, Failure>,
     ) -> Result<ConnectionSettings, Failure> {
         let (has_place, has_identity) = (self.has_place(), self.has_identity());
-        // A lab knows the certificates of its nodes.
+        // A lab supplies its own credentials.
         if self.lab.is_some() || (has_place && has_identity) {
             return Ok(self);
         }
@@ -104,7 +104,7 @@ impl ConnectionSettings {
             .checked(["STARLING_CONNECT", "STARLING_LAB", "STARLING_CA", "STARLING_CERT", "STARLING_KEY"], "")
     }
 
-    /// Reads a file. Its paths are relative to its directory.
+    /// Reads a settings file. Paths in it are relative to the file's directory.
     fn of_file(file: &Path) -> Result<ConnectionSettings, Failure> {
         let settings: ConnectionSettings = match load_toml(file) {
             Err(ConfigError::File { error, .. }) if error.kind() == ErrorKind::NotFound => {
@@ -123,7 +123,7 @@ impl ConnectionSettings {
         settings.checked(["connect", "lab", "ca", "cert", "key"], &format!(" in {}", file.display()))
     }
 
-    /// Refuses settings of one source that contradict each other, or lack something.
+    /// Rejects settings that are contradictory or incomplete.
     fn checked(self, names: [&str; 5], place: &str) -> Result<ConnectionSettings, Failure> {
         let [connect, lab, ca, cert, key] = names;
         if !self.connect.0.is_empty() && self.lab.is_some() {

@@ -53,7 +53,6 @@ pub(crate) struct DeleteArgs {
 }
 
 impl DeleteArgs {
-    /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         let Some(name) = &self.name else {
             return self.many.run(&self.connection, self.shown, self.quorum.options().w);

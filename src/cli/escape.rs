@@ -19,8 +19,8 @@ const STYLES: [&str; 12] = [
     "\x1b[38;5;10m",
 ];
 
-/// Replaces control characters by `\u001b` and the like, which keeps JSON valid and its meaning unchanged. Tabs and line
-/// endings stay.
+/// Escapes control characters as `\u001b` and so on, which keeps JSON valid and its meaning unchanged. Tabs
+/// and line endings are kept.
 pub(crate) fn controls(text: &str) -> Cow<'_, str> {
     escape(text, &[])
 }

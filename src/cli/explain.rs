@@ -1,4 +1,4 @@
-//! `starling explain`: which replica holds which sibling.
+//! `starling explain`: shows which replica holds which sibling.
 
 use super::answer;
 use super::connection::ConnectionArgs;
@@ -33,13 +33,12 @@ pub(crate) struct ExplainArgs {
 }
 
 impl ExplainArgs {
-    /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         oneshot::run(&self.connection, self.shown, &self.name, Action::Explain, Options::default())
     }
 }
 
-/// A table of the owners and what they hold.
+/// Formats the replicas and their records as a table.
 pub(crate) fn table(explained: &Explanation, names: &NodeNames, base64: bool) -> String {
     let mut columns = Columns::new(&["owner", "reachable", "holds", "context"]);
     for replica in &explained.replicas {

@@ -63,7 +63,7 @@ pub(crate) struct ExportArgs {
     connection: ConnectionArgs,
 }
 
-/// What `import` reads.
+/// The record format that `import` reads.
 #[derive(Serialize)]
 struct RecordJson {
     key: Text,
@@ -81,16 +81,17 @@ struct SiblingsJson {
     expires_at_ms: Option<u64>,
 }
 
-/// The part of a line by which an export is resumed.
+/// The only field of a line that is needed to resume an export.
 #[derive(Deserialize)]
 struct KeyJson {
     key: Text,
 }
 
-/// How much of the file is read at once to find its last line.
+/// The chunk size for reading the file backwards to find its last line.
 const TAIL_BYTES: u64 = 1 << 20;
 
-/// Opens the file of an export that has failed, to write behind its last whole line. Returns the key of that line.
+/// Reopens the partial file of a failed export and truncates it after its last complete line. Also returns
+/// the key on that line.
 fn reopen(partial: &Path) -> io::Result<(File, Option<Bytes>)> {
     let mut file = File::options().read(true).write(true).create(true).truncate(false).open(partial)?;
     let (mut begin, mut tail) = (file.metadata()?.len(), Vec::new());
@@ -118,7 +119,6 @@ fn reopen(partial: &Path) -> io::Result<(File, Option<Bytes>)> {
 }
 
 impl ExportArgs {
-    /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         let session = Session::connect(&self.connection)?;
         let after = self.after.as_ref().map(|after| Bytes::copy_from_slice(after.as_bytes()));
@@ -145,7 +145,7 @@ impl ExportArgs {
         std::fs::rename(&partial, &self.file).map_err(|error| failed("rename", error))
     }
 
-    /// Writes the keys behind `after`.
+    /// Exports the keys that sort after `after`.
     fn export(&self, session: &Session, out: &mut dyn Write, mut after: Option<Bytes>) -> CommandResult {
         let (client, spinner) = (session.client(), output::spinner("exporting"));
         let (mut keys, mut conflicts, mut leases) = (0_u64, 0_u64, 0_u64);
@@ -197,7 +197,7 @@ impl ExportArgs {
         Ok(())
     }
 
-    /// The error for a failed read, after `keys` keys up to `last` were written.
+    /// Builds the error for a read that failed after `keys` keys, up to `last`, were written.
     fn stopped(&self, error: &ReadError, keys: u64, last: Option<&Bytes>) -> Failure {
         let advice = match last.and_then(|last| text::word(last, false)) {
             _ if self.file.as_os_str() != "-" => " To continue, repeat the command with --resume.".to_owned(),

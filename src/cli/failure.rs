@@ -1,4 +1,4 @@
-//! The errors of commands, and their exit codes.
+//! Command errors and their exit codes.
 
 use std::fmt::Display;
 use std::process::ExitCode;
@@ -10,21 +10,21 @@ const WITHHELD: &str = "there is a private key where something else belongs, so 
     file that only you can read, and give the name of that file (--key FILE): all users of this machine can see the \
     arguments of a command";
 
-/// The error of a command.
+/// Why a command failed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// Refused or failed; exit code 1. The message goes to standard error.
+    /// A general failure; exit code 1. The message is printed to stderr.
     Failed(String),
-    /// Refused or failed, and already reported; exit code 1.
+    /// A general failure that has already been reported; exit code 1.
     AlreadyReported,
-    /// The command line is invalid; exit code 2.
+    /// A usage error; exit code 2.
     Usage(String),
-    /// The condition of a write does not hold, and that is already reported; exit code 4.
+    /// The condition of a write was not met, which has already been reported; exit code 4.
     NotDone,
-    /// A command that was run under a lease has ended with this exit code.
+    /// `starling lease` exits with this code: that of its command, or 125 if the lease itself failed.
     Command(u8),
-    /// Another process stands for this node, so this one must not be started again; exit code 3, on which
-    /// `deploy/starling.service` leaves it stopped.
+    /// This node was removed from the cluster or superseded by another process, and must not be restarted.
+    /// The exit code is 3, which `deploy/starling.service` does not restart on.
     Superseded(String),
 }
 
@@ -49,7 +49,6 @@ impl Failure {
     }
 }
 
-/// The result of a command.
 pub(crate) type CommandResult = Result<(), Failure>;
 
 /// The former name of [`CommandResult`], which `sim`, `soak` and `scenario` use.

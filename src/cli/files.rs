@@ -1,27 +1,29 @@
-//! Replaces files so that readers and crashes see the old contents or the new ones.
+//! Atomic file replacement: concurrent readers, and readers after a crash, see either the old contents or the
+//! new.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
-/// The name under which a file is written until it is complete.
+/// The temporary name of a file while it is being written.
 pub(super) fn partial(path: &Path) -> PathBuf {
     path.with_added_extension("partial")
 }
 
-/// Gives a synced [`partial`] file its name, durably.
+/// Durably renames a [`partial`] file, which must already be synced, to its final name.
 pub(super) fn complete(path: &Path) -> io::Result<()> {
     fs::rename(partial(path), path)?;
     File::open(folder_of(path))?.sync_all()
 }
 
-/// The folder that a file lies in.
+/// The directory that contains a file.
 pub(super) fn folder_of(path: &Path) -> &Path {
     path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Writes a small file. One that exists keeps its permissions, and its owner where this user may say so.
+/// Atomically writes a small file. An existing file keeps its permissions and, if we are allowed to set it,
+/// its owner.
 pub(super) fn replace(path: &Path, text: &str) -> io::Result<()> {
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let old = fs::metadata(&path).ok();

@@ -62,7 +62,6 @@ pub(crate) struct GetArgs {
 }
 
 impl GetArgs {
-    /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         let options = Options { r: self.r, atomic: self.atomic, latest: self.latest, ..Options::default() };
         if let Some(file) = &self.file {

@@ -43,7 +43,6 @@ pub(crate) struct IncrementArgs {
 }
 
 impl IncrementArgs {
-    /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         let options = self.quorum.options();
         oneshot::run(&self.connection, self.shown, &self.name, Action::Increment(self.number), options)

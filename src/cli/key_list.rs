@@ -1,4 +1,4 @@
-//! A page of keys, as `list` shows it: for people, or as a JSON object.
+//! Fetches a page of keys for `list`, and formats it as text or JSON.
 
 use std::time::Duration;
 
@@ -16,11 +16,11 @@ use crate::protocol::wire::client::{Problem, ReadAnswer};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeyList {
     pub(crate) keys: Vec<Bytes>,
-    /// The values of each key, if they were asked for.
+    /// The values of each key, if requested.
     readings: Option<Vec<ReadAnswer>>,
-    /// The number of keys, if only that was asked for.
+    /// The number of keys, if only a count was requested.
     pub(crate) count: Option<u64>,
-    /// Where the next page begins.
+    /// The key after which the next page starts.
     pub(crate) next: Option<Bytes>,
 }
 
@@ -94,7 +94,7 @@ impl KeyList {
         Ok(KeyList { keys: page.keys, readings: Some(readings), count: None, next: page.next })
     }
 
-    /// A line for each key.
+    /// Formats one line per key.
     pub(crate) fn lines(&self, base64: bool) -> Vec<String> {
         match &self.readings {
             None => self.keys.iter().map(|key| text::shown(key, base64)).collect(),
@@ -109,7 +109,7 @@ impl KeyList {
         }
     }
 
-    /// The result for people.
+    /// Formats the result as text.
     pub(crate) fn text(&self, base64: bool) -> String {
         if let Some(count) = self.count {
             return count.to_string();

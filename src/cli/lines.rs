@@ -12,12 +12,12 @@ use super::terminal::Terminal;
 pub(crate) enum Line {
     /// The text of the line, without its line feed.
     Text(String),
-    /// An invalid line, too long or no UTF-8; the field says why.
+    /// A line that is too long or is not UTF-8, with the error message.
     Bad(String),
 }
 
-/// The maximum length of a plain line. Longer ones are skipped. This is twice the largest value in JSON when every
-/// character is escaped.
+/// The maximum length of a non-interactive line; longer lines are skipped. This is twice the size of the
+/// largest value in JSON with every character escaped.
 const LINE_BYTES_MAX: usize = 16 << 20;
 
 /// The source of input lines.

@@ -10,7 +10,7 @@ use super::output::{self, OutputOptions};
 use super::session::Session;
 use super::text;
 
-/// Keys that are asked for at a time.
+/// The number of keys requested per page.
 const PAGE_KEYS: usize = 1_000;
 
 /// List keys in order
@@ -57,7 +57,6 @@ pub(crate) struct ListArgs {
 }
 
 impl ListArgs {
-    /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         let base64 = self.shown.base64;
         let bytes = |text: &String| text::parse_bytes(text, base64).map_err(Failure::Usage);

@@ -1,4 +1,4 @@
-//! `starling members`: the members of the cluster as one node sees them, and changes of them.
+//! `starling members`: shows one node's view of the membership, and changes the membership.
 
 mod change;
 mod copying;
@@ -71,7 +71,6 @@ enum MembersCommand {
 }
 
 impl MembersArgs {
-    /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         match self.command {
             Some(MembersCommand::Change(change)) => return change.run(),
@@ -92,7 +91,7 @@ impl MembersArgs {
     }
 }
 
-/// The version of each node's program, by node; nothing if the node that is asked runs a version that does not tell.
+/// The Starling version of each node. Empty if the queried node is too old to report versions.
 pub(crate) fn program_versions(client: &Client) -> BTreeMap<NodeId, String> {
     block_on(client.program_versions()).unwrap_or_default()
 }
@@ -133,7 +132,7 @@ fn table(members: &[&MemberView], programs: &BTreeMap<NodeId, String>) -> String
             entry.zone.as_str().into(),
             entry.weight.to_string().into(),
             entry.incarnation.to_string().into(),
-            // Without the commit, which stands in the JSON.
+            // Omit the commit hash, which only the JSON output includes.
             programs.get(&entry.id).and_then(|version| version.split(' ').next()).unwrap_or("-").into(),
             entry.id.to_string().into(),
         ]);
@@ -191,7 +190,7 @@ pub(crate) fn stage_name(stage: Stage) -> &'static str {
     }
 }
 
-/// A sort key that orders n2 before n10: the text without its last digits, then their number.
+/// A sort key that puts n2 before n10, by comparing trailing digits as a number.
 pub(crate) fn natural_order(name: &str) -> (String, u64, String) {
     let text = name.trim_end_matches(|c: char| c.is_ascii_digit());
     (text.to_owned(), name[text.len()..].parse().unwrap_or(0), name.to_owned())

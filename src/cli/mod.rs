@@ -1,12 +1,13 @@
-//! The command line. Its output and its exit codes are stable: 0 done, 1 refused or failed, 2 invalid command line.
+//! The command line. Its output and exit codes are stable; [`Failure`] lists the codes.
 //!
-//! There is one file per command. Several commands share:
+//! Each command has its own module. These modules are shared:
 //!
-//! * [`connection`]: the options to connect to a cluster; [`session`]: a connection that runs operations,
-//! * [`operation`]: operations from words and JSON; [`answer`]: their results as text and JSON; [`key_list`]: those of `list`,
-//! * [`output`]: lines, tables and progress bars; [`escape`]: making text safe for a terminal,
-//! * [`lines`]: input lines; [`words`]: splitting them; [`prompt`], [`completion`] and [`terminal`]: the interactive
-//!   prompt.
+//! * [`connection`]: connection options; [`session`]: a connection that runs operations.
+//! * [`operation`]: parses operations from words and JSON; [`answer`]: formats their results as text and
+//!   JSON; [`key_list`]: does the same for `list`.
+//! * [`output`]: lines, tables and progress bars; [`escape`]: makes text safe to print on a terminal.
+//! * [`lines`]: reads input lines; [`words`]: splits them; [`prompt`], [`completion`] and [`terminal`]: the
+//!   interactive prompt.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -15,7 +16,7 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::{Parser, Subcommand};
 
-/// Replaces the standard macro in all of the command line. The standard one panics when standard error is closed.
+/// Shadows the standard macro throughout this module tree, because that one panics when stderr is closed.
 macro_rules! eprintln {
     ($($text:tt)*) => { $crate::cli::output::error_line(format_args!($($text)*)) };
 }
@@ -70,7 +71,7 @@ use failure::{CommandResult, Failure};
 use crate::text;
 use crate::transport::pem::holds_private_key;
 
-/// The environment variable for the number of threads on which async-std runs tasks.
+/// The environment variable that sets the number of async-std executor threads.
 const THREADS_VARIABLE: &str = "ASYNC_STD_THREAD_COUNT";
 
 /// A leaderless, replicated key-value store, with a lab for testing network partitions.
@@ -129,12 +130,12 @@ enum Command {
     DetachedLab(lab::DetachedLabArgs),
 }
 
-/// Runs the program.
+/// The entry point of the `starling` binary.
 #[must_use]
 pub fn main() -> ExitCode {
     let command = match Cli::try_parse() {
         Ok(cli) => cli.command,
-        // clap's message contains the invalid argument.
+        // clap's message quotes the invalid argument.
         Err(error) if holds_private_key(&error.to_string()) => {
             return Failure::Usage(error.to_string()).report();
         }
@@ -156,8 +157,8 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Whether `--help` or `-h` stands where `put` expects a value. A script that stores arbitrary values must get an
-/// error then, because nothing was stored.
+/// Whether `--help` or `-h` appears where `put` expects its value. A script that stores arbitrary values must
+/// get an error in that case, because nothing was stored.
 fn is_put_value(arguments: impl Iterator<Item = OsString>) -> bool {
     let text =
         |argument: OsString| if argument == "--help" || argument == "-h" { "text".into() } else { argument };
@@ -215,10 +216,12 @@ impl Command {
     }
 }
 
-/// Restarts the program with one executor thread, which costs a third less CPU than async-std's one per core.
-/// async-std reads the number of threads from the environment when the first task is spawned. Setting a variable is
-/// unsafe once there are threads, so the program replaces itself by `exec` with the variable set. If that fails, it
-/// runs with more threads.
+/// Re-executes the binary with one executor thread, which uses a third less CPU than async-std's default of
+/// one per core.
+///
+/// async-std reads the thread count from the environment when the first task is spawned. Setting a variable
+/// is unsafe once threads exist, so the process calls `exec` with the variable set instead. If that fails, it
+/// carries on with the default.
 fn restart_with_one_thread() {
     if std::env::var_os(THREADS_VARIABLE).is_some() {
         return;

@@ -147,9 +147,10 @@ fn parse_join_mode(text: &str) -> Result<JoinMode, String> {
 }
 
 impl NodeArgs {
-    /// Runs it until it is told to stop.
+    /// Runs the node until it is told to stop.
     pub(crate) fn run(self) -> CommandResult {
-        // Transparent huge pages cost a node 50 to 70 MiB, and make it no quicker. It works with them, too.
+        // Transparent huge pages cost a node 50 to 70 MiB and make it no faster. Failing to disable them is
+        // harmless.
         #[cfg(target_os = "linux")]
         let _ = nix::sys::prctl::set_thp_disable(true);
         let exit_with_stdin = self.exit_with_stdin;
@@ -206,7 +207,7 @@ impl NodeArgs {
     }
 }
 
-/// The parts of the process that follow the node's life cycle.
+/// The services that start and stop with the node.
 #[derive(Clone)]
 struct Services {
     reloader: Reloader,
@@ -237,11 +238,11 @@ fn launch(Loaded { config, credentials, .. }: Loaded, gateway: &Gateway) -> Serv
     }
 }
 
-/// Completes at the end of standard input.
+/// Completes when stdin reaches EOF.
 async fn stdin_ended() {
     let (ended, end) = async_std::channel::bounded::<()>(1);
     std::thread::spawn(move || {
-        // Input is ignored. An error counts as the end.
+        // Discard any input, and treat an error as EOF.
         let mut sink = [0; 64];
         while matches!(std::io::stdin().read(&mut sink), Ok(1..)) {}
         drop(ended);

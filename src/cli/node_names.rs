@@ -1,4 +1,4 @@
-//! The names of nodes by id.
+//! Maps node IDs to names for display.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +6,11 @@ use crate::protocol::id::NodeId;
 use crate::protocol::ring::entry::Name;
 use crate::protocol::wire::client::MemberView;
 
-/// The names of nodes by id. A node without a known name is shown by its id.
+/// Node names by ID. A node whose name is unknown is shown by its ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NodeNames(BTreeMap<NodeId, String>);
 
 impl NodeNames {
-    /// The names of these members.
     pub(crate) fn of_members(members: &[MemberView]) -> NodeNames {
         members.iter().map(|member| (member.entry.id, member.entry.name.as_str().to_owned())).collect()
     }
@@ -26,7 +25,7 @@ impl NodeNames {
         self.0.get(&node).cloned().unwrap_or_else(|| node.to_string())
     }
 
-    /// The names of several nodes in alphabetical order, so that equal answers print the same text.
+    /// The names of several nodes, sorted so that equal results print identically.
     pub(crate) fn all(&self, nodes: &[NodeId]) -> Vec<String> {
         let mut names: Vec<_> = nodes.iter().map(|node| self.of(*node)).collect();
         names.sort();
@@ -34,7 +33,7 @@ impl NodeNames {
     }
 }
 
-/// The member of this name, or else the only one whose name differs from it in case alone.
+/// Finds a member by exact name, or else by a case-insensitive match if there is exactly one.
 pub(crate) fn find_member<'a>(
     members: impl Iterator<Item = &'a MemberView> + Clone,
     name: &Name,

@@ -1,4 +1,5 @@
-//! Runs one operation on a key as a command: the common part of `put`, `get`, `delete` and `explain`.
+//! Runs a single operation from the command line. Shared by `put`, `get`, `delete`, `increment` and
+//! `explain`.
 
 use std::io::{IsTerminal, stdout};
 use std::path::Path;
@@ -34,7 +35,7 @@ pub(crate) fn run(
     run_all(connection, shown, &[key], &action, &options)
 }
 
-/// Connects, runs the operation on each of the keys at once, and prints the results in order.
+/// Connects, runs the operation on all keys concurrently, and prints the results in order.
 pub(crate) fn run_all(
     connection: &ConnectionArgs,
     shown: OutputOptions,
@@ -44,7 +45,7 @@ pub(crate) fn run_all(
 ) -> CommandResult {
     let operations =
         keys.iter().map(|key| operation(shown, key, action, options)).collect::<Result<Vec<_>, _>>()?;
-    // With `--json`, a cluster that cannot be reached is reported as a JSON object like any other failure.
+    // With `--json`, a connection failure is reported as a JSON object like any other error.
     let mut session = match Session::connect(connection) {
         Ok(session) => session,
         Err(Failure::Failed(message)) if shown.json => {
@@ -77,14 +78,15 @@ pub(crate) fn run_all(
     }
 }
 
-/// The operation on a key, as the command line has it.
+/// Builds the operation for a key given on the command line.
 fn operation(
     shown: OutputOptions,
     key: &str,
     action: &Action,
     options: &Options,
 ) -> Result<Operation, Failure> {
-    // clap has taken all options that it knows. A misspelled one would be taken for a key, and perhaps deleted.
+    // clap has consumed the options that it knows. A misspelled one would be treated as a key, and might be
+    // deleted.
     if key.starts_with("--") && key != "--" && !std::env::args_os().any(|argument| argument == "--") {
         let verb = action.name();
         return Err(Failure::Usage(format!(
@@ -95,7 +97,7 @@ fn operation(
     Ok(Operation { action: action.clone(), key, options: options.clone() })
 }
 
-/// Reads a key and writes its value to a file. Without exactly one value the file stays as it is.
+/// Reads a key and writes its value to a file. The file is left untouched unless there is exactly one value.
 pub(crate) fn save(
     connection: &ConnectionArgs,
     shown: OutputOptions,
@@ -127,8 +129,8 @@ pub(crate) fn save(
     Ok(())
 }
 
-/// Prints a result for people: the values of a get on standard output and everything else about it on standard error,
-/// so that `starling get` can be used in a pipe; the results of other operations as one line.
+/// Prints a result as text. For a get, the values go to stdout and everything else to stderr, so that
+/// `starling get` works in a pipeline.
 fn print(answer: &Answer, operation: &Operation, session: &Session, base64: bool) {
     match answer {
         Answer::Read(read) if read.available => {

@@ -1,4 +1,4 @@
-//! One operation on a key, as words or as a JSON object.
+//! Parses an operation on a key from words or from a JSON object.
 //!
 //! ```text
 //! put KEY VALUE [context=C] [w=LEVEL] [sloppy|strict] [ttl=10m] [via=NAME] [deadline=2s]
@@ -13,8 +13,9 @@
 //! {"op":"put","key":K,"value":V,"context":C,"w":"majority"}
 //! ```
 //!
-//! Words are quoted as in a shell. `--w=one` and `--w one` mean the same as `w=one`. After `--` the next words are
-//! key and value, even if they look like options. `context=last` is the context that was shown last for the key.
+//! Words are quoted as in a shell. `--w=one` and `--w one` are the same as `w=one`. After `--`, the next
+//! words are the key and value even if they look like options. `context=last` uses the context most recently
+//! printed for the key.
 
 mod quorum;
 
@@ -38,38 +39,33 @@ use crate::units::{self, Bare, Kind};
 /// An operation on a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Operation {
-    /// The verb.
     pub(crate) action: Action,
-    /// The key.
+    /// The key, or the prefix for a list.
     pub(crate) key: Bytes,
     pub(crate) options: Options,
 }
 
-/// The verb.
+/// The kind of operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Store this value.
     Put(Bytes),
-    /// Read.
     Get,
-    /// Delete.
     Delete,
-    /// Add this number.
     Increment(i64),
-    /// Show what each owner holds.
+    /// Show each replica's record.
     Explain,
-    /// List the keys that begin with the key.
+    /// List the keys with a prefix.
     List,
 }
 
-/// The options of an operation. Each verb uses some of them; the parsers refuse the others.
+/// The options of an operation. Each verb accepts a subset, and the parsers reject the rest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Options {
-    /// Owners that must reply to a get.
+    /// How many replicas must reply to a get.
     pub(crate) r: Level,
-    /// Owners that must have a write on disk.
+    /// How many replicas must have a write on disk.
     pub(crate) w: Level,
-    /// Whether the result of a get must be on a majority of the owners before it is returned.
+    /// Whether the result of a get must be on a majority of replicas before it is returned.
     pub(crate) atomic: bool,
     /// Whether a get shows only the value with the newest timestamp.
     pub(crate) latest: bool,
@@ -81,25 +77,24 @@ pub(crate) struct Options {
     pub(crate) last_context: bool,
     /// The node that coordinates the operation.
     pub(crate) via: Option<Name>,
-    /// The time limit.
     pub(crate) deadline: Option<Duration>,
-    /// The first key of a list.
+    /// The inclusive start of a list's range.
     pub(crate) from: Option<Bytes>,
-    /// The end of a list, excluded.
+    /// The exclusive end of a list's range.
     pub(crate) to: Option<Bytes>,
-    /// The last key of an earlier page of a list.
+    /// The last key of a list's previous page.
     pub(crate) after: Option<Bytes>,
-    /// The most keys of a list.
+    /// The maximum number of keys to list.
     pub(crate) limit: Option<usize>,
     /// Whether a list shows values, too.
     pub(crate) values: bool,
     /// Whether only the number of keys is shown.
     pub(crate) count: bool,
-    /// How long the value of a put stays.
+    /// The time to live of a put's value.
     pub(crate) ttl: Option<Duration>,
-    /// What has to hold of the key for a write to be done.
+    /// The precondition of a conditional write.
     pub(crate) condition: Option<Condition>,
-    /// Messages for people about numbers without a unit, and which unit was assumed.
+    /// Notes for the user about which unit was assumed for a bare number.
     pub(crate) assumed: Vec<String>,
 }
 
@@ -124,10 +119,10 @@ impl Action {
 
 const WRITE_OPTIONS: &[&str] = &["context", "w", "sloppy", "via", "deadline"];
 
-/// The options of a put and of a delete that name a condition.
+/// The options that make a write conditional.
 const CONDITIONS: [&str; 3] = ["if-absent", "if-value", "if-version"];
 
-/// The value of `context` that stands for the context that was shown last for the key.
+/// The `context` value that selects the context most recently printed for the key.
 pub(crate) const LAST_CONTEXT: &str = "last";
 
 /// Every operation: its name, its number of arguments (key and value), the names of its options, and its usage.
@@ -190,18 +185,18 @@ pub(crate) fn is_verb(word: &str) -> bool {
     verb(word).is_some()
 }
 
-/// The option names of an operation; `None` if the word is no operation.
+/// The option names of an operation, or `None` if `word` is not an operation.
 pub(crate) fn options_of(word: &str) -> Option<&'static [&'static str]> {
     verb(word).map(|(_, _, options, _)| *options)
 }
 
-/// How many words after the verb are a key or a value.
+/// The number of positional arguments (key and value) after the verb.
 pub(crate) fn arguments_of(word: &str) -> usize {
     verb(word).map_or(0, |(_, arguments, ..)| *arguments)
 }
 
-/// Refuses a key or a value that looks like an option, because a person at a prompt most likely meant the option.
-/// After `--` any text is accepted.
+/// Rejects a key or value that looks like an option, because an interactive user most likely meant the
+/// option. After `--`, anything is accepted.
 pub(crate) fn refuse_options_as_arguments(words: &[String]) -> Result<(), String> {
     let Some((name, _, options, usage)) = words.first().and_then(|word| verb(word)) else { return Ok(()) };
     let is_option = |word: &String| {
@@ -221,8 +216,8 @@ pub(crate) fn refuse_options_as_arguments(words: &[String]) -> Result<(), String
 }
 
 impl Operation {
-    /// Parses a line: a JSON object if it begins with `{`, words otherwise. With `base64`, words for keys and values
-    /// are base64.
+    /// Parses a line as JSON if it starts with `{`, and as words otherwise. With `base64`, keys and values
+    /// given as words are decoded from base64.
     pub(crate) fn parse_line(line: &str, base64: bool) -> Result<Operation, String> {
         if line.trim_start().starts_with('{') {
             return Operation::parse_json(line);
@@ -249,7 +244,7 @@ impl Operation {
                 && (word.contains('=') || is_flag(&name) || word.starts_with("--"))
         };
         let (key, rest) = match rest {
-            // A list needs no prefix.
+            // The prefix of a list is optional.
             [first, ..] if *name == "list" && !is_literal && is_option(first) => (Bytes::new(), rest),
             [] if *name == "list" => (Bytes::new(), rest),
             [key, rest @ ..] => (text::parse_bytes(key, base64)?, rest),
@@ -260,7 +255,7 @@ impl Operation {
                 [flag, file, rest @ ..] if flag == "--file" && !is_literal && !is_write_option(file) => {
                     (Action::Put(put::read_file(Path::new(file))?), rest)
                 }
-                // A forgotten value must not make a plain put of the condition.
+                // If the value was forgotten, do not store the condition as the value.
                 [value] if !is_literal && is_condition(value) => return Err(wrong()),
                 [value, rest @ ..] => (Action::Put(text::parse_bytes(value, base64)?), rest),
                 [] => return Err(wrong()),
@@ -338,7 +333,7 @@ impl Operation {
         };
         let mut options = Options::default();
         for (name, value) in object.options {
-            // The fields of answers have underscores.
+            // Also accept underscores, which the fields of results use.
             let name = if name.starts_with("if_") { name.replace('_', "-") } else { name };
             if !action.option_names().contains(&name.as_str()) {
                 let known = action.option_names().join(", ");
@@ -367,8 +362,8 @@ impl Operation {
     }
 }
 
-/// The line of a `put KEY --file FILE` with the full path of the file, for a process in another directory. `None` for
-/// all other lines.
+/// Rewrites `put KEY --file FILE` with an absolute path, for a process with a different working directory.
+/// Returns `None` for any other command.
 pub(crate) fn with_full_path(words: &[String]) -> Option<String> {
     let [verb, key, flag, file, options @ ..] = words else { return None };
     if !reads_file(words) {
@@ -378,19 +373,18 @@ pub(crate) fn with_full_path(words: &[String]) -> Option<String> {
     Some(shell_words::join([verb, key, flag, &file].into_iter().chain(options)))
 }
 
-/// Whether these words are a put of a file.
+/// Whether the words are `put KEY --file FILE`.
 pub(crate) fn reads_file(words: &[String]) -> bool {
     let [verb, key, flag, file, ..] = words else { return false };
     verb.eq_ignore_ascii_case("put") && key != "--" && flag == "--file" && !is_write_option(file)
 }
 
-/// Whether a word is a condition.
 fn is_condition(word: &str) -> bool {
     let name = word.trim_start_matches("--").split('=').next().unwrap_or(word);
     CONDITIONS.contains(&name.to_lowercase().as_str())
 }
 
-/// Whether a word is an option of a write. Before `--file` had a meaning, it was a value in front of one.
+/// Whether a word is a write option. For backward compatibility, `--file` followed by one is a literal value.
 fn is_write_option(word: &str) -> bool {
     let name = word.trim_start_matches("--").split('=').next().unwrap_or(word);
     WRITE_OPTIONS.contains(&name.to_lowercase().as_str())
@@ -400,7 +394,7 @@ fn is_write_option(word: &str) -> bool {
 #[derive(Deserialize)]
 struct OperationJson {
     op: String,
-    /// The prefix of a list.
+    /// The key, or the prefix for a list.
     #[serde(alias = "prefix")]
     key: Option<Text>,
     value: Option<Value>,
@@ -408,7 +402,7 @@ struct OperationJson {
     options: std::collections::BTreeMap<String, Value>,
 }
 
-/// Whether an option needs no value.
+/// Whether an option takes no value.
 pub(crate) fn is_flag(name: &str) -> bool {
     matches!(name, "atomic" | "latest" | "sloppy" | "strict" | "values" | "count" | "if-absent")
 }
@@ -425,7 +419,7 @@ impl Options {
         Ok(())
     }
 
-    /// Refuses options that mean nothing beside a condition.
+    /// Rejects options that cannot be combined with a condition.
     fn check_condition(&self) -> Result<(), String> {
         let has_others = self.context.is_some()
             || self.last_context
@@ -509,7 +503,7 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     units::span(text, Bare::Millis)
 }
 
-/// Parses how long to wait. A unit is required, as for the time after which a value expires.
+/// Parses a waiting time. As for a TTL, the unit is required.
 pub(crate) fn parse_wait(text: &str) -> Result<Duration, String> {
     units::span(text, Bare::Refused)
 }

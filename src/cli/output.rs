@@ -13,7 +13,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::escape;
 
-/// How results are shown.
+/// Output format options.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(crate) struct OutputOptions {
     /// Print only JSON on stdout, one object per line
@@ -24,26 +24,26 @@ pub(crate) struct OutputOptions {
     pub(crate) base64: bool,
 }
 
-/// Writes a line to standard output and flushes it. If standard output is closed, the process ends with exit code 1,
-/// as filters in a pipe do.
+/// Writes a line to stdout and flushes it. If stdout is closed, exits with code 1, as a filter in a pipeline
+/// would.
 pub(crate) fn line(text: &str) {
     if !try_line(text) {
         std::process::exit(1);
     }
 }
 
-/// Like [`line`], for raw stored text: it may not even use the styles that tables have.
+/// Like [`line`], but for stored data: on a terminal, even the style sequences that tables use are escaped.
 pub(crate) fn data_line(text: &str) {
     line(&if std::io::stdout().is_terminal() { escape::controls(text) } else { text.into() });
 }
 
-/// Clears the terminal on standard output.
+/// Clears the terminal.
 pub(crate) fn clear_screen() {
-    // If this fails, so does the line that follows.
+    // If this write fails, the next line will fail too and report it.
     let _ = std::io::stdout().write_all(b"\x1b[H\x1b[2J");
 }
 
-/// Like [`line`], for callers that have to shut something down first: returns whether the line was written.
+/// Like [`line`], but returns false instead of exiting, for callers that must clean up first.
 pub(crate) fn try_line(text: &str) -> bool {
     let mut out = std::io::stdout().lock();
     let text = if out.is_terminal() { escape::controls_except_styles(text) } else { text.into() };
@@ -63,7 +63,7 @@ pub(crate) fn try_line(text: &str) -> bool {
 pub(crate) fn error_line(text: Arguments<'_>) {
     let (mut out, line) = (std::io::stderr(), format!("{text}\n"));
     let line = if out.is_terminal() { escape::controls(&line) } else { Cow::from(&line) };
-    // In one write, so that the lines of several processes do not mix.
+    // Use a single write, so that lines from several processes do not interleave.
     let _ = out.write_all(line.as_bytes());
 }
 
@@ -73,13 +73,13 @@ pub(crate) fn shows_colours(stream: &impl RawStream) -> bool {
     stream.is_terminal() && AutoStream::choice(stream) != ColorChoice::Never
 }
 
-/// A table for people: aligned columns, a bold heading on a terminal.
+/// A text table with aligned columns and, on a terminal, a bold header.
 pub(crate) struct Columns {
     table: Table,
 }
 
 impl Columns {
-    /// A table with these headings. A heading that begins with `>` marks a column of numbers, aligned to the right.
+    /// Creates a table. A heading that starts with `>` marks a right-aligned column of numbers.
     pub(crate) fn new(headings: &[&str]) -> Columns {
         let mut table = Table::new();
         table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
@@ -99,7 +99,6 @@ impl Columns {
         Columns { table }
     }
 
-    /// Adds a row.
     pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = impl Into<Cell>>) {
         let escaped = |cell: Cell| match escape::controls(&cell.content()) {
             Cow::Owned(text) => Cell::new(text),
@@ -108,13 +107,13 @@ impl Columns {
         self.table.add_row(cells.into_iter().map(Into::into).map(escaped).collect::<Vec<Cell>>());
     }
 
-    /// The table as text, without trailing blanks.
+    /// Renders the table, without trailing spaces.
     pub(crate) fn text(&self) -> String {
         self.table.lines().map(|line| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
     }
 }
 
-/// A cell that is green if `well`, and red otherwise, on a terminal.
+/// A cell that a terminal shows in green if `well` is true, and in red otherwise.
 pub(crate) fn coloured(text: impl ToString, well: bool) -> Cell {
     let cell = Cell::new(text);
     if well { cell.fg(Color::Green) } else { cell.fg(Color::Red) }

@@ -14,7 +14,7 @@ use super::failure::Failure;
 use super::terminal::Terminal;
 use super::words;
 
-/// The texts of a prompt.
+/// The strings that differ between prompts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PromptText {
     /// The prompt itself, such as `lab>`.
@@ -23,29 +23,28 @@ pub(crate) struct PromptText {
     pub(crate) how_to_leave: &'static str,
 }
 
-/// Every prompt of the program. They are removed from pasted lines.
+/// All of Starling's prompts, which are stripped from pasted lines.
 const PROMPTS: [&str; 2] = ["lab>", "starling>"];
 
 type LineEditor = Editor<Completion, DefaultHistory>;
 
 type Printer = Box<dyn ExternalPrinter + Send>;
 
-/// Reads lines at a terminal.
+/// Reads lines from a terminal.
 pub(crate) struct Prompt {
     editor: LineEditor,
-    /// Makes the editor wait for signals, too. Without it, the editor notices a new window size only in its own
-    /// thread.
+    /// Having a printer makes the editor wait for signals too. Without one, it notices a window resize only
+    /// if the signal is delivered to its own thread.
     printer: Option<Printer>,
     terminal: Terminal,
     text: PromptText,
-    /// Pasted lines that were not returned yet.
+    /// Pasted lines that have not been returned yet.
     pasted: VecDeque<String>,
-    /// Whether the last input was Ctrl-C on an empty line. A second one leaves.
+    /// Whether the last input was Ctrl-C on an empty line. A second one exits.
     is_leaving: bool,
 }
 
 impl Prompt {
-    /// Opens a prompt at this terminal.
     pub(crate) fn new(
         terminal: Terminal,
         text: PromptText,
@@ -59,7 +58,7 @@ impl Prompt {
         Ok(Prompt { editor, printer, terminal, text, pasted: VecDeque::new(), is_leaving: false })
     }
 
-    /// The next line; `None` when the person leaves or the terminal is closed.
+    /// Returns the next line, or `None` when the user quits or the terminal is closed.
     pub(crate) fn next(&mut self) -> Option<String> {
         if self.terminal.take_interrupt() {
             self.discard_pending_input();
@@ -106,8 +105,8 @@ impl Prompt {
         }
     }
 
-    /// Whether the editor edits lines. It gives no printer for a terminal that it does not support, nor if standard
-    /// output is no terminal.
+    /// Whether line editing works. The editor provides no printer on an unsupported terminal, but also none
+    /// when stdout is not a terminal.
     fn editor_supports_terminal(&self) -> bool {
         self.printer.is_some() || !stdout().is_terminal()
     }
@@ -132,20 +131,20 @@ impl Prompt {
     fn add_lines(&mut self, text: &str) {
         let lines = commands(text);
         for line in &lines {
-            // An error of the history does not matter.
+            // History errors are harmless.
             let _ = self.editor.add_history_entry(line);
         }
         self.pasted.extend(lines);
     }
 }
 
-/// The editor's printer for other threads. There is none on terminals that the editor does not support.
+/// Creates the editor's external printer. Unsupported terminals have none.
 fn printer_of(editor: &mut LineEditor) -> Option<Printer> {
     editor.create_external_printer().ok().map(|printer| Box::new(printer) as Printer)
 }
 
-/// The commands in a text. If some lines of a copied session begin with a prompt, the others are output, not
-/// commands.
+/// Splits pasted text into commands. If some lines start with a prompt, the text is a copied session and the
+/// other lines are treated as output.
 fn commands(text: &str) -> Vec<String> {
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let has_prompt = |line: &&&str| without_prompt(line) != **line;
@@ -156,12 +155,12 @@ fn commands(text: &str) -> Vec<String> {
     words::commands(without_prompt(text)).into_iter().map(str::to_owned).collect()
 }
 
-/// What was typed after Ctrl-C, which drops what is before it.
+/// Returns what was typed after the last Ctrl-C, which discards everything before it.
 fn after_last_ctrl_c(line: &str) -> &str {
     line.rsplit('\x03').next().unwrap_or(line)
 }
 
-/// A line without a copied prompt.
+/// Strips a pasted prompt from the start of a line.
 pub(crate) fn without_prompt(line: &str) -> &str {
     let line = line.trim();
     PROMPTS.iter().find_map(|prompt| line.strip_prefix(prompt)).map_or(line, str::trim_start)

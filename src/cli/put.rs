@@ -92,7 +92,6 @@ pub(crate) struct PutArgs {
 }
 
 impl PutArgs {
-    /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         let value = match (&self.value, &self.file) {
             (Some(value), _) => text::parse_bytes(value, self.shown.base64).map_err(Failure::Usage)?,
@@ -118,7 +117,7 @@ pub(super) fn read_file(file: &Path) -> Result<Bytes, String> {
     read_value(content, &name)
 }
 
-/// Reads a whole value, unless it is longer than any request.
+/// Reads a value to EOF. Fails if it exceeds the maximum request size.
 fn read_value(from: impl Read, name: &str) -> Result<Bytes, String> {
     let mut value = Vec::new();
     from.take(CLIENT_REQUEST_BYTES_MAX as u64 + 1)

@@ -1,4 +1,4 @@
-//! Why a tombstone has not been reaped yet, as text and as JSON.
+//! Explains why a tombstone has not been garbage-collected ("reaped") yet, as text and as JSON.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ pub(super) fn sentence(reaping: &Reaping, names: &NodeNames) -> String {
     format!("the deletion is kept: {why}; {driver} looks again in {}", rounded(wait.again_in_ms))
 }
 
-/// The reason for programs.
+/// The reason as JSON.
 pub(super) fn json(reaping: &Reaping, names: &NodeNames) -> ReapingJson {
     let driver = names.of(reaping.driver);
     let wait = match &reaping.wait {

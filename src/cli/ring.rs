@@ -1,4 +1,4 @@
-//! `starling ring`: the owners of a key, or each node's share of the ring.
+//! `starling ring`: the replicas of a key, or each node's share of the ring.
 
 use futures_lite::future::block_on;
 use serde::Serialize;
@@ -37,7 +37,6 @@ pub(crate) struct RingArgs {
 }
 
 impl RingArgs {
-    /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         let key = self.name.as_deref().map(|key| text::parse_bytes(key, self.shown.base64));
         let key = key.transpose().map_err(Failure::Usage)?;
@@ -55,7 +54,7 @@ impl RingArgs {
     }
 }
 
-/// The change of the ring that is under way, for people.
+/// Describes the ring change in progress, if any.
 fn changing(client: &Client) -> Option<String> {
     change_text(client, &CopyProgress::of(&ask_reachable(client)))
 }
@@ -78,7 +77,7 @@ struct ShareJson {
     of_fair: f64,
 }
 
-/// The shares of all nodes, or the owners of a key, computed from a topology.
+/// Formats the replicas of `key` or, without a key, every node's share of the ring.
 pub(crate) fn render(
     topology: &Topology,
     key: Option<&[u8]>,
@@ -98,7 +97,7 @@ pub(crate) fn render(
 
 fn owners(ring: &Ring, key: &[u8], names: &NodeNames, shown: OutputOptions) -> String {
     let slot = Slot::of_key(key);
-    // In the order of the ring.
+    // In preference-list order.
     let owners: Vec<String> = ring.owners(slot).iter().map(|node| names.of(*node)).collect();
     if shown.json {
         to_line(&KeyJson { key: Text::of(key, shown.base64), slot: slot.get(), owners })

@@ -1,4 +1,5 @@
-//! `starling sim --scenario FILE` and `starling lab --scenario FILE`: one script, in virtual time or on real processes.
+//! `starling sim --scenario FILE` and `starling lab --scenario FILE`, which run the same script in virtual
+//! time and on real processes.
 
 use std::path::{Path, PathBuf};
 
@@ -30,7 +31,7 @@ pub(crate) fn read(file: &Path) -> Result<Scenario, Failure> {
     Scenario::parse(&text).map_err(|error| named(&error))
 }
 
-/// The text of a scenario: UTF-8, or UTF-16 with a byte-order mark.
+/// Decodes a scenario file, which is UTF-8, or UTF-16 with a byte-order mark.
 pub(super) fn decoded(bytes: Vec<u8>) -> Result<String, &'static str> {
     let from_bytes: fn([u8; 2]) -> u16 = match bytes.as_slice() {
         [0xff, 0xfe, ..] => u16::from_le_bytes,
@@ -42,7 +43,7 @@ pub(super) fn decoded(bytes: Vec<u8>) -> Result<String, &'static str> {
     text.ok().filter(|_| rest.is_empty()).ok_or("this is damaged UTF-16 text; save the file as UTF-8")
 }
 
-/// Runs a scenario in the simulator. With a recording, the trace of the nodes follows the report, or is written to
+/// Runs a scenario in the simulator. With `trace`, the nodes' trace is printed after the report or written to
 /// a file.
 pub(crate) fn simulate(
     file: &Path,

@@ -20,17 +20,17 @@ use crate::protocol::id::NodeId;
 use crate::protocol::ring::entry::Name;
 use crate::protocol::wire::client::{Code, Outcome, Problem, Written};
 
-/// How long an operation at a prompt waits when too few owners can serve its key, unless a deadline was given.
-/// Operations of programs wait until the default deadline: after `heal` the nodes may need 2 s to connect again.
+/// How long an interactive operation waits when too few replicas are available, unless a deadline was given.
+/// Scripts wait until the default deadline instead, because nodes may need 2 s to reconnect after `heal`.
 const INTERACTIVE_OWNER_WAIT: Duration = Duration::from_secs(1);
 
 /// How often a running operation checks whether it was interrupted.
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How many shown contexts are remembered.
+/// How many contexts are remembered for `context=last`.
 const SHOWN_CONTEXTS_MAX: usize = 1_000;
 
-/// The contexts that were shown last, newest first, for `context=last`.
+/// The most recently printed contexts, newest first, for `context=last`.
 #[derive(Debug, Default)]
 pub(crate) struct ShownContexts(VecDeque<(Bytes, ContextToken)>);
 
@@ -48,7 +48,7 @@ impl ShownContexts {
         }
     }
 
-    /// Sets the context of an operation with `context=last`. Fails if none was shown for its key.
+    /// Resolves `context=last`. Fails if no context has been printed for the key.
     pub(crate) fn fill_in(&self, mut operation: Operation) -> Result<Operation, String> {
         if std::mem::take(&mut operation.options.last_context) {
             let shown = self.0.iter().find(|(key, _)| *key == operation.key);
@@ -68,17 +68,17 @@ impl ShownContexts {
 pub(crate) struct Session {
     options: ConnectOptions,
     client: Client,
-    /// For operations with `via=`: clients that send all requests to the node with this name.
+    /// Clients that send every request to one node, by node name, for operations with `via=`.
     pinned: BTreeMap<Name, Client>,
     names: NodeNames,
-    /// Set by Ctrl-C. The running operation then ends.
+    /// Set by Ctrl-C to interrupt the current operation.
     interrupted: Option<Arc<AtomicBool>>,
     /// Whether `--deadline` was given.
     has_deadline: bool,
 }
 
 impl Session {
-    /// Connects.
+    /// Connects using the command-line options and their defaults.
     pub(crate) fn connect(connection: &ConnectionArgs) -> Result<Session, Failure> {
         let connection = connection.clone().or_defaults()?;
         let session = Session::open(connection.options()?)?;
@@ -86,7 +86,8 @@ impl Session {
         Ok(Session { has_deadline: connection.deadline.is_some(), ..session })
     }
 
-    /// Connects with these options, without the host names and the deadline of a command line.
+    /// Connects with resolved options. Unlike `connect`, it has no host names to re-resolve and no
+    /// `--deadline`.
     pub(crate) fn open(options: ConnectOptions) -> Result<Session, Failure> {
         let client = block_on(Client::connect(options.clone())).map_err(Failure::failed)?;
         let names = NodeNames::of_members(&client.members());
@@ -100,12 +101,11 @@ impl Session {
         })
     }
 
-    /// Makes operations end as soon as this flag is set.
+    /// Makes operations abort as soon as this flag is set.
     pub(crate) fn interrupt_by(&mut self, flag: Arc<AtomicBool>) {
         self.interrupted = Some(flag);
     }
 
-    /// The client itself.
     pub(crate) fn client(&self) -> &Client {
         &self.client
     }
@@ -115,8 +115,8 @@ impl Session {
         &self.names
     }
 
-    /// Runs one operation. `is_for_person` says that a person waits for the result; the operation then fails sooner if
-    /// too few owners are available: see [`INTERACTIVE_OWNER_WAIT`].
+    /// Runs one operation. `is_for_person` marks it as interactive, so that it fails sooner if too few
+    /// replicas are available; see [`INTERACTIVE_OWNER_WAIT`].
     pub(crate) fn run(&mut self, operation: &Operation, is_for_person: bool) -> Answer {
         let client = match self.client_for(&operation.options) {
             Ok(client) => client,
@@ -131,7 +131,7 @@ impl Session {
         answer
     }
 
-    /// Runs operations with the same options at once, and returns their results in order.
+    /// Runs operations that share the same options concurrently, and returns their results in order.
     pub(crate) fn run_all(&mut self, operations: &[Operation], is_for_person: bool) -> Vec<Answer> {
         let Some(first) = operations.first() else { return Vec::new() };
         let client = match self.client_for(&first.options) {
@@ -170,13 +170,13 @@ impl Session {
         }
     }
 
-    /// The name of the member that differs from `name` in case alone, if there is exactly one; otherwise `name`.
+    /// Corrects the case of `name` if it matches exactly one member case-insensitively.
     fn with_known_case(&self, name: &Name) -> Name {
         let members = self.client.members();
         find_member(members.iter(), name).map_or(name, |member| &member.entry.name).clone()
     }
 
-    /// The client for operations with these options: the pinned one if they have a `via`.
+    /// Returns the client to use, which is a pinned one if the options have a `via`.
     fn client_for(&mut self, options: &Options) -> Result<Client, Problem> {
         let via = options.via.as_ref().map(|via| self.with_known_case(via));
         let Some(via) = via.filter(|via| self.options.via.as_ref() != Some(via)) else {
@@ -200,18 +200,19 @@ async fn interrupted(flag: &AtomicBool, operation: &Operation) -> Answer {
     }
     let problem = Problem::new(Code::Timeout, "interrupted before there was an answer");
     match Answer::failed(operation, problem) {
-        // The write was sent and may still be executed.
+        // The write was sent and may still be applied.
         Answer::Written(written) => Answer::Written(Written { outcome: Outcome::Unknown, ..written }),
         other => other,
     }
 }
 
-/// Runs one operation to its end.
+/// Runs one operation to completion.
 async fn run(client: &Client, operation: &Operation, wait_for_owners: Duration) -> Answer {
     let options = &operation.options;
     match &operation.action {
         Action::Get => {
-            // Whoever cuts a network wants to see what the nodes can do, in the fiftieth get as in the first.
+            // Always go through a coordinator instead of switching to direct reads: someone who partitions
+            // the network wants to see what the nodes can do, on the fiftieth get as on the first.
             let mut get =
                 client.get(&operation.key).coordinated().r(options.r).wait_for_owners(wait_for_owners);
             if options.atomic {
@@ -258,7 +259,7 @@ async fn run(client: &Client, operation: &Operation, wait_for_owners: Duration) 
     }
 }
 
-/// Runs a write on a condition.
+/// Runs a conditional write.
 async fn write_if(client: &Client, operation: &Operation, wait_for_owners: Duration) -> Written {
     let options = &operation.options;
     let condition = options.condition.clone().unwrap_or(Condition::Absent);
@@ -276,7 +277,7 @@ async fn write_if(client: &Client, operation: &Operation, wait_for_owners: Durat
     write.answer().await
 }
 
-/// The problem of a failed query.
+/// Converts a query error to a `Problem`.
 pub(crate) fn ask_problem(error: AskError) -> Problem {
     match error {
         AskError::Unavailable(problem) | AskError::Refused(problem) => problem,

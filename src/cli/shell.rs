@@ -76,7 +76,6 @@ list prints 1,000 keys at a time.
 Type exit to quit.";
 
 impl ShellArgs {
-    /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         let mut session = Session::connect(&self.connection)?;
         let names = session.client().members().iter().map(|member| member.entry.name.to_string()).collect();
@@ -145,7 +144,7 @@ impl ShellArgs {
     }
 }
 
-/// Prints the error for a line that is no operation.
+/// Prints the error for a line that is not a valid operation.
 fn refuse(json: bool, number: u64, message: &str) {
     if json {
         output::line(&answer::bad_line_json(number, message));

@@ -1,4 +1,4 @@
-//! `starling sim`: whole clusters in virtual time, judged.
+//! `starling sim`: simulates whole clusters in virtual time and checks their invariants.
 
 mod progress;
 mod summary;
@@ -102,7 +102,7 @@ pub(crate) struct SimArgs {
     json: bool,
 }
 
-/// Kinds of faults, as one argument.
+/// The value of `--faults`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Kinds(BTreeSet<FaultKind>);
 
@@ -119,7 +119,7 @@ fn parse_kinds(text: &str) -> Result<Kinds, String> {
     text.split(',').map(kind).collect::<Result<_, _>>().map(Kinds)
 }
 
-/// Numbers of faults, as one argument.
+/// The value of `--only-faults`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Numbers(BTreeSet<u32>);
 
@@ -132,7 +132,7 @@ fn parse_numbers(text: &str) -> Result<Numbers, String> {
     text.split(',').map(number).collect::<Result<_, _>>().map(Numbers)
 }
 
-/// Whole milliseconds, so that a run ends at the same event on every machine.
+/// Accepts only whole milliseconds, so that a run ends at the same event on every machine.
 fn parse_seconds(text: &str) -> Result<Duration, String> {
     let span = units::span(text, Bare::Seconds)?;
     match span.subsec_nanos() % 1_000_000 {
@@ -141,7 +141,7 @@ fn parse_seconds(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// What to record, and the file for it.
+/// The value of `--trace`: what to record, and where to write it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Trace {
     recording: Recording,
@@ -169,7 +169,6 @@ fn parse_trace(text: &str) -> Result<Trace, String> {
 }
 
 impl SimArgs {
-    /// Runs the command.
     pub(crate) fn run(self) -> Done {
         if let Some(script) = &self.scenario {
             let trace = self.trace.map(|trace| (trace.recording, trace.file));
@@ -179,7 +178,7 @@ impl SimArgs {
             return Err(Failure::Usage("a trace file tells of one seed; leave out --count".to_owned()));
         }
         let stop = Arc::new(AtomicBool::new(false));
-        // The first Ctrl-C ends the campaign in good order, the second one the program.
+        // The first Ctrl-C stops the campaign gracefully, and the second exits immediately.
         for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {
             signal_hook::flag::register_conditional_shutdown(signal, 130, stop.clone())
                 .and_then(|_| signal_hook::flag::register(signal, stop.clone()))
@@ -197,7 +196,7 @@ impl SimArgs {
             trouble: None,
         };
         if !self.json {
-            // Before the run, in case it never ends.
+            // Print the command first, in case the run hangs.
             let many = if self.count > 1 { format!(" --count {}", self.count) } else { String::new() };
             campaign.progress.line(&format!("{}{many}", first.command()));
         }
@@ -215,7 +214,7 @@ impl SimArgs {
         campaign.end()
     }
 
-    /// The options of the single seed that these arguments name.
+    /// Parses `starling sim` arguments that select a single seed.
     pub(super) fn parse_run(arguments: &[String]) -> Result<Options, String> {
         use clap::{Args, FromArgMatches};
         let command = SimArgs::augment_args(clap::Command::new("starling sim")).no_binary_name(true);
@@ -248,22 +247,22 @@ impl SimArgs {
     }
 }
 
-/// The state of a campaign.
+/// A run over a range of seeds.
 struct Campaign<'a> {
     args: &'a SimArgs,
     stop: &'a AtomicBool,
     progress: Progress,
     totals: Totals,
-    /// The invariants whose violation was reported in full; of further runs with the same one only the command is
-    /// shown.
+    /// Invariants for which a violation has been reported in full. For later violations of the same
+    /// invariant, only a summary and the command are printed.
     told: BTreeSet<Invariant>,
-    /// The command that repeats the first failure, reduced if possible.
+    /// The command that reproduces the first failure, shrunk if possible.
     again: Option<String>,
     trouble: Option<Failure>,
 }
 
 impl Campaign<'_> {
-    /// Handles the report of the next seed in order.
+    /// Handles the next report, in seed order.
     fn take(&mut self, report: &Report) {
         let failures = self.totals.failed.len() as u64;
         if self.args.stop_after.is_some_and(|limit| failures >= limit) {
@@ -290,7 +289,7 @@ impl Campaign<'_> {
         self.write_trace(report);
     }
 
-    /// Searches a smaller run that violates the same invariant.
+    /// Searches for a smaller run that violates the same invariant.
     fn shrink(&mut self, report: &Report) -> Option<Shrunk> {
         if self.args.no_shrink {
             return None;
@@ -308,7 +307,7 @@ impl Campaign<'_> {
         })
     }
 
-    /// Prints the report of a single seed, or of a failing one among many.
+    /// Prints a seed's report. With several seeds, only failures are printed.
     fn tell(&self, report: &Report, shrunk: Option<&Shrunk>) {
         let mut text = String::new();
         match (shrunk, report.violations.first()) {
@@ -318,7 +317,7 @@ impl Campaign<'_> {
                 text += &format!("shrunk in {} runs\n", shrunk.runs);
                 text += &format!("  from  {}\n  to    {}\n\n{}", shrunk.before, shrunk.after, shrunk.report);
             }
-            // The command is enough if the same violation was reported in full before.
+            // This invariant has already been reported in full, so the command is enough.
             (None, Some(violation)) if self.args.count > 1 && !self.args.no_shrink => {
                 let command = report.options.command();
                 text += &format!("seed {}: {violation}\n        {command}", report.options.seed);

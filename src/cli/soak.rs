@@ -1,4 +1,4 @@
-//! `starling soak`: a real cluster under load and under faults, judged.
+//! `starling soak`: runs a real cluster under load and fault injection, and checks the client history.
 
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -87,7 +87,7 @@ pub(crate) struct SoakArgs {
     json: bool,
 }
 
-/// Kinds of faults, as one argument.
+/// The value of `--faults`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Faults(Vec<FaultKind>);
 
@@ -102,7 +102,6 @@ fn parse_faults(text: &str) -> Result<Faults, String> {
 }
 
 impl SoakArgs {
-    /// Runs the command.
     pub(crate) fn run(self) -> Done {
         if let Some(dir) = &self.judge {
             return self.check_again(dir);
@@ -131,7 +130,7 @@ impl SoakArgs {
                 temporary.keep();
             }
         } else {
-            // Before anything is written: if standard output is closed, the process ends there.
+            // Clean up before printing, because the process exits on the spot if stdout is closed.
             drop(temporary);
         }
         self.tell(&report, is_kept.then_some(dir.as_path()));
@@ -141,7 +140,7 @@ impl SoakArgs {
     fn options(&self) -> Result<SoakOptions, Failure> {
         let seed = match self.seed {
             Some(seed) => seed,
-            // Short, so that it is easy to pass on.
+            // Only 32 bits, so that the seed is easy to copy.
             None => u64::from(getrandom::u32().map_err(Failure::failed)?),
         };
         let mut options = SoakOptions::new(seed);
@@ -258,7 +257,7 @@ fn summary(report: &SoakReport) -> String {
     )
 }
 
-/// Shows the progress on a terminal.
+/// A thread that shows progress on a terminal.
 struct Watch {
     over: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<()>>,

@@ -67,7 +67,6 @@ pub(crate) struct StatusArgs {
 }
 
 impl StatusArgs {
-    /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         let options = connect_options(&self.connection)?;
         if let Some(span) = self.wait {
@@ -95,7 +94,7 @@ impl StatusArgs {
         }
     }
 
-    /// Asks every node once and returns the report. `most` is the largest repair debt so far, in records.
+    /// Queries every node once and returns the report. `most` tracks the peak repair backlog, in records.
     fn report(&self, client: &Client, most: &mut u64) -> String {
         if let Some(via) = &self.connection.via {
             return render(&ask_nodes(client, vec![via.clone()]), self.json);
@@ -136,10 +135,10 @@ pub(crate) fn connect_options(connection: &ConnectionArgs) -> Result<ConnectOpti
     Ok(options)
 }
 
-/// The status of every node, or why it did not answer.
+/// Each node's status, or the error from querying it.
 pub(crate) type Answers = Vec<(Name, Result<Status, Problem>)>;
 
-/// Asks the nodes of these names for their status, in parallel. Sorted by name, n2 before n10.
+/// Queries the named nodes for their status in parallel. The result is in natural order: n2 before n10.
 pub(crate) fn ask_nodes(client: &Client, names: Vec<Name>) -> Answers {
     let asked: Vec<_> = names
         .into_iter()
@@ -207,7 +206,7 @@ struct ClusterJson<H> {
     verdict: Verdict,
 }
 
-/// The nodes whose certificates end within 30 days, if there are any.
+/// Lists the nodes whose certificates expire within 30 days, if any.
 fn certificates_line(answers: &Answers) -> Option<String> {
     let ending = answers.iter().filter_map(|(name, answer)| {
         let days = days_until_expiry(answer.as_ref().ok()?)?;
@@ -217,12 +216,12 @@ fn certificates_line(answers: &Answers) -> Option<String> {
     (!ending.is_empty()).then(|| format!("certificates: days left: {ending}"))
 }
 
-/// The days until a node's certificate expires, if they are fewer than 30.
+/// The days until a node's certificate expires, if fewer than 30.
 fn days_until_expiry(status: &Status) -> Option<u64> {
     counter(status, "certificate_days_left").filter(|days| *days < 30)
 }
 
-/// How often reads of one owner were stale; `None` if none was sampled.
+/// Reports how many sampled `r=one` reads were stale, or `None` if no reads were sampled.
 fn staleness_line(answers: &Answers) -> Option<String> {
     let sum =
         |name| answers.iter().filter_map(|(_, answer)| counter(answer.as_ref().ok()?, name)).sum::<u64>();
@@ -236,7 +235,7 @@ fn staleness_line(answers: &Answers) -> Option<String> {
     }
 }
 
-/// The state of a node, for people.
+/// The text of the `state` column.
 fn state(status: &Status) -> String {
     let state = match (&status.waiting_for, counter(status, "slots_refilling")) {
         (Some(waiting), _) => waiting.clone(),
@@ -265,12 +264,12 @@ fn is_well(status: &Status) -> bool {
     status.waiting_for.is_none() && !is_refilling && disk_full_note(status).is_none()
 }
 
-/// A named counter of a status.
+/// Looks up a metric by name.
 pub(crate) fn counter(status: &Status, name: &str) -> Option<u64> {
     status.counts.iter().find(|(known, _)| known == name).map(|(_, count)| *count)
 }
 
-/// A duration for people: `850ms`, `12.3s`, `4m05s`, `3h20m`.
+/// Formats a duration as `850ms`, `12.3s`, `4m05s` or `3h20m`.
 pub(crate) fn duration_text(millis: u64) -> String {
     let seconds = millis / 1_000;
     match seconds {

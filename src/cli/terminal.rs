@@ -1,11 +1,13 @@
-//! Restores the terminal's mode, however the program ends.
+//! Restores the terminal's mode, however the process exits.
 //!
-//! While the line editor reads, the terminal is in raw mode: no echo, and Ctrl-C is a key like any other. The editor
-//! restores the mode when it has a line. If the program ends before, by a signal, a command from another process or a
-//! panic, the editor is still blocked in its read, and [`Terminal::close`] restores the mode.
+//! While the line editor is reading, the terminal is in raw mode: echo is off, and Ctrl-C is an ordinary key.
+//! The editor restores the mode when it returns a line. If the process exits first, because of a signal, a
+//! command from another process or a panic, the editor is still blocked in its read, and [`Terminal::close`]
+//! restores the mode instead.
 //!
-//! On a terminal that the editor does not support it reads without raw mode. Ctrl-C is made a key there, too: as a
-//! signal it could be handled when the next command already runs, and would interrupt that.
+//! On terminals that it does not support, the editor reads without raw mode. Ctrl-C is turned into an
+//! ordinary key there too, because a signal might be handled after the next command has started, and
+//! interrupt that command.
 
 use std::io::{Write, stdin, stdout};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -23,10 +25,10 @@ use super::failure::Failure;
 /// How long to wait for the editor to switch to raw mode, which it may never do.
 const SWITCH_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Ends bracketed paste, which the editor enables together with raw mode.
+/// Turns off bracketed paste, which the editor enables along with raw mode.
 const PASTE_OFF: &[u8] = b"\x1b[?2004l";
 
-/// The terminal at standard input.
+/// The terminal on stdin.
 #[derive(Clone)]
 pub(super) struct Terminal(Arc<Shared>);
 
@@ -54,13 +56,13 @@ enum Phase {
     Raw,
     /// The editor is reading without raw mode, and Ctrl-C is a key.
     Plain,
-    /// The program is ending, and the editor must not be called again.
+    /// The process is exiting, and the editor must not be called again.
     Closed,
 }
 
 impl Terminal {
-    /// Saves the current mode. `None` if standard input is no terminal. The signal handler of Ctrl-C sets
-    /// `interrupted`, running commands watch it, and the terminal clears it before the next command.
+    /// Saves the current mode. Returns `None` if stdin is not a terminal. `interrupted` is set by the SIGINT
+    /// handler, polled by running commands, and cleared by the terminal before the next command.
     pub(super) fn of_standard_input(interrupted: &Arc<AtomicBool>) -> Option<Terminal> {
         Terminal::at(stdin().as_fd(), interrupted)
     }
@@ -78,8 +80,8 @@ impl Terminal {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// To be called before the editor reads. Returns false if the terminal is closed: then the editor must not be
-    /// called. If the editor does not support the terminal, lines may contain Ctrl-C.
+    /// Call this before the editor reads. Returns false if the terminal is closed, in which case the editor
+    /// must not be called. On an unsupported terminal, the line that is read may contain Ctrl-C.
     pub(super) fn before_reading(&self, is_supported: bool) -> bool {
         let mut state = self.state();
         if state.phase == Phase::Closed {
@@ -99,10 +101,10 @@ impl Terminal {
         let _ = tcsetattr(&self.0.terminal, SetArg::TCSANOW, mode);
     }
 
-    /// To be called when the editor has switched to raw mode.
+    /// Call this when the editor has switched to raw mode.
     pub(super) fn entered_raw_mode(&self) {
         let mut state = self.state();
-        // An interrupt so far was meant for a command that has ended.
+        // Any pending interrupt was meant for a command that has already finished.
         self.take_interrupt();
         if state.phase != Phase::Closed {
             state.phase = Phase::Raw;
@@ -115,12 +117,13 @@ impl Terminal {
         self.0.interrupted.swap(false, Ordering::Relaxed)
     }
 
-    /// To be called after the editor has returned. Returns false if the terminal was closed meanwhile.
+    /// Call this after the editor returns. Returns false if the terminal was closed in the meantime.
     pub(super) fn after_reading(&self) -> bool {
         let mut state = self.state();
         match state.phase {
             Phase::Closed => return false,
-            // The editor has left raw mode already, so an interrupt may be for the command that begins now.
+            // The editor has already left raw mode, so an interrupt may be meant for the command that is
+            // about to start.
             Phase::Idle | Phase::Raw => {}
             Phase::Switching | Phase::Plain => {
                 self.take_interrupt();
@@ -133,7 +136,6 @@ impl Terminal {
         true
     }
 
-    /// Whether the terminal is not closed.
     pub(super) fn is_open(&self) -> bool {
         self.state().phase != Phase::Closed
     }
@@ -151,14 +153,15 @@ impl Terminal {
             let _ = stdout().lock().write_all(PASTE_OFF);
         }
         if matches!(state.phase, Phase::Switching | Phase::Raw | Phase::Plain) {
-            // End the line of the prompt.
+            // Move past the prompt line.
             let mut out = stdout().lock();
             let _ = out.write_all(b"\n").and_then(|()| out.flush());
         }
         state.phase = Phase::Closed;
     }
 
-    /// Whether this program is in the terminal's foreground. A background job that changes the mode would be stopped.
+    /// Whether this process is in the terminal's foreground. A background job that changed the mode would be
+    /// suspended.
     fn is_foreground(&self) -> bool {
         let nobody = Pid::from_raw(0);
         tcgetpgrp(&self.0.terminal).map_or(true, |group| group == nobody || group == getpgrp())

@@ -48,7 +48,6 @@ enum TokenCommand {
 }
 
 impl TokenArgs {
-    /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         match self.what {
             TokenCommand::Add { name, role } => {
@@ -80,10 +79,10 @@ pub(super) fn remove(file: &Path, name: &str) -> Result<(), String> {
     edit(file, name, None)
 }
 
-/// Adds the line of this name, or removes it. Comments stay.
+/// Adds the line `new` for this name, or removes the name's line if `new` is `None`. Comments are preserved.
 fn edit(file: &Path, name: &str, new: Option<&str>) -> Result<(), String> {
     let failed = |error| format!("cannot change {}: {error}", file.display());
-    // Of two commands at once, neither may undo the other. The file itself is replaced, so its folder is locked.
+    // Serialise concurrent edits. The file itself gets replaced, so lock its directory instead.
     let folder = File::open(files::folder_of(file)).map_err(failed)?;
     folder.lock().map_err(failed)?;
     let mut old = String::new();

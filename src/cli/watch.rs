@@ -49,7 +49,6 @@ pub(crate) struct WatchArgs {
 }
 
 impl WatchArgs {
-    /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         let prefix = text::parse_bytes(&self.prefix, self.shown.base64).map_err(Failure::Usage)?;
         let saved = self.cursor_file.as_deref().map(read_cursor).transpose()?.flatten();
@@ -97,7 +96,7 @@ impl WatchArgs {
     }
 }
 
-/// The cursor in a file; `None` if the file is missing or empty.
+/// Reads the saved cursor. Returns `None` if the file is missing or empty.
 fn read_cursor(file: &Path) -> Result<Option<Cursor>, Failure> {
     match std::fs::read_to_string(file) {
         Ok(text) if text.trim().is_empty() => Ok(None),

@@ -1,9 +1,9 @@
-//! Splits lines into words and texts into commands.
+//! Splits lines into words, and multi-line text into commands.
 
 use super::operation::arguments_of;
 
-/// Splits a line as a shell does, with quotes, backslashes and comments. A `#` that begins a word begins a comment, unless
-/// it begins the key or the value of an operation, as in `put color #ff0000`.
+/// Splits a line as a shell does, with quotes, backslashes and comments. A `#` at the start of a word starts
+/// a comment, unless that word is the key or value of an operation, as in `put color #ff0000`.
 pub(crate) fn split(line: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
     let mut rest = line;
@@ -30,9 +30,9 @@ pub(crate) fn commands(text: &str) -> Vec<&str> {
     commands
 }
 
-/// Finds the first command of a text, which ends at the first line feed outside of quotes. Returns the command
-/// without its comment, and its length with it. In the returned command every `#` that begins a key or a value is
-/// escaped by a backslash, because `shell_words` would take it for a comment.
+/// Finds the first command, which ends at the first unquoted line feed. Returns the command without its
+/// comment, and the length consumed, including the comment. A `#` at the start of a key or value is escaped
+/// with a backslash, because `shell_words` would treat it as a comment.
 fn first_command(text: &str) -> (String, usize) {
     let mut first_words = text.split('\n').next().unwrap_or_default().split_whitespace();
     let mut arguments = first_words.next().map_or(0, arguments_of);
@@ -55,7 +55,7 @@ fn first_command(text: &str) -> (String, usize) {
             command.push('\\');
         }
         command.push(c);
-        // A backslash before a line feed continues the line: neither of the two begins or ends a word.
+        // A backslash and line feed continue the line, and neither starts or ends a word.
         let continues_line = if is_escaped { c == '\n' } else { is_plain && text[at..].starts_with("\\\n") };
         if !continues_line {
             let is_blank = is_plain && matches!(c, ' ' | '\t');
@@ -73,7 +73,8 @@ fn first_command(text: &str) -> (String, usize) {
     (command, text.len())
 }
 
-/// The known words that are similar to `word`, as a question to append to an error message; empty if there are none.
+/// Suggests known words that are similar to `word`, as a suffix for an error message. Empty if there are
+/// none.
 pub(crate) fn did_you_mean<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
     let word = word.to_lowercase();
     let length = word.chars().count();

@@ -56,7 +56,7 @@ fn unavailable() -> Problem {
     Problem::new(Code::Unavailable, "1 of 2 owners replied")
 }
 
-/// The contract of design: names and order of all fields. Programs read these lines.
+/// The names and order of the fields are a contract: scripts parse these lines.
 #[test]
 fn put_result_as_json() {
     assert_eq!(
@@ -141,7 +141,7 @@ fn result_as_text_is_one_line() {
     assert!(absent.line(&get, &names(), false).starts_with("k: absent"));
 }
 
-/// Everything that an answer to a write can carry, in every combination: no line says two things that cannot both be so.
+/// Tries every combination of the fields of a write result.
 #[test]
 fn text_of_a_write_result_never_contradicts_its_outcome() {
     let of_nothing = ["nothing was changed"];

@@ -1,9 +1,8 @@
-//! Which key an operation of `starling bench` is about.
+//! Key distributions for `starling bench`.
 
 use crate::protocol::rng::Rng;
 
-/// The exponent of the Zipf distribution, as in the YCSB benchmarks: of 10,000 keys the first gets a tenth of all
-/// operations.
+/// The Zipf exponent that YCSB uses. With 10,000 keys, the hottest key gets a tenth of all operations.
 const EXPONENT: f64 = 0.99;
 
 /// How operations are spread over the keys.
@@ -15,7 +14,7 @@ pub(super) enum Distribution {
     Zipf,
 }
 
-/// Draws the numbers of keys.
+/// Picks key indices at random.
 #[derive(Debug)]
 pub(super) struct KeyPicker {
     keys: u32,
@@ -42,12 +41,11 @@ impl KeyPicker {
         KeyPicker { keys, zipf }
     }
 
-    /// How many keys there are.
     pub(super) fn count(&self) -> u32 {
         self.keys
     }
 
-    /// The number of the next key, from zero on.
+    /// The zero-based index of the next key.
     pub(super) fn pick(&self, rng: &mut Rng) -> u32 {
         let Some(Zipf { sum, eta }) = &self.zipf else { return rng.below(u64::from(self.keys)) as u32 };
         // 53 random bits fill the mantissa.
@@ -67,7 +65,7 @@ impl KeyPicker {
 mod tests {
     use super::*;
 
-    /// How often each of 1,000 keys is drawn.
+    /// Counts how often each of 1,000 keys is picked.
     fn draw(distribution: Distribution) -> Vec<u32> {
         let (picker, mut rng) = (KeyPicker::new(distribution, 1_000), Rng::from_number(1));
         let mut counts = vec![0; 1_000];

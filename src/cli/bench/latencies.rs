@@ -1,4 +1,4 @@
-//! The latencies that `starling bench` measures, and what it says of them.
+//! Latency histograms and statistics for `starling bench`.
 
 use std::time::Duration;
 
@@ -7,10 +7,11 @@ use serde::Serialize;
 
 use super::load::Kind;
 
-/// The longest latency that is told apart, in microseconds.
+/// The highest latency that the histograms can track, in microseconds.
 const LONGEST_MICROS: u64 = 600_000_000;
 
-/// The first bucket of a printed histogram ends at 10 µs, and each other one at this many times the end of the one before.
+/// The ratio between the upper bounds of consecutive buckets in a printed histogram. The first bucket ends at
+/// 10 µs.
 const BUCKET_GROWTH: f64 = 1.25;
 
 /// Latencies by kind of operation, in microseconds.
@@ -20,9 +21,9 @@ pub(super) struct Latencies {
     pub(super) get: Histogram<u64>,
     pub(super) update: Histogram<u64>,
     pub(super) failed: u64,
-    /// Why the last of them failed.
+    /// The error from the most recent failure.
     pub(super) failure: Option<String>,
-    /// Operations of the warm-up, whose latencies do not count.
+    /// The number of warm-up operations, whose latencies are not recorded.
     pub(super) warm_up: u64,
 }
 
@@ -35,7 +36,7 @@ pub(super) struct OperationStats {
     pub(super) p99_us: u64,
     pub(super) p999_us: u64,
     pub(super) max_us: u64,
-    /// Pairs: a latency in microseconds, and how many operations took at most that, but more than the latency before.
+    /// The non-empty buckets, as (upper bound in microseconds, count). The counts are not cumulative.
     histogram_us: Vec<(u64, u64)>,
 }
 
@@ -52,7 +53,7 @@ impl Latencies {
         })
     }
 
-    /// Counts an operation that took this long, or failed.
+    /// Records an operation's latency, or its failure.
     pub(super) fn record(&mut self, kind: Kind, outcome: Result<Duration, String>) {
         let latency = match outcome {
             Ok(latency) => latency,
@@ -70,7 +71,7 @@ impl Latencies {
         histogram.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX));
     }
 
-    /// Empties it. Returns what it had.
+    /// Returns the measurements and resets them.
     pub(super) fn take(&mut self) -> Latencies {
         let taken = self.clone();
         (self.failed, self.failure, self.warm_up) = (0, None, 0);
@@ -78,18 +79,18 @@ impl Latencies {
         taken
     }
 
-    /// Adds what others have measured.
+    /// Merges in another set of measurements.
     pub(super) fn add(&mut self, other: &Latencies) {
         self.failed += other.failed;
         self.failure = other.failure.clone().or(self.failure.take());
         self.warm_up += other.warm_up;
         for (histogram, other) in self.all_mut().into_iter().zip([&other.put, &other.get, &other.update]) {
-            // All have the same bounds, so that every latency fits.
+            // This cannot fail, because all histograms have the same bounds.
             *histogram += other;
         }
     }
 
-    /// Operations that were done.
+    /// The number of successful operations.
     pub(super) fn operations(&self) -> u64 {
         self.put.len() + self.get.len() + self.update.len()
     }
@@ -99,7 +100,7 @@ impl Latencies {
     }
 }
 
-/// What is said of one kind of operation after `seconds`; `None` if there was none.
+/// Summarises a histogram that covers `seconds` seconds. Returns `None` if it is empty.
 pub(super) fn stats(histogram: &Histogram<u64>, seconds: f64) -> Option<OperationStats> {
     let buckets = histogram.iter_log(10, BUCKET_GROWTH);
     let buckets = buckets.map(|bucket| (bucket.value_iterated_to(), bucket.count_since_last_iteration()));
@@ -114,7 +115,7 @@ pub(super) fn stats(histogram: &Histogram<u64>, seconds: f64) -> Option<Operatio
     })
 }
 
-/// Two decimals.
+/// Rounds to two decimal places.
 pub(super) fn round(number: f64) -> f64 {
     (number * 100.0).round() / 100.0
 }

@@ -1,4 +1,4 @@
-//! The load of `starling bench`: workers that send operations, in a closed loop or at a fixed rate.
+//! The load generator of `starling bench`: workers that send operations in a closed loop or at a fixed rate.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -12,10 +12,10 @@ use crate::client::{Client, Context, WriteError, shared_timer};
 use crate::protocol::rng::Rng;
 use crate::protocol::wire::client::{Code, Level};
 
-/// Long enough to wait for a store that has fallen behind.
+/// Long enough to wait out a storage engine that has fallen behind.
 const PRELOAD_DEADLINE: Duration = Duration::from_secs(60);
 
-/// What the operations do.
+/// The mix of operations in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Mix {
     /// Only puts
@@ -28,7 +28,6 @@ pub(super) enum Mix {
     Update,
 }
 
-/// One kind of operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Put,
@@ -36,7 +35,7 @@ pub(super) enum Kind {
     Update,
 }
 
-/// What all workers share.
+/// State shared by all workers.
 pub(super) struct Load {
     pub(super) client: Client,
     pub(super) keys: KeyPicker,
@@ -44,23 +43,24 @@ pub(super) struct Load {
     pub(super) mix: Mix,
     pub(super) r: Level,
     pub(super) w: Level,
-    /// Operations per second; `None` for as many as are answered.
+    /// Operations per second, or `None` for a closed loop.
     pub(super) rate: Option<u32>,
     pub(super) seed: u64,
     pub(super) begun: Instant,
-    /// Operations that are due before this warm up.
+    /// Operations scheduled before this time belong to the warm-up.
     pub(super) measured_from: Instant,
     pub(super) until: Instant,
-    /// For each key the context of its last write, if that left one value. Empty if the load has no puts.
+    /// For each key, the context of its last write, provided that the write left a single value. Empty if the
+    /// mix has no puts.
     pub(super) contexts: Vec<Mutex<Option<Context>>>,
-    /// How many operations were begun.
+    /// The number of operations started so far.
     pub(super) next: AtomicU64,
-    /// What was measured since the last [`take_latencies`](Load::take_latencies).
+    /// Measurements since the last [`take_latencies`](Load::take_latencies).
     pub(super) latencies: Mutex<Latencies>,
 }
 
 impl Load {
-    /// Runs operations until the time is over.
+    /// Runs operations until the end of the run.
     pub(super) async fn work(&self, worker: u64) {
         let mut rng = Rng::from_number(self.seed.wrapping_add(worker));
         while let Some((number, due)) = self.next_operation().await {
@@ -80,12 +80,13 @@ impl Load {
                 Kind::Update => (self.update(key, rng.bits()).await, Duration::ZERO),
             };
             let latency = match self.rate {
-                // Reading a context first is no part of a put, but while it lasts others are due.
+                // The read that fetches a context is not part of the put. At a fixed rate it still counts,
+                // because it delays scheduled operations.
                 None => due.elapsed().saturating_sub(unmeasured),
                 Some(_) => due.elapsed(),
             };
             let mut latencies = lock(&self.latencies);
-            // A failure may take all of the time, so it counts by its end.
+            // A failing operation may outlast the whole run, so it is classified by when it ends.
             let is_warm_up =
                 due < self.measured_from && (outcome.is_ok() || Instant::now() < self.measured_from);
             if is_warm_up {
@@ -96,22 +97,23 @@ impl Load {
         }
     }
 
-    /// Waits until the next operation is due. Returns its number, and when it was due; `None` when the time is over.
+    /// Waits until the next operation is due, and returns its number and scheduled time. Returns `None` at
+    /// the end of the run.
     ///
-    /// At a fixed rate, an operation that begins late since all workers are busy was due earlier. Its latency counts
-    /// from then on, as for a user who had to wait.
+    /// At a fixed rate, an operation starts late if all workers are busy. Its latency is still measured from
+    /// the scheduled time, which avoids coordinated omission.
     async fn next_operation(&self) -> Option<(u64, Instant)> {
         let now = Instant::now();
         let mut number = self.next.fetch_add(1, Ordering::Relaxed);
         let warm_up =
             self.rate.map_or(0, |rate| u64::from(rate) * (self.measured_from - self.begun).as_secs());
         if number < warm_up && now >= self.measured_from {
-            // What is left of the warm-up would only delay what is measured.
+            // Skip the rest of the warm-up, which would only delay the measured operations.
             self.next.fetch_max(warm_up, Ordering::Relaxed);
             number = self.next.fetch_add(1, Ordering::Relaxed);
         }
         let due = match self.rate {
-            // Those of one millisecond are due together: a timer for each would take more CPU than sending it.
+            // Schedule at millisecond granularity: a timer per operation would cost more CPU than sending it.
             Some(rate) => self.begun + Duration::from_millis(number * 1_000 / u64::from(rate)),
             None => now,
         };
@@ -124,8 +126,9 @@ impl Load {
         Some((number, due))
     }
 
-    /// Replaces the values of a key that its last write left. If that left several, or was not seen, reads them first: a
-    /// put would add another. Also returns how long that took.
+    /// Replaces a key's value, using the context of its last write. If that write left siblings or its result
+    /// is unknown, reads the key first, so that the put does not add another sibling. Also returns the
+    /// duration of that read.
     async fn put(&self, key: u32, seed: u64) -> (Result<(), String>, Duration) {
         let known = lock(&self.contexts[key as usize]).clone();
         let begun = Instant::now();
@@ -146,14 +149,14 @@ impl Load {
         (outcome, unmeasured)
     }
 
-    /// Reads a key, then replaces what it had.
+    /// A read-modify-write of one key.
     async fn update(&self, key: u32, seed: u64) -> Result<(), String> {
         let reading = self.client.get(key_name(key)).r(self.r).await.map_err(text)?;
         let put = self.client.put_with(reading.context(), self.values.pick(seed));
         put.w(self.w).await.map(|_| ()).map_err(text)
     }
 
-    /// Writes all keys once, one after the other, together with the other workers that run this.
+    /// Writes every key once. Concurrent callers divide the keys between them.
     pub(super) async fn preload(&self) -> Result<(), String> {
         loop {
             let number = self.next.fetch_add(1, Ordering::Relaxed);
@@ -174,7 +177,7 @@ impl Load {
         }
     }
 
-    /// What was measured since the last call.
+    /// Returns and resets the measurements.
     pub(super) fn take_latencies(&self) -> Latencies {
         lock(&self.latencies).take()
     }
@@ -192,15 +195,15 @@ fn key_name(number: u32) -> String {
     format!("bench:{number:08}")
 }
 
-/// Pseudorandom values that differ from each other. They are slices of one buffer, so that the generator leaves the CPU to
-/// the nodes.
+/// Distinct pseudorandom values. They are slices of one buffer, so generating them takes no CPU away from the
+/// nodes.
 pub(super) struct Values {
     pool: Bytes,
     size: usize,
 }
 
 impl Values {
-    /// How many different ones there are.
+    /// The number of distinct values.
     const COUNT: usize = 1 << 20;
 
     pub(super) fn new(size: u32) -> Values {

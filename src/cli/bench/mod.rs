@@ -25,7 +25,7 @@ use crate::client::Client;
 use crate::protocol::wire::client::Level;
 use crate::units;
 
-/// Keys that are written at once before the measurement, whatever `--in-flight` is.
+/// The concurrency of the preload, regardless of `--in-flight`.
 const PRELOAD_WORKERS: usize = 256;
 
 /// Measure the throughput and latency of a cluster
@@ -98,7 +98,7 @@ struct BenchResult {
     operations: u64,
     failed: u64,
     last_failure: Option<String>,
-    /// Operations that were due, but for which no worker was free until the end.
+    /// Scheduled operations that never started because all workers were busy until the end.
     not_begun: u64,
     per_second: f64,
     put: Option<OperationStats>,
@@ -116,7 +116,6 @@ struct NodeCost {
 }
 
 impl BenchArgs {
-    /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         let session = Session::connect(&self.connection)?;
         let client = session.client();
@@ -126,7 +125,7 @@ impl BenchArgs {
             load = self.preload(load)?;
             progress.finish_and_clear();
         }
-        // Asked before the load runs, since a node that is down costs seconds.
+        // Query the nodes before the load starts, because a node that is down takes seconds to time out.
         let (nodes_before, client_before) = (nodes_cpu(client), client_cpu());
         load.begun = Instant::now();
         load.measured_from = load.begun + Duration::from_secs(self.warm_up);
@@ -208,7 +207,7 @@ impl BenchArgs {
         Ok(load)
     }
 
-    /// Shows every second what the load achieves, until its end. Returns what was measured.
+    /// Shows the throughput every second until the run ends, and returns all measurements.
     fn watch(&self, load: &Load) -> Result<Latencies, Failure> {
         let progress = output::spinner("warming up");
         let mut total = Latencies::new().map_err(Failure::failed)?;
@@ -238,7 +237,7 @@ fn client_cpu() -> u64 {
         .map_or(0, |usage| micros(usage.user_time()) + micros(usage.system_time()))
 }
 
-/// The CPU time of every node that answers, in microseconds since its start.
+/// The CPU time of every node that replies, in microseconds since it started.
 fn nodes_cpu(client: &Client) -> Vec<(String, u64)> {
     let names = client.members().iter().map(|member| member.entry.name.clone()).collect();
     let answers = status::ask_nodes(client, names);
@@ -251,7 +250,7 @@ fn nodes_cpu(client: &Client) -> Vec<(String, u64)> {
 fn cpu_used(before: &[(String, u64)], after: &[(String, u64)]) -> Vec<NodeCost> {
     let cost = |(node, cpu): &(String, u64)| {
         let earlier = before.iter().find(|(name, _)| name == node)?.1;
-        // The counter of a node that restarted in between began at zero.
+        // If the node has restarted, its counter started again from zero.
         Some(NodeCost { node: node.clone(), cpu_us: cpu.checked_sub(earlier).unwrap_or(*cpu) })
     };
     after.iter().filter_map(cost).collect()

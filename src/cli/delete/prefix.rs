@@ -14,7 +14,7 @@ use crate::client::{Code, DeletePrefix, Level, Problem};
 use crate::json::{ErrorJson, to_line};
 use crate::text;
 
-/// Keys between two updates of the progress display.
+/// The number of keys deleted between progress updates.
 const STEP_KEYS: u64 = 1_000;
 
 /// Selects many keys to delete.

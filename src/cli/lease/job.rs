@@ -17,7 +17,7 @@ use crate::client::Lease;
 /// How long descendants may outlive the command before the user is told about them.
 const LINGER_NOTICE_AFTER: Duration = Duration::from_secs(1);
 
-/// The most processes that this notice names.
+/// The maximum number of processes named in that notice.
 const NAMED_PROCESSES_MAX: usize = 5;
 
 pub(super) struct Job<'a> {
@@ -146,8 +146,8 @@ impl<'a> Job<'a> {
         }
     }
 
-    /// Once a stopped command has exited, limits the time that its descendants have left. Those that are shutting down
-    /// get no second signal, which many services take as an order to abort.
+    /// After the command of a stopping job has exited, puts a time limit on its descendants. Those that are
+    /// already shutting down get no second signal, which many services treat as an order to abort.
     fn stop_leftovers(&mut self) {
         if self.is_stopping && self.command.is_none() {
             for process in self.missed.drain(..) {

@@ -24,10 +24,10 @@ use crate::client::{Acquired, Client, Code, Found, Lease, WriteError};
 /// How often the job and pending signals are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The longest pause between attempts to acquire a lease.
+/// The maximum delay between attempts to acquire a lease.
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
-/// The least time between SIGTERM and SIGKILL when the lease ends under a job.
+/// The minimum time between SIGTERM and SIGKILL when a running job loses its lease.
 const GRACE_MIN: Duration = Duration::from_millis(500);
 
 /// The same as systemd's default stop timeout.
@@ -83,7 +83,6 @@ pub(crate) struct LeaseArgs {
 }
 
 impl LeaseArgs {
-    /// Runs it.
     pub(crate) fn run(self) -> CommandResult {
         self.hold().map_err(|failure| match failure {
             Failure::Failed(message) => {
@@ -104,7 +103,7 @@ impl LeaseArgs {
         let session = Session::connect(&self.connection)?;
         let mut lease = self.acquire(session.client(), &signals)?;
         let exit_code = Job::start(self, &lease).and_then(|job| self.supervise(job, &mut lease, &signals));
-        // A lease that is about to expire is not worth waiting for an unreachable cluster.
+        // If the lease is about to expire anyway, do not risk waiting for an unreachable cluster.
         if lease.remaining() > self.eviction_notice()
             && let Err(error) = block_on(lease.release())
         {
@@ -119,12 +118,12 @@ impl LeaseArgs {
         }
     }
 
-    /// How long before the lease runs out the job gets SIGTERM.
+    /// How long before the lease expires the job gets SIGTERM.
     fn eviction_notice(&self) -> Duration {
         (self.ttl / 6).min(self.grace.unwrap_or(GRACE_DEFAULT)).max(GRACE_MIN)
     }
 
-    /// Waits until nobody else holds the lease.
+    /// Acquires the lease, waiting while someone else holds it.
     fn acquire(&self, client: &Client, signals: &Signals) -> Result<Lease, Failure> {
         let interrupted = || Failure::failed("interrupted before the command was run");
         let host = nix::unistd::gethostname().unwrap_or_default();
@@ -187,7 +186,8 @@ impl LeaseArgs {
         }
     }
 
-    /// Renews the lease until the whole job has exited, and stops the job if that fails. Returns the command's exit code.
+    /// Renews the lease until the whole job has exited, and stops the job if renewal fails. Returns the
+    /// command's exit code.
     fn supervise(&self, mut job: Job<'_>, lease: &mut Lease, signals: &Signals) -> Result<u8, Failure> {
         let next = |lease: &Lease| Instant::now() + lease.remaining() / 3;
         let mut renew_at = next(lease);
@@ -207,7 +207,8 @@ impl LeaseArgs {
                     (lease, result)
                 }));
             }
-            // The watchdog kills the job when the lease runs out. A late renewal gives it more time to shut down.
+            // The watchdog kills the job when the lease expires. A late renewal gives the job more time to
+            // shut down.
             if lease.remaining() <= self.eviction_notice() {
                 job.evict(GRACE_DEFAULT.max(self.grace.unwrap_or_default()));
             }

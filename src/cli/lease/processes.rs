@@ -13,7 +13,7 @@ pub(super) struct Process {
     pub(super) name: String,
     parent: Pid,
     pub(super) group: Pid,
-    /// Clock ticks since boot. Distinguishes processes that reuse a PID.
+    /// The start time, in clock ticks since boot. Distinguishes processes that reuse a PID.
     pub(super) started: u64,
     /// A bit mask of the signals that it ignores.
     ignored: u64,
@@ -62,7 +62,7 @@ pub(super) fn is_proc_usable() -> bool {
 pub(super) struct Descendants {
     /// Parents come before their children.
     pub(super) processes: Vec<Process>,
-    /// The process groups that contain other processes.
+    /// Process groups that also contain processes which are not descendants.
     shared_groups: BTreeSet<Pid>,
 }
 
@@ -84,8 +84,8 @@ impl Descendants {
         Descendants { processes, shared_groups }
     }
 
-    /// Sends a signal to each of them once. Whole process groups are signalled where possible, which also reaches children
-    /// that were forked after the snapshot.
+    /// Sends a signal to each descendant once. Whole process groups are signalled where possible, which also
+    /// reaches children that were forked after the snapshot.
     pub(super) fn signal(&self, signal: Signal) {
         let mut signalled = BTreeSet::new();
         for process in &self.processes {

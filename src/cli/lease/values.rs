@@ -1,7 +1,7 @@
-//! Tells leases from data, so that backup, restore, export and import neither create nor release one.
+//! Distinguishes leases from data, so that backup, restore, export and import never create or release one.
 //!
-//! A lease is a register with an expiring value `HOLDER (starling-lease) NONCE`. Clients of 0.2.0 leave out the marker, so
-//! their leases can only be recognised by their shape, which data may have too.
+//! A lease is a register with an expiring value `HOLDER (starling-lease) NONCE`. 0.2.0 clients omit the
+//! marker, so their leases can only be recognised by their shape, which ordinary data may have too.
 
 use crate::client::Lease;
 use crate::client::held_lease::before_nonce;
@@ -16,8 +16,9 @@ pub(crate) fn is_marked(value: &[u8]) -> bool {
     before_nonce(value).is_some_and(|rest| rest.ends_with(Lease::MARKER.as_bytes()))
 }
 
-/// Whether a value from a file must not be written: it is marked, or expires and is the `HOST PID NONCE` that
-/// `starling lease` 0.2.0 wrote. Any wider rule would lose sessions.
+/// Whether a value from a file is a lease and must not be written: it has the marker, or it expires and has
+/// the form `HOST PID NONCE` that `starling lease` wrote in 0.2.0. A broader rule would drop data such as
+/// session tokens.
 pub(crate) fn is_saved_lease(value: &[u8], expires: bool) -> bool {
     let is_host_and_pid = |holder: &[u8]| {
         let words = str::from_utf8(holder).ok().and_then(|holder| holder.split_once(' '));
@@ -26,7 +27,7 @@ pub(crate) fn is_saved_lease(value: &[u8], expires: bool) -> bool {
     is_marked(value) || expires && holder(value).is_some_and(is_host_and_pid)
 }
 
-/// Why a key that may be a held lease is not overwritten.
+/// The error for a key that is not overwritten because it may be a held lease.
 pub(crate) const HELD: &str =
     "the key holds a lease; retry once it has been released, or delete the key if the value is data";
 

@@ -52,11 +52,11 @@ pub(super) enum Report {
     Expired,
 }
 
-/// The handle that `starling lease` has of its watchdog.
+/// The parent's handle to the watchdog process.
 pub(super) struct Watchdog {
     child: Child,
     pub(super) pid: Pid,
-    /// In clock ticks since boot.
+    /// The process start time, in clock ticks since boot.
     started: u64,
     deadlines: PipeWriter,
     /// Disconnects when the watchdog exits.
@@ -91,7 +91,7 @@ impl Watchdog {
         Ok(Watchdog { child, pid, started, deadlines, reports: receive(reports) })
     }
 
-    /// Moves the deadline after a renewal.
+    /// Extends the deadline after a renewal.
     pub(super) fn extend(&mut self, lease: &Lease) {
         // On failure the earlier deadline stays in force.
         if let Ok(deadline) = deadline_of(lease) {
@@ -99,7 +99,8 @@ impl Watchdog {
         }
     }
 
-    /// Waits for the watchdog to exit, and returns whether it saw the job through. If it did not, kills the job.
+    /// Waits for the watchdog to exit, and returns whether it exited normally. If it did not, kills whatever
+    /// is left of the job.
     pub(super) fn finish(mut self) -> bool {
         if self.child.wait().is_ok_and(|status| status.success()) {
             return true;
@@ -176,8 +177,8 @@ impl WatchdogArgs {
         if !self.foreground {
             command.process_group(0);
         }
-        // The command inherits the signal mask and, in the foreground, the process group. After that, no signal that is
-        // meant for the job may hit the watchdog.
+        // The command inherits our signal mask and, with `--foreground`, our process group. Once it is
+        // spawned, signals meant for the job must not reach the watchdog.
         SigSet::empty().thread_set_mask()?;
         let spawned = command.args(arguments).spawn();
         SigSet::all().thread_set_mask()?;
@@ -223,7 +224,7 @@ fn adopt(fd: RawFd, is_for_writing: bool) -> io::Result<File> {
     Ok(pipe)
 }
 
-/// Errors are ignored: the death of the other process shows on the pipe in the other direction.
+/// Errors are ignored: if the other process has died, the pipe in the opposite direction reports it.
 fn send(pipe: &mut impl Write, message: &impl Serialize) {
     let _ = pipe.write_all((to_line(message) + "\n").as_bytes());
 }
@@ -239,7 +240,7 @@ fn receive<T: DeserializeOwned + Send + 'static>(pipe: impl Read + Send + 'stati
 
 /// When the lease expires, in milliseconds since boot.
 fn deadline_of(lease: &Lease) -> io::Result<u64> {
-    // In this order, a pause between the two readings makes the deadline earlier, not later.
+    // Read the uptime first, so that a pause between the two readings makes the deadline earlier, not later.
     let now = uptime_ms()?;
     Ok(now.saturating_add(u64::try_from(lease.remaining().as_millis()).unwrap_or(u64::MAX)))
 }

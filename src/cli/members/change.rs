@@ -1,4 +1,4 @@
-//! `starling members add`, `leave`, `remove`, `replace`, `set` and `cancel`: changes of the ring.
+//! Ring changes: `starling members add`, `leave`, `remove`, `replace`, `set` and `cancel`.
 
 use std::io::{IsTerminal, Write, stdin};
 use std::time::{Duration, Instant};
@@ -21,19 +21,19 @@ use crate::protocol::ring::version::{RingStage, VersionedRing};
 use crate::protocol::wire::client::{Code, MemberView, Problem, RingAnswer, RingRequest, Topology};
 use crate::protocol::wire::ring::RingWait;
 
-/// How often the request is repeated: the node that leads the change forgets it after some seconds.
+/// How often to resend the request. The ring-change leader forgets it after a few seconds.
 const REPEAT_EVERY: Duration = Duration::from_secs(1);
 
-/// What is said of a wait that is shorter is out of date when it is read.
+/// Shorter waits are not reported, because the message would be out of date before anyone read it.
 const WAIT_SHOWN_AFTER: Duration = Duration::from_secs(3);
 
-/// How long the members may take to notice that the node is down which leads ring changes.
+/// How long the members may take to detect that the ring-change leader is down.
 const DETECTION_MAX: Duration = Duration::from_secs(20);
 
-/// How long the nodes that lead ring changes may stay silent.
+/// How long to keep trying without a reply from any ring-change leader.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// A change of the members.
+/// A membership change.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Change {
     /// Admit waiting nodes to the ring
@@ -167,7 +167,7 @@ impl Change {
     }
 }
 
-/// Names of members, and what they get.
+/// The arguments of `members set`.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Settings {
     names: Vec<Name>,
@@ -201,17 +201,17 @@ impl Settings {
     }
 }
 
-/// The nodes that a command can name.
+/// Resolves node names and builds ring edits.
 struct Members<'a> {
     topology: &'a Topology,
     ring: &'a VersionedRing,
 }
 
 impl Members<'_> {
-    /// The node of this name. Case does not matter if only one differs in case alone.
+    /// Finds a node by name. The match is case-insensitive if that is unambiguous.
     fn find(&self, name: &Name) -> Result<&MemberView, String> {
         let members = self.topology.members.iter();
-        // A node that has left may still be here beside a new one of its name.
+        // A retired node may still be listed alongside a new node with the same name.
         let staying = members.clone().filter(|member| !self.ring.is_retired(member.entry.id));
         find_member(staying, name).or_else(|| find_member(members, name)).ok_or_else(|| {
             let mut names: Vec<&str> = self.entries().map(|entry| entry.name.as_str()).collect();
@@ -270,7 +270,7 @@ impl Members<'_> {
         self.topology.members.iter().map(|member| &member.entry)
     }
 
-    /// The version with which the change begins; `None` if everything is as wanted.
+    /// The ring version that would start the change, or `None` if the edits change nothing.
     fn next(&self, edits: &[RingEdit]) -> Result<Option<VersionedRing>, String> {
         let newcomer = |node| self.entries().find(|entry| entry.id == node).map(RingMember::from);
         edit::apply(self.ring, edits, newcomer).map_err(|error| {
@@ -281,8 +281,8 @@ impl Members<'_> {
     }
 }
 
-/// The ring as the node knows it that leads its changes. If that node has just failed, the others take some seconds to
-/// notice, and another one leads.
+/// Fetches the ring from the ring-change leader. Retries, because if the leader has just failed, it takes a
+/// few seconds for another node to take over.
 fn ask_leader(client: &Client, leader: &mut Option<Name>) -> Result<RingAnswer, Failure> {
     let began = Instant::now();
     loop {
@@ -296,7 +296,7 @@ fn ask_leader(client: &Client, leader: &mut Option<Name>) -> Result<RingAnswer, 
     }
 }
 
-/// Whether the answer would be the same if it was asked again.
+/// Whether the error is permanent, so that retrying is pointless.
 fn is_refusal(problem: &Problem) -> bool {
     matches!(problem.code, Code::BadRequest | Code::Forbidden)
 }
@@ -309,7 +309,7 @@ fn change(
     let client = session.client();
     let mut leader = options.connection.via.clone();
     let RingAnswer { ring, .. } = ask_leader(client, &mut leader)?;
-    // As the leader sees the members: it decides.
+    // Use the leader's view of the members, since the leader decides.
     let topology = match &leader {
         Some(leader) => block_on(client.topology_of(leader)),
         None => block_on(client.topology()),
@@ -318,7 +318,7 @@ fn change(
     let members = Members { topology: &topology, ring: &ring };
     let edits = edits(&members).map_err(Failure::failed)?;
     let gives_up = edits.iter().any(|edit| edit.given_up().is_some());
-    // A change that needs lost members cannot end: it is cancelled for one that gives them up.
+    // A change that depends on lost members can never finish, so `--data-lost` cancels and supersedes it.
     let cancelled = ring.cancel().filter(|_| gives_up);
     if *ring.stage() != RingStage::Stable && cancelled.is_none() {
         return Err(Failure::failed(
@@ -342,7 +342,7 @@ fn change(
             return Err(Failure::failed("nothing was changed"));
         }
     } else {
-        // On stderr with the progress: scripts read only the result from stdout.
+        // Print the plan to stderr, like the progress, so that scripts see only the result on stdout.
         eprintln!("{}", preview.text());
         if gives_up && !options.yes {
             return Err(Failure::failed(
@@ -353,7 +353,7 @@ fn change(
     follow(client, leader, &topology, RingRequest { edits, since: ring.version(), cancel: None })
 }
 
-/// Asks whether to go on.
+/// Asks the user for confirmation.
 fn is_confirmed() -> bool {
     let _ = std::io::stderr().write_all(b"Change the ring? [y/N] ");
     let mut answer = String::new();
@@ -361,7 +361,7 @@ fn is_confirmed() -> bool {
     is_read && matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes")
 }
 
-/// Repeats the request until the change has ended, and shows how far it is.
+/// Resends the request and shows progress until the change has finished.
 fn follow(
     client: &Client,
     mut leader: Option<Name>,

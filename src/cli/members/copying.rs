@@ -1,21 +1,21 @@
-//! How far the new owners are with copying their slots.
+//! The progress of the data transfer during a ring change.
 
 use crate::cli::output;
 use crate::cli::status::{Answers, counter, duration_text};
 
-/// What all nodes have copied for the ring change that is under way.
+/// How much all nodes together have copied for the current ring change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CopyProgress {
-    /// Slots that nodes gain, counted once for each of them.
+    /// The number of slots to copy. A slot counts once for each node that gains it.
     slots: u64,
     slots_copied: u64,
     pub(crate) bytes_copied: u64,
-    /// Since the first node has begun.
+    /// The time since the first node started copying.
     millis: u64,
 }
 
 impl CopyProgress {
-    /// The sum of what the nodes say.
+    /// Sums the progress that the nodes report.
     pub(crate) fn of(answers: &Answers) -> CopyProgress {
         let mut all = CopyProgress::default();
         for status in answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()) {
@@ -28,20 +28,20 @@ impl CopyProgress {
         all
     }
 
-    /// Whether every node has copied what it gains.
+    /// Whether every node has copied all the slots that it gains.
     pub(super) fn is_complete(&self) -> bool {
         self.slots_copied >= self.slots
     }
 
-    /// What is left if the other slots are as large, and are copied as fast: bytes and milliseconds. `None` before the
-    /// first slot is copied.
+    /// Estimates the remaining bytes and milliseconds by extrapolating from the slots copied so far. Returns
+    /// `None` until the first slot is done.
     pub(crate) fn left(&self) -> Option<(u64, u64)> {
         let left = self.slots - self.slots_copied.min(self.slots);
         let at_this_rate = |amount: u64| amount.saturating_mul(left).checked_div(self.slots_copied);
         at_this_rate(self.bytes_copied).zip(at_this_rate(self.millis))
     }
 
-    /// A bar with bytes, rate and time left; `None` if nothing is copied.
+    /// A progress bar with bytes, rate and time left, or `None` if there is nothing to copy.
     pub(crate) fn text(&self) -> Option<String> {
         let mebibytes = |bytes: u64| bytes as f64 / f64::from(1 << 20);
         let percent = (100 * self.slots_copied).checked_div(self.slots)?;

@@ -1,4 +1,4 @@
-//! Who believes what of whom: the members as every node sees them.
+//! `starling members --matrix`: every node's view of every other.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use crate::client::Client;
 use crate::protocol::ring::entry::Name;
 use crate::protocol::wire::client::{Health, MemberView, Topology};
 
-/// How long a node has for its answer, unless `--deadline` is given.
+/// The timeout for each node, unless `--deadline` is given.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The members as the node of this name sees them; `None` if it does not answer.
+/// Each node's view of the members, or `None` if it did not reply.
 type Views = Vec<(Name, Option<Topology>)>;
 
-/// Asks every member, in parallel. Sorted by name, n2 before n10.
+/// Queries every member in parallel. The result is in natural order: n2 before n10.
 pub(crate) fn ask(client: &Client) -> Views {
     let mut names: Vec<Name> = client.members().into_iter().map(|member| member.entry.name).collect();
     names.sort_by_key(|name| natural_order(name.as_str()));
@@ -56,11 +56,11 @@ fn is_well(member: &MemberView) -> bool {
     member.health == Health::Alive && member.reachable
 }
 
-/// What one node believes.
+/// One node's view.
 #[derive(Serialize)]
 struct ViewJson<'a> {
     node: &'a str,
-    /// By name; `None` if the node does not answer.
+    /// The members by name, or `None` if the node did not reply.
     members: Option<BTreeMap<&'a str, BeliefJson>>,
 }
 

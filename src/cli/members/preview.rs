@@ -1,4 +1,4 @@
-//! What a change of the ring would do, before it begins.
+//! Previews the effect of a ring change.
 
 use crate::cli::node_names::NodeNames;
 use crate::cli::output::Columns;
@@ -9,19 +9,19 @@ use crate::protocol::ring::slot::{SLOTS, Slot};
 use crate::protocol::ring::version::{VersionedRing, enough_owners};
 use crate::protocol::wire::client::Topology;
 
-/// A change of the ring: each node's share before and after it, and what has to be copied.
+/// The plan for a ring change: each node's share before and after, and how much data must be copied.
 pub(super) struct Preview {
     names: NodeNames,
     before: Ring,
     after: Ring,
-    /// Members that are lost, with what only they had.
+    /// Members removed with `--data-lost`. Data that only they had is lost.
     given_up: Vec<NodeId>,
-    /// Records and bytes per copy of a slot, on average.
+    /// The average number of records and bytes in one replica of a slot.
     per_slot: (f64, f64),
 }
 
 impl Preview {
-    /// The change from `ring` that begins with `next`. The sizes are estimated from the statuses of the nodes.
+    /// Previews the change from `ring` to `next`. Sizes are estimated from the node statuses.
     pub(super) fn of(
         topology: &Topology,
         ring: &VersionedRing,
@@ -42,8 +42,8 @@ impl Preview {
         }
     }
 
-    /// Whether enough members are up for the change: those that have to agree, and for each slot that changes so many of
-    /// its owners that they have all acknowledged writes.
+    /// Checks that enough members are up. The change needs a quorum to agree on it, and for each slot that
+    /// moves, enough replicas that every acknowledged write is on at least one of them.
     pub(super) fn check(&self, topology: &Topology, ring: &VersionedRing) -> Result<(), String> {
         let is_up = |node: &NodeId| {
             topology.members.iter().any(|member| member.entry.id == *node && member.reachable)
@@ -82,12 +82,12 @@ impl Preview {
         }
     }
 
-    /// The slots that a node owns after the change and not before.
+    /// The number of slots that a node gains.
     fn gained(&self, node: NodeId) -> usize {
         self.after.slots_of(node).filter(|slot| !self.before.owns(node, *slot)).count()
     }
 
-    /// The change as a table, with what it moves and what speaks against it.
+    /// Formats the plan as a table, followed by the total to copy and any warnings.
     pub(super) fn text(&self) -> String {
         let mut nodes: Vec<NodeId> =
             self.before.members().iter().chain(self.after.members()).map(|member| member.node).collect();
@@ -116,7 +116,7 @@ impl Preview {
         format!("{}\n{total}{}", columns.text(), warnings.collect::<String>())
     }
 
-    /// What an operator should know before the change.
+    /// Risks that an operator should know about before the change.
     fn warnings(&self) -> impl Iterator<Item = String> {
         let (members, wanted) = (self.after.members(), self.after.replicas().get());
         let zones = |ring: &Ring| {
@@ -164,7 +164,7 @@ fn members_are(count: usize) -> String {
     if count == 1 { "1 member is".to_owned() } else { format!("{count} members are") }
 }
 
-/// How many slots have a majority of their owners in a zone.
+/// The number of slots that have a majority of their replicas in this zone.
 fn majorities_in(ring: &Ring, zone: &str) -> usize {
     let is_inside = |node: &&NodeId| ring.member(**node).is_some_and(|member| member.zone.as_str() == zone);
     let has_majority = |slot: &Slot| {

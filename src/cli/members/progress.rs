@@ -1,4 +1,4 @@
-//! How far a change of the ring is, and what it waits for.
+//! Reports the progress of a ring change, and what it is waiting for.
 
 use futures_lite::future::block_on;
 
@@ -12,7 +12,7 @@ use crate::protocol::ring::entry::Name;
 use crate::protocol::ring::version::RingStage;
 use crate::protocol::wire::client::{Problem, RingAnswer, RingRequest};
 
-/// Asks the node that leads ring changes, or any node if that one is not known.
+/// Sends a request to the ring-change leader. If the leader is not known yet, any node is asked first.
 pub(super) fn ask(
     client: &Client,
     leader: &mut Option<Name>,
@@ -32,13 +32,13 @@ pub(super) fn ask(
     block_on(client.ring(leader.as_ref(), request.clone())).map_err(ask_problem)
 }
 
-/// Asks the members that can be reached for their status. A dead one would take until the deadline.
+/// Queries the status of the reachable members only. A dead one would block until the deadline.
 pub(crate) fn ask_reachable(client: &Client) -> Answers {
     let members = client.members().into_iter().filter(|member| member.reachable);
     ask_nodes(client, members.map(|member| member.entry.name).collect())
 }
 
-/// The stage of a change, and how much is left in it.
+/// Describes the current stage of a change, and how much of it is left.
 pub(super) fn progress_text(client: &Client, answer: &RingAnswer) -> String {
     let statuses = ask_reachable(client);
     let sum = |name: &str| -> u64 {
@@ -66,8 +66,8 @@ pub(super) fn progress_text(client: &Client, answer: &RingAnswer) -> String {
     }
 }
 
-/// Who joins and leaves with the change that is under way, its stage, how much is copied, and what the next step waits for.
-/// `None` if nothing changes, and nobody waits to join.
+/// Describes the ring change in progress: its stage, which nodes join or leave, how much has been copied, and
+/// what blocks the next step. Returns `None` if there is no change and no node is waiting to join.
 pub(crate) fn change_text(client: &Client, copying: &CopyProgress) -> Option<String> {
     let RingAnswer { ring, waits_for, .. } = ask(client, &mut None, &RingRequest::QUESTION).ok()?;
     let names = NodeNames::of_members(&client.members());

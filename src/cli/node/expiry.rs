@@ -2,7 +2,7 @@
 
 use crate::transport::validity::Lifetime;
 
-/// Warns once a day, from the time on when the certificate should be renewed.
+/// Warns once a day when the certificate is due for renewal.
 #[derive(Default)]
 pub(super) struct ExpiryWarnings {
     /// The days that were left at the last warning.

@@ -1,4 +1,4 @@
-//! Reads the settings and credentials of a node, at its start and again while it runs.
+//! Loads a node's settings and credentials, at startup and on reload.
 
 use std::path::PathBuf;
 
@@ -15,7 +15,7 @@ pub(super) struct Sources {
 }
 
 impl Sources {
-    /// The settings as they are written, and the configuration that they stand for.
+    /// Returns the raw settings, and the configuration that they resolve to.
     pub(super) fn load(&self) -> Result<(Settings, ServerConfig), String> {
         let file = self.file.as_deref().map(Settings::load).transpose().map_err(|error| error.to_string())?;
         let settings = self.flags.clone().or(file.unwrap_or_default());
@@ -23,7 +23,7 @@ impl Sources {
     }
 }
 
-/// Settings, with the contents of the files that they name.
+/// The settings, together with the contents of the files that they refer to.
 #[derive(Clone)]
 pub(super) struct Loaded {
     pub(super) settings: Settings,
@@ -63,7 +63,7 @@ impl Loaded {
     }
 }
 
-/// Loads the credentials from their files, or has the development authority issue them.
+/// Loads the credentials from their files, or issues them from the development CA.
 fn credentials(config: &ServerConfig) -> Result<Credentials, String> {
     if let Some(files) = &config.credentials {
         return credentials_in(files, config);

@@ -1,4 +1,4 @@
-//! The log of a node, on standard error.
+//! Sets up a node's logging to stderr.
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
@@ -16,14 +16,14 @@ use crate::cli::failure::Failure;
 use crate::cli::{escape, output};
 use crate::server::config::{LogConfig, LogFormat};
 
-/// Changes what is logged.
+/// A handle for changing the log filter at runtime.
 pub(super) type FilterHandle = reload::Handle<Targets, Registry>;
 
-/// The most log lines that wait to be written. Further ones are dropped.
+/// The maximum number of queued log lines. Any more are dropped.
 const LOG_LINES_MAX: usize = 16_384;
 
-/// Parses a level, or directives `target=level` with commas between them. Directives that also name spans
-/// (`target[span]=level`) were accepted by version 0.1.0, where they matched nothing of Starling's: they are left out.
+/// Parses a level, or comma-separated `target=level` directives. Directives that name a span
+/// (`target[span]=level`) are ignored: 0.1.0 accepted them, but they never matched any of Starling's events.
 pub(super) fn log_filter(directives: &str) -> Result<Targets, String> {
     let plain: Vec<&str> = directives.split(',').map(str::trim).filter(|part| !part.contains('[')).collect();
     plain
@@ -46,11 +46,12 @@ impl Write for Escaping {
     }
 }
 
-/// Starts the log on standard error. A separate thread writes it, so the node neither waits for the reader of its log
-/// nor ends when the reader does. Lines are dropped when the queue is full. Dropping the guard writes what is queued.
+/// Starts logging to stderr. A separate thread does the writing, so the node neither blocks on a slow reader
+/// nor exits when the reader does. Lines are dropped when the queue is full. Dropping the guard flushes the
+/// queue.
 pub(super) fn start_log(config: &LogConfig) -> Result<(WorkerGuard, FilterHandle), Failure> {
     let (filter, handle) = reload::Layer::new(log_filter(&config.level).map_err(Failure::Usage)?);
-    // Not `std::io::Stderr`: the thread would hold its lock while it waits.
+    // Bypass `std::io::Stderr`, whose lock the thread would hold while it is blocked.
     let out = File::from(std::io::stderr().as_fd().try_clone_to_owned().map_err(Failure::failed)?);
     let out: Box<dyn Write + Send> = if out.is_terminal() { Box::new(Escaping(out)) } else { Box::new(out) };
     let (writer, guard) =
@@ -58,7 +59,7 @@ pub(super) fn start_log(config: &LogConfig) -> Result<(WorkerGuard, FilterHandle
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(writer)
         .with_ansi(output::shows_colours(&std::io::stderr()));
-    // At the trace level sled logs keys and values, which are users' data.
+    // At trace level sled logs keys and values, which are user data.
     let data = filter_fn(|about| *about.level() != Level::TRACE || !about.target().starts_with("sled"));
     let log = Registry::default().with(filter).with(data);
     let started = match config.format {

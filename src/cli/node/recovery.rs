@@ -1,8 +1,8 @@
-//! Runs a node, and recovers its membership if its disk is lost.
+//! Runs a node and, with `--recover`, restores its identity after it has lost its disk.
 //!
 //! ```text
-//! run ──▶ its data is gone, or cannot be trusted ──▶ ask the members who has its name ──▶ move aside what is there ──▶ run
-//!                                                          └──▶ refuse: nobody knows it, too few answer, or it is alive
+//! run ──▶ data lost or untrusted ──▶ look up this name at the other members ──▶ move old data aside ──▶ run
+//!                                       └──▶ refuse: unknown name, too few replies, or the node is still alive
 //! ```
 
 use std::collections::BTreeMap;
@@ -22,14 +22,14 @@ use crate::server::{self, Observer, Recovery, RunError, ServerOptions};
 /// How long to wait for the other members to notice that the node is down: it may have been killed a moment ago.
 const DETECTION_MAX: Duration = Duration::from_secs(30);
 
-/// How often they are asked until then.
+/// How often to poll them in the meantime.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The time limit for the answer of a member.
+/// The timeout for each member's reply.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs a node. If its data is lost and recovery is requested, it rejoins as the member that the others know by its
-/// name. What is left of its data directory is moved aside first, and never deleted.
+/// Runs a node. If its data is lost and recovery was requested, it rejoins as the existing member with the
+/// same name. Anything left in its data directory is moved aside first, never deleted.
 pub(super) async fn run(
     launch: ServerOptions,
     observer: impl Observer + Clone,
@@ -46,7 +46,7 @@ pub(super) async fn run(
         let explain = |why| format!("{lost}, and {name} cannot be recovered: {why}. Nothing was changed");
         match refusal {
             Refusal::StillAlive(why) if lost.is_superseded() => Failure::Superseded(explain(why)),
-            // The next start may succeed, for example when the other process was stopped.
+            // A later start may succeed, for example once the other process has been stopped.
             Refusal::StillAlive(why) | Refusal::Other(why) => Failure::Failed(explain(why)),
         }
     })?;
@@ -63,9 +63,9 @@ fn failure(error: RunError) -> Failure {
     if error.is_superseded() { Failure::Superseded(error.to_string()) } else { Failure::failed(error) }
 }
 
-/// Why a member is not recovered.
+/// Why recovery was refused.
 enum Refusal {
-    /// Another process runs as this node.
+    /// Another process is running as this node.
     StillAlive(String),
     /// Any other reason.
     Other(String),
@@ -77,7 +77,7 @@ impl From<String> for Refusal {
     }
 }
 
-/// Asks the members until none of them can reach a node of this name.
+/// Polls the members until none of them can reach a node with this name, and returns its member entry.
 async fn find_lost_member(
     launch: &ServerOptions,
     name: &Name,
@@ -100,7 +100,7 @@ async fn find_lost_member(
     }
 }
 
-/// The topology as seen by every other member that answers.
+/// Fetches the topology from every other member that replies.
 async fn collect_views(
     launch: &ServerOptions,
     name: &Name,
@@ -124,13 +124,13 @@ async fn collect_views(
 /// Whether a member may be recovered.
 #[derive(Debug, PartialEq, Eq)]
 enum Decision {
-    /// No member can reach it; this is its newest known entry.
+    /// No member can reach the node. Holds its newest known entry.
     Recover(Box<Entry>),
     /// The named member can still reach it.
     StillAlive(String),
 }
 
-/// Decides from the topologies of the members that answered, one per member.
+/// Decides whether recovery is safe, given one topology from each member that replied.
 fn decide(name: &Name, views: &[Topology]) -> Result<Decision, String> {
     let founded: Vec<&Topology> = views.iter().filter(|topology| topology.cluster.is_some()).collect();
     if founded.is_empty() {
@@ -149,7 +149,7 @@ fn decide(name: &Name, views: &[Topology]) -> Result<Decision, String> {
         newest.merge(&member.entry);
         newest.amnesia = amnesia;
     }
-    // An earlier node of this name may have joined and never become active in the ring.
+    // An earlier node with this name may have joined without ever becoming active.
     let counts = known.values().any(|entry| entry.phase.stage == Stage::Active);
     known.retain(|_, entry| !counts || entry.phase.stage == Stage::Active);
     let mut known = known.into_values();
@@ -182,8 +182,8 @@ fn decide(name: &Name, views: &[Topology]) -> Result<Decision, String> {
     Ok(Decision::Recover(Box::new(entry)))
 }
 
-/// Renames a directory to the first free name `NAME.lost-N`. A directory that cannot be renamed, such as a mount point,
-/// stays, and its contents are moved into the first free `NAME/lost-N`.
+/// Renames a directory to the first unused `NAME.lost-N`. If it cannot be renamed, for example because it is
+/// a mount point, its contents are moved into the first unused `NAME/lost-N` instead.
 fn move_aside(data: &Path) -> Result<PathBuf, String> {
     let renamed = data.file_name().and_then(|file| {
         let aside = first_free(|number| {
@@ -208,7 +208,8 @@ fn move_contents_aside(data: &Path) -> std::io::Result<PathBuf> {
     for entry in std::fs::read_dir(data)? {
         names.push(entry?.file_name());
     }
-    // The format goes last: if this is interrupted, the next start still takes the rest for a node's damaged data.
+    // Move the format file last, so that after an interruption the next start still recognises the rest as
+    // corrupt node data.
     names.sort_by_key(|name| name == "format");
     for name in names.iter().filter(|name| is_node_file(&name.to_string_lossy())) {
         std::fs::rename(data.join(name), aside.join(name))?;

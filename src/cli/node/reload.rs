@@ -1,4 +1,5 @@
-//! Follows the files of a running node. Each file that is valid takes effect; one that is not changes nothing.
+//! Reloads a running node's configuration, certificates, secrets and tokens when their files change. Each
+//! valid file takes effect independently, and an invalid one is ignored.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
@@ -21,10 +22,11 @@ use crate::server::signals::Signals;
 use crate::server::{NodeHandle, Observer};
 use crate::transport::pem::holds_private_key;
 
-/// How often the files are read. They count when they are the same twice in a row, so that a copy can finish.
+/// How often the files are polled. A change is applied only after two identical polls, so that a copy in
+/// progress can finish.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How often files that were refused are tried again: a certificate may become valid, or a name get an address.
+/// How often rejected files are retried: a certificate may become valid, or a host name may start to resolve.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Keeps the node of this process up to date with its files.
@@ -34,7 +36,7 @@ pub(super) struct Reloader(Arc<Mutex<State>>);
 struct State {
     sources: Sources,
     at_start: Loaded,
-    /// The last contents of each file that were valid.
+    /// The last valid contents of each file.
     current: Loaded,
     gateway: Arc<Gateway>,
     errors: Vec<String>,
@@ -43,7 +45,7 @@ struct State {
 }
 
 impl Reloader {
-    /// Starts a thread that follows the files until the process ends.
+    /// Starts a thread that watches the files until the process exits.
     pub(super) fn start(
         sources: Sources,
         current: Loaded,
@@ -53,7 +55,8 @@ impl Reloader {
         let at_start = current.clone();
         let state = State { sources, at_start, current, gateway, errors: Vec::new(), log_filter, node: None };
         let loaded = state.file_hashes();
-        // On a terminal the signal means that the terminal is gone, and ends the node.
+        // On a terminal, SIGHUP means that the terminal has closed, so it keeps its default action and
+        // terminates the node.
         let hangups = Signals::listen(if io::stderr().is_terminal() { &[] } else { &[SIGHUP] })?;
         let reloader = Reloader(Arc::new(Mutex::new(state)));
         let follower = reloader.clone();
@@ -93,7 +96,7 @@ impl Observer for Reloader {
     }
 }
 
-/// Whether this is a pipe or the like, which the start has read to its end.
+/// Whether this is a pipe or similar, which was consumed at startup and cannot be read again.
 fn is_read_once(path: &Path) -> bool {
     path.metadata().is_ok_and(|about| !about.is_file() && !about.is_dir())
 }
@@ -175,7 +178,7 @@ impl State {
 
     fn reload_tokens(&mut self) -> Result<(), String> {
         let Err(error) = self.current.read_tokens() else { return Ok(()) };
-        // Whoever removes the file means to lock clients out.
+        // Deleting the file is taken as an intent to lock clients out.
         if self.current.config.http.tokens.as_ref().is_some_and(|file| matches!(file.try_exists(), Ok(false)))
         {
             self.current.tokens = Tokens::default();

@@ -20,7 +20,7 @@ pub(crate) struct QuorumArgs {
 }
 
 impl QuorumArgs {
-    /// The options of a write with this quorum.
+    /// Write options for this quorum.
     pub(crate) fn options(&self) -> Options {
         let sloppy = (self.sloppy || self.strict).then_some(self.sloppy);
         Options { w: self.w, sloppy, ..Options::default() }

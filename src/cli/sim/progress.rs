@@ -1,4 +1,4 @@
-//! The progress of a campaign: a bar on a terminal, a line now and then elsewhere.
+//! Shows the progress of a campaign: a bar on a terminal, and an occasional line otherwise.
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use nix::sys::resource::{UsageWho, getrusage};
 
 use super::super::output;
 
-/// How often a line is written without a terminal.
+/// How often a progress line is printed when stderr is not a terminal.
 const LINE_EVERY: Duration = Duration::from_secs(20);
 
 /// Measures wall and CPU time of a campaign, and shows its progress.
@@ -44,19 +44,19 @@ impl Progress {
         }
     }
 
-    /// A seed was run.
+    /// Counts a finished seed.
     pub(super) fn ran(&mut self, simulated: Duration) {
         self.seeds += 1;
         self.simulated += simulated;
         self.show("");
     }
 
-    /// A seed failed.
+    /// Counts a failed seed.
     pub(super) fn failed(&mut self) {
         self.failed += 1;
     }
 
-    /// Shows another activity than running seeds.
+    /// Shows a status message, for example while shrinking.
     pub(super) fn says(&mut self, what: &str) {
         self.show(what);
     }
@@ -123,7 +123,7 @@ fn cpu() -> Duration {
     time(usage.user_time()) + time(usage.system_time())
 }
 
-/// A span of virtual time as text.
+/// Formats a duration of virtual time.
 pub(super) fn span(span: Duration) -> String {
     match span.as_secs() {
         seconds @ 0..120 => format!("{seconds} s"),

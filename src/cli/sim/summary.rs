@@ -28,7 +28,7 @@ pub(super) struct ReportJson {
     messages: u64,
     violations: Vec<String>,
     command: String,
-    /// The command of the reduced run that fails in the same way.
+    /// The command for the shrunk run that fails in the same way.
     #[serde(skip_serializing_if = "Option::is_none")]
     shrunk: Option<String>,
 }
@@ -171,7 +171,7 @@ pub(super) fn table(totals: &Totals, pace: Pace) -> String {
     columns.text().trim_start().to_owned()
 }
 
-/// A number with its digits in groups of three.
+/// Formats a number with thousands separators.
 fn thousands(number: u64) -> String {
     let digits = number.to_string();
     let groups: Vec<&str> =

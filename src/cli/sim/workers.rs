@@ -1,4 +1,4 @@
-//! Runs seeds on all cores. Reports are delivered in the order of the seeds, whatever the number of threads.
+//! Runs seeds in parallel. Reports are delivered in seed order, regardless of the number of threads.
 
 use std::num::NonZeroUsize;
 use std::ops::Range;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::sim::campaign::SeedOrder;
 use crate::sim::{self, Options, Report};
 
-/// The longest time between two events.
+/// The maximum time between two events.
 const TICK: Duration = Duration::from_millis(200);
 
 /// The default number of threads: one for each core.
@@ -17,17 +17,16 @@ pub(super) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, NonZeroUsize::get)
 }
 
-/// An event of a campaign.
 pub(super) enum CampaignEvent {
-    /// A seed has run, in any order; with its virtual time.
+    /// A seed has finished, possibly out of order. Holds its virtual duration.
     Ran(Duration),
-    /// The report of the next seed in order.
+    /// The next report in seed order.
     Next(Box<Report>),
     /// Nothing happened for a while.
     Tick,
 }
 
-/// Runs the seeds on `jobs` threads until all are done or `stop` is set; seeds in progress are finished.
+/// Runs the seeds on `jobs` threads until all are done or `stop` is set. Seeds in progress run to completion.
 pub(super) fn run_all(
     seeds: Range<u64>,
     jobs: usize,
@@ -37,7 +36,8 @@ pub(super) fn run_all(
 ) {
     let mut order = SeedOrder::from(seeds.start);
     let next = AtomicU64::new(seeds.start);
-    // A bounded channel stops the threads while the receiver is busy, for example with reducing a failing run.
+    // The bounded channel applies backpressure while the receiver is busy, for example shrinking a failing
+    // run.
     let (sender, receiver) = sync_channel::<Report>(256);
     std::thread::scope(|scope| {
         for _ in 0..jobs {

@@ -17,45 +17,45 @@ use crate::protocol::wire::client::{Status, Topology};
 pub(crate) struct ClusterHealth {
     pub(super) slots: SlotCounts,
     pub(super) repair: RepairWork,
-    /// The number of nodes that answered, and of all nodes.
+    /// The number of nodes that replied, and the total number of nodes.
     pub(super) answered: (usize, usize),
     /// The number of nodes that refuse writes because their disks are nearly full.
     pub(super) disk_full_nodes: usize,
-    /// How far a change of the ring is, for people.
+    /// A description of the ring change in progress.
     pub(super) ring_change: Option<String>,
     pub(super) copying: CopyProgress,
 }
 
-/// Counts of slots by state. What only nodes know that did not answer is missing.
+/// Slot counts by state, based only on the nodes that replied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct SlotCounts {
     pub(super) all: usize,
-    /// Slots whose keys can be read and written: a majority of the owners serves, and one of them reaches the others.
+    /// Slots that can be read and written: some replica is serving and can reach a majority, counting itself.
     pub(super) with_quorum: usize,
-    /// Slots whose owners all serve and of which none is dirty.
+    /// Slots that are not dirty and whose replicas are all serving.
     pub(super) fully_replicated: usize,
-    /// Slots that may differ between owners: an owner was away, missed a write, differed at the last comparison or
-    /// does not trust its own contents.
+    /// Slots whose replicas may differ, because one was down, missed a write, differed in the last comparison
+    /// or does not trust its own data.
     pub(super) dirty: usize,
 }
 
-/// The work that repair has left, as far as it is known: hints that are stored, and differences that running
-/// exchanges have found. For other slots the number of records to move or to reap is not known.
+/// The known repair backlog ("debt"): stored hints, and differences found by anti-entropy sessions in
+/// progress. For other slots, the number of records to transfer or garbage-collect is unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct RepairWork {
     pub(super) debt_keys: u64,
     pub(super) debt_bytes: u64,
-    /// Slots without a vote, which their nodes refill from the other owners.
+    /// Slots that are being rebuilt from the other replicas, and do not count towards read quorums yet.
     pub(super) to_refill: u64,
-    /// Slots that their owners after a ring change have still to copy.
+    /// Slots that their new replicas still have to copy for a ring change.
     pub(super) to_synchronise: u64,
-    /// Slots with tombstones that wait to be reaped.
+    /// Slots with tombstones awaiting GC.
     pub(super) to_reap: u64,
     /// The sum of the repair rates of all nodes that have work left.
     pub(super) keys_per_second: u64,
     pub(super) bytes_per_second: u64,
-    /// Hints in memory for owners that are away. They are moved when the owners are back, and count in the debt as
-    /// well.
+    /// Hints held in memory for unavailable replicas, to be delivered when they return. They are also
+    /// included in the backlog.
     pub(super) hints: u64,
     pub(super) hint_bytes: u64,
     pub(super) is_ring_changing: bool,
@@ -82,7 +82,7 @@ impl RepairWork {
         all
     }
 
-    /// The work of which only the number of slots is known, for people.
+    /// Describes the work that is known only as a number of slots.
     fn slots(&self) -> Option<String> {
         let plural = |count: u64| if count == 1 { "slot" } else { "slots" };
         match (self.to_refill, self.to_reap) {
@@ -93,7 +93,7 @@ impl RepairWork {
         }
     }
 
-    /// The least time that the known work takes at these rates, in milliseconds.
+    /// A lower bound on the time to clear the known backlog at the current rates, in milliseconds.
     fn millis_left(&self) -> u64 {
         let at_rate = |debt: u64, rate: u64| debt.saturating_mul(1_000).div_ceil(rate.max(1));
         at_rate(self.debt_keys, self.keys_per_second).max(at_rate(self.debt_bytes, self.bytes_per_second))
@@ -101,7 +101,7 @@ impl RepairWork {
 }
 
 impl ClusterHealth {
-    /// The health of the cluster of these nodes; `None` before there is a ring.
+    /// Computes the cluster's health. Returns `None` if there is no ring yet.
     pub(crate) fn of(topology: &Topology, answers: &Answers) -> Option<ClusterHealth> {
         let entries = topology.members.iter().map(|member| &member.entry);
         let view = RingView::build(topology.cluster?, topology.replicas, entries)?;
@@ -110,7 +110,7 @@ impl ClusterHealth {
         let serving: BTreeMap<NodeId, BTreeSet<NodeId>> =
             serving.map(|status| (status.node, status.unreachable.iter().copied().collect())).collect();
         let dirty: BTreeSet<Slot> = statuses.iter().flat_map(|status| status.dirty_slots()).collect();
-        // A node that this program cannot reach may serve the others.
+        // A node that this client cannot reach may still be serving the other nodes.
         let asked: BTreeSet<NodeId> = statuses.iter().map(|status| status.node).collect();
         let may_serve = |node: &NodeId| serving.contains_key(node) || !asked.contains(node);
         let reaches = |from: &NodeId, to: &NodeId| {
@@ -138,8 +138,8 @@ impl ClusterHealth {
         })
     }
 
-    /// The health as text for people. If `most` is not 0, it is the largest repair debt so far in records, and the
-    /// text shows the progress since then.
+    /// Formats the health as text. If `most` is not 0, it is the peak repair backlog in records, and the text
+    /// shows progress relative to it.
     pub(crate) fn lines(&self, most: u64) -> String {
         let SlotCounts { all, with_quorum, fully_replicated, dirty } = self.slots;
         let kept = match self.repair {
@@ -154,7 +154,7 @@ impl ClusterHealth {
                 format!("\ndisks: {short} of {} nodes refuse writes, for want of space", self.answered.1)
             }
         };
-        // The node that leads the change may not have answered.
+        // The ring-change leader may not have replied.
         let change = self.ring_change.as_deref().or(self.repair.is_ring_changing.then_some("changing"));
         let copies = self.repair.to_synchronise;
         let copies = (copies > 0).then(|| format!("{copies} copies of slots to make"));
@@ -192,7 +192,7 @@ impl ClusterHealth {
         )
     }
 
-    /// The approximate number of records that are still to be moved.
+    /// The approximate number of records left to transfer.
     pub(crate) fn debt_keys(&self) -> u64 {
         self.repair.debt_keys
     }
@@ -230,7 +230,7 @@ fn mebibytes(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
-/// In the output of `status --json`, the object of the cluster is the one whose `node` is null.
+/// The cluster's object in the output of `status --json`, recognisable by its null `node`.
 #[derive(Serialize)]
 struct HealthJson<'a> {
     node: Option<&'static str>,
@@ -327,7 +327,7 @@ mod tests {
         ClusterHealth::of(&topology(), &answers(statuses)).unwrap().slots
     }
 
-    /// The number of slots that have `many` of these nodes among their owners.
+    /// The number of slots for which the count of replicas among `nodes` is in the range `many`.
     fn owned(nodes: &[u64], many: std::ops::RangeInclusive<usize>) -> usize {
         let topology = topology();
         let entries = topology.members.iter().map(|member| &member.entry);
@@ -357,7 +357,7 @@ mod tests {
 
     #[test]
     fn partition_costs_quorums_where_no_side_has_a_majority() {
-        // Partitioned as n1 | n2 | n3,n4,n5; this program reaches all of them.
+        // Partitioned as n1 | n2 | n3,n4,n5. This client can reach all of them.
         let cut =
             [(1, vec![2, 3, 4, 5]), (2, vec![1, 3, 4, 5]), (3, vec![1, 2]), (4, vec![1, 2]), (5, vec![1, 2])];
         let cut = slots(cut.iter().map(|(id, gone)| status(*id, gone)).collect());
@@ -409,7 +409,7 @@ mod tests {
         all[1].counts = vec![("hint_bytes".to_owned(), 3 << 20), ("hints".to_owned(), 70)];
         all[3].counts = counts(10_000, 500);
         all[2].counts = vec![("slots_refilling".to_owned(), 5), ("slots_to_reap".to_owned(), 2)];
-        // Its rate helps nobody, for it has nothing to do.
+        // An idle node's rate must not count towards the total.
         all[4].counts = counts(0, 1_000);
         let health = ClusterHealth::of(&topology(), &answers(all)).unwrap();
         assert_eq!(health.repair.millis_left(), 20_000);

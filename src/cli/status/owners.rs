@@ -10,7 +10,7 @@ pub(crate) struct Owners(pub(super) Vec<Owner>);
 pub(super) struct Owner {
     pub(super) id: NodeId,
     pub(super) name: Name,
-    /// `None` if the node did not answer.
+    /// `None` if the node did not reply.
     pub(super) status: Option<Status>,
 }
 
@@ -19,7 +19,7 @@ fn owners_in(topology: &Topology) -> impl Iterator<Item = &MemberView> {
 }
 
 impl Owners {
-    /// Asks every owner for its status.
+    /// Queries every owner for its status.
     pub(crate) fn ask(client: &Client, topology: &Topology) -> Owners {
         let names = owners_in(topology).map(|member| member.entry.name.clone()).collect();
         Owners::of(topology, &ask_nodes(client, names))
@@ -45,8 +45,8 @@ impl Owners {
         first(self.outages(None).into_iter().chain(self.pending_work()))
     }
 
-    /// Checks that stopping `node` costs no slot its quorum. A node that is down or isolated counts towards no quorum,
-    /// so it may always be stopped: a restart may be what it needs.
+    /// Checks that no slot would lose its quorum if `node` stopped. A node that is down or isolated counts
+    /// towards no quorum, so it may always be stopped: a restart may be just what it needs.
     pub(crate) fn check_ok_to_stop(&self, node: &Name) -> Result<(), String> {
         let Some(owner) = self.0.iter().find(|owner| owner.name == *node) else { return Ok(()) };
         let others = self.statuses().filter(|status| status.node != owner.id);
@@ -68,7 +68,8 @@ impl Owners {
         self.0.iter().filter_map(|owner| owner.status.as_ref())
     }
 
-    /// What keeps owners other than `ignored` from taking part in quorums. Nodes that are down come first.
+    /// Lists the problems that keep owners other than `ignored` out of quorums. Nodes that are down come
+    /// first.
     pub(super) fn outages(&self, ignored: Option<NodeId>) -> Vec<String> {
         let mut owners: Vec<&Owner> = self.0.iter().filter(|owner| Some(owner.id) != ignored).collect();
         owners.sort_by_key(|owner| owner.status.is_some());
@@ -77,26 +78,28 @@ impl Owners {
 
     fn outage(&self, Owner { name, status, .. }: &Owner, ignored: Option<NodeId>) -> Option<String> {
         let Some(status) = status else { return Some(format!("{name} does not answer")) };
-        // An owner that does not answer is reported once, and not by every node that misses it.
+        // An owner that does not reply is reported once, not once for every node that cannot reach it.
         let mut others = self.0.iter().filter(|other| Some(other.id) != ignored && other.status.is_some());
         if !is_well(status) {
             Some(format!("{name} is not ready: {}", state(status)))
         } else if let Some(other) = others.find(|other| status.unreachable.contains(&other.id)) {
             Some(format!("{name} cannot reach {}", other.name))
         } else {
-            // A node is also unready while it reaches no majority; the nodes that it misses are reported instead.
+            // A node is also unready while it cannot reach a majority. In that case the unreachable nodes are
+            // reported instead.
             let has_majority = 2 * status.unreachable.len() < self.0.len();
             (has_majority && counter(status, "ready") == Some(0))
                 .then(|| format!("{name} is still checking its data"))
         }
     }
 
-    /// A ring change or anti-entropy that has to finish before the replicas are in sync.
+    /// Describes a ring change or anti-entropy work that must finish before the replicas are in sync.
     pub(super) fn pending_work(&self) -> Option<String> {
         if self.statuses().any(|status| counter(status, "ring_changing") > Some(0)) {
             return Some("the ring is changing".to_owned());
         }
-        // Dirty slots are no criterion, since keys that are being written differ at any moment; but 0.1.0 has no other.
+        // Dirty slots are a poor signal, because keys that are being written differ at any given moment. They
+        // are used only for 0.1.0 nodes, which report nothing better.
         let pending =
             |status: &Status| counter(status, "exchange_peers_pending").unwrap_or(status.dirty.len() as u64);
         let behind = self.statuses().find(|status| pending(status) > 0)?;

@@ -8,19 +8,19 @@ use serde::Serialize;
 use super::Answers;
 use crate::client::Client;
 
-/// What is worth telling of the nodes' settings.
+/// Settings that differ between nodes, need a restart, or failed to reload.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct SettingsReport {
-    /// For each setting that differs, its values, each with the nodes that have it.
+    /// For each setting that differs, a map from each value to the nodes that have it.
     settings_differing: BTreeMap<String, BTreeMap<String, Vec<String>>>,
-    /// By node.
+    /// Changed settings that need a restart, by node.
     settings_pending_restart: BTreeMap<String, Vec<String>>,
-    /// By node.
+    /// Errors from reloading files, by node.
     reload_errors: BTreeMap<String, Vec<String>>,
 }
 
 impl SettingsReport {
-    /// Asks the nodes that have answered. Those of earlier versions do not tell their settings.
+    /// Queries the nodes that returned a status. Older releases do not report their settings.
     pub(super) fn ask(client: &Client, answers: &Answers) -> SettingsReport {
         let names = || answers.iter().filter(|(_, answer)| answer.is_ok()).map(|(name, _)| name);
         let told = block_on(client.batch(names().map(|name| client.settings(name))));
@@ -51,7 +51,7 @@ impl SettingsReport {
         self.reload_errors.keys().map(String::as_str)
     }
 
-    /// For people; none if all is the same.
+    /// Formats the report as text. Empty if there is nothing to report.
     pub(super) fn lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for (setting, values) in &self.settings_differing {
