@@ -15,8 +15,8 @@
 //! client's write ──▶ Dot ──▶ Sibling { dot, value } ─┐
 //!                                                    ├─▶ Record ──merge──▶ Record (identical on all replicas)
 //! client's context ──▶ VersionVector ────────────────┘     │
-//!                          ▲                              │
-//!                          └─── ContextToken (signed) ◀───┘  returned with the values
+//!                           ▲                              │
+//!                           └─── ContextToken (signed) ◀───┘  returned with the values
 //! ```
 //!
 //! This is a *dotted version vector set* (Almeida, Baquero, Gonçalves, Preguiça, Fonte: *Scalable and
