@@ -1,18 +1,20 @@
-//! The block file: a store's [blocks](super::blocks) lie here, and sled has their *addresses*. So a record costs one read of
-//! its block, and not of a page of sled with up to 16 blocks in up to ten pieces.
+//! The block file, which holds a store's [blocks](super::blocks). sled holds only their *addresses*. Reading
+//! a record then costs one read of its block, instead of reading a sled page of up to 16 blocks in up to ten
+//! fragments.
 //!
 //! ```text
-//! STORE/blocks   the blocks, each at a multiple of 256 bytes, in no order
+//! STORE/blocks   the blocks, unordered, each aligned to 256 bytes
 //! address        0xfd · offset (8 bytes) · length (4) · XXH3 of the block (8), little-endian
 //! ```
 //!
-//! The file is copy-on-write. A crash takes sled back to some state since its last sync, and all blocks of each such state
-//! are whole:
-//! * A block is synced before sled gets its address.
-//! * The space of a replaced block is *retired*, and becomes free only after the next sync of sled.
-//! * Neighbours share sectors. A write that a power failure tears is assumed to keep the bytes that it does not change.
+//! The file is copy-on-write. A crash rolls sled back to some state since its last sync, and every block that
+//! such a state refers to is intact:
+//! * A block is synced before its address is written to sled.
+//! * The space of a replaced block is *retired*, and is freed only after sled's next sync.
+//! * Adjacent blocks share sectors. We assume that a write torn by a power failure preserves the bytes it
+//!   does not change.
 //!
-//! The free list is not stored. A start finds it between the addresses that sled has.
+//! The free list is not stored. It is rebuilt on startup from the gaps between the addresses in sled.
 
 mod free_list;
 
@@ -30,26 +32,26 @@ use self::free_list::FreeList;
 use super::blocks::{ADDRESS_TAG, DamagedBlock};
 use super::log::sync_folder;
 
-/// The format of a data directory whose store may have this file.
+/// The data directory format that introduced the block file.
 pub(super) const FORMAT: u32 = 8;
 
 const NAME: &str = "blocks";
 
-/// Blocks begin at multiples of this, in bytes, so that no tiny gaps are left. Shorter ones stay in sled.
+/// Blocks are aligned to this many bytes, to avoid leaving tiny gaps. Smaller blocks stay in sled.
 pub(super) const ALIGNMENT: usize = 256;
 
-/// Retired space is worth a sync of sled from a quarter of the file on, within these bounds in bytes. Until then the file grows
-/// with every update, so the upper one has to fit into the free space that a node keeps.
+/// sled is synced once the retired space reaches a quarter of the file, clamped to these bounds. Until then
+/// every update grows the file, so the upper bound must fit in the free space that a node reserves.
 const RETIRED_BYTES_MIN: u64 = if cfg!(test) { 64 << 10 } else { 16 << 20 };
 const RETIRED_BYTES_MAX: u64 = 128 << 20;
 
-/// Neighbouring blocks are written together, up to about this many bytes.
+/// Adjacent blocks are combined into writes of up to about this size.
 const WRITE_BYTES_MAX: usize = 256 << 10;
 
-/// sled keeps values of up to 22 bytes without an allocation.
+/// Small enough for sled to store inline, which it does for values of up to 22 bytes.
 const ADDRESS_BYTES: usize = 21;
 
-/// Where a block lies, and how to recognise it.
+/// A block's location and checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Address {
     offset: u64,
@@ -58,7 +60,7 @@ pub(super) struct Address {
 }
 
 impl Address {
-    /// `None` if these bytes of sled are the block itself.
+    /// Parses a sled value. Returns `None` if the value is the block itself.
     pub(super) fn parse(bytes: &[u8]) -> Result<Option<Address>, DamagedBlock> {
         let Some(rest) = bytes.strip_prefix(&[ADDRESS_TAG]) else { return Ok(None) };
         let (offset, rest) = rest.split_first_chunk().ok_or(DamagedBlock)?;
@@ -68,7 +70,7 @@ impl Address {
             length: u32::from_le_bytes(*length),
             checksum: u64::from_le_bytes(checksum.try_into().map_err(|_| DamagedBlock)?),
         };
-        // The system refuses offsets from 2^63 on.
+        // The OS rejects offsets of 2^63 and above.
         if address.offset < 1 << 62 && address.length > 0 { Ok(Some(address)) } else { Err(DamagedBlock) }
     }
 
@@ -80,17 +82,17 @@ impl Address {
         bytes
     }
 
-    /// The space that the block takes.
+    /// The byte range that the block occupies, including padding.
     fn extent(self) -> Range<u64> {
         self.offset..self.offset + u64::from(self.length).next_multiple_of(ALIGNMENT as u64)
     }
 }
 
-/// See the [module](self). Any thread may read; only one may call the other methods.
+/// See the [module](self). Any thread may read, but only one may call the other methods.
 #[derive(Debug)]
 pub(super) struct BlockFile {
     folder: PathBuf,
-    /// Created with the first block.
+    /// Created when the first block is written.
     file: OnceLock<File>,
     space: Mutex<Space>,
 }
@@ -103,8 +105,8 @@ struct Space {
 }
 
 impl BlockFile {
-    /// Opens the file of the store in `folder`, if it has one. Then nothing may be written before
-    /// [`set_used`](BlockFile::set_used).
+    /// Opens the block file of the store in `folder`, if there is one. In that case, call
+    /// [`set_used`](BlockFile::set_used) before writing.
     pub(super) fn open(folder: &Path) -> io::Result<BlockFile> {
         let file = match OpenOptions::new().read(true).write(true).open(folder.join(NAME)) {
             Ok(file) => file.into(),
@@ -118,7 +120,8 @@ impl BlockFile {
         self.file.get().is_some()
     }
 
-    /// Frees all space but that of these blocks, which a synced sled has. Sorts them by their offsets. Fails if two overlap.
+    /// Marks all space as free except for `used`, which must come from a synced sled. Sorts `used` by offset,
+    /// and fails if two blocks overlap.
     pub(super) fn set_used(&self, used: &mut [Address]) -> Result<(), DamagedBlock> {
         used.sort_unstable_by_key(|address| address.offset);
         let free = FreeList::around(used.iter().map(|address| address.extent())).ok_or(DamagedBlock)?;
@@ -126,13 +129,14 @@ impl BlockFile {
         Ok(())
     }
 
-    /// Whether the file reaches to the end of the last block in use.
+    /// Whether the file extends to the end of the last block in use.
     pub(super) fn is_long_enough(&self) -> io::Result<bool> {
         let length = self.file.get().map(File::metadata).transpose()?.map_or(0, |metadata| metadata.len());
         Ok(length >= self.space().free.end())
     }
 
-    /// `None` if the file does not have that block: it is damaged, or the address is so old that its space was reused.
+    /// Reads a block. Returns `None` if it is corrupt, or if the address is stale and its space has been
+    /// reused.
     pub(super) fn read(&self, address: Address) -> io::Result<Option<Vec<u8>>> {
         let Some(file) = self.file.get() else { return Ok(None) };
         let mut block = vec![0; address.length as usize];
@@ -143,7 +147,7 @@ impl BlockFile {
         }
     }
 
-    /// Writes blocks into free space, durably. Returns their addresses.
+    /// Writes blocks to free space and syncs them. Returns their addresses.
     pub(super) fn write<'a>(&self, blocks: impl Iterator<Item = &'a [u8]>) -> io::Result<Vec<Address>> {
         let mut blocks = blocks.peekable();
         if blocks.peek().is_none() {
@@ -168,14 +172,14 @@ impl BlockFile {
         Ok(addresses)
     }
 
-    /// sled no longer has this address, but may have it again after a crash.
+    /// Retires a block that sled no longer refers to, but could refer to again after a crash.
     pub(super) fn retire(&self, address: Address) {
         let (mut space, extent) = (self.space(), address.extent());
         space.retired_bytes += extent.end - extent.start;
         space.retired.push(extent);
     }
 
-    /// Whether so much space is retired that sled should be synced.
+    /// Whether enough space is retired to make syncing sled worthwhile.
     pub(super) fn is_reclaim_due(&self) -> bool {
         let space = self.space();
         space.retired_bytes >= (space.free.end() / 4).clamp(RETIRED_BYTES_MIN, RETIRED_BYTES_MAX)
@@ -190,8 +194,8 @@ impl BlockFile {
         space.retired_bytes = 0;
     }
 
-    /// Returns the free space to the file system by punching holes. Reusing a hole is slower than overwriting, so this is for
-    /// full disks only.
+    /// Returns free space to the file system by punching holes. Filling a hole is slower than overwriting, so
+    /// this is done only when the disk is full.
     pub(super) fn release_free_space(&self) -> io::Result<()> {
         let (Some(file), space) = (self.file.get(), self.space()) else { return Ok(()) };
         let metadata = file.metadata()?;
@@ -217,7 +221,7 @@ impl BlockFile {
         Ok(self.file.get_or_init(|| file))
     }
 
-    /// After a panic the store counts as failed, and is not written again.
+    /// Ignores lock poisoning: after a panic the store counts as failed and is not written again.
     fn space(&self) -> MutexGuard<'_, Space> {
         self.space.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,7 +1,8 @@
-//! Packs neighbouring entries of an ordered map into *blocks*, since sled takes about as long for 4 KiB as for a few bytes.
+//! Packs adjacent entries of an ordered map into *blocks*, because sled takes about as long for 4 KiB as for
+//! a few bytes.
 //!
-//! A block is stored under its last key. So a key belongs to the first block at or behind it, and a map without blocks is one
-//! whose blocks all have a single entry: it needs no migration.
+//! A block is stored under its last key, so a key belongs to the first block at or after it. A map without
+//! blocks is simply one in which every block has a single entry, so no migration is needed.
 //!
 //! ```text
 //! before a split                    f: [a b d e f]
@@ -9,9 +10,10 @@
 //! second write      c: [a b c]      f: [d e f]
 //! ```
 //!
-//! sled's atomic batches stop all readers. Instead, writes are ordered so that every key has its old or its new value after
-//! each of them, for readers and after a crash. A crash may leave *shadowed* entries, whose keys belong to an earlier block.
-//! They are never read, and are dropped before their block is split or the one before it is removed.
+//! sled's atomic batches block all readers, so they are not used. Instead, writes are ordered so that after
+//! each one, every key has either its old or its new value, both for readers and after a crash. A crash may
+//! leave *shadowed* entries, whose keys belong to an earlier block. They are never read, and are dropped
+//! before their block is split or the preceding block is removed.
 
 mod encoding;
 mod staged;
@@ -24,27 +26,28 @@ pub(super) use self::encoding::{ADDRESS_TAG, DamagedBlock, LOST, decode};
 use self::encoding::{Entry, encode, partition};
 use self::staged::Staged;
 
-/// The format of a data directory with blocks of several entries.
+/// The data directory format that introduced multi-entry blocks.
 pub(super) const FORMAT: u32 = 7;
 
-/// A key, and its new value unless it is removed.
+/// A key and its new value, or `None` to remove it.
 pub(super) type Change<'a> = (&'a [u8], Option<&'a [u8]>);
 
-/// The last key of a block, and its new bytes unless it is removed.
+/// A block's last key and its new bytes, or `None` to remove it.
 pub(super) type Write = (Bytes, Option<Bytes>);
 
-/// An ordered map of blocks with one writer. A crash undoes its last writes only.
+/// An ordered map of blocks with a single writer. A crash can lose only a suffix of the writes.
 pub(super) trait BlockMap {
     type Error: From<DamagedBlock>;
 
-    /// The blocks from a key on, with their keys. Each was, at some moment, the first one behind its predecessor.
+    /// Iterates over blocks and their keys, starting at `from`. Not a snapshot, since blocks may split during
+    /// iteration, but each block was the immediate successor of the previous one at some point.
     fn blocks(&self, from: Bound<&[u8]>) -> impl Iterator<Item = Result<(Bytes, Bytes), Self::Error>>;
 
-    /// Makes the writes in their order.
+    /// Applies the writes in order.
     fn write(&self, writes: &[Write]) -> Result<(), Self::Error>;
 }
 
-/// The value of a key.
+/// Looks up a key.
 pub(super) fn get<M: BlockMap>(map: &M, key: &[u8]) -> Result<Option<Bytes>, M::Error> {
     let mut found = None;
     scan(map, Bound::Included(key), |first, value| {
@@ -54,7 +57,7 @@ pub(super) fn get<M: BlockMap>(map: &M, key: &[u8]) -> Result<Option<Bytes>, M::
     Ok(found)
 }
 
-/// Calls `visit` for the entries from a key on, in order, until it returns false.
+/// Calls `visit` for each entry starting at `from`, in order, until it returns false.
 pub(super) fn scan<M: BlockMap>(
     map: &M,
     from: Bound<&[u8]>,
@@ -74,8 +77,8 @@ pub(super) fn scan<M: BlockMap>(
     Ok(())
 }
 
-/// Makes changes of distinct keys, which come in order. Calls `report` for each one with the former value. With a
-/// `block_bytes` of zero, every entry is written on its own.
+/// Applies changes, which must be sorted by key and have no duplicates. Calls `report` with the previous
+/// value for each one. If `block_bytes` is zero, every entry is written separately.
 pub(super) fn apply<M: BlockMap>(
     map: &M,
     mut changes: &[Change<'_>],
@@ -122,7 +125,7 @@ fn merge<'a>(
     merged
 }
 
-/// The entries of a block that no earlier block shadows. `own_key` is known to belong to the block.
+/// The entries of a block that are not shadowed by an earlier block. `own_key` must belong to the block.
 fn unshadowed<'a, 'b, M: BlockMap>(
     map: &Staged<'_, M>,
     mut entries: &'b [Entry<'a>],
@@ -137,7 +140,8 @@ fn unshadowed<'a, 'b, M: BlockMap>(
     Ok(entries)
 }
 
-/// Removes a block. Its keys then belong to the next one, which must not bring old values of them back.
+/// Removes a block. Its key range passes to the next block, so that block's shadowed entries are dropped
+/// first to keep old values from reappearing.
 fn remove<M: BlockMap>(map: &mut Staged<'_, M>, last_key: &[u8]) -> Result<(), M::Error> {
     if let Some((next_key, next)) = map.first(Bound::Excluded(last_key))? {
         let entries = decode(&next_key, &next)?;

@@ -1,16 +1,17 @@
-//! Compaction: copies all records of the store into a new store, since sled's file never shrinks.
+//! Compaction: copies all records into a new store, because sled's file never shrinks.
 //!
 //! ```text
-//!  store ── copied in pieces, in key order ──▶ store-2
+//!  store ── copied in chunks, in key order ──▶ store-2
 //!    ▲                                            ▲
-//!  all updates                                  updates to keys that were copied before
+//!  all updates                                  updates to keys already copied
 //!
-//!  then: compare the copy with the log, sync it, replace the file `current`, remove the old store
+//!  then: verify the copy against the log's sums, sync it, replace the file `current`, delete the old store
 //! ```
 //!
-//! The feeder does all steps, piece by piece between its feeds, so no key changes while it is copied. Updates to keys
-//! before the end of the copy go to both stores; later keys will be copied with their new contents. Until the file
-//! `current` is replaced, the old store is complete, durable and in use, and stays so after a crash.
+//! The store thread runs every step, one chunk at a time between flush batches, so no key changes while it is
+//! being copied. Updates to keys that have been copied go to both stores; later keys are copied with their
+//! new contents. Until `current` is replaced, the old store is complete, durable and in use, even after a
+//! crash.
 
 use std::time::{Duration, Instant};
 
@@ -19,49 +20,48 @@ use super::sled::SledStore;
 use crate::protocol::ring::slot::{SLOTS, Slot};
 use crate::protocol::storage::op::Lsn;
 
-/// Bytes copied in one piece. A feed may have to wait for one piece.
+/// Bytes copied per chunk. A flush batch may have to wait for one chunk.
 const PIECE_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 256 << 10 };
 
-/// Bytes copied in one piece at most, when copying is slower than `compact_bytes_per_second`.
+/// The largest chunk, used when copying has fallen behind `compact_bytes_per_second`.
 const PIECE_BYTES_MAX: u64 = 8 * PIECE_BYTES;
 
-/// Slots of the copy that are compared in one piece, at most.
+/// The maximum number of slots of the copy to verify per chunk.
 const COMPARED_SLOTS_MAX: u64 = if cfg!(test) { 4_096 } else { 256 };
 
-/// A step of a compaction, carried out by the feeder.
+/// A compaction step, run by the store thread.
 #[derive(Debug)]
 pub(super) enum CompactionTask {
     /// Open a new store next to the current one.
     CreateCopy,
     /// Copy about this many bytes.
     Copy(u64),
-    /// Make the copy durable, then make it the current store. It contains all entries up to this position.
+    /// Sync the copy, then make it the current store. It has all entries up to this LSN.
     Switch(Lsn),
-    /// Close the old store, and remove it.
+    /// Close and delete the old store.
     RemoveOld,
-    /// Close the copy, and remove it.
+    /// Close and delete the copy.
     Abort,
     /// Remove a key from the copy.
     #[cfg(test)]
     CorruptCopy,
 }
 
-/// The feeder's report on a finished step.
+/// The store thread's report on a finished step.
 #[derive(Debug)]
 pub(super) enum CompactionEvent {
     /// The new store is open.
     CopyCreated,
     /// This many bytes were copied; `is_all` says whether the copy is complete.
     Copied { bytes: u64, is_all: bool },
-    /// The copy is the current store now; this is a handle to it.
+    /// The copy is now the current store. Carries a handle to it.
     Switched(SledStore),
-    /// The old store, or the copy, is removed.
+    /// The old store or the copy has been deleted.
     Removed,
     #[cfg(test)]
     CopyCorrupted,
 }
 
-/// The state of the compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// No compaction is requested.
@@ -72,9 +72,9 @@ enum Phase {
     CreatingCopy,
     /// Records are being copied.
     Copying,
-    /// The copy is being compared with the log's sums; this is the next slot.
+    /// The copy is being verified against the log's sums. Holds the next slot to check.
     Comparing(u16),
-    /// The copy is complete and correct, and becomes the current store.
+    /// The copy is complete and verified, and is becoming the current store.
     Switching,
     /// The copy is the current store; the old one is being removed.
     RemovingOld,
@@ -88,12 +88,13 @@ pub(super) struct Compaction {
     phase: Phase,
     /// When the next step may begin; limits the rate to `compact_bytes_per_second`.
     due: Instant,
-    /// Up to this size on disk the store is not compacted again: the last compaction ended there, or was aborted.
+    /// The store is not compacted again until it exceeds this size on disk. Set when a compaction finishes or
+    /// is aborted.
     tolerated_bytes: u64,
-    /// The live bytes for which `tolerated_bytes` was set. With less live data less is tolerated; otherwise an emptied
-    /// store would never release its space.
+    /// The live size when `tolerated_bytes` was set. The tolerance shrinks with the live data; otherwise an
+    /// emptied store would never release its space.
     tolerated_for_live: u64,
-    /// Whether the node refused writes when the compaction began.
+    /// Whether the node was refusing writes when the compaction began.
     began_on_full_disk: bool,
     /// Number of completed compactions.
     pub(super) count: u64,
@@ -102,7 +103,7 @@ pub(super) struct Compaction {
 /// The next action of a compaction.
 pub(super) enum NextStep {
     Run(CompactionTask),
-    /// Compare these slots of the copy with the sums of the log.
+    /// Verify these slots of the copy against the log's sums.
     Compare(Slot, Slot),
 }
 
@@ -118,7 +119,7 @@ impl Compaction {
         }
     }
 
-    /// The size on disk up to which a store with `live` bytes is not compacted again, according to the last compaction.
+    /// `tolerated_bytes`, scaled down if the live data has shrunk to `live` bytes.
     fn tolerated_size(&self, live: u64) -> u64 {
         if live >= self.tolerated_for_live {
             return self.tolerated_bytes;
@@ -126,8 +127,8 @@ impl Compaction {
         (u128::from(self.tolerated_bytes) * u128::from(live) / u128::from(self.tolerated_for_live)) as u64
     }
 
-    /// Requests a compaction if the store is too large: `disk_bytes` in its files for `live` bytes of keys and records.
-    /// `free` is the free space of the file system in bytes.
+    /// Requests a compaction if the store's files (`disk_bytes`) are too large for its keys and records
+    /// (`live`). `free` is the file system's free space in bytes.
     pub(super) fn start_if_needed(&mut self, disk_bytes: u64, live: u64, free: u64, options: &DiskOptions) {
         let limit = (live.saturating_mul(options.compact_percent) / 100).max(options.compact_floor_bytes);
         let is_too_large = options.compact_percent > 0 && disk_bytes > limit.max(self.tolerated_size(live));
@@ -135,8 +136,8 @@ impl Compaction {
             return;
         }
         self.began_on_full_disk = free < options.free_space_floor;
-        // The copy is not larger than the original, and hardly larger than the limit. If it is after all, the
-        // compaction is aborted when the space runs out.
+        // The copy will be no larger than the original, and barely larger than the limit. If that estimate is
+        // wrong, the compaction aborts when space runs out.
         if free < self.free_bytes_min(options).saturating_add(disk_bytes.min(limit)) {
             tracing::warn!(
                 taken = disk_bytes,
@@ -151,13 +152,13 @@ impl Compaction {
         self.phase = Phase::Requested;
     }
 
-    /// For tests: requests a compaction, whatever the size of the store.
+    /// Requests a compaction regardless of the store's size.
     #[cfg(test)]
     pub(super) fn request(&mut self) {
         self.phase = Phase::Requested;
     }
 
-    /// Whether the copy is being compared with the log's sums.
+    /// Whether the copy is being verified against the log's sums.
     pub(super) fn is_comparing(&self) -> bool {
         matches!(self.phase, Phase::Comparing(_))
     }
@@ -167,12 +168,13 @@ impl Compaction {
         self.phase != Phase::Idle
     }
 
-    /// When the next step is due; `None` without a compaction.
+    /// When the next step is due; `None` if no compaction is running.
     pub(super) fn due(&self) -> Option<Instant> {
         self.is_running().then_some(self.due)
     }
 
-    /// The next step, if one is due. The store contains all entries up to `fed_through`, and about `live` bytes.
+    /// The next step, if one is due. The store has all entries up to `fed_through` and holds about `live`
+    /// bytes.
     pub(super) fn next(
         &mut self,
         fed_through: Lsn,
@@ -192,8 +194,8 @@ impl Compaction {
                 self.phase = Phase::CreatingCopy;
                 CompactionTask::CreateCopy
             }
-            // Large feeds delay the pieces. A late piece also has the bytes that were due meanwhile, since a copy that
-            // is slower than new writes would never end.
+            // Large flushes delay the chunks. A late chunk catches up on the bytes it missed, because a copy
+            // that is slower than incoming writes would never finish.
             Phase::Copying => {
                 let late_millis = now.duration_since(self.due).as_millis() as u64;
                 let late_bytes = late_millis.saturating_mul(options.compact_bytes_per_second) / 1_000;
@@ -211,7 +213,7 @@ impl Compaction {
         Some(NextStep::Run(task))
     }
 
-    /// Processes the feeder's report on a step. `disk_bytes` is the size of the current store's files.
+    /// Handles the store thread's report on a step. `disk_bytes` is the size of the current store's files.
     pub(super) fn on_event(
         &mut self,
         event: &CompactionEvent,
@@ -234,8 +236,8 @@ impl Compaction {
                 self.count += 1;
             }
             CompactionEvent::Removed => {
-                // The store is compacted again only after it has grown by half: for small records, even sled's
-                // smallest file may exceed the limit.
+                // Compact again only after the store has grown by half. With small records, even sled's
+                // smallest possible file may exceed the limit.
                 self.tolerated_bytes = disk_bytes + disk_bytes / 2;
                 tracing::info!(
                     taken = disk_bytes,
@@ -249,7 +251,8 @@ impl Compaction {
         }
     }
 
-    /// Processes the comparison of a piece of the copy. `is_right` says whether it has the expected contents.
+    /// Handles the result of verifying a chunk of the copy. `is_right` says whether it had the expected
+    /// contents.
     pub(super) fn on_compared(
         &mut self,
         last: Slot,
@@ -268,21 +271,21 @@ impl Compaction {
         }
     }
 
-    /// The free space that a compaction must leave. It must not make the node refuse writes; but if the node does so anyway, a
-    /// compaction may be the only way out.
+    /// The free space that a compaction must leave. It must not cause the node to refuse writes, but if the
+    /// node is already refusing them, compacting may be the only way to recover.
     fn free_bytes_min(&self, options: &DiskOptions) -> u64 {
         if self.began_on_full_disk { options.free_space_reserve() } else { options.free_space_floor }
     }
 
-    /// Aborts the compaction if it has used up the space that it was given.
+    /// Aborts the compaction if free space has dropped below what it must leave.
     pub(super) fn abort_if_out_of_space(&mut self, free: u64, now: Instant, options: &DiskOptions) {
         if free < self.free_bytes_min(options) {
             self.abort(now);
         }
     }
 
-    /// Aborts the compaction unless the copy is already the current store. Called when free space runs out, and when
-    /// the disk is closed. The remaining cleanup is due immediately, whatever the configured rate is.
+    /// Aborts the compaction unless the copy is already the current store. Called when space runs out and
+    /// when the disk is closed. The cleanup is due immediately, regardless of the configured rate.
     pub(super) fn abort(&mut self, now: Instant) {
         self.due = self.due.min(now);
         match self.phase {
@@ -293,7 +296,7 @@ impl Compaction {
         }
     }
 
-    /// Sets when the next step is due, after a step that has read `bytes`.
+    /// Schedules the next step after one that read `bytes`.
     fn pace(&mut self, bytes: u64, now: Instant, options: &DiskOptions) {
         // After an abort, reports on earlier steps must not delay the cleanup.
         if !matches!(self.phase, Phase::Copying | Phase::Comparing(_)) {
@@ -339,7 +342,7 @@ mod tests {
     fn compaction_without_effect_is_not_repeated_immediately() {
         let now = Instant::now();
         let mut compaction = Compaction::new(now);
-        // In this test sled's file has 400 MiB after each compaction, whatever is live.
+        // In this test, sled's file is 400 MiB after each compaction, regardless of the live data.
         let cases = [
             (400, 100, true),
             (400, 100, false),

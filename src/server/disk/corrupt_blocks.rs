@@ -1,4 +1,5 @@
-//! What the disk does about a corrupt block: only the slots that had records in it become suspect, and the node keeps running.
+//! Handles corrupt blocks. Only the slots that had records in such a block become suspect, and the node keeps
+//! running.
 
 use super::{Disk, Poisoned};
 use crate::protocol::ring::slot::Slot;
@@ -6,8 +7,8 @@ use crate::protocol::storage::op::DiskReply;
 use crate::protocol::storage::store::StoreError;
 
 impl Disk {
-    /// Compares the slots of newly found corrupt blocks with the log. Once the feeder is idle, removes the blocks and begins a
-    /// verification, which rebuilds the key index.
+    /// Re-verifies the slots of newly found corrupt blocks. Once the store thread is idle, removes the blocks
+    /// and starts a full verification, which rebuilds the key index.
     pub(super) fn handle_corrupt_blocks(&mut self) -> Result<(), Poisoned> {
         self.try_handle_corrupt_blocks().map_err(|StoreError(reason)| self.poison(reason))
     }
@@ -25,7 +26,7 @@ impl Disk {
             }
             if !found.is_empty() {
                 tracing::error!(blocks = found.len(), "found corrupt blocks in the store");
-                // The copy lacks their contents.
+                // The copy would be missing their contents.
                 self.compaction.abort(std::time::Instant::now());
             } else if self.feeder_busy_since.is_some() {
                 break;
@@ -44,8 +45,8 @@ impl Disk {
         self.scrub.is_verified() && !self.engine.store().has_lost_blocks()
     }
 
-    /// Call after the engine has executed a request. If it met a corrupt block, a page of keys in the reply may be incomplete,
-    /// and is withdrawn. `listed` is the slot of a request for such a page.
+    /// Call after the engine has executed a request. If it hit a corrupt block, a page of keys in the reply
+    /// may be incomplete and is withdrawn. `listed` is the slot of a `List` request.
     pub(super) fn check_for_corrupt_blocks(
         &mut self,
         listed: Option<Slot>,

@@ -1,13 +1,13 @@
-//! The data directory of a node: its lock, its format, and the record of disk failures.
+//! A node's data directory: its lock, its format, and the marker left by a disk failure.
 //!
 //! ```text
-//! DIR/lock     held by the process that uses the directory
-//! DIR/format   the format version of the directory, and the identity of the log
+//! DIR/lock     held by the process using the directory
+//! DIR/format   the directory's format version and the log id
 //! DIR/log/     the write-ahead log
-//! DIR/store/   the first store; compaction replaces it by `store-2` and so on (see `stores`)
-//! DIR/large/   large records, a file for each (see `large_records`)
+//! DIR/store/   the first store; compaction replaces it with `store-2` and so on (see `stores`)
+//! DIR/large/   large records, one per file (see `large_records`)
 //! DIR/cluster  the name of the cluster that the data belongs to (`server::cluster_name`)
-//! DIR/failed   exists after a disk failure: files that the next start reads may never have been written
+//! DIR/failed   left by a disk failure: data that the next start can read may never have reached the disk
 //! DIR/reset    the secret for resetting connections to the previous process (`server::reset_secret`)
 //! ```
 
@@ -27,24 +27,25 @@ use crate::protocol::storage::engine::RecoverError;
 use crate::protocol::storage::log::{LogId, Untrusted};
 use crate::protocol::storage::store::StoreError;
 
-/// The newest format of the whole directory. A new directory has format 1, and is raised when the node first writes
-/// what programs of the format before could not read: until then an older program can take it over again.
+/// The newest data directory format. A new directory starts at format 1 and is upgraded the first time the
+/// node writes something that the previous format cannot hold. Until then, an older binary can still open it.
 ///
-/// | format | since | what it adds |
-/// | --- | --- | --- |
-/// | 1 | commit b4e6486 | |
-/// | 2 | commit c360cbc | versions of the ring in the log ([`DiskRequest::format`]) |
-/// | 3 | commit 642e25d | values that expire |
-/// | 4 | commit cdc1ecd | counters |
-/// | 5 | commit 7e37c3f | registers |
-/// | 6 | commit e181c8f | large records in files of their own |
-/// | 7 | commit 6a2b3c2 | blocks of several records in the store |
-/// | 8 | commit 719872c | the block file |
+/// 0.1.0 reads only format 1. 0.2.0 added formats 2 to 8:
+///
+/// | format | adds |
+/// | --- | --- |
+/// | 2 | ring versions in the log ([`DiskRequest::format`]) |
+/// | 3 | expiring values |
+/// | 4 | counters |
+/// | 5 | CAS registers |
+/// | 6 | large records in separate files |
+/// | 7 | multi-record blocks in the store |
+/// | 8 | the block file |
 ///
 /// [`DiskRequest::format`]: crate::protocol::storage::op::DiskRequest::format
 const FORMAT: u32 = 8;
 
-/// How long a start waits for another process to release the directory.
+/// How long startup waits for another process to release the directory.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Interval between attempts to get the lock.
@@ -54,62 +55,54 @@ const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 const RECOVERY_ADVICE: &str = "It counts as a lost disk; the other replicas have the data. To begin anew under the same name \
                         and fetch it from them, start the node with --recover";
 
-/// Why a data directory cannot be used. Its log was not changed, unless the message says that writing failed.
+/// Why a data directory cannot be used. Its log was not changed, unless the message says that a write failed.
 #[derive(Debug, Error)]
 pub enum OpenError {
     /// The path is not a directory.
     #[error("{} is not a directory", .0.display())]
     NotADirectory(PathBuf),
-    /// The directory contains files that are not a node's.
+    /// The directory contains files that do not belong to a node.
     #[error(
         "{} holds other files ({others}) and no data of a node; name an empty directory, or one that does not exist yet",
         path.display()
     )]
     Occupied {
-        /// The directory.
         path: PathBuf,
-        /// Some of these files.
+        /// A few of those files.
         others: String,
     },
-    /// Another process uses the directory.
+    /// Another process is using the directory.
     #[error("the data directory {} is in use by another process", .0.display())]
     InUse(PathBuf),
-    /// The directory has another format version.
+    /// The directory has an unsupported format version.
     #[error(
         "the data directory {} has format {found}; this program reads formats 1 to {FORMAT}. \
          Use the version of starling that wrote it",
         path.display()
     )]
-    AnotherFormat {
-        /// The directory.
-        path: PathBuf,
-        /// The format that was found.
-        found: String,
-    },
-    /// The contents of the directory contradict each other.
+    AnotherFormat { path: PathBuf, found: String },
+    /// The directory's contents are inconsistent.
     #[error("the data directory can no longer be trusted: {0}. {RECOVERY_ADVICE}")]
     Untrusted(#[from] Untrusted),
-    /// The file with the log's identity, or the one that names the current store, is damaged.
+    /// The `format` or `current` file is corrupt.
     #[error("the data directory can no longer be trusted: the file {} is damaged. {RECOVERY_ADVICE}", .0.display())]
     DamagedFile(PathBuf),
     /// The store failed.
     #[error("the store in the data directory cannot be opened: {0}. {RECOVERY_ADVICE}")]
     Store(#[from] StoreError),
-    /// The disk, or the file system on it, reports an error.
+    /// The disk or its file system reported an error.
     #[error(
         "cannot {doing} {}: {source}. The data is as it was. If the disk recovers, start the node again; otherwise it counts \
          as a lost disk, and --recover begins anew under the same name and fetches the data from the other replicas",
         path.display()
     )]
     DiskFault {
-        /// What was tried.
+        /// The operation that failed.
         doing: &'static str,
-        /// The file or directory.
         path: PathBuf,
-        /// The error of the operating system.
         source: io::Error,
     },
-    /// The store is damaged, and there is not enough space to repair it.
+    /// The store is corrupt, and there is not enough space to salvage it.
     #[error(
         "the store {} is damaged. To copy what can be read of it, up to {needed} bytes have to be free on its disk, and \
          {free} are: make room and start the node again. If the other replicas have the data, the directory may go: then \
@@ -117,9 +110,8 @@ pub enum OpenError {
         path.display()
     )]
     NoRoomToRepair {
-        /// The store.
         path: PathBuf,
-        /// Bytes that the repaired copy takes at most.
+        /// The maximum size of the salvaged copy in bytes.
         needed: u64,
         /// Free bytes on the file system.
         free: u64,
@@ -131,14 +123,12 @@ pub enum OpenError {
         .0.display()
     )]
     NoSpace(PathBuf),
-    /// Another error of the operating system.
+    /// Any other OS error.
     #[error("cannot {doing} {}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         doing: &'static str,
-        /// The file or directory.
         path: PathBuf,
-        /// Why it failed.
         source: io::Error,
     },
 }
@@ -154,7 +144,7 @@ impl OpenError {
     }
 }
 
-/// Whether the error means that the disk, or the file system on it, is damaged.
+/// Whether the error indicates a failing disk or a corrupt file system.
 fn is_medium_error(error: &io::Error) -> bool {
     [Errno::EIO, Errno::EUCLEAN, Errno::EBADMSG]
         .iter()
@@ -193,9 +183,9 @@ impl Failure {
 pub(super) struct Directory {
     pub(super) path: PathBuf,
     pub(super) log: LogId,
-    /// The format of what was written so far.
+    /// The format required by what has been written so far.
     pub(super) format: u32,
-    /// The lock is held while this file is open, and released when the process ends.
+    /// The lock is held while this file is open, and released when the process exits.
     _lock: File,
 }
 
@@ -217,8 +207,8 @@ impl Directory {
         loop {
             match lock.try_lock() {
                 Ok(()) => break,
-                // A killed process may not have ended yet, and a process between fork and exec holds its parent's
-                // lock.
+                // A killed process may not have exited yet, and a child between fork and exec holds its
+                // parent's lock.
                 Err(TryLockError::WouldBlock) if started.elapsed() < LOCK_TIMEOUT => {
                     thread::sleep(LOCK_RETRY_INTERVAL)
                 }
@@ -230,8 +220,8 @@ impl Directory {
         Ok(Directory { path: path.to_owned(), log, format, _lock: lock })
     }
 
-    /// Raises the format durably, if it is lower. To be called before anything is written that needs it. Waits for the
-    /// disk, once in the life of a directory.
+    /// Durably upgrades the directory to `format` if it is lower. Call this before writing anything that
+    /// needs the new format. It blocks on the disk, but only once per format.
     pub(super) fn raise_format(&mut self, format: u32) -> io::Result<()> {
         if self.format < format {
             write_format(&self.path, format, self.log)?;
@@ -240,8 +230,8 @@ impl Directory {
         Ok(())
     }
 
-    /// Records the failure for the next start. Does not block: the write runs on its own thread, since the disk may
-    /// hang. If nothing can be written, the record is lost; then the next start cannot write either.
+    /// Leaves a failure marker for the next start. The write runs on its own thread because the disk may
+    /// hang. If it fails the marker is lost, but then the next start cannot write either.
     pub(super) fn record_failure(&self, failure: Failure) {
         let note = self.failure_file();
         thread::spawn(move || {
@@ -251,14 +241,14 @@ impl Directory {
         });
     }
 
-    /// The recorded failure of the last run. A reboot may lose the record, together with the unwritten pages that it
-    /// warns of.
+    /// The failure recorded by the last run. A reboot may lose the marker, but it also discards the unwritten
+    /// pages that the marker warns about.
     pub(super) fn last_failure(&self) -> Option<Failure> {
         let as_str = fs::read_to_string(self.failure_file()).ok()?;
         Some(if as_str == Failure::Store.as_str() { Failure::Store } else { Failure::Disk })
     }
 
-    /// Removes the record after the failure was handled.
+    /// Removes the marker once the failure has been handled.
     pub(super) fn clear_failure(&self) {
         let _ = fs::remove_file(self.failure_file());
     }
@@ -267,7 +257,6 @@ impl Directory {
         self.path.join("failed")
     }
 
-    /// The directory of the log.
     pub(super) fn log_folder(&self) -> PathBuf {
         self.path.join("log")
     }
@@ -288,15 +277,15 @@ fn read_format(folder: &Path) -> Result<(u32, LogId), OpenError> {
                 return Err(another(found));
             };
             let Some(log) = log else { return Err(OpenError::DamagedFile(path)) };
-            // With a wrong identity the whole log would look empty. Directories created by early versions have no
-            // checksum here.
+            // With the wrong log id, the whole log would look empty. Directories created by early versions
+            // have no checksum here.
             match words.next() {
                 Some(sum) if sum != checksum(log) => Err(OpenError::DamagedFile(path)),
                 _ => Ok((format, LogId(log))),
             }
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            // Without its identity, the log cannot be distinguished from bytes that only look like one.
+            // Without the log id, the log's checksums cannot be verified.
             if folder.join("log").exists() || folder.join("store").exists() {
                 return Err(another("unknown (the file named format is missing)".to_owned()));
             }
@@ -308,10 +297,10 @@ fn read_format(folder: &Path) -> Result<(u32, LogId), OpenError> {
     }
 }
 
-/// The beginning of the names of folders that hold what a recovery has moved aside within the directory.
+/// The name prefix of the subdirectories that a recovery moves old data into.
 pub const LOST_FOLDER_PREFIX: &str = "lost-";
 
-/// Whether this is one of the files and folders that a node makes in its data directory.
+/// Whether `name` is a file or directory that a node creates in its data directory.
 #[must_use]
 pub fn is_node_file(name: &str) -> bool {
     let ours = ["lock", "format", "log", "large", "store", "current", "cluster", "reset", "failed"];
@@ -320,8 +309,8 @@ pub fn is_node_file(name: &str) -> bool {
         || name.starts_with(CORRUPT_PREFIX)
 }
 
-/// Whether a file may exist in the directory of a new node: files of an interrupted first start, lost data, and files
-/// that operators keep there, such as certificates.
+/// Whether a new node's directory may already contain this file. Allowed are leftovers from an interrupted
+/// first start, data moved aside by a recovery, and files that operators keep there, such as certificates.
 fn is_allowed_in_new_directory(name: &str) -> bool {
     let allowed_endings = [".pem", ".crt", ".key", ".toml", ".log"];
     is_node_file(name)
@@ -331,7 +320,8 @@ fn is_allowed_in_new_directory(name: &str) -> bool {
         || allowed_endings.iter().any(|ending| name.ends_with(ending))
 }
 
-/// Refuses to create a node's data in a home directory, a project, or the data directory of another program.
+/// Refuses to create a node's data in a directory that is used for something else, such as a home directory
+/// or another program's data.
 fn check_no_foreign_files(folder: &Path) -> Result<(), OpenError> {
     let failed = |source| OpenError::io("list", folder, source);
     let mut others = Vec::new();
@@ -365,7 +355,8 @@ fn write_format(folder: &Path, format: u32, LogId(log): LogId) -> io::Result<()>
     file.sync_all()?;
     fs::rename(&temporary, &path)?;
     sync_folder(folder)?;
-    // Parent directories may be new as well. Those that cannot be opened belong to others, and are not new.
+    // Parent directories may be new too. Any that cannot be opened belong to another user, so we did not
+    // create them.
     for above in fs::canonicalize(folder)?.ancestors().skip(1) {
         let _ = sync_folder(above);
     }

@@ -1,5 +1,5 @@
-//! The feeder: the only thread that writes the store. It writes synced log entries to the store (each batch is a
-//! *feed*), makes checkpoints, compares the store's contents with the log's sums, and compacts the store.
+//! The store thread ("feeder"). It flushes the memtable in batches ("feeds"), makes checkpoints, verifies the
+//! store against the log's sums, and compacts it. No other thread writes to the store while it has a job.
 
 use std::io;
 use std::mem;
@@ -23,24 +23,24 @@ use crate::protocol::storage::op::Lsn;
 use crate::protocol::storage::store::{Replacement, Store, StoreError};
 use crate::protocol::storage::sums::Sums;
 
-/// The copy of a compaction is synced after this many bytes, so that little is left to sync before the switch.
+/// A compaction's copy is synced after this many bytes, so that little is left to sync before the switch.
 const COPY_SYNC_BYTES: u64 = 32 << 20;
 
-/// A job of the feeder.
+/// A job for the store thread.
 pub(super) enum FeederJob {
-    /// Write synced log entries to the store.
+    /// Write a flush batch to the store.
     Feed(Feed),
-    /// Make the store durable. It contains all entries up to `through`. On a full disk, also return its free space to the
-    /// file system.
+    /// Sync the store, which has all entries up to `through`. If the disk is full, also return free space to
+    /// the file system.
     Checkpoint { through: Lsn, is_disk_full: bool },
-    /// Compare the contents of these slots with the sums of the log.
+    /// Verify these slots against the log's sums.
     Verify { which: WhichStore, first: Slot, last: Slot, expected: Sums },
-    /// The start has found these slots whole, with so many bytes each: leave them out once. Comes before the first feed, and
-    /// is not answered.
+    /// The warm-up found these slots intact, with the given sizes, so skip them in the first verification
+    /// pass. Sent before the first flush; has no reply.
     SkipInVerification(Vec<(Slot, u64)>),
-    /// Do a step of a compaction.
+    /// Run a compaction step.
     Compact(CompactionTask),
-    /// Report [`Event::Idle`] after this time, if no other job comes before.
+    /// Report [`Event::Idle`] after this time, unless another job arrives first.
     Sleep(Duration),
 }
 
@@ -49,18 +49,18 @@ pub(super) enum FeederJob {
 pub(super) enum WhichStore {
     /// The store in use.
     Current,
-    /// The copy that a compaction makes.
+    /// The copy being built.
     Copy,
 }
 
-/// The result of comparing a range of slots.
+/// The result of verifying a range of slots.
 #[derive(Debug)]
 pub(super) struct Comparison {
     pub(super) which: WhichStore,
     pub(super) last: Slot,
     /// Bytes of keys and values that were read.
     pub(super) bytes: u64,
-    /// Slots with unexpected contents, and the number of unreadable records in each.
+    /// Slots with unexpected contents, and the number of corrupt records in each.
     pub(super) differing: Vec<(Slot, u64)>,
 }
 
@@ -69,13 +69,13 @@ pub(super) struct Comparison {
 pub(super) struct StoreSize {
     /// Size of sled's files, as of the last checkpoint.
     pub(super) disk_bytes: AtomicU64,
-    /// Size of the files of large records.
+    /// Size of the large-record files.
     pub(super) large_bytes: AtomicU64,
-    /// Size of all keys and values. Too low until the first verification is complete.
+    /// Size of all keys and values. An underestimate until the first verification completes.
     pub(super) live_bytes: AtomicU64,
 }
 
-/// Size of each slot in bytes of keys and values. Counted by each verification, and updated by each feed.
+/// The size of each slot's keys and values. Recounted by each verification and adjusted by each flush.
 #[derive(Debug)]
 struct SlotSizes {
     slots: Vec<u64>,
@@ -90,7 +90,7 @@ impl SlotSizes {
     }
 
     fn change(&mut self, slot: Slot, old: u64, new: u64) {
-        // More may be removed from a slot than was counted, if it was not verified yet.
+        // If the slot has not been verified yet, more may be removed from it than was ever counted.
         let slot_size = (self.slots[slot.index()] + new).saturating_sub(old);
         self.set(slot, slot_size);
     }
@@ -98,17 +98,16 @@ impl SlotSizes {
 
 struct Feeder {
     stores: Stores,
-    /// The number of the store in use, which determines its folder.
+    /// The number of the store in use, which determines its directory.
     number: StoreNumber,
-    /// The store in use.
     store: SledStore,
-    /// The copy of the compaction in progress.
+    /// The copy being built by a running compaction.
     copy: Option<StoreCopy>,
     /// The previous store after a switch, until it is closed.
     retired: Option<(StoreNumber, SledStore)>,
     large_records: LargeRecords,
     slot_sizes: SlotSizes,
-    /// Slots that the start has found whole, and that the verification has not reached yet.
+    /// Slots that the warm-up found intact and that verification has not reached yet.
     whole_at_start: SlotSet,
     store_size: Arc<StoreSize>,
     page_cache_bytes: u64,
@@ -123,8 +122,8 @@ struct StoreCopy {
     unsynced_bytes: u64,
 }
 
-/// Starts the thread. It reports [`Event::Idle`] when it had no job for so long that a checkpoint may be due, or for the time given by
-/// [`FeederJob::Sleep`].
+/// Starts the thread. It reports [`Event::Idle`] when it has been idle for long enough that a checkpoint may
+/// be due, or for the time given by [`FeederJob::Sleep`].
 pub(super) fn start(
     stores: Stores,
     number: StoreNumber,
@@ -152,7 +151,7 @@ pub(super) fn start(
         feeder.publish_size();
         let outcome = feeder.run(jobs, idle, reporter).map_err(|error| error.to_string());
         if outcome.is_err() {
-            // All handles share the failure, so that dropping them does not flush.
+            // All handles share the failure state, so this keeps any of them from flushing on drop.
             feeder.store.abandon("the thread of the store has ended");
         }
         outcome
@@ -227,8 +226,8 @@ impl Feeder {
         }
         self.publish_live_size();
         if let Some(copy) = &mut self.copy {
-            // Keys that are not copied yet will be copied with their new contents.
-            // Their entries of the key index may be there already, so the copy gets all removals.
+            // Keys that have not been copied yet will be copied with their new contents. Their key index
+            // entries may already be in the copy, so it gets every removal.
             batch.retain(|new| new.value.is_none() || copy.includes(new));
             copy.store.index(&feed.states)?;
             copy.store.replace(&batch, feed.through)?;
@@ -237,8 +236,8 @@ impl Feeder {
     }
 
     fn skip_in_verification(&mut self, sizes: &[(Slot, u64)]) {
-        // A crash may leave files without a stub, which only a comparison removes, and stubs without a file, whose size the start
-        // does not know.
+        // Skip nothing if there have been large records. A crash may leave files without a stub, which only
+        // verification removes, and stubs without a file, whose size the warm-up does not know.
         if self.large_records.has_had_files() {
             return;
         }
@@ -282,7 +281,7 @@ impl Feeder {
         differing.retain(|slot| compared.contains(*slot));
         if which == WhichStore::Current && has_files {
             records.sort_unstable();
-            // A slot that was left out may have got the node's first file since the start.
+            // A skipped slot may have received the node's first large record since startup.
             let is_needed = |slot, hash| {
                 !compared.contains(slot)
                     || differing.contains(&slot)
@@ -302,7 +301,7 @@ impl Feeder {
     fn compact(&mut self, task: CompactionTask) -> Result<CompactionEvent, StoreError> {
         match task {
             CompactionTask::CreateCopy => {
-                // This also removes what an aborted compaction has left.
+                // This also cleans up after an aborted compaction.
                 let Some(number) = self.stores.next_free(self.number) else {
                     tracing::warn!("the store stays as it is: there is no place for its copy");
                     return Ok(CompactionEvent::Removed);
@@ -357,7 +356,7 @@ impl Feeder {
         }
     }
 
-    /// Closes a store that is not in use, and removes its files.
+    /// Closes an unused store and deletes its files.
     fn close_and_remove(&self, number: StoreNumber, store: SledStore) -> Result<(), StoreError> {
         store.close()?;
         crash_point("closed");
@@ -381,8 +380,8 @@ impl Feeder {
 }
 
 impl StoreCopy {
-    /// Copies the next records, in the order of store keys, about `bytes_max` bytes. Returns the number of bytes
-    /// copied, and whether the copy is complete.
+    /// Copies about `bytes_max` more bytes of records, in store key order. Returns the number of bytes copied
+    /// and whether the copy is complete.
     fn copy_next(&mut self, from: &SledStore, bytes_max: u64) -> Result<(u64, bool), StoreError> {
         let (bytes, copied_through) = from.copy_to(&self.store, self.copied_through.as_deref(), bytes_max)?;
         let is_all = copied_through.is_none();
@@ -399,7 +398,7 @@ impl StoreCopy {
         Ok((bytes, is_all))
     }
 
-    /// Whether the copying has passed the key of `new`, so that the copy needs this update, too.
+    /// Whether the copy has passed the key of `new`, and so needs this update too.
     fn includes(&self, new: &Replacement) -> bool {
         self.copied_through
             .as_ref()
@@ -416,7 +415,7 @@ fn crash_point(_name: &str) {
     }
 }
 
-/// The error of a compaction that cannot continue.
+/// Builds the error for a compaction that cannot continue.
 fn failed(error: impl std::fmt::Display) -> StoreError {
     StoreError(format!("it could not be rewritten: {error}"))
 }

@@ -1,4 +1,4 @@
-//! Which job the store thread gets next: feeding, a checkpoint, or maintenance.
+//! Chooses the store thread's next job: a flush batch, a checkpoint or maintenance.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -10,20 +10,21 @@ use super::feeder::{FeederJob, StoreSize, WhichStore};
 use super::large_records::{self, is_large};
 use super::{Disk, block_file};
 
-/// Records per feed, at most. Small enough that a checkpoint or a comparison does not wait long, and large enough for a
-/// sync of the block file. Tests use fewer, so that a flush takes several feeds.
+/// The maximum number of records per flush batch. It is small enough not to delay a checkpoint or
+/// verification for long, and large enough to amortise a sync of the block file. Tests use fewer, so that a
+/// flush takes several batches.
 const FEED_RECORDS: usize = if cfg!(test) { 100 } else { 2_048 };
 
-/// The flush of a full memtable ends with a checkpoint if this many bytes were logged since the last one. So the records
-/// that a start has to replay fit into memory.
+/// Flushing a full memtable ends with a checkpoint if at least this many bytes were logged since the last
+/// one. This keeps the records that a restart must replay within memory.
 const FLUSH_CHECKPOINT_BYTES: u64 = 16 << 20;
 
-/// The time between checkpoints on a full disk, where deletes must free their space soon.
+/// The checkpoint interval on a full disk, where deletes must free their space quickly.
 const FULL_DISK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 2 });
 
 impl Disk {
-    /// The next job of the idle feeder: feeding and maintenance in turn, and a checkpoint when the store has all that it
-    /// has to contain.
+    /// Picks a job for the idle store thread. Flushing alternates with maintenance, and a due checkpoint runs
+    /// as soon as the store has everything it must cover.
     pub(super) fn next_feeder_job(&mut self) -> Option<FeederJob> {
         if std::mem::take(&mut self.checkpoints.is_used) {
             self.checkpoints.used_at = Instant::now();
@@ -79,7 +80,7 @@ impl Disk {
         self.engine.last() > checkpoints.entry || checkpoints.is_fed_since || self.engine.unfed_bytes() > 0
     }
 
-    /// The next maintenance job: comparing the store with the log and, after the first full comparison, compaction.
+    /// The next maintenance job: verification or scrubbing and, after the first full pass, compaction.
     pub(super) fn maintenance_job(&mut self) -> Option<FeederJob> {
         if !self.engine.is_replayed() {
             return None;
@@ -93,7 +94,7 @@ impl Disk {
         let [disk, large, live] =
             [disk_bytes, large_bytes, live_bytes].map(|bytes| bytes.load(Ordering::Relaxed));
         if self.scrub.is_verified() {
-            // Large records are compared, but not copied.
+            // Large records are verified but not copied.
             let live = if self.compaction.is_comparing() { live } else { live.saturating_sub(large) };
             match self.compaction.next(self.engine.fed_through(), live, now, &self.options) {
                 Some(NextStep::Run(task)) => return Some(FeederJob::Compact(task)),
@@ -104,7 +105,7 @@ impl Disk {
         if !self.scrub.is_due(now) {
             return None;
         }
-        // During the first pass the live bytes are still being counted, so the size of the files is the better
+        // During the first pass the live bytes are still being counted, so the file sizes are a better
         // estimate.
         let (first, last) =
             self.scrub.next_piece(if self.scrub.is_verified() { live } else { disk + large })?;
@@ -113,7 +114,7 @@ impl Disk {
 
     pub(super) fn start_feeder_job(&mut self, job: FeederJob) {
         if let Err(error) = self.raise_format_for(&job) {
-            // The next call of the disk returns the failure.
+            // The next call to the disk returns the failure.
             self.poison(error.to_string());
             return;
         }
@@ -122,7 +123,7 @@ impl Disk {
         self.feeder.send(job);
     }
 
-    /// Raises the format before the store gets its first large record or its first block.
+    /// Upgrades the directory format before the store gets its first large record or block.
     fn raise_format_for(&mut self, job: &FeederJob) -> io::Result<()> {
         let FeederJob::Feed(feed) = job else { return Ok(()) };
         if feed.batch.iter().any(|new| is_large(new, self.options.large_record_bytes)) {
@@ -139,7 +140,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Whether the node has many records, or more than fit into its memory.
+    /// Whether the node has reached `blocks_from_records`, or has more records than fit in memory.
     fn needs_blocks(&self) -> bool {
         let threshold = self.options.blocks_from_records;
         let bytes = self.store_size.live_bytes.load(Ordering::Relaxed) + self.engine.unfed_bytes();
@@ -147,7 +148,7 @@ impl Disk {
             && (self.engine.sums().records() >= threshold || bytes >= self.options.record_memory_bytes())
     }
 
-    /// Lets the idle feeder sleep until the next maintenance job is due.
+    /// Lets the idle store thread sleep until the next maintenance job is due.
     pub(super) fn let_feeder_sleep(&mut self) {
         let due = [self.scrub.due(), self.compaction.due()].into_iter().flatten().min();
         if !self.engine.is_replayed() || due.is_none() || due == self.feeder_sleeps_until {

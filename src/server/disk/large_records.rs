@@ -1,14 +1,14 @@
-//! Large records, each in a file of its own. sled has a *stub* in their place: it reads, writes and caches pages of up to 16
-//! records as a whole, whatever their size.
+//! Stores each large record in its own file, leaving a *stub* in sled. sled reads, writes and caches whole
+//! pages of up to 16 records, however large they are.
 //!
 //! ```text
 //! DIR/large/SS/SLOT-HASH   the stored value; SS is the slot divided by 64, and all numbers are hexadecimal
 //! stub                     0xff · the record's hash (16 bytes) · the length of the file (8), little-endian
 //! ```
 //!
-//! A file is synced before its stub is written, and removed as soon as its stub is replaced. After a crash sled may fall back
-//! to a stub without a file; but then the log has a newer record of that key, which counts instead. Files that a crash leaves
-//! without a stub are removed when their slots are compared.
+//! A file is synced before its stub is written, and deleted as soon as the stub is replaced. After a crash,
+//! sled may roll back to a stub whose file is gone, but the log then has a newer record of that key, which
+//! takes precedence. Files that a crash leaves without a stub are deleted when their slots are verified.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -26,24 +26,25 @@ use crate::protocol::ring::slot::{SLOTS, Slot};
 use crate::protocol::ring::slot_set::SlotSet;
 use crate::protocol::storage::store::{Replacement, StoredValue};
 
-/// The format of a data directory with such files.
+/// The data directory format that introduced these files.
 pub(super) const FORMAT: u32 = 6;
 
-/// The name of their folder, beside those of the stores.
+/// The name of their directory, which sits next to the stores.
 pub(super) const FOLDER: &str = "large";
 
-/// The first byte of a stub, where a stored value has its version.
+/// The first byte of a stub, in place of a stored value's version.
 const STUB_TAG: u8 = 0xff;
 
 const SLOTS_PER_FOLDER: u16 = 64;
 
-/// Files that are written and then synced together, and are open meanwhile.
+/// How many files are written, and kept open, before they are synced together.
 const OPEN_FILES_MAX: usize = 64;
 
-/// No file is created for a record below this many free inodes: the folders need up to 257, and the log and sled need some.
+/// No record file is created below this many free inodes. The directories need up to 257, and the log and
+/// sled need a few more.
 const INODES_RESERVED: u64 = 1_024;
 
-/// What sled has of a large record.
+/// What sled stores in place of a large record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stub {
     hash: RecordHash,
@@ -51,7 +52,7 @@ pub(super) struct Stub {
 }
 
 impl Stub {
-    /// `None` if these bytes of sled are the record itself.
+    /// Parses a sled value. Returns `None` if the value is the record itself.
     pub(super) fn parse(bytes: &[u8]) -> Option<Stub> {
         let (hash, length) = bytes.strip_prefix(&[STUB_TAG])?.split_first_chunk()?;
         Some(Stub {
@@ -65,19 +66,20 @@ impl Stub {
     }
 }
 
-/// The length of the record that these bytes of sled are, or stand for.
+/// The length of the record that a sled value holds or refers to.
 pub(super) fn record_length(bytes: &[u8]) -> u64 {
     Stub::parse(bytes).map_or(bytes.len() as u64, |stub| stub.length)
 }
 
-/// Whether a record gets a file; see [`large_record_bytes`](super::DiskOptions::large_record_bytes).
+/// Whether a record gets its own file; see [`large_record_bytes`](super::DiskOptions::large_record_bytes).
 pub(super) fn is_large(new: &Replacement, large_record_bytes: u64) -> bool {
     large_record_bytes > 0
         && new.value.as_ref().is_some_and(|value| value.as_bytes().len() as u64 >= large_record_bytes)
 }
 
-/// The record that these bytes of sled are, or stand for. If its file is missing, that is the stub, which fails
-/// its check as any damaged value does. An error of the disk is no damage: the file may be readable after a restart.
+/// Returns the record that a sled value holds or refers to. If the file is missing, returns the stub itself,
+/// which fails its checksum like any corrupt value. An I/O error is not treated as corruption, because the
+/// file may be readable after a restart.
 pub(super) fn resolve(folder: &Path, slot: Slot, bytes: Bytes) -> io::Result<StoredValue> {
     let Some(stub) = Stub::parse(&bytes) else { return Ok(bytes.into()) };
     match fs::read(path_of(folder, slot, stub.hash)) {
@@ -87,7 +89,7 @@ pub(super) fn resolve(folder: &Path, slot: Slot, bytes: Bytes) -> io::Result<Sto
     }
 }
 
-/// Writes and removes the files. Owned by the feeder.
+/// Writes and deletes the files. Owned by the store thread.
 #[derive(Debug)]
 pub(super) struct LargeRecords {
     folder: PathBuf,
@@ -112,13 +114,13 @@ impl LargeRecords {
         self.disk_bytes
     }
 
-    /// Whether a file was ever written in this data directory.
+    /// Whether this data directory has ever held a large-record file.
     pub(super) fn has_had_files(&self) -> bool {
         self.folder.exists()
     }
 
-    /// Writes the large records of a batch to files, durably, and puts stubs in their place. When inodes are short, the
-    /// records stay in the batch, and go into the store like small ones.
+    /// Writes a batch's large records to files, syncs them, and replaces them with stubs in the batch. If
+    /// inodes are running out, the records stay in the batch and are stored like small ones.
     pub(super) fn write(&mut self, batch: &mut [Replacement]) -> io::Result<()> {
         let (mut unsynced, mut folders, large_record_bytes) =
             (Vec::new(), BTreeSet::new(), self.large_record_bytes);
@@ -128,14 +130,14 @@ impl LargeRecords {
             let Some(value) = &mut new.value else { continue };
             let stub = Stub { hash: value.hash(), length: value.as_bytes().len() as u64 };
             let path = path_of(&self.folder, new.slot, stub.hash);
-            // Up to the data directory: each of them may have a new entry.
+            // Every directory up to the data directory may have a new entry.
             folders.extend(path.ancestors().skip(1).take(3).map(Path::to_owned));
             path.parent().map_or(Ok(()), fs::create_dir_all)?;
-            // A replay finds the files of the last run.
+            // During replay, the file may exist from the last run.
             self.remove_file(&path)?;
             let mut file = File::create(path)?;
             file.write_all(value.as_bytes())?;
-            // Linux begins to write the file at this advice, so that the syncs share a commit of the journal.
+            // This makes Linux start writeback, so that the syncs can share one journal commit.
             let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
             self.disk_bytes += stub.length;
             *value = stub.encode().into();
@@ -148,12 +150,12 @@ impl LargeRecords {
         folders.iter().try_for_each(|folder| sync_folder(folder))
     }
 
-    /// Removes the file of a stub that was replaced.
+    /// Deletes the file of a replaced stub.
     pub(super) fn remove(&mut self, slot: Slot, stub: Stub) -> io::Result<()> {
         self.remove_file(&path_of(&self.folder, slot, stub.hash))
     }
 
-    /// Removes the files of the slots from `first` to `last` that are not needed.
+    /// Deletes the files in slots `first` to `last` for which `is_needed` returns false.
     pub(super) fn retain(
         &mut self,
         first: Slot,
@@ -182,7 +184,7 @@ impl LargeRecords {
     }
 }
 
-/// Moves the files of these slots into the folder of a corrupt store, where they are kept with it.
+/// Moves the files of these slots into a corrupt store's directory, so that they are preserved with it.
 pub(super) fn move_into(store: &Path, slots: &SlotSet) -> io::Result<()> {
     let (from, to) = (store.with_file_name(FOLDER), store.join(FOLDER));
     for number in 0..SLOTS / SLOTS_PER_FOLDER {
@@ -198,7 +200,7 @@ pub(super) fn move_into(store: &Path, slots: &SlotSet) -> io::Result<()> {
     Ok(())
 }
 
-/// The files in the subfolder with this number.
+/// Lists the files in the subdirectory with this number.
 fn files_of(folder: &Path, number: u16) -> io::Result<Vec<PathBuf>> {
     let folder = folder.join(format!("{number:02x}"));
     if folder.exists() { files_in(&folder) } else { Ok(Vec::new()) }

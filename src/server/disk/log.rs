@@ -3,17 +3,18 @@
 //! ```text
 //! log/00000000000000000007.seg   closed; kept until the store has all of its entries
 //! log/00000000000000000008.seg   current; zeros are written ahead of the log's end
-//! log/00000000000000000003.spare no longer needed; becomes the next segment with a new generation
-//! log/00000000000000000000.spare a new file of zeros, while there is no other spare
+//! log/00000000000000000003.spare no longer needed; will be recycled under a new generation
+//! log/00000000000000000000.spare a new zero-filled file, if there is no other spare
 //! ```
 //!
-//! Zeros are written ahead because a sync that must also persist a new file length or new blocks costs a commit of the
-//! file system's journal: 4 ms instead of 0.2 ms, measured on a busy machine. They are written in steps, so that
-//! neither the first write nor a new segment waits for a whole segment of zeros. A recycled file needs none.
+//! Files are zero-filled in advance because a sync that must also persist a new file length or new blocks
+//! costs a file system journal commit: 4 ms instead of 0.2 ms, measured on a busy machine. The zeros are
+//! written in steps, so that neither the first write nor a new segment waits for a whole segment of them. A
+//! recycled file needs none.
 //!
-//! Each step in the current segment costs such a commit, too, and holds up the groups behind it. So a log without a spare
-//! prepares one between its groups, with as many zeros as the current segment has bytes of log. That file needs no sync
-//! until it becomes a segment.
+//! Each step in the current segment costs a journal commit too, and delays the groups queued behind it. A log
+//! without a spare therefore prepares one between groups, keeping it as long as the used part of the current
+//! segment. That file needs no sync until it becomes a segment.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -25,25 +26,25 @@ use super::segment_file::{FILL_BYTES, SegmentFile};
 use crate::protocol::storage::log::{Group, LogId, Scan, Scanner, SegmentName};
 use crate::protocol::storage::op::Lsn;
 
-/// Zeros that the idle writer keeps ready ahead of the log's end, in bytes.
+/// How far ahead of the log's end the idle writer keeps the segment zero-filled.
 const FILL_AHEAD_BYTES: u64 = 4 << 20;
 
-/// Step in which a new spare is written, in bytes: a group that arrives meanwhile waits for it.
+/// A new spare is written in steps of this size. A group that arrives during a step waits for it.
 const SPARE_STEP_BYTES: u64 = 256 << 10;
 
 /// The name of a new spare. No segment has generation zero.
 const NEW_SPARE: &str = "00000000000000000000.spare";
 
-/// Files that a log without load keeps for recycling.
+/// How many files an idle log keeps for recycling.
 const IDLE_SPARES: usize = 1;
 
-/// Closed segments that are kept so that the next start can read the history of changes back. Each start closes one.
+/// How many closed segments are kept so that the next start can rebuild the change history. Every start
+/// closes one.
 const HISTORY_SEGMENTS: usize = 2;
 
 /// The log of one data directory. Owned by the writer thread.
 ///
-/// After an error the log must not be used again: the state after a failed sync is unknown, and a retry would only
-/// hide that.
+/// Do not use it after an error. The state after a failed sync is unknown, and a retry would only hide that.
 #[derive(Debug)]
 pub(super) struct SegmentedLog {
     folder: PathBuf,
@@ -52,7 +53,7 @@ pub(super) struct SegmentedLog {
     current: Segment,
     closed: Vec<ClosedSegment>,
     spares: Vec<PathBuf>,
-    /// The file [`NEW_SPARE`], if this process is writing it. It is not among `spares` then.
+    /// The [`NEW_SPARE`] file while this process is writing it. It is not listed in `spares` then.
     new_spare: Option<SegmentFile>,
 }
 
@@ -65,7 +66,7 @@ struct Segment {
     last: Lsn,
     /// Whether the file's name and length may not be durable yet.
     is_new: bool,
-    /// Whether a new spare may be written while this is the current segment: not after a failure.
+    /// Whether a new spare may be written while this is the current segment. Cleared if writing one fails.
     prepares_successor: bool,
 }
 
@@ -75,7 +76,7 @@ struct ClosedSegment {
     last: Lsn,
 }
 
-/// The log as found at a start. Reading changes nothing, so that an untrusted directory stays as it is for an
+/// The log as found at startup. Reading it changes nothing, so an untrusted directory is preserved for
 /// investigation.
 #[derive(Debug)]
 pub(super) struct FoundLog {
@@ -127,10 +128,10 @@ impl FoundLog {
         Ok((FoundLog { folder, log, generation, end, synced, closed, spares }, scan))
     }
 
-    /// Ensures that everything that was read is synced, and begins a new segment with a seal.
+    /// Syncs everything that was read, and starts a new segment with an end marker.
     ///
-    /// Since every start begins a new segment, bytes after a torn tail are never overwritten, and no later recovery
-    /// can misinterpret them.
+    /// Because every start begins a new segment, the bytes after a torn tail are never overwritten, and no
+    /// later recovery can misinterpret them.
     pub(super) fn resume(mut self, segment_bytes: u64) -> io::Result<SegmentedLog> {
         fs::create_dir_all(&self.folder)?;
         for closed in &self.closed {
@@ -174,20 +175,20 @@ impl SegmentedLog {
         Ok(())
     }
 
-    /// Writes one step of zeros: into the current segment if too few are left there, otherwise into a new spare. Returns
-    /// whether there was anything to do.
+    /// Writes one step of zeros, to the current segment if it is running low and otherwise to a new spare.
+    /// Returns whether there was anything to do.
     pub(super) fn fill_ahead(&mut self) -> io::Result<bool> {
         let segment = &mut self.current.file;
         match segment.fill_ahead(FILL_AHEAD_BYTES, FILL_BYTES) {
             Ok(true) => segment.file().sync_data().map(|()| true),
             Ok(false) => self.fill_new_spare().or_else(|error| self.give_up_new_spare(&error)),
-            // No error: nothing is lost. If the disk stays full, writing a group will fail.
+            // Not fatal, since nothing is lost. If the disk stays full, writing a group will fail.
             Err(error) if is_out_of_space(&error) => self.give_up_new_spare(&error),
             failed => failed,
         }
     }
 
-    /// The log works without a new spare, and may need its space.
+    /// Deletes the new spare. The log works without it, and may need the space.
     fn give_up_new_spare(&mut self, error: &io::Error) -> io::Result<bool> {
         if std::mem::take(&mut self.current.prepares_successor) {
             tracing::warn!(%error, "the next segment of the log is not prepared");
@@ -196,8 +197,8 @@ impl SegmentedLog {
         Ok(false)
     }
 
-    /// Writes one step of a new spare, if one is needed and is shorter than the log in the current segment. A log of less
-    /// than one step needs none.
+    /// Writes one step of a new spare, if one is needed and is shorter than the used part of the current
+    /// segment. A log shorter than one step needs no spare.
     fn fill_new_spare(&mut self) -> io::Result<bool> {
         let wanted = self.current.file.len();
         if wanted < SPARE_STEP_BYTES || !self.spares.is_empty() || !self.current.prepares_successor {
@@ -218,12 +219,12 @@ impl SegmentedLog {
         self.new_spare.take().map(|_| self.folder.join(NEW_SPARE))
     }
 
-    /// Frees the segments that contain no entry after the low-water mark. As many files are kept for recycling: the
-    /// same load needs them again before the next checkpoint.
+    /// Frees the segments that have no entry after the low-water mark. Their files are kept for recycling,
+    /// because the same load will need as many again before the next checkpoint.
     ///
-    /// Up to [`HISTORY_SEGMENTS`] stay for their entries behind `history_floor`.
+    /// Up to [`HISTORY_SEGMENTS`] are retained if they have entries after `history_floor`.
     pub(super) fn free(&mut self, low_water: Lsn, history_floor: Lsn) -> io::Result<()> {
-        // Segments are freed from the oldest on and without gaps, so that a crash leaves no hole in the log.
+        // Free segments oldest first and without gaps, so that a crash leaves no hole in the log.
         let below = |position| self.closed.iter().take_while(|closed| closed.last <= position).count();
         let done = below(low_water)
             .min(below(history_floor).max(self.closed.len().saturating_sub(HISTORY_SEGMENTS)));
@@ -236,13 +237,13 @@ impl SegmentedLog {
         self.keep_spares(done.max(IDLE_SPARES))
     }
 
-    /// Gives back the space that was kept for a load which has ended.
+    /// Deletes the spares that an idle log does not need.
     pub(super) fn release_spares(&mut self) -> io::Result<()> {
         self.keep_spares(IDLE_SPARES)
     }
 
     fn keep_spares(&mut self, count: usize) -> io::Result<()> {
-        // A freed segment is whole, and takes the place of a new spare.
+        // A freed segment is already fully allocated, so it replaces the new spare.
         if !self.spares.is_empty() {
             self.take_new_spare().map_or(Ok(()), fs::remove_file)?;
         }
@@ -299,8 +300,8 @@ fn is_out_of_space(error: &io::Error) -> bool {
 
 /// Overwrites a file with its own contents and syncs it.
 ///
-/// Linux marks pages as clean even if writing them has failed. They can still be read, so everything seems correct,
-/// but no later sync writes them.
+/// Linux marks pages as clean even if writing them failed. They can still be read, so all looks well, but no
+/// later sync will write them.
 pub(super) fn rewrite_file(path: &Path) -> io::Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     let mut buffer = vec![0; FILL_BYTES as usize];
@@ -317,7 +318,7 @@ pub(super) fn rewrite_file(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Syncs a directory, so that names in it survive a power failure.
+/// Syncs a directory, so that its entries survive a power failure.
 pub(super) fn sync_folder(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }

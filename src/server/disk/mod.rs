@@ -1,19 +1,23 @@
-//! The disk of a node: a write-ahead log, the store behind it (sled), and one thread for each of them.
+//! A node's disk: a write-ahead log and a store (sled), each with its own thread.
 //!
 //! ```text
 //!  driver ──submit──▶ Disk ── Engine (protocol::storage)         one owner, no locks
 //!         ◀─replies──  │ │
 //!       dispatch_jobs  │ │ poll                       ▲ wake
 //!        ┌─────────────┘ └──────────────┐             │
-//!        ▼ group, one at a time         ▼ feed        │
+//!        ▼ group, one at a time         ▼ flush batch │
 //!   starling-log: write, fdatasync   starling-store: sled, checkpoint, scrub, compaction
 //! ```
 //!
-//! A request is executed in memory and answered immediately (*applied*). The log thread syncs the group of entries
-//! that contains it (*durable*), while new entries form the next group. New records stay in memory, in the
-//! memtable, until they are many or a checkpoint is due. Then the store thread, called the *feeder*, writes one
-//! record of each key to the store, in batches called *feeds*. It also compares the store with the sums that the
-//! log has for each slot: what the start has not compared (*verification*), then all, repeatedly and slowly (*scrub*).
+//! A request is executed in memory and gets an immediate *applied* reply. The log thread then syncs the group
+//! of entries that contains it (*durable*), while new entries collect in the next group.
+//!
+//! New records stay in the memtable until it fills up or a checkpoint is due. The store thread (the "feeder")
+//! then flushes the latest record of each key to the store, in batches ("feeds").
+//!
+//! The store thread also checks the store against the per-slot sums in the log. It first covers the slots
+//! that the warm-up at startup did not reach (*verification*), then cycles slowly through all of them
+//! (*scrub*).
 
 mod block_file;
 mod blocks;
@@ -67,10 +71,11 @@ use crate::protocol::storage::store::StoreError;
 use crate::protocol::storage::sums::Sums;
 use crate::protocol::storage::suspect_slots::SuspectSlots;
 
-/// How long closing waits for the flush of the memtable. Service managers kill a process that takes much longer.
+/// How long closing waits for the memtable flush. Service managers kill a process that takes much longer.
 const CLOSING_FLUSH_MAX: Duration = Duration::from_secs(8);
 
-/// The disk has failed, and the node must stop: entries that were not reported durable may or may not be on disk.
+/// The disk has failed and the node must stop. Entries that were not reported durable may or may not be on
+/// disk.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("the disk of this node has failed: {0}")]
 pub struct Poisoned(pub String);
@@ -80,33 +85,34 @@ pub struct Poisoned(pub String);
 /// Owned by the driver. No method waits for a sync, except [`wait`](Disk::wait) and [`close`](Disk::close). Dropping
 /// it without closing loses nothing that was reported durable, but the next start must replay the log.
 pub struct Disk {
-    // Fields are dropped in this order: threads first, then sled, then the lock of the directory.
+    // Drop order matters: first the threads, then sled, then the directory lock.
     writer: Worker<WriterJob>,
     feeder: Worker<FeederJob>,
     engine: Engine<SledStore>,
     events: Receiver<Event>,
     directory: Directory,
     options: DiskOptions,
-    /// When the thread got its present job; `None` while it is idle.
+    /// When the thread got its current job; `None` while it is idle.
     writer_busy_since: Option<Instant>,
     feeder_busy_since: Option<Instant>,
-    /// When the idle feeder will report [`Event::Idle`], if it gets no job before.
+    /// When the idle store thread will report [`Event::Idle`], unless it gets a job first.
     feeder_sleeps_until: Option<Instant>,
     checkpoints: CheckpointSchedule,
     scrub: Scrub,
     compaction: Compaction,
-    /// Alternates with every job of the feeder: when set, maintenance goes before feeding. So both make progress on a
-    /// busy node.
+    /// Whether maintenance takes priority over flushing. Toggled on every job, so that both make progress on
+    /// a busy node.
     prefers_maintenance: bool,
     suspect_slots: SuspectSlots,
-    /// [`DiskRequest::Mend`] requests (drop the unreadable records of a slot) that wait until the feeder is idle.
+    /// [`DiskRequest::Mend`] requests (drop a slot's corrupt records) waiting for the store thread to go
+    /// idle.
     pending_mends: VecDeque<(Ticket, Slot)>,
     store_size: Arc<StoreSize>,
     space: FreeSpace,
     progress_logged_at: Instant,
-    /// Seals that were synced; see [`Group::seal_at`].
+    /// The number of end markers synced; see [`Group::seal_at`].
     seals_synced: u64,
-    /// The memtable is written to the store, however small it is.
+    /// Set while closing, to flush the memtable however small it is.
     is_closing: bool,
     poisoned: Option<Poisoned>,
 }
@@ -175,7 +181,7 @@ impl Disk {
         self.engine.prefetch(requests);
     }
 
-    /// Takes over the options that can change while the disk is open.
+    /// Applies the options that can change while the disk is open.
     pub fn reconfigure(&mut self, new: &DiskOptions) {
         let DiskOptions {
             segment_bytes,
@@ -197,7 +203,8 @@ impl Disk {
         self.check_space();
     }
 
-    /// Executes pending mend requests if the feeder is idle: the slot must not change in the store meanwhile.
+    /// Executes pending `Mend` requests if the store thread is idle. The slot must not change in the store
+    /// while they run.
     fn run_pending_mends(&mut self, replies: &mut Vec<DiskReply>) -> Result<(), Poisoned> {
         while self.feeder_busy_since.is_none()
             && let Some((ticket, slot)) = self.pending_mends.pop_front()
@@ -209,7 +216,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Removes a record whose removal was certified, if it still has the certified hash; see [`Engine::remove`].
+    /// Removes a record if it still has the certified hash; see [`Engine::remove`].
     pub fn remove(&mut self, slot: Slot, key: Bytes, certified: RecordHash) -> Result<Option<Lsn>, Poisoned> {
         self.check_poison()?;
         self.engine.remove(slot, key, certified).map_err(|StoreError(reason)| self.poison(reason))
@@ -230,8 +237,8 @@ impl Disk {
         }
     }
 
-    /// Processes the reports of the threads, pushes replies, and gives the threads new jobs. To be called after each
-    /// call of `wake`, and every few seconds in any case: this is the only place where a hanging thread is noticed.
+    /// Processes the threads' reports, pushes replies, and hands out new jobs. Call this after every `wake`,
+    /// and at least every few seconds so that a hung thread is noticed.
     pub fn poll(&mut self, replies: &mut Vec<DiskReply>) -> Result<(), Poisoned> {
         while let Ok(event) = self.events.try_recv() {
             self.on_event(event, replies);
@@ -250,7 +257,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Like [`poll`](Disk::poll), but first waits for a report, for at most `timeout`.
+    /// Like [`poll`](Disk::poll), but first waits up to `timeout` for a report.
     pub fn wait(&mut self, timeout: Duration, replies: &mut Vec<DiskReply>) -> Result<(), Poisoned> {
         self.check_poison()?;
         self.dispatch_jobs();
@@ -264,11 +271,11 @@ impl Disk {
         self.poll(replies)
     }
 
-    /// Syncs the log, feeds all entries to the store, makes a last checkpoint and ends the threads. Replies to
-    /// requests that are still in progress are dropped. What the store has not got after [`CLOSING_FLUSH_MAX`] stays in
-    /// the log for the next start.
+    /// Syncs the log, flushes the memtable, makes a final checkpoint and stops the threads. Replies to
+    /// requests still in flight are dropped. Anything not flushed within [`CLOSING_FLUSH_MAX`] stays in the
+    /// log for the next start.
     pub fn close(mut self) -> Result<(), Poisoned> {
-        // The next start compares the store with the log again, and deletes an incomplete copy of the store.
+        // The next start verifies the store again and deletes any incomplete copy of it.
         self.scrub.stop();
         self.compaction.abort(Instant::now());
         self.is_closing = true;
@@ -295,7 +302,7 @@ impl Disk {
         self.seal()
     }
 
-    /// Ends a log that is synced.
+    /// Closes a fully synced log by writing an end marker.
     fn seal(mut self) -> Result<(), Poisoned> {
         let seals_synced = self.seals_synced;
         self.writer.send(WriterJob::Seal(Group::seal_at(self.engine.synced_through())));
@@ -311,13 +318,13 @@ impl Disk {
         self.engine.meta()
     }
 
-    /// The position up to which the log is synced.
+    /// The LSN up to which the log is synced.
     #[must_use]
     pub fn durable(&self) -> Lsn {
         self.engine.synced_through()
     }
 
-    /// The position up to which the store contains all log entries.
+    /// The LSN up to which the store has all log entries.
     #[must_use]
     pub fn fed_through(&self) -> Lsn {
         self.engine.fed_through()
@@ -329,34 +336,34 @@ impl Disk {
         self.engine.sums()
     }
 
-    /// Whether new writes are refused as overloaded. Those that other owners have made already are taken for longer: refusing
-    /// them would leave the owners unequal.
+    /// Whether new writes are refused as overloaded. Writes that other replicas have already applied are
+    /// accepted up to a higher limit, because refusing them would make the replicas diverge.
     #[must_use]
     pub fn is_saturated(&self) -> bool {
         self.backlog_bytes() > self.options.backlog_bytes_max / 4 * 3
     }
 
-    /// Memory of the entries that wait for the log and of the records that wait for the store.
+    /// The memory used by unsynced log entries and the memtable.
     fn backlog_bytes(&self) -> u64 {
         self.engine.unfed_bytes() + self.engine.unsynced_bytes()
     }
 
-    /// Slots whose contents in the store differ from the sums in the log, or include an unreadable record. Slots are
-    /// added during the verification after a start, and when a read or the scrub finds damage. The node must not vote
-    /// for such a slot before the slot is mended (its unreadable records dropped) and refilled by the other owners.
+    /// Slots that do not match their sums in the log, or that contain a corrupt record. They are found by the
+    /// startup verification, by reads and by the scrub. The node must not count towards such a slot's read
+    /// quorums until its corrupt records are dropped and it is rebuilt from the other replicas.
     #[must_use]
     pub fn untrusted_slots(&self) -> &BTreeSet<Slot> {
         self.suspect_slots.slots()
     }
 
-    /// Whether the verification after the start is complete.
+    /// Whether the startup verification is complete.
     #[must_use]
     pub fn is_verified(&self) -> bool {
         self.scrub.is_verified()
     }
 
-    /// Charges what the scrub has read to the node's budget for repair traffic. `charge` gets the number of bytes and
-    /// returns how long the scrub must wait.
+    /// Charges the scrub's reads to the node's repair budget. `charge` takes the number of bytes and returns
+    /// how long the scrub must wait.
     pub fn pace_scrub(&mut self, charge: impl FnOnce(u64) -> Duration) {
         let wait = charge(self.scrub.take_uncharged_bytes());
         if !wait.is_zero() {
@@ -364,7 +371,7 @@ impl Disk {
         }
     }
 
-    /// The metrics of the disk, as operators see them: sizes in bytes, and counts since the start of the process.
+    /// The disk's metrics: sizes in bytes, and counts since the process started.
     #[must_use]
     pub fn counts(&self) -> [(&'static str, u64); 11] {
         let large_bytes = self.store_size.large_bytes.load(Ordering::Relaxed);
@@ -398,7 +405,7 @@ impl Disk {
                 if checkpoints.entry <= through
                     && let Some(low_water) = checkpoints.unconfirmed_low_water.take()
                 {
-                    // A disk that is nearly full needs the space more than watches do.
+                    // On a nearly full disk, freeing space matters more than keeping history for watches.
                     let history_floor =
                         if self.space.is_below_floor() { low_water } else { self.engine.history_floor() };
                     self.writer.send(WriterJob::Free { low_water, history_floor });
@@ -429,7 +436,7 @@ impl Disk {
                 let disk_bytes = self.store_size.disk_bytes.load(Ordering::Relaxed);
                 self.compaction.on_event(&event, disk_bytes, Instant::now(), &self.options);
                 if let CompactionEvent::Switched(store) = event {
-                    // The feeder has another handle to the old store, and closes that.
+                    // The store thread has its own handle to the old store, and will close it.
                     drop(self.engine.change_store(store));
                 }
             }
@@ -440,7 +447,7 @@ impl Disk {
         }
     }
 
-    /// Processes the comparison of some slots, of the store or of a compaction's copy, with the log's sums.
+    /// Handles the result of verifying some slots of the store or of a compaction's copy.
     fn on_verified(&mut self, comparison: &Comparison) {
         let (now, last) = (Instant::now(), comparison.last);
         let is_suspect = |slot: &Slot| self.suspect_slots.slots().contains(slot);

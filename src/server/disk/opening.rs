@@ -1,5 +1,5 @@
-//! Opens the store in use. If it is damaged, copies its readable records to a new store, since sled itself deletes what
-//! it cannot read.
+//! Opens the current store. If it is corrupt, salvages its readable records into a new store, because sled
+//! itself would delete whatever it cannot read.
 
 use std::path::Path;
 
@@ -20,29 +20,29 @@ use crate::protocol::storage::log::Untrusted;
 use crate::protocol::storage::op::{DamageKind, Lsn};
 use crate::protocol::storage::store::{Replacement, Store, StoreError};
 
-/// sled's files are inspected completely before they are used if the store has at most this many bytes. Otherwise only the part
-/// is inspected that sled reads when it opens. Corruption in the rest is found by a read or the scrub; that stops the node, and
-/// the next start copies the readable records.
+/// Stores up to this size are inspected in full before they are opened. For larger ones, only the part that
+/// sled reads on opening is inspected. Corruption elsewhere is found later by a read or the scrub; the node
+/// then stops, and the next start salvages the store.
 const FULL_INSPECTION_BYTES_MAX: u64 = 4 << 30;
 
-/// Salvaged blocks are written together, about this many bytes at a time.
+/// Salvaged blocks are written in batches of about this size.
 const SALVAGE_BATCH_BYTES: usize = 4 << 20;
 
-/// The records of emptied slots are removed together, about this many at a time.
+/// The records of emptied slots are removed in batches of about this many.
 const REMOVALS_PER_BATCH: usize = 1 << 14;
 
 /// An open store.
 pub(super) struct OpenedStore {
     pub(super) number: StoreNumber,
     pub(super) store: SledStore,
-    /// Whether the store in use is damaged, and this is a new one with its readable records. [`replace_damaged`] then
-    /// makes this the store in use.
+    /// Whether this is a new store salvaged from a corrupt one. [`replace_damaged`] then makes it the current
+    /// store.
     pub(super) is_salvaged: bool,
 }
 
 /// What the data directory requires of the store.
 pub(super) struct Expected {
-    /// The store must contain all entries up to this position; the log may no longer have them.
+    /// The store must have all entries up to this LSN, because the log may no longer have them.
     pub(super) low_water: Lsn,
     /// The end of the log. The store cannot contain later entries.
     pub(super) end: Lsn,
@@ -64,11 +64,12 @@ impl Expected {
     }
 }
 
-/// Opens the store in use. If it is damaged, opens a new one with the readable records.
+/// Opens the current store or, if it is corrupt, a new one holding its readable records.
 ///
-/// After a read error of the disk this fails and changes no file: the same files may be readable at the next start.
-/// After a disk failure in the last run, files of any size are inspected completely, and rewritten with their own
-/// contents: the failed write may have left pages that the system can read but never writes; see [`rewrite_file`].
+/// On a read error this fails without changing any file, since the files may be readable at the next start.
+/// If the last run ended in a disk failure, the files are inspected in full regardless of size, and then
+/// rewritten in place. The failed write may have left pages that the OS can read but will never write; see
+/// [`rewrite_file`].
 pub(super) fn open(stores: &Stores, expected: &Expected, cache_bytes: u64) -> Result<OpenedStore, OpenError> {
     let number = stores.current()?;
     let folder = stores.folder(number);
@@ -76,7 +77,7 @@ pub(super) fn open(stores: &Stores, expected: &Expected, cache_bytes: u64) -> Re
     let db = folder.join("db");
     let exists = db.try_exists().map_err(|source| OpenError::io("read", &db, source))?;
     if !exists && *low_water > Lsn(0) {
-        // Opening would create an empty store, which the next start would take for the real one.
+        // Opening would create an empty store, which the next start would mistake for the real one.
         return Err(Untrusted::StoreBehindCheckpoint { fed: Lsn(0), low_water: *low_water }.into());
     }
     if exists {
@@ -101,7 +102,7 @@ pub(super) fn open(stores: &Stores, expected: &Expected, cache_bytes: u64) -> Re
     }
     match SledStore::open(&folder, cache_bytes, expected.format) {
         Ok(store) => Ok(OpenedStore { number, store, is_salvaged: false }),
-        // The block file is truncated, or the inspection has missed something.
+        // The block file is truncated, or the inspection missed something.
         Err(OpenError::Store(StoreError(reason))) => {
             tracing::error!(reason, "the store does not open");
             salvage(stores, number, expected, cache_bytes)
@@ -110,7 +111,7 @@ pub(super) fn open(stores: &Stores, expected: &Expected, cache_bytes: u64) -> Re
     }
 }
 
-/// Opens a new store and copies the readable records of a damaged one to it.
+/// Creates a new store and copies a corrupt store's readable records into it.
 fn salvage(
     stores: &Stores,
     damaged: StoreNumber,
@@ -127,7 +128,7 @@ fn salvage(
     match copy(&folder, &mut store, expected) {
         Ok(records) => tracing::warn!(records, "copied what could be read of the damaged store"),
         Err(error) => {
-            // The new store is removed, so the directory is as it was.
+            // Delete the new store, leaving the directory as it was.
             store.close()?;
             stores.remove(number);
             return Err(error);
@@ -136,7 +137,7 @@ fn salvage(
     Ok(OpenedStore { number, store, is_salvaged: true })
 }
 
-/// Copies all readable records. Returns their number.
+/// Copies all readable records and returns how many there were.
 fn copy(damaged: &Path, store: &mut SledStore, expected: &Expected) -> Result<u64, OpenError> {
     let unreadable = |source| OpenError::io("read the store in", damaged, source);
     let block_file = BlockFile::open(damaged).map_err(unreadable)?;
@@ -167,12 +168,13 @@ fn copy(damaged: &Path, store: &mut SledStore, expected: &Expected) -> Result<u6
     if applied > expected.end {
         return Err(Untrusted::LogBehindStore { end: expected.end, fed: applied }.into());
     }
-    // The log is replayed from the low-water mark, even if the damaged store had later entries.
+    // Replay the log from the low-water mark, even if the corrupt store had later entries.
     store.replace(&[], expected.low_water)?;
     Ok(records)
 }
 
-/// Checks that the copy fits on the disk. Running out of space would abort the copy, and affect other programs.
+/// Checks that the copy fits on the disk. Running out of space would abort the copy and affect other
+/// programs.
 fn check_free_space(folder: &Path) -> Result<(), OpenError> {
     let failed = |source| OpenError::io("look at the size of", folder, source);
     let needed = disk_usage(folder).map_err(failed)?;
@@ -184,8 +186,8 @@ fn check_free_space(folder: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Makes a salvaged store the store in use. First compares each slot with the log's sums, and empties the slots that
-/// differ: they may contain outdated records, which must not pass for current ones. Returns the emptied slots.
+/// Makes a salvaged store the current one. First verifies each slot against the log's sums and empties any
+/// that differ, because they may hold stale records that would look current. Returns the emptied slots.
 ///
 /// If any slot differs, the corrupt store is kept, because it may hold the only copy of some records.
 pub(super) fn replace_damaged(

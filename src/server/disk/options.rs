@@ -1,64 +1,67 @@
-//! Options of a node's disk.
+//! Disk options.
 
 use std::time::Duration;
 
 use crate::protocol::storage::history::HISTORY_BYTES;
 
-/// Enough for the flush of the memtable that a nearly full disk allows, in bytes.
+/// Enough space for the largest memtable flush that is allowed on a nearly full disk.
 const FREE_SPACE_RESERVE_MAX: u64 = 128 << 20;
 
-/// Options of a node's disk. Operators set them in the table `[disk]` of the configuration.
+/// A node's disk options, set in the `[disk]` table of the configuration.
 #[derive(Clone, Debug)]
 pub struct DiskOptions {
-    /// Size of a log segment in bytes. Default 64 MiB. A group larger than that gets a segment of its own.
+    /// The size of a log segment. Default 64 MiB. A larger group gets a segment of its own.
     pub segment_bytes: u64,
-    /// Bytes of log after which a checkpoint is made. Default 1 GiB. Limits the time of a replay.
+    /// Make a checkpoint after this many bytes of log, which bounds replay time. Default 1 GiB.
     pub checkpoint_bytes: u64,
-    /// Time after which a checkpoint is made if there are new entries. Default 5 minutes. A node also makes one when no record
-    /// was read or written for 30 s.
+    /// Make a checkpoint after this time if there are new entries. Default 5 minutes. A node also makes one
+    /// after 30 s without record reads or writes.
     pub checkpoint_interval: Duration,
-    /// Memory of new records, in bytes, above which they are written to the store. Until then, or until a checkpoint is
-    /// due, a record that is replaced again costs the store nothing. At most half of `backlog_bytes_max` and four
-    /// fifths of `cache_bytes` count. Default 160 MiB.
+    /// Flush the memtable when it exceeds this size. Until a flush or checkpoint, overwriting a record costs
+    /// the store nothing. Capped at half of `backlog_bytes_max` and four fifths of `cache_bytes`. Default 160
+    /// MiB.
     pub memtable_bytes: u64,
-    /// Memory of new records and log entries, in bytes, above which updates are refused as overloaded, since log or store
-    /// cannot keep up; new writes from three quarters of it on. Default 320 MiB.
+    /// Refuse updates as overloaded when the memtable and the unsynced log entries exceed this size, which
+    /// means that the log or the store cannot keep up. New writes are refused at three quarters of it.
+    /// Default 320 MiB.
     pub backlog_bytes_max: u64,
-    /// Free bytes on the file system below which updates other than deletes are refused. Default 512 MiB.
+    /// Refuse updates other than deletes when the file system has fewer free bytes than this. Default 512
+    /// MiB.
     pub free_space_floor: u64,
-    /// When a disk thread works on one job for longer than this, it counts as hung, and the disk as failed. Default 60
-    /// s. sled is known to hang when another program uses up the disk's space.
+    /// A disk thread that spends longer than this on one job counts as hung, and the disk as failed. Default
+    /// 60 s. sled is known to hang when another program fills the disk.
     pub stall_limit: Duration,
-    /// For how long a start reads the store before the node serves, at most. Default 10 s.
+    /// The maximum time that startup spends reading the store before the node serves. Default 10 s.
     pub warm_up_max: Duration,
-    /// Memory for records, in bytes: four fifths for memtable and record cache, the rest for sled's pages. Default 200
-    /// MiB. Reading or replacing a record that is not in memory costs a read of its block.
+    /// Memory for records: four fifths for the memtable and the record cache, the rest for sled's pages.
+    /// Default 200 MiB. Reading or replacing a record that is not in memory costs a read of its block.
     pub cache_bytes: u64,
-    /// Memory for the latest changes, from which watches resume, in bytes. Default 32 MiB.
+    /// Memory for the change history, from which watches resume. Default 32 MiB.
     pub history_bytes: u64,
-    /// Records of this size in bytes, or larger, are stored in files of their own. Default 32 KiB; zero: none are.
+    /// Store records of at least this size in separate files. Default 32 KiB; zero disables this.
     pub large_record_bytes: u64,
-    /// Once the node has had this many records, or more than fit into its memory, the store packs them into blocks, which earlier
-    /// versions cannot read. Default 50,000; zero: it does not begin to.
+    /// Start packing records into blocks once the node has this many, or more than fit in memory. 0.1.0
+    /// cannot read blocks. Default 50,000; with zero, a store that does not use blocks yet never starts to.
     pub blocks_from_records: u64,
-    /// The store is compacted when its size on disk exceeds this percentage of the live data. Default 300; zero
+    /// Compact the store when its size on disk exceeds this percentage of the live data. Default 300; zero
     /// disables compaction.
     pub compact_percent: u64,
-    /// Size on disk, in bytes, below which the store is never compacted. Default 64 MiB.
+    /// Never compact a store that is smaller than this on disk. Default 64 MiB.
     pub compact_floor_bytes: u64,
-    /// Bytes of live data copied per second by a compaction, at most. Default 16 MiB.
+    /// The rate limit for compaction, in bytes of live data. Default 16 MiB.
     pub compact_bytes_per_second: u64,
-    /// Bytes of live data read and checked per second by the scrub, at most. Default 1 MiB; zero disables the scrub.
+    /// The rate limit for the scrub, in bytes of live data. Default 1 MiB; zero disables the scrub.
     pub scrub_bytes_per_second: u64,
 }
 
 impl DiskOptions {
-    /// The part of `cache_bytes` for memtable and record cache.
+    /// The share of `cache_bytes` for the memtable and the record cache.
     pub(super) fn record_memory_bytes(&self) -> u64 {
         self.cache_bytes / 5 * 4
     }
 
-    /// The size of sled's cache. A quarter of its part, since sled takes more than it counts; and sled refuses a tiny one.
+    /// The size of sled's cache: only a quarter of its share, because sled uses more memory than it accounts
+    /// for. sled rejects a tiny cache, hence the minimum.
     pub(super) fn page_cache_bytes(&self) -> u64 {
         (self.cache_bytes / 20).max(1 << 20)
     }
@@ -68,7 +71,7 @@ impl DiskOptions {
         (self.free_space_floor / 4).min(FREE_SPACE_RESERVE_MAX)
     }
 
-    /// The size of the memtable, in bytes, from which on it is flushed.
+    /// The memtable size that triggers a flush.
     pub(super) fn flush_bytes(&self) -> u64 {
         self.memtable_bytes.min(self.backlog_bytes_max / 2).min(self.record_memory_bytes())
     }

@@ -1,32 +1,33 @@
-//! The scrub: repeatedly compares the contents of the store with the log's sums, slot by slot.
+//! The scrub: repeatedly verifies the store against the log's sums, slot by slot.
 
 use std::time::{Duration, Instant};
 
 use crate::protocol::ring::slot::{SLOTS, Slot};
 
-/// Slots that are compared in one piece, at most; feeding continues between pieces.
+/// The maximum number of slots verified per chunk. Flushing continues between chunks.
 const PIECE_SLOTS_MAX: u64 = 256;
 
-/// Approximate number of bytes that are read in one piece: in normal operation, small enough to go unnoticed; in the
-/// first pass after a start, as much as a feed may wait for.
+/// The approximate size of a chunk. It is normally small enough to go unnoticed. In the first pass after a
+/// start, it is as large as a flush can afford to wait for.
 const PIECE_BYTES: u64 = 256 << 10;
 const FIRST_PIECE_BYTES: u64 = 4 << 20;
 
-/// Minimum interval between two pieces, however small they are.
+/// The minimum interval between chunks, however small they are.
 const PIECE_INTERVAL_MIN: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 1_000 });
 
-/// The position of the scrub, and when it continues.
+/// The scrub's position and schedule.
 ///
-/// sled opens a damaged file without an error, but without some of its keys, and unread data may decay on the disk. So
-/// all slots are read again and again. The first pass after a start goes as fast as feeding allows, because until then a slot
-/// with missing records cannot be recognised; the feeder leaves out those that the start has read. Later passes are slow.
+/// sled can open a corrupt file without an error and silently drop keys, and data that is never read can rot
+/// on disk, so all slots are reread continuously. The first pass after a start runs as fast as flushing
+/// allows, because a slot with missing records goes undetected until it is checked. That pass skips the slots
+/// that the warm-up has read. Later passes are slow.
 #[derive(Debug)]
 pub(super) struct Scrub {
     next: u16,
     is_first_pass: bool,
     due: Instant,
     bytes_per_second: u64,
-    /// Bytes read since the last [`take_uncharged_bytes`](Scrub::take_uncharged_bytes), without those of the first
+    /// Bytes read since the last [`take_uncharged_bytes`](Scrub::take_uncharged_bytes), excluding the first
     /// pass.
     uncharged_bytes: u64,
     pub(super) bytes: u64,
@@ -48,22 +49,22 @@ impl Scrub {
         }
     }
 
-    /// Whether all slots were compared since the start.
+    /// Whether all slots have been verified since startup.
     pub(super) fn is_verified(&self) -> bool {
         !self.is_first_pass
     }
 
-    /// When the next piece is due; `None` if the scrub is disabled.
+    /// When the next chunk is due; `None` if the scrub is disabled.
     pub(super) fn due(&self) -> Option<Instant> {
         (self.is_first_pass || self.bytes_per_second > 0).then_some(self.due)
     }
 
-    /// Whether a piece is due.
+    /// Whether a chunk is due.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         self.is_first_pass || self.bytes_per_second > 0 && self.due <= now
     }
 
-    /// The first and last slot of the next piece, for a store that contains about `bytes`.
+    /// The first and last slot of the next chunk, for a store that holds about `bytes`.
     pub(super) fn next_piece(&self, bytes: u64) -> Option<(Slot, Slot)> {
         let wanted = if self.is_first_pass { FIRST_PIECE_BYTES } else { PIECE_BYTES };
         let per_slot = bytes / u64::from(SLOTS) + 1;
@@ -73,8 +74,8 @@ impl Scrub {
         Some((Slot::new(self.next).ok()?, Slot::new(last).ok()?))
     }
 
-    /// Records that the piece up to the slot `last` was compared; `bytes` were read. Returns whether this completes a
-    /// pass.
+    /// Records that the chunk ending at slot `last` was verified, reading `bytes`. Returns whether this
+    /// completes a pass.
     pub(super) fn on_compared(&mut self, last: Slot, bytes: u64, now: Instant) -> bool {
         self.bytes += bytes;
         if !self.is_first_pass {
@@ -92,13 +93,13 @@ impl Scrub {
         is_over
     }
 
-    /// Returns the bytes read since the last call, to be charged to the node's budget for repair traffic. The first
-    /// pass is not charged, because the node waits for it.
+    /// Returns the bytes read since the last call, to be charged to the node's repair budget. The first pass
+    /// is not charged, because the node is waiting for it.
     pub(super) fn take_uncharged_bytes(&mut self) -> u64 {
         std::mem::take(&mut self.uncharged_bytes)
     }
 
-    /// Delays a piece that is due by `wait`, until the budget allows it.
+    /// If a chunk is due, delays it by `wait` to stay within the budget.
     pub(super) fn postpone(&mut self, now: Instant, wait: Duration) {
         if !self.is_first_pass && self.due <= now {
             self.due = now + wait;
@@ -125,7 +126,7 @@ mod tests {
     fn pass_covers_every_slot_once_at_the_configured_rate() {
         let now = Instant::now();
         let mut scrub = Scrub::new(false, 1 << 20, now);
-        // With 64 KiB per slot, a piece has 64 slots in the first pass, and four later.
+        // With 64 KiB per slot, a chunk has 64 slots in the first pass and four after that.
         let bytes = u64::from(SLOTS) << 16;
         for (at_once, is_first) in [(63, true), (3, false)] {
             let mut expected = 0;

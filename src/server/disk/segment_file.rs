@@ -1,8 +1,8 @@
-//! The file of a log segment, written with direct I/O where the file system has it.
+//! A log segment's file, written with direct I/O if the file system supports it.
 //!
-//! Only a start reads the log, so the page cache would cost CPU at every sync and displace the store's pages. Direct writes
-//! are whole blocks from aligned memory: the last, partial block is written again with the next bytes, as the page cache
-//! would do it.
+//! The log is only read at startup, so going through the page cache would just cost CPU on every sync and
+//! evict the store's pages. Direct writes must be whole blocks from aligned memory. A partial last block is
+//! therefore rewritten along with the next bytes, as the page cache would do.
 
 use std::fs::File;
 use std::io;
@@ -11,28 +11,28 @@ use std::sync::LazyLock;
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
-/// Offsets, lengths and addresses of writes are multiples of this.
+/// The alignment of the offset, length and memory address of every write.
 const BLOCK_BYTES: usize = 4 << 10;
 
-/// Step in which zeros are written, in bytes.
+/// Zeros are written in steps of this size.
 pub(super) const FILL_BYTES: u64 = 1 << 20;
 
-/// Enough zeros for one step, wherever the first block begins in them.
+/// One step of zeros, plus slack for alignment.
 static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; FILL_BYTES as usize + BLOCK_BYTES]);
 
-/// A file that is written from its beginning on, whatever it held before.
+/// A file that is written sequentially from the start, overwriting any previous contents.
 #[derive(Debug)]
 pub(super) struct SegmentFile {
     file: File,
     is_direct: bool,
     /// The offset at which the next bytes are written.
     position: u64,
-    /// Up to this offset the file contains zeros or earlier data, so that writes allocate nothing.
+    /// The file holds zeros or old data up to this offset, so writes before it allocate nothing.
     filled: u64,
     capacity: u64,
-    /// The bytes of the block that `position` is in.
+    /// The bytes already written to the block that contains `position`.
     tail: Vec<u8>,
-    /// Memory of which an aligned part is written.
+    /// Scratch memory. An aligned slice of it is passed to each write.
     buffer: Vec<u8>,
 }
 
@@ -54,12 +54,12 @@ impl SegmentFile {
         })
     }
 
-    /// The file, to be synced.
+    /// The underlying file, for syncing.
     pub(super) fn file(&self) -> &File {
         &self.file
     }
 
-    /// Bytes that were appended.
+    /// The number of bytes appended so far.
     pub(super) fn len(&self) -> u64 {
         self.position
     }
@@ -69,7 +69,7 @@ impl SegmentFile {
         self.capacity - self.position
     }
 
-    /// Appends bytes for which there is [room](SegmentFile::room), without a sync.
+    /// Appends bytes without syncing. There must be [room](SegmentFile::room) for them.
     pub(super) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         while self.fill_ahead(bytes.len() as u64, FILL_BYTES)? {}
         let (tail, length) = (self.tail.len(), self.tail.len() + bytes.len());
@@ -83,8 +83,8 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// Writes one step of zeros, unless the next `bytes` are allocated already. Returns whether it wrote. `step` must be
-    /// whole blocks, and [`FILL_BYTES`] at most.
+    /// Writes one step of zeros, unless the next `bytes` are already allocated. Returns whether it wrote
+    /// anything. `step` must be a whole number of blocks and at most [`FILL_BYTES`].
     pub(super) fn fill_ahead(&mut self, bytes: u64, step: u64) -> io::Result<bool> {
         if self.filled >= self.capacity.min(self.position + bytes) {
             return Ok(false);
@@ -97,7 +97,7 @@ impl SegmentFile {
     }
 }
 
-/// `length` bytes of the buffer, at the address of a block.
+/// Returns a block-aligned slice of `length` bytes from the buffer, growing it if necessary.
 fn aligned(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
     if buffer.len() < length + BLOCK_BYTES {
         *buffer = vec![0; length + BLOCK_BYTES];
@@ -106,14 +106,15 @@ fn aligned(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
     &mut buffer[skipped..skipped + length]
 }
 
-/// How many bytes lie before the first address of a block.
+/// The offset of the first block-aligned address in `memory`.
 fn before_first_block(memory: &[u8]) -> usize {
     memory.as_ptr().addr().wrapping_neg() % BLOCK_BYTES
 }
 
 fn write(file: &File, is_direct: &mut bool, blocks: &[u8], offset: u64) -> io::Result<()> {
     match file.write_all_at(blocks, offset) {
-        // EINVAL: the device has larger blocks. The page cache takes any.
+        // EINVAL means that the device has larger blocks. Fall back to the page cache, which accepts any
+        // alignment.
         Err(error) if *is_direct && error.kind() == io::ErrorKind::InvalidInput => {
             *is_direct = false;
             fcntl(file, FcntlArg::F_SETFL(OFlag::empty()))?;

@@ -1,15 +1,15 @@
-//! The store, implemented on sled 0.34. This is the only module that uses sled, and it works around sled's defects.
+//! The store, implemented on sled 0.34. This is the only module that uses sled.
 //!
-//! These defects were measured, and are handled here:
-//! * Its writes are not durable on Linux, and it ignores some failed syncs. See [`durability`].
-//! * A kill while a snapshot is being written leaves an empty `snap.*.generating`. The next start would take it for
-//!   the newest snapshot, and fail at every attempt. It is removed before opening.
-//! * Damaged files make sled panic, also while opening. Every call runs under `catch_unwind`.
-//! * After an error `flush` may hang for ever, and dropping the database flushes. So sled is not called again, and the
-//!   database is leaked; the process is about to stop.
-//! * Concurrent `flush_async` deadlocks, and batches cost more than inserts. Neither is used.
-//! * A truncated file opens without an error, but without its keys. Only comparing the contents detects that; see
-//!   [`sums_of`](crate::protocol::storage::store::sums_of).
+//! It works around these defects, all of which we have observed:
+//! * sled's writes are not durable on Linux, and it ignores some failed syncs. See [`durability`].
+//! * A kill during a snapshot leaves an empty `snap.*.generating`. sled would treat it as the newest snapshot
+//!   and fail on every start, so it is deleted before opening.
+//! * Corrupt files make sled panic, even while opening. Every call runs under `catch_unwind`.
+//! * After an error `flush` may hang forever, and dropping the database flushes. So sled is never called
+//!   again and the database is leaked; the process is about to exit anyway.
+//! * Concurrent `flush_async` calls deadlock, and batches cost more than inserts. Neither is used.
+//! * A truncated file opens without an error but is missing keys. Only verifying the contents detects that;
+//!   see [`sums_of`](crate::protocol::storage::store::sums_of).
 
 mod durability;
 mod key_index;
@@ -46,11 +46,11 @@ use crate::protocol::ring::slot::Slot;
 use crate::protocol::storage::op::Lsn;
 use crate::protocol::storage::store::{Replacement, Store, StoreError, StoredValue};
 
-/// Segment size of sled's file in bytes; cannot change for an existing database. Records smaller than a quarter of
-/// this are not written to separate files.
+/// sled's segment size, which cannot change for an existing database. sled writes anything larger than a
+/// quarter of it to a separate file.
 pub(super) const SEGMENT_BYTES: usize = 8 << 20;
 
-/// Interval at which sled writes buffered data. Only this write lets sled reuse old segments.
+/// How often sled writes out buffered data. It can reuse old segments only after such a write.
 const FLUSH_MILLIS: u64 = 500;
 
 /// Part of sled's error message when the database is locked.
@@ -62,43 +62,44 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between attempts to get sled's lock.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The key under which the applied log position is stored. It sorts after all records, since slot numbers end far
-/// below 0xffff.
+/// The key that stores the applied LSN. It sorts after all records, because slot numbers are far below
+/// 0xffff.
 pub(super) const APPLIED_LSN_KEY: &[u8] = b"\xff\xffthrough";
 
-/// The size from which on a block of records is split.
+/// A block of records is split when it exceeds this size.
 const RECORD_BLOCK_BYTES: u16 = 4 << 10;
 
-/// A handle to a sled database: one tree with the keys `slot (big-endian) ++ key`, so that a slot is one range. Behind the
-/// slots it has the key index: `0xfffe ++ key`, with one byte for the [`KeyState`]. Both are packed into [blocks],
-/// which lie in the [block file](block_file).
+/// A handle to a sled database with a single tree. Records are keyed by `slot (big-endian) ++ key`, so each
+/// slot is one range. The key index follows them, mapping `0xfffe ++ key` to a one-byte [`KeyState`]. Both
+/// are packed into [blocks], which are stored in the [block file](block_file).
 ///
-/// All handles share the database and its failure. Only one thread may write.
+/// All handles share the database and its failure state. Only one thread may write.
 #[derive(Debug)]
 pub(super) struct SledStore {
     /// `None` only while the handle is being dropped.
     db: Option<Db>,
     folder: PathBuf,
-    /// The folder of [large records](large_records), which all stores of a data directory share.
+    /// The directory of [large records](large_records), shared by all stores in a data directory.
     large_folder: PathBuf,
     /// Whether the key index has every key.
     is_indexed: Arc<AtomicBool>,
-    /// The format of the data directory, which decides whether blocks have several entries, and where they lie.
+    /// The data directory's format, which determines whether blocks hold several entries and where they are
+    /// stored.
     format: Arc<AtomicU32>,
     database_sync: Arc<DatabaseSync>,
     block_file: Arc<BlockFile>,
     lost_blocks: Arc<LostBlocks>,
     /// See [`BlockTree::sequence`].
     sequence: Arc<AtomicU64>,
-    /// The first failure, after which sled must not be called, and whether it was caused by damaged data.
+    /// The first failure, after which sled must not be called, and whether corrupt data caused it.
     failure: Arc<OnceLock<(StoreError, bool)>>,
 }
 
 impl SledStore {
-    /// Sorts after the store keys of all records and of the key index, and before those of the log positions.
+    /// Sorts after all records and key index entries, and before the keys that store LSNs.
     pub(super) const KEYS_END: &[u8] = b"\xff\xff";
 
-    /// Opens or creates the database in `folder`. `format` is that of the data directory.
+    /// Opens or creates the database in `folder`. `format` is the data directory's format.
     pub(super) fn open(folder: &Path, cache_bytes: u64, format: u32) -> Result<SledStore, OpenError> {
         let refused = |source| OpenError::io("open the store in", folder, source);
         fs::create_dir_all(folder).map_err(refused)?;
@@ -136,14 +137,14 @@ impl SledStore {
                     store.find_blocks()?;
                     return Ok(store);
                 }
-                // This process has locked the data directory, so sled's own lock will be released soon: by threads of
-                // a database that was just closed, or by a process between fork and exec.
+                // We hold the data directory's lock, so whoever holds sled's will release it soon: either the
+                // threads of a database that was just closed, or a child between fork and exec.
                 Ok(Err(error))
                     if error.to_string().contains(LOCK_ERROR_TEXT) && started.elapsed() < LOCK_TIMEOUT =>
                 {
                     thread::sleep(LOCK_RETRY_INTERVAL);
                 }
-                // An error of the operating system does not mean that the data is damaged.
+                // An OS error does not mean that the data is corrupt.
                 Ok(Err(sled::Error::Io(source))) => return Err(refused(source)),
                 Ok(Err(error)) => return Err(failed(error).into()),
                 Err(panic) => return Err(StoreError(panic_message(panic.as_ref())).into()),
@@ -169,8 +170,8 @@ impl SledStore {
         Ok(())
     }
 
-    /// Opens another database that shares the failure state with this one: after a failure of either, neither is
-    /// called again.
+    /// Opens another database that shares this one's failure state: once either fails, neither is called
+    /// again.
     pub(super) fn open_sharing_failure(
         &self,
         folder: &Path,
@@ -199,7 +200,7 @@ impl SledStore {
         }
     }
 
-    /// Uses what this format of the data directory allows from now on, also in copies.
+    /// Enables the features of this data directory format, here and in compaction copies.
     pub(super) fn set_format(&self, format: u32) {
         self.format.store(format, Ordering::Relaxed);
     }
@@ -210,12 +211,12 @@ impl SledStore {
         self.record_failure(StoreError(reason.to_owned()), false);
     }
 
-    /// Whether sled failed because of the contents of its files, and not because of an error of the operating system.
+    /// Whether sled failed because of corrupt files rather than an OS error.
     pub(super) fn is_damaged(&self) -> bool {
         self.failure.get().is_some_and(|(_, is_damaged_data)| *is_damaged_data)
     }
 
-    /// Closes the database if this is its last handle: flushes, and ends sled's threads.
+    /// Drops this handle. If it is the last one, this flushes the database and stops sled's threads.
     pub(super) fn close(mut self) -> Result<(), StoreError> {
         let db = self.db.take();
         match catch_unwind(AssertUnwindSafe(|| drop(db))) {
@@ -229,7 +230,7 @@ impl SledStore {
         disk_usage(&self.folder)
     }
 
-    /// See [`BlockFile::release_free_space`]. A failure costs only space.
+    /// See [`BlockFile::release_free_space`]. A failure only wastes space.
     pub(super) fn release_free_space(&self) {
         if let Err(error) = self.block_file.release_free_space() {
             tracing::warn!(%error, "cannot return the space of deleted records to the file system until the next compaction");
@@ -241,7 +242,7 @@ impl SledStore {
         store_key(slot, key)
     }
 
-    /// Like [`replace`](Store::replace). Calls `report` for each record with the bytes that sled had before.
+    /// Like [`replace`](Store::replace), but calls `report` for each record with its previous value in sled.
     pub(super) fn replace_reporting(
         &mut self,
         batch: &[Replacement],
@@ -268,8 +269,8 @@ impl SledStore {
         })
     }
 
-    /// Takes over blocks of a damaged database as they are, except those that are unreadable or have no records. Returns the number
-    /// of their records. The key index is built anew when the slots are compared.
+    /// Adopts blocks from a corrupt database unchanged, skipping any that are unreadable or hold no records.
+    /// Returns the number of records adopted. The key index is rebuilt when the slots are verified.
     pub(super) fn adopt_blocks(&self, found: Vec<(Vec<u8>, Vec<u8>)>) -> Result<usize, StoreError> {
         self.is_indexed.store(false, Ordering::Relaxed);
         let (mut writes, mut records) = (Vec::<Write>::new(), 0);
@@ -325,7 +326,8 @@ impl SledStore {
         self.call(|db| blocks::scan(&self.tree(db), from, visit))
     }
 
-    /// Calls `visit` for the records from a store key on and up to the slot `last`, until it returns false.
+    /// Calls `visit` for each record from the store key `from` to the end of slot `last`, until it returns
+    /// false.
     fn records(
         &self,
         from: Bound<&[u8]>,
@@ -353,7 +355,7 @@ impl SledStore {
         })
     }
 
-    /// The log position that is stored under `key`; zero if there is none.
+    /// The LSN stored under `key`; zero if there is none.
     fn position(&self, key: &[u8]) -> Result<Lsn, StoreError> {
         let Some(found) = self.call(|db| db.get(key))? else { return Ok(Lsn(0)) };
         match <[u8; 8]>::try_from(found.as_ref()) {
@@ -362,8 +364,8 @@ impl SledStore {
         }
     }
 
-    /// Copies records after the store key `after`, in order, until `bytes_max` bytes were copied. Returns the number
-    /// of bytes copied and the store key of the last record, or `None` if no records are left.
+    /// Copies the records after the store key `after`, in order, until `bytes_max` is reached. Returns the
+    /// number of bytes copied and the store key of the last record, or `None` if no records are left.
     pub(super) fn copy_to(
         &self,
         copy: &SledStore,
@@ -384,12 +386,12 @@ impl SledStore {
         Ok((bytes, entries.pop().filter(|_| bytes >= bytes_max).map(|(key, _)| key)))
     }
 
-    /// Stores the error if it is the first one. Returns the first error.
+    /// Records the error unless there already is one. Returns the first error.
     fn record_failure(&self, error: StoreError, is_damaged_data: bool) -> StoreError {
         self.failure.get_or_init(|| (error, is_damaged_data)).0.clone()
     }
 
-    /// Fails if a call has failed, or a sync on one of sled's own threads.
+    /// Fails if any call has failed, or any sync on one of sled's own threads.
     pub(super) fn check(&self) -> Result<(), StoreError> {
         if let Err(errno) = self.database_sync.check() {
             let reason = format!("cannot sync {}: {}", self.folder.display(), io::Error::from(errno));
@@ -412,7 +414,8 @@ impl SledStore {
         }
     }
 
-    /// Syncs the configuration and the snapshot, which sled writes only while it opens, and the directory entries.
+    /// Syncs the directory, along with the configuration and snapshot files, which sled writes only while
+    /// opening.
     fn sync_folder(&self) -> io::Result<()> {
         files_in(&self.folder)?.iter().try_for_each(|path| File::open(path)?.sync_all())?;
         sync_folder(&self.folder)
@@ -424,7 +427,7 @@ impl Store for SledStore {
         let store_key = store_key(slot, key);
         self.call(|db| match blocks::get(&self.tree(db), &store_key)? {
             Some(value) => self.resolve(slot, value).map(Some),
-            // An empty value fails its check, like any corrupt one.
+            // An empty value fails its checksum, so the key reads as corrupt.
             None => Ok(self.lost_blocks.covers(&store_key).then(|| Bytes::new().into())),
         })
     }
@@ -492,14 +495,14 @@ fn store_key(slot: Slot, key: &[u8]) -> Vec<u8> {
     store_key
 }
 
-/// The inverse of [`store_key`]; `None` for what is no record.
+/// The inverse of [`store_key`]; `None` if the key is not a record's.
 fn slot_and_key(store_key: &[u8]) -> Option<(Slot, &[u8])> {
     let (slot, key) = store_key.split_first_chunk()?;
     Some((Slot::new(u16::from_be_bytes(*slot)).ok()?, key))
 }
 
-/// Size on disk of all files in a directory and its subdirectories, in bytes. A subdirectory of large records is left
-/// out: it may have millions of files, and the feeder keeps count of them.
+/// The disk usage of a directory and its subdirectories, in bytes. Skips the large-record directory, which
+/// may hold millions of files and whose size the store thread already tracks.
 pub(super) fn disk_usage(folder: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in fs::read_dir(folder)? {
@@ -508,7 +511,7 @@ pub(super) fn disk_usage(folder: &Path) -> io::Result<u64> {
             Ok(_) if entry.file_name() == large_records::FOLDER => 0,
             Ok(file) if file.is_dir() => disk_usage(&entry.path())?,
             Ok(file) => file.blocks() * 512,
-            // sled's threads may remove snapshots and separate files at any time.
+            // sled's threads may delete snapshots and blob files at any time.
             Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
             Err(error) => return Err(error),
         };
@@ -531,7 +534,7 @@ fn failed(error: impl std::fmt::Display) -> StoreError {
     StoreError(error.to_string())
 }
 
-/// The message of a panic.
+/// Extracts the message from a panic payload.
 pub(super) fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "it panicked".to_owned())

@@ -11,13 +11,14 @@ use crate::protocol::causality::Refusal;
 /// Minimum interval between two queries of the free space.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Free space that is kept for each byte that waits for the store.
+/// How many free bytes to keep for each unflushed byte.
 const FLUSH_SPACE_FACTOR: u64 = 8;
 
-/// This many bytes may always wait for the store: the space below the limit has room for them.
+/// This much unflushed data is always allowed, because the space below the floor has room for it.
 const DEFERRED_BYTES_MIN: u64 = 16 << 20;
 
-/// Writes are refused below this many free inodes. The rest is for log segments, sled's snapshots and the next start.
+/// Writes are refused below this many free inodes. The rest are kept for log segments, sled's snapshots and
+/// the next start.
 const INODE_FLOOR: u64 = 32;
 
 /// The result of the last query.
@@ -41,7 +42,7 @@ fn inodes_of(space: &Statvfs) -> u64 {
 }
 
 impl FreeSpace {
-    /// Starts without a result.
+    /// Assumes unlimited space until the first check.
     pub(super) fn new(now: Instant) -> FreeSpace {
         FreeSpace { free_bytes: u64::MAX, free_inodes: u64::MAX, refusal: None, checked_at: now }
     }
@@ -51,12 +52,12 @@ impl FreeSpace {
         self.checked_at.elapsed() >= CHECK_INTERVAL
     }
 
-    /// Queries the free space. Logs when writes begin to be refused, and when they are accepted again.
+    /// Queries the free space. Logs when the node starts refusing writes and when it accepts them again.
     pub(super) fn check(&mut self, data: &Path, options: &DiskOptions) {
         self.checked_at = Instant::now();
         let space = match statvfs(data) {
             Ok(space) => space,
-            // Then only a failed write reveals a full disk.
+            // In this case, only a failed write will reveal a full disk.
             Err(error) => return tracing::warn!(%error, "cannot ask for the free space"),
         };
         self.free_bytes = space.blocks_available() * space.fragment_size();
@@ -86,7 +87,8 @@ impl FreeSpace {
         self.refusal
     }
 
-    /// The free bytes that a compaction may count on. It creates files, so without inodes there are none.
+    /// The free bytes that a compaction can count on. It creates files, so this is zero if inodes have run
+    /// out.
     pub(super) fn bytes_for_compaction(&self) -> u64 {
         if self.free_inodes < INODE_FLOOR { 0 } else { self.free_bytes }
     }
@@ -96,8 +98,8 @@ impl FreeSpace {
         self.free_bytes
     }
 
-    /// How many bytes may wait for the store, in memtable or log. A flush takes several times its size on the disk, and must
-    /// fit also if writes have brought the free space down to its limit meanwhile.
+    /// How much unflushed data may build up in the memtable or the log. A flush takes several times its size
+    /// on disk, and must still fit if writes have meanwhile brought the free space down to the floor.
     pub(super) fn deferred_bytes_max(&self, options: &DiskOptions) -> u64 {
         (self.free_bytes.saturating_sub(options.free_space_floor) / FLUSH_SPACE_FACTOR)
             .max(DEFERRED_BYTES_MIN)

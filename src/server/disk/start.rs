@@ -1,4 +1,4 @@
-//! The start of a disk: reads the log, opens the store, and starts the threads.
+//! Disk startup: reads the log, opens the store and starts the threads.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -34,7 +34,7 @@ impl Disk {
         Disk::open_with_interrupt(path, options, wake, || false)
     }
 
-    /// Like [`open`](Disk::open). The warm-up ends as soon as `is_interrupted` says so.
+    /// Like [`open`](Disk::open), but cuts the warm-up short once `is_interrupted` returns true.
     pub fn open_with_interrupt(
         path: &Path,
         options: DiskOptions,
@@ -86,7 +86,7 @@ impl Disk {
         let feeder = feeder.map_err(no_thread)?;
         let now = Instant::now();
         let entry = if must_replay { Lsn(0) } else { engine.last() };
-        // With an empty log the store never had a record, so there is nothing to verify.
+        // If the log is empty, the store has never had a record, so there is nothing to verify.
         let scrub = Scrub::new(!must_replay, options.scrub_bytes_per_second, now);
         let mut disk = Disk {
             writer,

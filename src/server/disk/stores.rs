@@ -1,14 +1,15 @@
-//! The stores in a data directory, and which of them is in use. Each compaction creates a store in a new folder.
+//! The stores in a data directory, and which of them is current. Each compaction creates a store in a new
+//! subdirectory.
 //!
 //! ```text
-//! DIR/store           the first one
+//! DIR/store           the first store
 //! DIR/store-2         its replacement after a compaction, and so on
-//! DIR/current         the name of the store in use; without this file it is the first one
-//! DIR/corrupt-store   a corrupt store from which not all records could be copied; only the operator deletes it
+//! DIR/current         the name of the current store; if this file is missing, it is the first one
+//! DIR/corrupt-store   a corrupt store that could not be fully salvaged; only the operator deletes it
 //! ```
 //!
-//! The file `current` is replaced atomically, by a rename. Other stores are either incomplete copies or replaced ones.
-//! The next successful start removes them, or renames them if they are marked as corrupt.
+//! `current` is replaced atomically by a rename. Any other store is either an incomplete copy or has been
+//! replaced. The next successful start deletes it, or renames it if it is marked as corrupt.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -20,13 +21,14 @@ use super::OpenError;
 use super::log::sync_folder;
 use crate::protocol::storage::log::LogId;
 
-/// Number of folder names that are tried for a new store, if existing folders cannot be removed.
+/// How many directory names to try for a new store when existing directories cannot be deleted.
 const NUMBERS_TRIED_MAX: usize = 8;
 
-/// The prefix of the folder name of a corrupt store that is kept.
+/// The name prefix of a corrupt store that is being kept.
 pub(super) const CORRUPT_PREFIX: &str = "corrupt-";
 
-/// An empty file that protects its store from removal. The store keeps its name while it is the current one.
+/// An empty file that protects its store from deletion. The store is renamed only once it is no longer
+/// current.
 const CORRUPT_MARKER: &str = "corrupt";
 
 /// The stores of one data directory.
@@ -36,7 +38,7 @@ pub(super) struct Stores {
     log: LogId,
 }
 
-/// The number of a store, from 1 on.
+/// A store's number, starting at 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct StoreNumber(pub(super) u64);
 
@@ -63,7 +65,6 @@ impl Stores {
         Stores { path: path.to_owned(), log }
     }
 
-    /// The folder of a store.
     pub(super) fn folder(&self, number: StoreNumber) -> PathBuf {
         self.path.join(number.folder_name())
     }
@@ -79,14 +80,14 @@ impl Stores {
         let file_contents = String::from_utf8(bytes).ok();
         let folder_name = file_contents.as_deref().and_then(|file_contents| file_contents.split(' ').next());
         let number = folder_name.and_then(StoreNumber::from_folder_name);
-        // The checksum detects a name that was changed into another valid one.
+        // The checksum detects corruption that turns one valid name into another.
         number
             .filter(|number| file_contents == Some(self.file_contents(*number)))
             .ok_or(OpenError::DamagedFile(path))
     }
 
-    /// Makes another store the one in use. When this returns, the change survives a power failure; after an error it
-    /// may or may not have happened.
+    /// Makes another store current. On success the change survives a power failure; after an error it may or
+    /// may not have happened.
     pub(super) fn set_current(&self, number: StoreNumber) -> io::Result<()> {
         let path = self.current_file();
         let temporary = path.with_extension("new");
@@ -103,8 +104,8 @@ impl Stores {
         sync_folder(&self.folder(number))
     }
 
-    /// Removes a store that is not in use, or renames it if it is marked as corrupt. Returns whether its folder name is
-    /// free. A store that cannot be removed only takes space.
+    /// Deletes an unused store, or renames it if it is marked as corrupt. Returns whether its directory name
+    /// is now free. A store that cannot be deleted only wastes space.
     pub(super) fn remove(&self, number: StoreNumber) -> bool {
         let folder = self.folder(number);
         let removed = folder.join(CORRUPT_MARKER).try_exists().and_then(|is_corrupt| match is_corrupt {
@@ -120,14 +121,14 @@ impl Stores {
         }
     }
 
-    /// The first number after this store whose folder name is free, or can be freed.
+    /// The first number after `number` whose directory name is free or can be freed.
     pub(super) fn next_free(&self, number: StoreNumber) -> Option<StoreNumber> {
         std::iter::successors(Some(number.next()), |number| Some(number.next()))
             .take(NUMBERS_TRIED_MAX)
             .find(|number| self.remove(*number))
     }
 
-    /// Removes all stores except `current`, as far as possible, and reminds the operator of corrupt ones.
+    /// Tries to delete all stores except `current`, and reminds the operator about corrupt ones.
     pub(super) fn remove_others(&self, current: StoreNumber) {
         let numbers = self.names().into_iter().filter_map(|name| StoreNumber::from_folder_name(&name));
         for number in numbers.filter(|number| *number != current) {
@@ -143,7 +144,7 @@ impl Stores {
         }
     }
 
-    /// The names in the data directory.
+    /// The file names in the data directory.
     fn names(&self) -> Vec<String> {
         let entries = fs::read_dir(&self.path)
             .inspect_err(|error| tracing::warn!(%error, path = ?self.path, "cannot look for unused stores"));

@@ -1,10 +1,11 @@
-//! Compares the slots with their sums before a node serves, which fills its record cache and its key filter.
+//! The warm-up: verifies slots before the node serves, which also fills the record cache and the key filter.
 //!
-//! Otherwise the first request for each slot waits for that, and so do all requests behind it. A node that is slow holds up
-//! its clients and their quorums; one that is not there yet does not.
+//! Otherwise the first request for each slot would wait for its verification, as would every request queued
+//! behind it. A slow node holds up its clients and their quorums, whereas one that has not started yet does
+//! not.
 //!
-//! The feeder's verification leaves these slots out, unless the node has had large records: reading them again would slow the
-//! first requests.
+//! The store thread's verification skips these slots, unless the node has had large records. Reading them
+//! again would slow down the first requests.
 
 use std::time::{Duration, Instant};
 
@@ -13,11 +14,12 @@ use super::feeder::FeederJob;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::storage::store::StoreError;
 
-/// The time between two lines about progress in the log.
+/// The interval between progress log messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Disk {
-    /// Goes on for [`warm_up_max`](super::DiskOptions::warm_up_max) at most. A failure is returned by the next call of the disk.
+    /// Runs for at most [`warm_up_max`](super::DiskOptions::warm_up_max). A failure is returned by the next
+    /// call to the disk.
     pub(super) fn warm_up(&mut self, is_interrupted: impl Fn() -> bool) {
         let (begun, limit) = (Instant::now(), self.options.warm_up_max);
         let slots: Vec<Slot> = self.engine.sums().iter().map(|(slot, _)| slot).collect();

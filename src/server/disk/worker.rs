@@ -1,8 +1,8 @@
-//! The common part of the two disk threads, and the writer of the log. The other thread is the
-//! [feeder](super::feeder).
+//! Code shared by the two disk threads, and the log writer itself. The other one is the [store
+//! thread](super::feeder).
 //!
-//! Each thread does its jobs in order and reports the result of each. A failure or panic is reported and ends the
-//! thread. Nothing is retried, since the state after a failed write or sync is unknown.
+//! Each thread runs its jobs in order and reports each result. A failure or panic is reported and stops the
+//! thread. Nothing is retried, because the state after a failed write or sync is unknown.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,36 +19,36 @@ use crate::protocol::storage::engine::Feed;
 use crate::protocol::storage::log::Group;
 use crate::protocol::storage::op::Lsn;
 
-/// A log that was not written for this long gives back its spare files.
+/// A log that has been idle for this long deletes its surplus spare files.
 const LOG_IDLE_AFTER: Duration = Duration::from_secs(30);
 
-/// A job of the writer.
+/// A job for the log writer.
 pub(super) enum WriterJob {
     /// Write and sync a group.
     Write(Group),
-    /// Write and sync a seal, which contains no entries.
+    /// Write and sync an end marker.
     Seal(Group),
     /// Free the segments below a low-water mark.
     Free { low_water: Lsn, history_floor: Lsn },
 }
 
-/// A report of one of the threads.
+/// A report from one of the threads.
 pub(super) enum Event {
     /// A group is synced.
     Synced(Lsn),
-    /// A seal is synced.
+    /// An end marker is synced.
     Sealed,
-    /// A feed was applied to the store.
+    /// A flush batch was written to the store.
     Fed(Feed),
     /// The store is durable up to this position.
     Checkpointed(Lsn),
-    /// A range of slots was compared.
+    /// A range of slots was verified.
     Verified(Comparison),
-    /// A step of a compaction is done.
+    /// A compaction step is done.
     Compacted(CompactionEvent),
-    /// The feeder had no job for some time; a checkpoint or maintenance may be due.
+    /// The store thread has been idle for a while, so a checkpoint or maintenance may be due.
     Idle,
-    /// A job failed, and the thread has ended.
+    /// A job failed, and the thread has exited.
     Failed(String),
 }
 
@@ -67,7 +67,7 @@ impl Reporter {
     }
 }
 
-/// A thread with its job queue. The thread ends when the queue is closed.
+/// A thread and its job queue. The thread exits when the queue is closed.
 pub(super) struct Worker<J> {
     jobs: Option<Sender<J>>,
     thread: Option<JoinHandle<()>>,
@@ -91,14 +91,14 @@ impl<J: Send + 'static> Worker<J> {
         Ok(Worker { jobs: Some(jobs), thread: Some(thread) })
     }
 
-    /// Queues a job. If the thread has ended, it has already reported why.
+    /// Queues a job. If the thread has exited, it has already reported why.
     pub(super) fn send(&self, job: J) {
         if let Some(jobs) = &self.jobs {
             let _ = jobs.send(job);
         }
     }
 
-    /// Abandons the thread without waiting for it: after a failure it may hang for ever.
+    /// Detaches the thread without waiting for it, because after a failure it may hang forever.
     pub(super) fn abandon(&mut self) {
         self.jobs = None;
         self.thread = None;

@@ -1,7 +1,8 @@
-//! The free space of a file.
+//! Tracks the free space in a file.
 //!
-//! Allocations follow each other within one gap until it is used up, and then go to the largest one: so blocks that are written
-//! together need few writes, and small gaps have time to grow together. The file grows only when no gap is large enough.
+//! Allocations are consecutive within one gap until it is exhausted, then move to the largest gap. Blocks
+//! written together therefore need few writes, and small gaps have time to coalesce. The file grows only when
+//! no gap is large enough.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -9,18 +10,19 @@ use std::ops::Range;
 /// See the [module](self). The default is an empty file.
 #[derive(Debug, Default)]
 pub(super) struct FreeList {
-    /// The end of each gap by its start. No two touch.
+    /// Maps the start of each gap to its end. No two gaps are adjacent.
     by_start: BTreeMap<u64, u64>,
     /// The length and the start of each gap.
     by_length: BTreeSet<(u64, u64)>,
-    /// Where the last allocation has ended.
+    /// Where the last allocation ended.
     cursor: u64,
-    /// Everything from here on is free, and no gap.
+    /// Everything from here on is free, but is not listed as a gap.
     end: u64,
 }
 
 impl FreeList {
-    /// All is free but these extents. `None` unless each one lies behind the one before it.
+    /// Builds a list in which everything but `used` is free. Returns `None` if the extents overlap or are out
+    /// of order.
     pub(super) fn around(used: impl Iterator<Item = Range<u64>>) -> Option<FreeList> {
         let mut list = FreeList::default();
         for extent in used {
@@ -43,7 +45,7 @@ impl FreeList {
         self.by_start.iter().map(|(start, end)| *start..*end)
     }
 
-    /// Takes so many bytes. Returns their offset.
+    /// Allocates `length` bytes and returns their offset.
     pub(super) fn allocate(&mut self, length: u64) -> u64 {
         let at_cursor = self.by_start.get(&self.cursor).map(|end| (end - self.cursor, self.cursor));
         let largest = self.by_length.last().copied();
@@ -62,7 +64,7 @@ impl FreeList {
         start
     }
 
-    /// Gives back an extent that is in use.
+    /// Frees an allocated extent.
     pub(super) fn free(&mut self, mut extent: Range<u64>) {
         if let Some((&start, &end)) = self.by_start.range(..extent.start).next_back()
             && end == extent.start

@@ -1,19 +1,21 @@
-//! The bytes of a block.
+//! The encoding of a block.
 //!
 //! ```text
-//! one entry   its value, as in a store without blocks
-//! several     0xfe, then for each in the order of keys: key length (2 bytes) · value length (2), little-endian · key · value
+//! one entry   just the value, as in a store without blocks
+//! several     0xfe, then for each in key order: key length (2 bytes) · value length (2), little-endian · key · value
 //! ```
 //!
-//! No value begins with 0xfe, or with the 0xfd of a block's address: records begin with their version, stubs with 0xff, and key
-//! states are small numbers. The checksum of a block is in its address, or is that of its page of sled.
+//! No value starts with 0xfe or with the address tag 0xfd: records start with their version, stubs with 0xff,
+//! and key states are small numbers. A block is covered by the checksum in its address or, if it is stored in
+//! sled, by that of sled's page.
 
 const TAG: u8 = 0xfe;
 
-/// The first byte of an [address](super::super::block_file::Address), which sled may have in place of a block.
+/// The first byte of an [address](super::super::block_file::Address), which sled may hold in place of a
+/// block.
 pub(in super::super) const ADDRESS_TAG: u8 = 0xfd;
 
-/// What a map returns in place of a block whose checksum is wrong. It has no entries, and is never stored.
+/// The placeholder that a map returns for a block with a bad checksum. It has no entries and is never stored.
 pub(in super::super) const LOST: &[u8] = &[ADDRESS_TAG];
 
 const LENGTHS_BYTES: usize = 4;
@@ -21,11 +23,11 @@ const LENGTHS_BYTES: usize = 4;
 /// A key and its value.
 pub(in super::super) type Entry<'a> = (&'a [u8], &'a [u8]);
 
-/// The bytes are no block, or not that of their key.
+/// The bytes are not a valid block, or do not match the key they are stored under.
 #[derive(Debug, PartialEq, Eq)]
 pub(in super::super) struct DamagedBlock;
 
-/// The entries of the block that is stored under `last_key`; at least one, unless it is [`LOST`].
+/// Decodes the block stored under `last_key`. It has at least one entry unless it is [`LOST`].
 pub(in super::super) fn decode<'a>(
     last_key: &'a [u8],
     block: &'a [u8],
@@ -49,7 +51,7 @@ fn take_entry<'a>(rest: &mut &'a [u8]) -> Option<Entry<'a>> {
     Some((rest.split_off(..key_len)?, rest.split_off(..value_len)?))
 }
 
-/// The block of entries that [`partition`] has put together, or of some of them.
+/// Encodes a group of entries produced by [`partition`], or a subset of one.
 pub(super) fn encode(entries: &[Entry<'_>]) -> Vec<u8> {
     if let [(_, value)] = entries {
         assert!(!matches!(value, [TAG | ADDRESS_TAG, ..]), "the value would be taken for something else");
@@ -58,7 +60,7 @@ pub(super) fn encode(entries: &[Entry<'_>]) -> Vec<u8> {
     let mut block = Vec::with_capacity(1 + entries.iter().map(encoded_len).sum::<usize>());
     block.push(TAG);
     for (key, value) in entries {
-        // Both are shorter than a block, whose size has 16 bits.
+        // Both lengths are below the block size, which fits in 16 bits.
         block.extend_from_slice(&(key.len() as u16).to_le_bytes());
         block.extend_from_slice(&(value.len() as u16).to_le_bytes());
         block.extend_from_slice(key);
@@ -67,7 +69,7 @@ pub(super) fn encode(entries: &[Entry<'_>]) -> Vec<u8> {
     block
 }
 
-/// Divides entries into blocks of similar size, each with a single entry or with `block_bytes` at most.
+/// Splits entries into blocks of similar size. A block exceeds `block_bytes` only if it has a single entry.
 pub(super) fn partition<'a, 'b>(mut rest: &'b [Entry<'a>], block_bytes: u16) -> Vec<&'b [Entry<'a>]> {
     let (bytes_max, total) = (usize::from(block_bytes.max(1)), rest.iter().map(encoded_len).sum::<usize>());
     let bytes_wanted = total.div_ceil(total.div_ceil(bytes_max).max(1));

@@ -1,4 +1,4 @@
-//! Collects the writes of a batch, so that the map can sync their blocks together.
+//! Buffers the writes of a batch, so that the map can sync all their blocks at once.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -7,11 +7,11 @@ use bytes::Bytes;
 
 use super::{BlockMap, Write};
 
-/// A map as it will be after some writes.
+/// A view of a map with pending writes applied.
 pub(super) struct Staged<'a, M> {
     map: &'a M,
     writes: Vec<Write>,
-    /// The last write of each key.
+    /// The latest pending write of each key.
     newest: BTreeMap<Bytes, Option<Bytes>>,
 }
 
@@ -20,7 +20,7 @@ impl<'a, M: BlockMap> Staged<'a, M> {
         Staged { map, writes: Vec::new(), newest: BTreeMap::new() }
     }
 
-    /// The first block from a key on, with its key.
+    /// The first block at or after `from`, with its key.
     pub(super) fn first(&self, from: Bound<&[u8]>) -> Result<Option<(Bytes, Bytes)>, M::Error> {
         let mut stored = self.map.blocks(from);
         let unchanged = stored.find(|found| !matches!(found, Ok((key, _)) if self.newest.contains_key(key)));
@@ -29,7 +29,7 @@ impl<'a, M: BlockMap> Staged<'a, M> {
         Ok(unchanged.transpose()?.into_iter().chain(written).min_by(|a, b| a.0.cmp(&b.0)))
     }
 
-    /// Writes a block, or removes it.
+    /// Stages a write, or a removal if `block` is `None`.
     pub(super) fn write(&mut self, last_key: &[u8], block: Option<Bytes>) {
         let last_key = Bytes::copy_from_slice(last_key);
         self.newest.insert(last_key.clone(), block.clone());

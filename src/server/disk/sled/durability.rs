@@ -1,14 +1,16 @@
 //! Makes sled's writes durable.
 //!
-//! On Linux, sled 0.34 calls `sync_file_range` after each write and then treats the data as stable. That call syncs neither
-//! the length of the file nor the cache of the drive. sled goes on to reuse the segments whose pages it has just moved, so a
-//! power cut can keep the overwrite, lose the moved pages, and destroy data that was checkpointed long ago.
+//! On Linux, sled 0.34 calls `sync_file_range` after each write and then treats the data as stable. That call
+//! syncs neither the file's length nor the drive's cache. sled goes on to reuse the segments whose pages it
+//! has just moved, so a power cut can keep the overwrite, lose the moved pages, and destroy data that was
+//! checkpointed long ago.
 //!
-//! sled has no option for this. So this module defines the symbol `sync_file_range`, which the linker prefers to the C
-//! library's, and does a real sync in it.
+//! sled has no option for this, so this module defines its own `sync_file_range` that does a real sync. The
+//! linker prefers it to the C library's.
 //!
-//! The sync uses a descriptor of its own, opened before sled's. Linux reports a write-back error once to each descriptor that
-//! was open when it happened. On sled's descriptor, sled's flusher thread may get that report, and it only logs it.
+//! The sync uses its own file descriptor, opened before sled's. Linux reports a write-back error once to each
+//! descriptor that was open when it happened. On sled's descriptor the report may go to sled's flusher
+//! thread, which only logs it.
 
 use std::collections::BTreeSet;
 use std::ffi::{c_int, c_uint};
@@ -61,8 +63,8 @@ impl DatabaseSync {
         Ok(database)
     }
 
-    /// Makes everything durable that sled has written. After one failure it always fails: Linux marks the affected pages as
-    /// clean, so a retry would succeed without writing them.
+    /// Makes everything that sled has written durable. A failure is permanent: Linux marks the affected pages
+    /// as clean, so a retry would succeed without writing them.
     pub(super) fn sync(&self) -> Result<(), Errno> {
         let mut synced_blobs = self.synced_blobs.lock().unwrap_or_else(PoisonError::into_inner);
         self.check()?;
@@ -70,7 +72,7 @@ impl DatabaseSync {
         synced.map_err(|error| *self.failure.get_or_init(|| error.try_into().unwrap_or(Errno::EIO)))
     }
 
-    /// Fails if any sync has failed, on whichever thread.
+    /// Fails if any sync has failed, on any thread.
     pub(super) fn check(&self) -> Result<(), Errno> {
         self.failure.get().map_or(Ok(()), |errno| Err(*errno))
     }
@@ -92,7 +94,8 @@ impl DatabaseSync {
     }
 }
 
-/// sled creates its blob directory late, and its threads may remove a blob at any time.
+/// Maps "not found" to `None`. sled creates its blob directory lazily, and its threads may delete a blob at
+/// any time.
 fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -1,4 +1,4 @@
-//! Writes the key index of a store, and builds it where it is missing.
+//! Writes a store's key index, and rebuilds it if it is missing or incomplete.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -10,21 +10,22 @@ use crate::protocol::causality::KeyState;
 use crate::protocol::ring::slot::{SLOTS, Slot};
 use crate::protocol::storage::store::{Store, StoreError};
 
-/// Precedes the keys in the key index, which sorts after all records.
+/// The prefix of key index entries, which makes them sort after all records.
 pub(super) const INDEX_PREFIX: [u8; 2] = [0xff, 0xfe];
 
-/// The key under which the log position is stored up to which the key index is complete. Stores of earlier versions of
-/// Starling lack it. If one of those writes a store with an index, the position stays behind the applied one.
+/// The key that stores the LSN up to which the key index is complete. Stores from earlier releases do not
+/// have it. If such a release writes to an indexed store, this LSN falls behind the applied one.
 pub(super) const INDEXED_LSN_KEY: &[u8] = b"\xff\xffindexed";
 
-/// The size from which on a block is split. The entries are tiny, and a new key in a large index rewrites a block on its own.
+/// An index block is split when it exceeds this size. It is kept small because entries are tiny, and in a
+/// large index each new key rewrites a whole block.
 const INDEX_BLOCK_BYTES: u16 = 1 << 10;
 
-/// Entries that are removed together when the key index is built anew.
+/// How many entries are removed per batch when the key index is rebuilt.
 const INDEX_REMOVALS_MAX: usize = 1 << 14;
 
 impl SledStore {
-    /// Writes entries of the key index, or removes them.
+    /// Writes or removes key index entries.
     pub(super) fn write_index<'a>(
         &self,
         states: impl Iterator<Item = (&'a [u8], Option<KeyState>)>,
@@ -37,14 +38,14 @@ impl SledStore {
         )
     }
 
-    /// Adds the keys of these slots to the key index, if the store has lost records, or an earlier version of Starling wrote it.
-    /// To be called for all slots in order; the index is complete with the last one.
+    /// Rebuilds the key index for these slots if it is incomplete, because the store lost records or an
+    /// earlier release wrote to it. Call this for all slots in order; the last call completes the index.
     pub(in super::super) fn index_slots(&self, first: Slot, last: Slot) -> Result<(), StoreError> {
         if self.is_indexed.load(Ordering::Relaxed) {
             return Ok(());
         }
         if first.get() == 0 {
-            // An earlier version may have removed keys since the index was written.
+            // An earlier release may have removed keys since the index was written.
             self.clear_index()?;
         }
         let mut states = Vec::new();
@@ -54,7 +55,7 @@ impl SledStore {
         self.write_index(states.iter().map(|(key, state)| (&key[..], Some(*state))))?;
         if last.get() + 1 == SLOTS && !self.has_lost_blocks() {
             let through = self.through()?;
-            // After a crash, the position must not be there without the entries.
+            // The LSN must not survive a crash without the entries it covers.
             self.flush()?;
             self.call(|db| db.insert(INDEXED_LSN_KEY, &through.0.to_be_bytes()))?;
             self.is_indexed.store(true, Ordering::Relaxed);

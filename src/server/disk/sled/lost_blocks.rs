@@ -1,8 +1,8 @@
-//! Tracks blocks whose checksum is wrong, from their discovery on any thread until they are removed.
+//! Tracks blocks with a bad checksum, from their discovery on any thread until they are removed.
 //!
-//! Such a block reads as empty, so that scans and writes can go on. That alone would make its keys look absent. So until the
-//! disk has compared the affected slots with the log and removed the block, a read of a key in its range returns a corrupt
-//! value, and the key index counts as incomplete.
+//! Such a block reads as empty so that scans and writes can continue. On its own, that would make its keys
+//! look absent. So until the disk has verified the affected slots and removed the block, reading a key in its
+//! range returns a corrupt value, and the key index counts as incomplete.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};
@@ -18,7 +18,7 @@ use crate::protocol::storage::store::StoreError;
 #[derive(Debug, Default)]
 pub(super) struct LostBlocks {
     by_last_key: Mutex<BTreeMap<Vec<u8>, LostBlock>>,
-    /// Whether the map has entries. Spares each request the lock.
+    /// Whether the map is non-empty, so that requests normally need not take the lock.
     any: AtomicBool,
 }
 
@@ -56,13 +56,13 @@ impl LostBlocks {
 }
 
 impl SledStore {
-    /// Whether a corrupt block was found and not yet [removed](SledStore::remove_lost_blocks).
+    /// Whether a corrupt block has been found and not yet [removed](SledStore::remove_lost_blocks).
     pub(in super::super) fn has_lost_blocks(&self) -> bool {
         self.lost_blocks.any()
     }
 
-    /// For each corrupt block that was found since the last call, the slots that may have lost records. `None` is a block
-    /// of the key index.
+    /// For each corrupt block found since the last call, returns the slots that may have lost records, or
+    /// `None` if the block is part of the key index.
     pub(in super::super) fn report_lost_blocks(&self) -> Vec<Option<RangeInclusive<Slot>>> {
         let slot_of = |store_key: &[u8]| slot_and_key(store_key).map(|(slot, _)| slot);
         let mut lost = self.lost_blocks.lock();
@@ -74,8 +74,8 @@ impl SledStore {
         new.collect()
     }
 
-    /// Removes the corrupt blocks that were reported. The key index must then be rebuilt. No other thread may use the store
-    /// during this call.
+    /// Removes the corrupt blocks that have been reported. The key index must then be rebuilt. No other
+    /// thread may use the store during this call.
     pub(in super::super) fn remove_lost_blocks(&self) -> Result<(), StoreError> {
         let is_reported =
             |(last_key, block): (&Vec<u8>, &LostBlock)| block.is_reported.then(|| last_key.clone());

@@ -1,4 +1,4 @@
-//! sled's tree and the [block file](super::block_file) as the map of [blocks](super::blocks).
+//! Implements the map of [blocks](super::blocks) on sled's tree and the [block file](super::block_file).
 
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,13 +12,14 @@ use super::blocks::{BlockMap, DamagedBlock, LOST, Write};
 use super::key_index::INDEXED_LSN_KEY;
 use super::lost_blocks::LostBlocks;
 
-/// sled evicts pages from one of the 256 shards of its cache only at every 64th access to that shard. So thousands of pages
-/// stay beyond its limit, however large they are. One more access for each so many bytes of a value bounds their memory.
-/// An address needs none.
+/// sled evicts pages from each of its 256 cache shards only on every 64th access to that shard, so thousands
+/// of pages of any size can stay cached beyond its limit. To bound their memory, we make one extra access for
+/// every this many bytes of a value. An address is too small to need any.
 const BYTES_PER_ACCESS: usize = 192;
 const ACCESSES_MAX: usize = 64;
 
-/// The same for the writer, which mostly visits several blocks of a page, and accesses it to write them, too.
+/// Like `BYTES_PER_ACCESS`, but for the writer, which usually visits several blocks per page and also
+/// accesses the page to write them.
 const BYTES_PER_ACCESS_OF_WRITER: usize = 768;
 
 /// The part of a database before [`SledStore::KEYS_END`].
@@ -28,16 +29,16 @@ pub(super) struct BlockTree<'a> {
     pub(super) lost: &'a LostBlocks,
     /// Whether new blocks go into the file.
     pub(super) writes_to_file: bool,
-    /// Rises after a block is added, before one is removed, and before space in the file is reused. Readers then look again,
-    /// as under a sequence lock. sled's iterators are no snapshots: one may miss the first half of a split block and find the
-    /// second.
+    /// Works like a seqlock: readers retry if it changes. It is incremented after a block is added, before
+    /// one is removed, and before space in the file is reused. sled's iterators are not snapshots, so one
+    /// could otherwise miss the first half of a split block and see only the second.
     pub(super) sequence: &'a AtomicU64,
     /// Whether blocks are read in order to be replaced.
     pub(super) is_writing: bool,
 }
 
 impl BlockTree<'_> {
-    /// An iterator, and the sequence number before it.
+    /// Returns the current sequence number and an iterator created after reading it.
     fn seek(&self, from: Bound<&[u8]>) -> (u64, Iter) {
         let sequence = self.sequence.load(Ordering::SeqCst);
         (sequence, self.db.range::<&[u8], _>((from, Bound::Excluded(SledStore::KEYS_END))))
@@ -54,7 +55,8 @@ impl BlockTree<'_> {
         Ok(addresses)
     }
 
-    /// The block that a value of sled is, or is the address of. `None` if the file does not have it.
+    /// Returns the block that a sled value holds or points to, or `None` if the block file has no intact
+    /// copy.
     fn read(&self, key: &[u8], value: IVec) -> sled::Result<Option<Bytes>> {
         self.hasten_eviction(key, &value)?;
         Ok(match Address::parse(&value)? {
@@ -77,7 +79,7 @@ impl BlockTree<'_> {
             .try_for_each(|_| self.db.contains_key(key).map(drop))
     }
 
-    /// Replaces a value of sled, and returns the former one.
+    /// Replaces a sled value and returns the previous one.
     fn replace(&self, key: &[u8], value: Option<&[u8]>) -> sled::Result<Option<IVec>> {
         let Some(value) = value else {
             self.sequence.fetch_add(1, Ordering::SeqCst);
@@ -116,7 +118,7 @@ impl BlockMap for BlockTree<'_> {
 
     fn write(&self, writes: &[Write]) -> sled::Result<()> {
         if self.lost.any() {
-            // These writes may replace a corrupt block, after which nothing else would show that the index is wrong.
+            // These writes may overwrite a corrupt block, leaving no other sign that the index is wrong.
             self.db.remove(INDEXED_LSN_KEY)?;
         }
         let is_for_file = |block: &&[u8]| self.writes_to_file && block.len() >= ALIGNMENT;

@@ -4,15 +4,15 @@
 
 use std::ops::Range;
 
-/// Length of a segment header in bytes: checksum (4), position of the segment in the log (8), position up to which the
-/// log was stable when the segment was begun (8).
+/// The size of a segment header: checksum (4 bytes), the segment's log position (8), and the position up to
+/// which the log was stable when the segment was started (8).
 pub(super) const SEGMENT_HEADER: usize = 20;
 
-/// Maximum length of a message header in bytes. No message begins in the last bytes of a segment, where its header
+/// The maximum size of a message header. No message starts so close to the end of a segment that its header
 /// might not fit.
 const MESSAGE_HEADER_MAX: usize = 32;
 
-/// The search for a message of unknown segment number skips longer messages than this.
+/// When the segment number is unknown, the search for a message skips any longer than this.
 const PROBED_MESSAGE_BYTES_MAX: usize = 64 << 10;
 
 /// sled stores positions in segment headers XORed with this mask.
@@ -27,7 +27,7 @@ pub(super) enum SegmentHeader {
     Used {
         /// The position of its first byte.
         position: u64,
-        /// All data before this position was written when the segment was begun.
+        /// All data before this position had been written when the segment was started.
         stable: u64,
     },
     /// Anything else.
@@ -57,7 +57,7 @@ impl SegmentHeader {
 /// The effect of a message on its page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MessageKind {
-    /// None: an aborted write, the end of a batch, a counter, the table of trees.
+    /// No effect: an aborted write, the end of a batch, a counter or the table of trees.
     NoPage,
     /// Fills the rest of a segment.
     Cap,
@@ -65,7 +65,7 @@ pub(super) enum MessageKind {
     Free,
     /// Contains the whole page.
     Page,
-    /// Contains a change of the page.
+    /// Contains an update to the page.
     Change,
 }
 
@@ -73,9 +73,9 @@ pub(super) enum MessageKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Message {
     pub(super) kind: MessageKind,
-    /// Whether the contents are in a file in the folder `blobs`, whose name is in the body.
+    /// Whether the contents are in a file under `blobs`, which the body names.
     pub(super) has_blob: bool,
-    /// The position of its segment in the log, divided by the segment size.
+    /// Its segment's log position divided by the segment size.
     segment_number: u64,
     pub(super) page: u64,
     /// The range of the body in the segment.
@@ -83,9 +83,9 @@ pub(super) struct Message {
 }
 
 impl Message {
-    /// The message at this offset of a segment, if it is complete and has the right checksum.
+    /// Reads the message at this offset of a segment, if it is complete and its checksum is valid.
     fn read(segment: &[u8], at: usize, number: u64) -> Option<Message> {
-        // Messages from an earlier use of the segment have another number, and are ignored.
+        // Ignore messages from an earlier use of the segment, which have a different number.
         Message::read_header(segment, at)
             .filter(|message| message.segment_number == number && message.is_whole(segment, at))
     }
@@ -111,7 +111,7 @@ impl Message {
         Some(Message { kind, has_blob, segment_number, page, body: begin..end })
     }
 
-    /// Whether the checksum is right.
+    /// Whether the checksum is valid.
     fn is_whole(&self, segment: &[u8], at: usize) -> bool {
         let mut sum = crc32fast::Hasher::new();
         sum.update(&segment[self.body.clone()]);
@@ -162,7 +162,7 @@ pub(super) fn scan_segment(
     }
 }
 
-/// The number of a segment according to its first intact message, for when the header is unreadable.
+/// Infers a segment's number from its first intact message, for when the header is unreadable.
 pub(super) fn segment_number(segment: &[u8]) -> Option<u64> {
     // Arbitrary bytes often look like a header with a long body, and checksumming those would use up the search's budget.
     let is_short = |message: &Message| message.body.len() <= PROBED_MESSAGE_BYTES_MAX;
@@ -245,14 +245,14 @@ impl<'a> Leaf<'a> {
     }
 }
 
-/// A change of a page with records.
+/// An update to a leaf page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change<'a> {
     /// Sets the value of a key, which is given without the page's prefix.
     Set(&'a [u8], &'a [u8]),
     /// Removes a key.
     Remove(&'a [u8]),
-    /// Changes the structure of the tree, and no record.
+    /// Changes the structure of the tree but no record.
     Structure,
 }
 

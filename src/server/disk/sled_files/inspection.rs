@@ -37,11 +37,11 @@ struct Findings {
     pages: BTreeMap<u64, u64>,
 }
 
-/// Inspects the files of a database without changing them. An error means that the disk failed to read them. Unless
-/// `is_full_inspection`, only the part is read that sled reads when it opens the database.
+/// Inspects a database's files without changing them. An error means that they could not be read. Unless
+/// `is_full_inspection` is set, only reads the part that sled reads on opening.
 ///
-/// Everything that was written before the key that `covers` accepts must be readable; after it the log may end anywhere.
-/// `covers` is `None` before the first checkpoint.
+/// Everything written before the key that `covers` accepts must be readable; after that, the log may end
+/// anywhere. `covers` is `None` before the first checkpoint.
 pub(in super::super) fn inspect(
     folder: &Path,
     segment_bytes: u64,
@@ -78,7 +78,7 @@ pub(in super::super) fn inspect(
     Ok(Inspection { is_corrupt, end })
 }
 
-/// Reads the segments from the position `from` on.
+/// Reads the segments starting at position `from`.
 fn scan(log: &LogFile, from: u64, covers: Option<Covers<'_>>) -> Result<Findings, Unreadable> {
     let (mut found, mut segment) = (Findings::default(), Vec::new());
     for &(position, offset) in log.segments.iter().filter(|(position, _)| *position >= from) {
@@ -130,7 +130,7 @@ fn sets_covering_key(kind: MessageKind, body: &[u8], covers: Covers<'_>) -> bool
     }
 }
 
-/// The log position of the newest snapshot; zero if there is none, `None` if it is damaged.
+/// The log position of the newest snapshot; zero if there is none, `None` if it is corrupt.
 fn newest_snapshot(folder: &Path) -> Result<Option<u64>, Unreadable> {
     let unreadable = |path: &Path| {
         let path = path.to_owned();

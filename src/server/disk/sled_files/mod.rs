@@ -1,19 +1,19 @@
 //! Reads the files of a sled database without opening it.
 //!
-//! sled repairs a database when it opens it: it takes an unreadable part of its log for the end, and overwrites what
-//! follows. That is right after a crash and wrong after any other damage. So the files are [inspected](inspect) first,
-//! and records that sled would destroy are [copied](salvage) to a new store.
+//! sled repairs a database on opening: it treats an unreadable part of its log as the end, and overwrites
+//! what follows. That is right after a crash but wrong for any other corruption. The files are therefore
+//! [inspected](inspect) first, and records that sled would destroy are [copied](salvage) to a new store.
 //!
 //! ```text
-//! db        the log, in segments of equal size, which are reused in any order:
+//! db        the log, in equal-sized segments that are reused in any order:
 //!           header { checksum, position, stable } · message · message · … · cap
 //!           message { checksum, kind, length, segment number, page } · body
 //! blobs/N   the body of a large message
-//! snap.P    where each page lies, as of position P of the log
+//! snap.P    the location of each page as of log position P
 //! ```
 //!
-//! The contents of a page are the newest message with the whole page, plus the changes after it. This is the format of
-//! sled 0.34; the version is pinned in `Cargo.toml`.
+//! A page consists of its latest whole-page message plus the updates after it. This is the format of sled
+//! 0.34; the version is pinned in `Cargo.toml`.
 
 mod format;
 mod inspection;
@@ -41,7 +41,7 @@ struct LogFile {
     path: PathBuf,
     file: File,
     segment_bytes: u64,
-    /// Position in the log and offset in the file of each segment in use, in the order of the log.
+    /// The log position and file offset of each segment in use, in log order.
     segments: Vec<(u64, u64)>,
     /// All data before this position was completely written.
     stable: u64,
@@ -86,7 +86,8 @@ impl LogFile {
         Ok(Some(log))
     }
 
-    /// Adds those of the segments at these offsets that still contain messages. Each message has its segment's number.
+    /// Adds any segments at these offsets that still contain messages. The messages give the segment's
+    /// number.
     fn add_headerless(&mut self, offsets: &[u64]) -> Result<(), Unreadable> {
         let mut segment = Vec::new();
         for &offset in offsets {
@@ -105,7 +106,7 @@ impl LogFile {
         self.segments.iter().any(|(found, _)| *found == position)
     }
 
-    /// Reads a segment into `buffer`, as far as the file goes.
+    /// Reads a segment into `buffer`, stopping early at the end of the file.
     fn read_segment(&self, offset: u64, buffer: &mut Vec<u8>) -> Result<(), Unreadable> {
         buffer.resize(self.segment_bytes as usize, 0);
         let read = read_at(&self.file, buffer, offset).map_err(|source| self.unreadable(source))?;

@@ -1,4 +1,4 @@
-//! Reads all records that are still readable in a damaged database.
+//! Reads all records that are still readable in a corrupt database.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,16 +11,16 @@ type MessageLocation = (u64, Message);
 
 /// The newest state of a page in the log.
 struct Page {
-    /// The log position of the newest message with the whole page.
+    /// The log position of the latest whole-page message.
     position: u64,
     whole: MessageLocation,
     changes: Vec<MessageLocation>,
 }
 
-/// Calls `visit` for every record that is found in the log of a database before the position `end`. Does not change the files.
+/// Calls `visit` for every record found in a database's log before position `end`. Does not change the files.
 ///
-/// If the newest state of a page is damaged, an older one is used, which may include removed keys. So the caller must
-/// verify the records by other means. If a key is found twice, the later record is newer.
+/// If a page's latest state is corrupt, an older one is used, which may include removed keys, so the caller
+/// must verify the records by other means. If a key is found twice, the later record is newer.
 pub(in super::super) fn salvage<E: From<Unreadable>>(
     folder: &Path,
     segment_bytes: u64,
