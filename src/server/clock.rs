@@ -11,13 +11,13 @@ pub(super) struct Clock {
 }
 
 impl Clock {
-    /// Starts a clock; its moments are counted from this call.
+    /// Starts a clock whose monotonic time is measured from this call.
     #[must_use]
     pub(super) fn start() -> Clock {
         Clock { origin: Instant::now() }
     }
 
-    /// The present time on both clocks.
+    /// The current monotonic and wall time.
     #[must_use]
     pub(super) fn now(&self) -> Now {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -1,9 +1,8 @@
-//! Checks that the data directory belongs to the cluster in the node's certificate. The name is stored in
-//! `DIR/cluster`.
+//! Checks that the data directory belongs to the cluster named in the node's certificate. The name is stored
+//! in `DIR/cluster`.
 //!
-//! The node's identity is part of its durable state, and nodes compare cluster ids when they connect. The name is
-//! checked earlier: if a directory is mounted in the wrong place, the node must not offer one cluster's data under the
-//! certificate of another.
+//! Nodes also compare cluster ids when they connect, but the name is checked earlier: if the wrong directory
+//! is mounted, the node must not serve one cluster's data under another cluster's certificate.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -14,31 +13,25 @@ use thiserror::Error;
 /// Why a data directory cannot be used with this certificate. Nothing was changed.
 #[derive(Debug, Error)]
 pub enum ClusterNameError {
-    /// The directory holds data of another cluster.
+    /// The directory holds another cluster's data.
     #[error(
         "the data directory {} belongs to cluster {found}, not to {wanted}: start the node with --cluster {found}, or give \
          it a directory of its own", path.display()
     )]
     AnotherCluster {
-        /// The directory.
         path: PathBuf,
-        /// The name in it.
+        /// The name stored in the directory.
         found: String,
         /// The name in the node's certificate.
         wanted: String,
     },
-    /// The file with the name cannot be read or written.
+    /// The name file cannot be read or written.
     #[error("{}: {error}", path.display())]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        error: io::Error,
-    },
+    File { path: PathBuf, error: io::Error },
 }
 
-/// Compares the cluster's name with the one in the directory, and stores it at the first start. The caller has locked
-/// the directory.
+/// Compares `cluster` with the name stored in the directory, or stores it on the first start. The caller must
+/// hold the directory's lock.
 pub(super) fn check(data: &Path, cluster: &str) -> Result<(), ClusterNameError> {
     let path = data.join("cluster");
     match fs::read_to_string(&path) {

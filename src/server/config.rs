@@ -1,8 +1,8 @@
-//! The configuration of a node: settings from a file and from flags, checked when they are resolved.
+//! A node's configuration: settings from a file and from flags, validated when they are resolved.
 //!
-//! A file has the same names as the flags, plus tables for settings that are rarely changed; see
-//! `deploy/node.example.toml`. A flag overrides the file. An unknown name is an error that lists the known ones: a
-//! misspelt setting that is ignored would be noticed only when it is needed.
+//! The file uses the same names as the flags, plus tables for rarely changed settings; see
+//! `deploy/node.example.toml`. Flags override the file. An unknown name is an error that lists the valid
+//! ones, because an ignored typo would go unnoticed until the setting mattered.
 
 mod description;
 pub mod secrets;
@@ -24,65 +24,62 @@ use crate::protocol::ring::member::{Weight, Zone};
 use crate::protocol::ring::replicas::Replicas;
 use crate::transport::pem::holds_private_key;
 
-/// The default address to listen on, and to which clients connect.
+/// The default address that nodes listen on and clients connect to.
 pub const ADDRESS_DEFAULT: &str = "127.0.0.1:7400";
 
-/// The default name of the cluster in certificates.
+/// The default cluster name in certificates.
 pub const CLUSTER_DEFAULT: &str = "starling";
 
-/// The complete configuration of a node's process.
+/// The complete configuration of a node process.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
     /// The protocol's configuration. Its addresses are the advertised ones.
     pub node: NodeConfig,
-    /// The cluster's name, as in the certificates of its nodes.
+    /// The cluster's name, as in its nodes' certificates.
     pub cluster: String,
     /// The data directory. Only one process can use it at a time.
     pub data: PathBuf,
-    /// The address to listen on. With port 0 the system picks a port, which the node then advertises.
+    /// The address to listen on. With port 0 the OS picks a port, which the node then advertises.
     pub listen: SocketAddr,
     /// The seeds and advertised addresses, as the operator wrote them.
     pub names: HostNames,
-    /// The node's certificate files; `None` means a certificate of the development authority.
+    /// The node's certificate files; `None` means a certificate from the development CA.
     pub credentials: Option<CredentialFiles>,
-    /// The file with the secrets that seal contexts; `None` means the secret of the founding.
+    /// The file of secrets that sign contexts; `None` means the secret generated at bootstrap.
     pub secrets: Option<PathBuf>,
-    /// Whether faults may be injected into the node's socket. Never in production.
+    /// Whether faults may be injected into the node's socket. Never enable this in production.
     pub faults: bool,
-    /// Whether a node whose data is missing or cannot be trusted recovers it from the other owners.
+    /// Whether to rebuild the node from the other replicas if its data is missing or untrusted.
     pub recover: bool,
-    /// Options of the disk.
     pub disk: DiskOptions,
-    /// Options of the log output.
     pub log: LogConfig,
-    /// Options of the HTTP interface.
     pub http: HttpConfig,
 }
 
 /// Options of the HTTP interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpConfig {
-    /// Whether the node's own port serves HTTP/3. Default yes.
+    /// Whether to serve HTTP/3 on the node's main port. Default: yes.
     pub http3: bool,
     /// The TCP address for HTTP/1.1 without TLS.
     pub listen: Option<SocketAddr>,
     /// The TCP address for HTTP/1.1 with TLS.
     pub listen_tls: Option<SocketAddr>,
-    /// The file of the bearer tokens.
+    /// The bearer token file.
     pub tokens: Option<PathBuf>,
-    /// Whether the TCP addresses serve `/metrics` without credentials. Default yes.
+    /// Whether the TCP addresses serve `/metrics` without credentials. Default: yes.
     pub public_metrics: bool,
-    /// The origins of the web pages that may send requests, in lower case.
+    /// The allowed CORS origins, in lower case.
     pub origins: Vec<String>,
-    /// Open connections of each of the three addresses, at most. Default 400, so that both TCP addresses together stay below
-    /// the usual limit of 1,024 open files.
+    /// The connection limit of each of the three listeners. Default: 400, so that the two TCP listeners
+    /// together stay below the usual limit of 1,024 open files.
     pub connections_max: usize,
 }
 
 /// The PEM files of a node's credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CredentialFiles {
-    /// The authority's certificate.
+    /// The CA certificate.
     pub ca: PathBuf,
     /// The node's certificate.
     pub certificate: PathBuf,
@@ -90,10 +87,10 @@ pub struct CredentialFiles {
     pub key: PathBuf,
 }
 
-/// Options of the log output.
+/// Logging options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogConfig {
-    /// The format. Default: text.
+    /// Default: text.
     pub format: LogFormat,
     /// The filter: a level, or directives such as `info,starling::server=debug`. Default: `info`.
     pub level: String,
@@ -109,25 +106,25 @@ impl Default for LogConfig {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// Readable lines.
+    /// Human-readable lines.
     #[default]
     Text,
     /// One JSON object per line.
     Json,
 }
 
-/// Whether a node that joins takes over its share of the data.
+/// Whether a joining node automatically acquires its share of the data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum JoinMode {
-    /// It does.
+    /// The node joins the ring by itself.
     #[default]
     Auto,
-    /// It owns no data, and passes requests on.
+    /// The node owns no data and forwards requests until an operator admits it.
     Manual,
 }
 
-/// Settings from a file or from flags; `None` was not set. Two sources are combined with [`or`](Settings::or).
+/// Settings from a file or from flags; `None` means unset. Combine two sources with [`or`](Settings::or).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
@@ -135,13 +132,13 @@ pub struct Settings {
     pub data: Option<PathBuf>,
     /// `HOST:PORT` to listen on.
     pub listen: Option<String>,
-    /// Each `HOST:PORT` at which other nodes reach this one.
+    /// The `HOST:PORT` addresses at which other nodes can reach this one.
     pub advertise: Option<Vec<String>>,
-    /// Each `HOST:PORT` of another node to join through.
+    /// The `HOST:PORT` addresses of other nodes to join through.
     pub seeds: Option<Vec<String>>,
-    /// Number of nodes with which a new cluster is founded.
+    /// The number of initial members to bootstrap a new cluster with.
     pub found: Option<u16>,
-    /// Whether a new node takes over its share of the data by itself.
+    /// Whether a new node automatically acquires its share of the data.
     pub join: Option<JoinMode>,
     /// The node's name.
     pub name: Option<String>,
@@ -151,26 +148,26 @@ pub struct Settings {
     pub weight: Option<u16>,
     /// The cluster's name.
     pub cluster: Option<String>,
-    /// Number of replicas of each key. Applies when the cluster is founded.
+    /// The replication factor. Only used when the cluster is bootstrapped.
     pub replicas: Option<u8>,
     /// Whether faults may be injected.
     pub faults: Option<bool>,
-    /// Whether a node that has lost its data recovers it from the other owners.
+    /// Whether to rebuild the node from the other replicas if it has lost its data.
     pub recover: Option<bool>,
-    /// Whether slots that no other node owns are served again after a loss.
+    /// Whether to resume serving slots that have lost data and have no other replica.
     pub accept_loss: Option<bool>,
-    /// The authority's certificate.
+    /// The CA certificate.
     pub ca: Option<PathBuf>,
     /// The node's certificate.
     pub cert: Option<PathBuf>,
     /// The node's private key.
     pub key: Option<PathBuf>,
-    /// The file with the secrets that seal contexts.
+    /// The file of secrets that sign contexts.
     pub secrets: Option<PathBuf>,
-    /// The log output.
+    /// Logging.
     #[serde(default)]
     pub log: LogSettings,
-    /// Options of the disk.
+    /// Storage.
     #[serde(default)]
     pub disk: DiskSettings,
     /// Limits on keys, values and records.
@@ -179,13 +176,13 @@ pub struct Settings {
     /// Gossip and failure detection.
     #[serde(default)]
     pub membership: MembershipSettings,
-    /// Coordination of requests.
+    /// Request coordination.
     #[serde(default)]
     pub replication: ReplicationSettings,
-    /// Anti-entropy exchanges between owners.
+    /// Anti-entropy.
     #[serde(default)]
     pub exchange: ExchangeSettings,
-    /// Hints for owners that cannot be reached.
+    /// Hinted handoff.
     #[serde(default)]
     pub hints: HintSettings,
     /// The HTTP interface.
@@ -193,33 +190,18 @@ pub struct Settings {
     pub http: HttpSettings,
 }
 
-/// The configuration cannot be used. Nothing was started.
+/// The configuration is invalid. Nothing was started.
 #[derive(Debug, Error)]
 pub enum ConfigError {
     /// The file cannot be read.
     #[error("the configuration {} cannot be read: {error}", path.display())]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        error: std::io::Error,
-    },
-    /// The file is malformed. The message names the line, and for an unknown setting lists the known ones.
+    File { path: PathBuf, error: std::io::Error },
+    /// The file is malformed. The message gives the line and, for an unknown setting, lists the valid ones.
     #[error("the configuration {} is not understood: {error}", path.display())]
-    Syntax {
-        /// The file.
-        path: PathBuf,
-        /// Where and why.
-        error: Box<toml::de::Error>,
-    },
+    Syntax { path: PathBuf, error: Box<toml::de::Error> },
     /// A setting has an invalid value.
     #[error("{setting}: {reason}")]
-    Setting {
-        /// The name of the setting.
-        setting: &'static str,
-        /// What is wrong with it.
-        reason: String,
-    },
+    Setting { setting: &'static str, reason: String },
 }
 
 /// Reads a TOML file.
@@ -227,7 +209,7 @@ pub fn load_toml<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigError> {
     let text =
         std::fs::read_to_string(path).map_err(|error| ConfigError::File { path: path.to_owned(), error })?;
     if holds_private_key(&text) {
-        // Errors of the TOML parser quote the line that they are about, which would reveal the key.
+        // The TOML parser's errors quote the offending line, which would leak the key.
         let error =
             std::io::Error::other("it holds a private key; give the name of the key's file (key = \"FILE\")");
         return Err(ConfigError::File { path: path.to_owned(), error });
@@ -237,12 +219,12 @@ pub fn load_toml<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigError> {
 }
 
 impl Settings {
-    /// Reads a file.
+    /// Reads settings from a TOML file.
     pub fn load(path: &Path) -> Result<Settings, ConfigError> {
         load_toml(path)
     }
 
-    /// Combines two sources: these settings, and those of `other` that are not set here.
+    /// Fills in any unset settings from `other`.
     #[must_use]
     pub fn or(self, other: Settings) -> Settings {
         Settings {
@@ -275,7 +257,7 @@ impl Settings {
         }
     }
 
-    /// Checks all settings and fills in the defaults. Resolves the host names for the first time.
+    /// Validates all settings and fills in the defaults. Also does the first lookup of host names.
     pub fn resolve(self) -> Result<ServerConfig, ConfigError> {
         let setting = |setting, reason: String| ConfigError::Setting { setting, reason };
         let data =

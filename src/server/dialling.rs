@@ -17,13 +17,13 @@ use crate::transport::link::{CloseCode, LinkReceiver, LinkSender};
 use crate::transport::stagger::{NEXT_ADDRESS_AFTER, first_success};
 use crate::transport::tls::Protocol;
 
-/// What this process tells other nodes of its program.
+/// The version that this process reports to other nodes.
 pub(super) const PROGRAM_VERSION: &str = env!("STARLING_VERSION");
 
 /// Time limit for the other side's hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A link that this node has dialled, after the exchange of hellos.
+/// An outgoing link that has completed the exchange of hellos.
 pub(super) struct Dialled {
     pub(super) address: SocketAddr,
     pub(super) own: Hello,
@@ -34,18 +34,18 @@ pub(super) struct Dialled {
     pub(super) early_frames: Vec<Bytes>,
 }
 
-/// Why dialling an address did not lead to the wanted node.
+/// Why dialling an address did not reach the wanted node.
 pub(super) enum DialFailure {
-    /// The address is this node's own. This is normal: a list of seeds may name all nodes.
+    /// The address is this node's own. That is normal, since a seed list may name every node.
     OwnAddress,
-    /// Another node, with this name, answered at the address.
+    /// A different node, with this name, answered at the address.
     OtherNode(SocketAddr, Name),
     /// No node answered, or the handshake failed.
     Unreachable(String),
 }
 
 impl DialFailure {
-    /// The problem, for the log; `None` if nothing is wrong.
+    /// A description for the log; `None` if nothing is wrong.
     pub(super) fn problem(&self) -> Option<String> {
         match self {
             DialFailure::OwnAddress => None,
@@ -55,11 +55,11 @@ impl DialFailure {
     }
 }
 
-/// Dials the node `wanted` at all of its addresses, in order and with staggered starts. `None` accepts any node. If
-/// all attempts fail, returns the failures in the order of the addresses.
+/// Dials the node `wanted` at each of its addresses in order, with staggered starts. `None` accepts any node.
+/// If all attempts fail, returns the failures in address order.
 ///
-/// An address may belong to another node by now. That node already uses the new link, so the link is passed to
-/// `keep_other`.
+/// An address may now belong to a different node. That node will already be using the new link, so the link
+/// is passed to `keep_other` rather than closed.
 pub(super) async fn dial_any_address(
     endpoint: &Endpoint,
     own: &Hello,
@@ -89,8 +89,8 @@ pub(super) async fn dial_any_address(
     })
 }
 
-/// Whether the other side is this node, as when a list of seeds names all nodes. Logs a warning if it is another
-/// process with this node's id.
+/// Whether the other side is this node, as happens when a seed list names every node. Logs a warning if it is
+/// another process with this node's id.
 pub(super) fn is_same_node(own: &Hello, hello: &Hello, address: SocketAddr) -> bool {
     if hello.node == own.node && hello.incarnation != own.incarnation {
         tracing::warn!(
@@ -126,8 +126,8 @@ async fn dial(endpoint: &Endpoint, address: SocketAddr, own: Hello) -> Result<Di
     }
 }
 
-/// Sends this node's hello and program, and waits for the other side's hello, which must be the first message. Returns
-/// it with the frames that arrived in the same batch.
+/// Sends this node's hello and version, then waits for the other side's hello, which must be its first
+/// message. Returns that hello and any frames that arrived in the same batch.
 pub(super) async fn exchange_hellos(
     sender: &LinkSender,
     receiver: &mut LinkReceiver,

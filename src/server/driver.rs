@@ -1,4 +1,4 @@
-//! Runs the protocol's node: passes inputs to it and carries out its outputs, under one lock.
+//! Drives the protocol's node: passes it inputs and executes its outputs, under one lock.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -30,24 +30,25 @@ use crate::protocol::wire::client::{
 use crate::protocol::wire::peer::{Hello, PeerMessage};
 use crate::transport::link::{CloseCode, LinkSender, PushError};
 
-/// Outputs are carried out in groups of this many, whose records fit into the processor's cache together.
+/// Outputs are executed in groups of this many, so that a group's records fit in the CPU cache.
 const PREFETCH_GROUP: usize = 64;
 
-/// Reads are refused while a connection has this many bytes of unsent answers: half of what would close it.
+/// Reads are refused while a connection has this many bytes of unsent responses. This is half the amount that
+/// would close it.
 const UNSENT_ANSWER_BYTES_MAX: usize = 32 << 20;
 
-/// Connects a node with its disk and its connections (Singular Update Queue). Each task with an input takes the lock
-/// and handles the input, together with all outputs that follow from it. There is a single executor thread, so the
-/// lock is contended only by a reload.
+/// Connects a node to its disk and its connections (Singular Update Queue). A task that has an input takes
+/// the lock, handles the input, and executes all resulting outputs. There is a single executor thread, so
+/// only a configuration reload contends for the lock.
 pub(super) struct Driver {
     state: Mutex<DriverState>,
     peers: Peers,
     clock: Clock,
-    /// Wakes the timer's task when the node's next deadline has become earlier.
+    /// Wakes the timer task when the node's next deadline moves earlier.
     deadline_moved: Arc<Event>,
-    /// Receives a message when the node has finished its requests after [`Input::Stop`].
+    /// Signalled when the node has finished its requests after [`Input::Stop`].
     stopped: (Sender<()>, Receiver<()>),
-    /// Receives the first error for which the process must end.
+    /// Receives the first fatal error.
     failed: (Sender<RunError>, Receiver<RunError>),
 }
 
@@ -56,24 +57,24 @@ struct DriverState {
     node: Node,
     /// `None` after the node has stopped.
     disk: Option<Disk>,
-    /// The connections of clients.
+    /// Client connections.
     sessions: BTreeMap<SessionId, LinkSender>,
     /// The number of the latest session.
     last_session: u64,
-    /// Outputs of the node that were not carried out yet.
+    /// Outputs that have not been executed yet.
     outputs: Vec<Output>,
     /// An empty buffer, reused by [`Driver::execute_outputs`].
     spare_outputs: Vec<Output>,
-    /// Replies of the disk that the node has not got yet.
+    /// Disk replies that have not been passed to the node yet.
     replies: Vec<DiskReply>,
-    /// The deadline for which the timer's task sleeps now.
+    /// The deadline that the timer task is currently waiting for.
     timer_deadline: Moment,
     settings: NodeSettings,
     requests: RequestMetrics,
 }
 
 impl Driver {
-    /// Creates the driver. `outputs` are the outputs of the node's start.
+    /// Creates the driver and executes `outputs`, which the node produced on startup.
     pub(super) fn new(
         node: Node,
         disk: Disk,
@@ -111,7 +112,7 @@ impl Driver {
     pub(super) fn handle(&self, inputs: impl IntoIterator<Item = Input>) {
         let Some(mut state) = self.lock_unless_poisoned() else { return };
         let _panic_reporter = PanicReporter(self);
-        // One time for the whole batch, which takes well under a millisecond.
+        // Read the clock once for the whole batch, which takes well under a millisecond.
         let now = self.clock.now();
         for input in inputs {
             let DriverState { node, outputs, requests, .. } = &mut *state;
@@ -119,7 +120,7 @@ impl Driver {
                 requests.begin((*session, *id), request, now.monotonic);
             }
             node.handle_in_batch(now, input, outputs);
-            // What follows from these inputs happens while they are in the processor's cache.
+            // Execute these inputs' outputs while their data is still in the CPU cache.
             if outputs.len() >= PREFETCH_GROUP {
                 self.execute_outputs(&mut state, now);
             }
@@ -132,7 +133,7 @@ impl Driver {
         self.handle(messages.into_iter().map(|message| Input::Peer { from, message }));
     }
 
-    /// Registers a client's connection. Returns the number of its session.
+    /// Registers a client connection and returns its session id.
     pub(super) fn open_session(&self, link: LinkSender) -> SessionId {
         let mut state = self.lock();
         state.last_session += 1;
@@ -141,13 +142,13 @@ impl Driver {
         session
     }
 
-    /// Removes a client's session. Later answers to it are dropped.
+    /// Removes a client's session. Later responses to it are dropped.
     pub(super) fn close_session(&self, session: SessionId) {
         self.lock().sessions.remove(&session);
     }
 
-    /// The first message on a link to a peer; `None` while the node must not communicate: before its new incarnation is
-    /// durable, and after it has stopped.
+    /// The first message to send on a link to a peer. `None` while the node must not communicate: before its
+    /// new incarnation is durable, and after it has stopped.
     pub(super) fn hello(&self) -> Option<Hello> {
         self.lock_unless_poisoned()?.node.hello()
     }
@@ -160,8 +161,8 @@ impl Driver {
         Some((membership.clock_offset(), membership.own().addresses.clone()))
     }
 
-    /// The message that ends an outdated process of `member`: it contains the entry under which the member was
-    /// recovered elsewhere after `incarnation` had begun. `None` if the member was not recovered since then.
+    /// The message that makes an outdated process of `member` exit. It carries the entry under which the
+    /// member was recovered elsewhere after `incarnation` started. `None` if there has been no such recovery.
     pub(super) fn later_process(&self, member: NodeId, incarnation: Incarnation) -> Option<PeerMessage> {
         self.lock_unless_poisoned()?
             .node
@@ -170,14 +171,14 @@ impl Driver {
             .map(PeerMessage::Gossip)
     }
 
-    /// Whether the members have changed since the founding. Nodes of 0.1.0 cannot take part from then on.
+    /// Whether the membership has changed since bootstrap. Once it has, 0.1.0 nodes can no longer take part.
     pub(super) fn has_ring_changed(&self) -> bool {
         let state = self.lock_unless_poisoned();
         let version = state.and_then(|state| state.node.ring().map(VersionedRing::version));
         version.is_some_and(|version| version > RingVersion::FIRST)
     }
 
-    /// The programs of this node and of the nodes that it was connected to.
+    /// The versions of this node and of the peers it has connected to.
     pub(super) fn programs(&self) -> Programs {
         let own = Program { version: PROGRAM_VERSION.to_owned() };
         let own = self.hello().map(|hello| (hello.node, own));
@@ -185,7 +186,7 @@ impl Driver {
         Programs { nodes: all.map(|(node, program)| NodeProgram { node, program }).collect() }
     }
 
-    /// The state of the node and its process.
+    /// The status of the node and its process.
     pub(super) fn status(&self) -> Option<Status> {
         let state = self.lock_unless_poisoned()?;
         let mut status = state.node.status(self.clock.now());
@@ -193,7 +194,7 @@ impl Driver {
         Some(status)
     }
 
-    /// Why clients should rather use another node.
+    /// Why clients should prefer another node; `None` if this one is ready.
     pub(super) fn why_unready(&self) -> Option<String> {
         let Some(state) = self.lock_unless_poisoned() else { return Some("the node has failed".to_owned()) };
         process_status::why_unready(&state.node, state.disk.as_ref())
@@ -207,12 +208,12 @@ impl Driver {
         families
     }
 
-    /// What clients are told of the settings.
+    /// The settings as reported to clients.
     pub(super) fn settings(&self) -> NodeSettings {
         self.lock().settings.clone()
     }
 
-    /// Passes changed options to the disk, and keeps the description of all settings.
+    /// Applies new disk options and updates the settings reported to clients.
     pub(super) fn reconfigure(&self, options: &DiskOptions, settings: NodeSettings) {
         let mut state = self.lock();
         state.settings = settings;
@@ -238,7 +239,7 @@ impl Driver {
             };
             // A sleeping timer must not keep the driver alive.
             drop(strong);
-            // Without a deadline the timer wakes up once an hour, which has no effect.
+            // Without a deadline, the timer wakes once an hour and does nothing.
             let wait = clock.until(deadline).unwrap_or(Duration::from_secs(3_600));
             if !wait.is_zero() {
                 let timer = async {
@@ -248,7 +249,7 @@ impl Driver {
             }
             if clock.now().monotonic >= deadline {
                 let Some(strong) = driver.upgrade() else { return };
-                // A disk thread that hangs sends no wake-up, so the disk is polled here as well.
+                // A hung disk thread sends no wake-up, so poll the disk here too.
                 strong.poll_disk();
                 strong.handle([Input::Deadline]);
             }
@@ -279,7 +280,7 @@ impl Driver {
         }
     }
 
-    /// Asks the node to stop, and waits until requests in progress are finished, for at most `timeout`.
+    /// Asks the node to stop, and waits up to `timeout` for requests in flight to finish.
     pub(super) async fn stop(&self, timeout: Duration) {
         self.handle([Input::Stop]);
         let finished = async {
@@ -295,18 +296,18 @@ impl Driver {
         }
     }
 
-    /// Takes the disk out, to be closed. The node's later disk requests are dropped.
+    /// Takes the disk so that it can be closed. Later disk requests from the node are dropped.
     pub(super) fn take_disk(&self) -> Option<Disk> {
         self.lock().disk.take()
     }
 
-    /// The connections of clients.
+    /// The client connections.
     pub(super) fn clients(&self) -> Vec<LinkSender> {
         self.lock().sessions.values().cloned().collect()
     }
 
-    /// Waits until the disk fails, the node panics, or another member reports that this process must end: another
-    /// process has replaced it, or its data directory is an old copy.
+    /// Waits until the disk fails, the node panics, or the protocol says that this process must exit, for
+    /// example because another process has replaced it or its data directory is an old copy.
     pub(super) async fn failure(&self) -> RunError {
         match self.failed.1.recv().await {
             Ok(error) => error,
@@ -314,7 +315,7 @@ impl Driver {
         }
     }
 
-    /// Locks the state even after a panic. Only for fields that are valid then.
+    /// Locks the state even after a panic. Use this only for fields that a panic cannot leave inconsistent.
     fn lock(&self) -> MutexGuard<'_, DriverState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -324,7 +325,7 @@ impl Driver {
         self.state.lock().ok()
     }
 
-    /// Carries out all outputs, including those that result from disk replies.
+    /// Executes all outputs, including those that result from disk replies.
     fn execute_outputs(&self, state: &mut DriverState, now: Now) {
         let mut outputs = std::mem::take(&mut state.spare_outputs);
         while !state.outputs.is_empty() {
@@ -341,7 +342,7 @@ impl Driver {
         state.spare_outputs = outputs;
     }
 
-    /// Ends a batch: carries out the remaining outputs, starts the disk's threads, and sets the timer.
+    /// Ends a batch: executes the remaining outputs, dispatches jobs to the disk threads, and sets the timer.
     fn process_outputs(&self, state: &mut DriverState, now: Now) {
         self.execute_outputs(state, now);
         pace_scrub(state, now);
@@ -396,7 +397,7 @@ impl Driver {
                 let _ = link.push(|out| AnswerFrame { id, answer }.encode(link.version(), out));
             }
             Err(PushError::Full | PushError::Closed) => {
-                // The client does not read its answers. Closing its connection affects no other client.
+                // The client is not reading its responses. Closing its connection affects no other client.
                 link.close(CloseCode::BUSY, "the answers of this connection are not being read");
                 state.sessions.remove(&session);
             }
@@ -464,7 +465,7 @@ impl Driver {
         }
     }
 
-    /// Reports that the disk has failed, which ends the process.
+    /// Reports that the disk has failed, which makes the process exit.
     fn poison(&self, poisoned: Poisoned) {
         let _ = self.failed.0.try_send(poisoned.into());
     }
@@ -486,7 +487,7 @@ fn handle_disk_replies(state: &mut DriverState, now: Now) {
     }
 }
 
-/// Charges what the scrub has read to the node's budget for repair traffic, before the disk can go on scrubbing.
+/// Charges the scrub's reads to the node's repair budget before the disk continues scrubbing.
 fn pace_scrub(state: &mut DriverState, now: Now) {
     let DriverState { node, disk, .. } = state;
     if let Some(disk) = disk.as_mut() {
@@ -496,13 +497,13 @@ fn pace_scrub(state: &mut DriverState, now: Now) {
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        // The timer's task ends immediately rather than at its next deadline.
+        // Make the timer task exit now rather than at its next deadline.
         self.deadline_moved.notify(usize::MAX);
     }
 }
 
-/// Reports a panic in the node's code. Without this the executor would go on with its other tasks, and the node would
-/// stay connected without working, which is worse for the others than a stopped node.
+/// Reports a panic in the node's code. Otherwise the executor would carry on with its other tasks, and the
+/// node would stay connected but unresponsive, which is worse for its peers than a stopped node.
 struct PanicReporter<'a>(&'a Driver);
 
 impl Drop for PanicReporter<'_> {
@@ -516,7 +517,7 @@ impl Drop for PanicReporter<'_> {
 #[cfg(test)]
 mod tests;
 
-/// Logs another version of the ring, with the members that come and go.
+/// Logs a new ring version, with the members that are joining and leaving.
 fn log_ring(ring: &VersionedRing, name: impl Fn(NodeId) -> String) {
     let version = ring.version().0;
     if *ring.stage() == RingStage::Stable {

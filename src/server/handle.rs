@@ -1,4 +1,4 @@
-//! What the rest of the process may do with a running node.
+//! The interface that the rest of the process has to a running node.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -11,7 +11,8 @@ use crate::protocol::input::Input;
 use crate::protocol::wire::client::{NodeSettings, Status};
 use crate::transport::{BindError, CloseCode, Credentials};
 
-/// A node of this process. It does not keep the node alive, and does nothing once the node has ended.
+/// A handle to a node in this process. It does not keep the node alive, and does nothing once the node has
+/// stopped.
 #[derive(Clone, Debug)]
 pub struct NodeHandle {
     driver: Weak<Driver>,
@@ -23,19 +24,19 @@ impl NodeHandle {
         NodeHandle { driver: Arc::downgrade(driver), address: driver.peers().endpoint().local_address() }
     }
 
-    /// Where the node listens.
+    /// The address the node listens on.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// The state of the node.
+    /// The node's status; `None` if it has stopped or failed.
     #[must_use]
     pub fn status(&self) -> Option<Status> {
         self.driver.upgrade()?.status()
     }
 
-    /// Why clients should rather use another node, for people; `None` if they need not.
+    /// A human-readable reason why clients should prefer another node; `None` if this one is ready.
     #[must_use]
     pub fn why_unready(&self) -> Option<String> {
         self.driver.upgrade().map_or(Some("the node has stopped".to_owned()), |driver| driver.why_unready())
@@ -47,7 +48,7 @@ impl NodeHandle {
         self.driver.upgrade().map(|driver| driver.metrics()).unwrap_or_default()
     }
 
-    /// Applies the settings that need no restart. `settings` is what clients are told from now on.
+    /// Applies the settings that need no restart. `settings` is reported to clients from now on.
     pub fn reconfigure(&self, config: &ServerConfig, settings: NodeSettings) {
         if let Some(driver) = self.driver.upgrade() {
             driver.handle([Input::Reconfigure(Box::new(config.node.clone()))]);
@@ -55,7 +56,8 @@ impl NodeHandle {
         }
     }
 
-    /// Uses these credentials for new links. If they drop an authority, the links that rest on it are closed.
+    /// Uses these credentials for new links. If they no longer include a CA, links that depend on it are
+    /// closed.
     pub fn set_credentials(&self, credentials: &Credentials) -> Result<(), BindError> {
         let Some(driver) = self.driver.upgrade() else { return Ok(()) };
         let endpoint = driver.peers().endpoint();
@@ -64,7 +66,8 @@ impl NodeHandle {
         if !trusted_before.is_subset(&credentials.authority_fingerprints()) {
             let links = driver.clients().into_iter().chain(driver.peers().senders());
             for link in links.filter(|link| !link.is_trusted_by(credentials)) {
-                // Not *forbidden*: the other side may have a new certificate by now, and should dial again.
+                // Do not use *forbidden*: the other side may have a new certificate by now, and should
+                // redial.
                 link.close(CloseCode::DONE, "the authority of this connection is no longer trusted");
             }
         }

@@ -1,4 +1,5 @@
-//! Resolves the host names of seeds and advertised addresses, at the start and again while the node runs.
+//! Resolves the host names of seeds and advertised addresses, at startup and periodically while the node
+//! runs.
 //!
 //! ```text
 //!  seeds, advertise ──▶ HostNames ──▶ addresses for the node's configuration
@@ -17,15 +18,15 @@ use super::config::ConfigError;
 use super::driver::Driver;
 use crate::protocol::input::Input;
 
-/// Interval between look-ups while a name is unresolved or a node cannot be reached.
+/// The lookup interval while a name is unresolved or a node is unreachable.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Interval between look-ups while there is no problem.
+/// The lookup interval while there is no problem.
 const HEALTHY_LOOKUP_INTERVAL: Duration = Duration::from_secs(60);
 
-/// For this long after the start, names are looked up at the short interval even if nothing fails. A node that has
-/// moved gets its old address from DNS caches at first (for up to 30 s on Kubernetes), and advertises it. It sees no
-/// error from that, because its own outgoing connections work.
+/// For this long after startup, names are looked up at the short interval even if nothing fails. A node that
+/// has moved may at first get its old address from DNS caches (for up to 30 s on Kubernetes) and advertise
+/// it. It sees no error from that, because its outgoing connections work.
 const STALE_CACHE_PERIOD: Duration = Duration::from_secs(120);
 
 type Lookup = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
@@ -69,19 +70,19 @@ impl fmt::Debug for Resolver {
 struct HostName {
     text: String,
     addresses: Vec<SocketAddr>,
-    /// Why the last look-up failed. `addresses` are then those of the last successful one.
+    /// Why the last lookup failed. `addresses` then holds the last successful result.
     problem: Option<String>,
 }
 
-/// A change found by a look-up, with the text for the log.
+/// A change found by a lookup, with its log message.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum LookupChange {
     AddressesChanged(String),
     LookupFailed(String),
 }
 
-/// The seeds and advertised addresses of a node, as the operator wrote them. Empty if the node's configuration gets
-/// both as addresses.
+/// A node's seeds and advertised addresses, as the operator wrote them. Empty if the node is configured
+/// directly with socket addresses.
 #[derive(Clone, Debug, Default)]
 pub struct HostNames {
     resolver: Resolver,
@@ -91,8 +92,8 @@ pub struct HostNames {
 }
 
 impl HostNames {
-    /// Resolves all names. A valid name without an address is no error, since it may get one later. Errors are texts
-    /// that are no names, and advertised addresses to which no node can send.
+    /// Resolves all names. A valid name that has no address is not an error, since it may get one later.
+    /// Fails on malformed names and on advertised addresses that no node could send to.
     pub(super) fn new(
         seeds: &[String],
         advertise: &[String],
@@ -103,7 +104,7 @@ impl HostNames {
             texts.iter().map(|text| HostName::new(setting, text.trim(), listen, &resolver)).collect()
         };
         let (seeds, advertise) = (resolve("seeds", seeds)?, resolve("advertise", advertise)?);
-        // If the node listens on port 0, port 0 in an advertised address stands for the port that the system picks.
+        // If the node listens on port 0, port 0 in an advertised address means the port that the OS picks.
         let is_port_picked = listen.port() == 0;
         let mut addresses = advertise.iter().flat_map(|name| &name.addresses);
         if let Some(reason) = addresses.find_map(|address| explain_unusable_address(*address, is_port_picked))
@@ -118,7 +119,7 @@ impl HostNames {
         distinct(self.seeds.iter().flat_map(|name| &name.addresses).copied())
     }
 
-    /// The addresses that other nodes get: the advertised ones, or else the listen address.
+    /// The addresses to give to other nodes: the advertised ones, or else the listen address.
     pub(super) fn own_addresses(&self) -> Vec<SocketAddr> {
         let port = self.listen.map_or(0, |listen| listen.port());
         let with_port = |address: &SocketAddr| {
@@ -138,7 +139,7 @@ impl HostNames {
         !self.seeds.is_empty() && self.seed_addresses().is_empty()
     }
 
-    /// Sets the actual address of the socket, after it was opened.
+    /// Sets the socket's actual address once it is bound.
     pub(super) fn set_listen_address(&mut self, address: SocketAddr) {
         self.listen = Some(address);
     }
@@ -165,7 +166,7 @@ impl HostNames {
         }
     }
 
-    /// Logs problems with the names that are known at the start.
+    /// Logs the problems that are already known at startup.
     fn log_problems(&self) {
         let missing: BTreeSet<_> =
             self.all().filter_map(|name| Some((&name.text, name.problem.as_ref()?))).collect();
@@ -213,7 +214,7 @@ impl HostName {
                 self.problem = None;
                 let found = filter_by_family(listen, found);
                 let as_set = |addresses: &[SocketAddr]| addresses.iter().copied().collect::<BTreeSet<_>>();
-                // Name servers rotate the order of several addresses with every answer.
+                // Name servers rotate the order of addresses with every response.
                 if as_set(&found) == as_set(&self.addresses) {
                     return None;
                 }
@@ -251,7 +252,7 @@ pub(super) async fn keep_resolved(driver: Weak<Driver>, mut names: HostNames) {
             continue;
         }
         looked_up = Instant::now();
-        // A look-up may block for long, so it runs on a thread for blocking work.
+        // A lookup may block for a long time, so run it on the blocking thread pool.
         names = async_std::task::spawn_blocking(move || {
             names.refresh();
             names

@@ -1,4 +1,4 @@
-//! The state of a node as metrics for Prometheus, in base units.
+//! A node's state as Prometheus metrics, in base units.
 
 mod requests;
 
@@ -11,7 +11,8 @@ use super::dialling::PROGRAM_VERSION;
 use crate::protocol::wire::client::{NodeSettings, Status};
 use crate::transport::validity::Lifetime;
 
-/// The counts of a status that need no conversion: name there, name after `starling_`, and help.
+/// The status counts that need no conversion: name in the status, metric name after `starling_`, and help
+/// text.
 const COUNTS: &[(&str, &str, &str)] = &[
     ("actor_changes", "actor_changes_total", "Times that the node took a new actor id."),
     ("cached_record_bytes", "cached_record_bytes", "Memory of the record cache."),
@@ -74,7 +75,7 @@ const COUNTS: &[(&str, &str, &str)] = &[
     ("untrusted_slots", "untrusted_slots", "Slots whose contents do not match the log."),
 ];
 
-/// All metrics but those of requests.
+/// All metrics except the request metrics.
 pub(super) fn of_status(
     status: &Status,
     settings: &NodeSettings,
@@ -125,7 +126,7 @@ pub(super) fn of_status(
     own.chain(process).flat_map(|(about, value)| sample(about, value).expect("the names are valid")).collect()
 }
 
-/// A counter if the name says so, and a gauge otherwise.
+/// Builds a counter if the name ends in `_total`, and a gauge otherwise.
 fn sample(about: Opts, value: f64) -> prometheus::Result<Vec<MetricFamily>> {
     if about.name.ends_with("_total") {
         Ok(Counter::with_opts(about).inspect(|counter| counter.inc_by(value))?.collect())

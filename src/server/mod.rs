@@ -1,9 +1,9 @@
-//! Runs a node of the protocol in a process: connects it to disk, network, clocks and signals.
+//! Runs a protocol node in a process, connecting it to the disk, the network, clocks and signals.
 //!
 //! ```text
 //!  peers ──┐                       ┌──▶ peers      one QUIC connection per pair of nodes
-//!  clients ┼──▶ driver ─▶ Node ─▶ ─┼──▶ clients    the answers to a batch of requests are sent together
-//!  timer ──┤      ▲                └──▶ disk ─▶ log thread, store thread (the feeder)
+//!  clients ┼──▶ driver ─▶ Node ─▶ ─┼──▶ clients    the responses to a batch of requests are sent together
+//!  timer ──┤      ▲                └──▶ disk ─▶ log thread, store thread ("feeder")
 //!  disk ───┘      └── one lock, one executor thread
 //! ```
 
@@ -64,16 +64,16 @@ use peers::Peers;
 use sessions::AdminHandler;
 use signals::Signals;
 
-/// How long a stopping node waits for requests in progress.
+/// How long a stopping node waits for requests in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The reason given to peers and clients when a stopping node closes or refuses their links.
 const STOPPING_REASON: &str = "the node is stopping";
 
-/// Everything that is needed to run a node in this process.
+/// Everything needed to run a node in this process.
 #[derive(Clone, Debug)]
 pub struct ServerOptions {
-    /// The protocol's configuration. In its addresses, port 0 stands for the port that the system picks.
+    /// The protocol's configuration. In its addresses, port 0 means the port that the OS picks.
     pub node: NodeConfig,
     /// The address to listen on.
     pub listen: SocketAddr,
@@ -82,7 +82,6 @@ pub struct ServerOptions {
     pub names: HostNames,
     /// The data directory.
     pub data: PathBuf,
-    /// Options of the disk.
     pub disk: DiskOptions,
     /// The node's certificate and key.
     pub credentials: Credentials,
@@ -90,19 +89,19 @@ pub struct ServerOptions {
     pub faults: bool,
     /// What to do if the data is missing or cannot be trusted.
     pub recovery: Recovery,
-    /// Gets the connections of HTTP/3 clients; `None` if the node serves none.
+    /// Receives incoming HTTP/3 connections; `None` if the node does not serve HTTP/3.
     pub http3: Option<Sender<Http3Connection>>,
 }
 
 /// What a node does if its data directory is empty or cannot be trusted.
 #[derive(Clone, Debug, Default)]
 pub enum Recovery {
-    /// An empty directory means a new node. A directory that cannot be trusted is an error.
+    /// An empty directory means a new node. An untrusted directory is an error.
     #[default]
     Off,
-    /// The operator wants the node recovered from the other owners if its data is lost. Both cases are an error for
-    /// which [`RunError::is_data_loss`] is true. The caller then asks the members for this node's entry, and runs the
-    /// node again with `As`.
+    /// The operator wants the node rebuilt from the other replicas if its data is lost. Both an empty and an
+    /// untrusted directory fail with an error for which [`RunError::is_data_loss`] is true. The caller then
+    /// asks the members for this node's entry, and runs the node again with `As`.
     Wanted,
     /// The directory is empty, and the node is recovered as the member with this entry.
     As(Box<Entry>),
@@ -129,7 +128,7 @@ pub enum RunError {
     /// The signal handlers cannot be installed.
     #[error("cannot await signals: {0}")]
     Signals(#[source] std::io::Error),
-    /// The system gives no randomness.
+    /// The OS random number generator failed.
     #[error("the system gives no randomness: {0}")]
     Randomness(getrandom::Error),
     /// The disk failed while the node ran.
@@ -138,14 +137,14 @@ pub enum RunError {
     /// The node's code panicked, so its state can no longer be trusted.
     #[error("the node panicked, as the log says; start it again, and report it")]
     Panicked,
-    /// Another process has recovered this node without its disk. This process must end: its acknowledgements no longer
-    /// count.
+    /// This node was recovered without its disk by another process. This process must exit, because its
+    /// acknowledgements no longer count.
     #[error(
         "this node came back without its disk somewhere else (amnesia generation {generation}): this process has no say \
          any more; put its data directory aside, or recover here and stop the other one"
     )]
     Fenced {
-        /// The amnesia generation of the other process. A node raises it whenever it has lost records.
+        /// The other process's amnesia generation, which a node increases whenever it has lost records.
         generation: u32,
     },
     /// Another member remembers a later state of this node than its data directory holds: the directory is an old
@@ -159,24 +158,23 @@ pub enum RunError {
     StaleDirectory {
         /// The name of that member.
         by: String,
-        /// The latest start of this node that the member knows, with the log position that it had reached.
+        /// The latest run of this node that the member knows of, and the log position it had reached.
         remembers: BootRecord,
-        /// What this process has presented as its present and its previous start.
+        /// This process's claim about its current and previous runs.
         claim: BootClaim,
     },
-    /// The node is new, and the cluster has another member of its name.
+    /// The node is new, but the cluster already has a member with its name.
     #[error(
         "the cluster has a member {name} already ({member}), and this data directory holds none of its data. If the disk of \
          {name} is not mounted, mount it and start the node again. If the data is lost, start it with --recover: it gets the \
          data back from the other owners. A further node needs a name of its own (--name)"
     )]
     NameTaken {
-        /// The name.
         name: Name,
-        /// The id of the member.
+        /// The existing member's id.
         member: NodeId,
     },
-    /// The node has left the cluster, and the other members need nothing of it any more.
+    /// The node has left the cluster, and the other members no longer need anything from it.
     #[error(
         "{name} has left the cluster{}. To use this machine again, put the data directory aside: the node then joins as a \
          new one",
@@ -187,9 +185,8 @@ pub enum RunError {
         }
     )]
     Retired {
-        /// The name of the node.
         name: Name,
-        /// Whether it has handed over all that it held.
+        /// Whether it handed over all of its data.
         has_handed_over: bool,
     },
     /// The UDP socket failed permanently.
@@ -197,7 +194,7 @@ pub enum RunError {
     SocketFailed,
 }
 
-/// States how the member's record differs from the data directory.
+/// Describes how the member's boot record differs from the data directory.
 fn describe_mismatch(remembers: &BootRecord, claim: &BootClaim) -> String {
     let BootClaim { now, began, .. } = claim;
     format!(
@@ -207,14 +204,14 @@ fn describe_mismatch(remembers: &BootRecord, claim: &BootClaim) -> String {
 }
 
 impl RunError {
-    /// Whether this process must not be started again as it is: its data is older than what the node has done since,
-    /// perhaps in another process.
+    /// Whether the node must not be restarted from this data directory, because the data is older than what
+    /// the node has done since, possibly in another process.
     #[must_use]
     pub fn is_superseded(&self) -> bool {
         matches!(self, RunError::Fenced { .. } | RunError::StaleDirectory { .. } | RunError::Retired { .. })
     }
 
-    /// Whether the data is lost or cannot be trusted. The node can then be recovered from the other owners.
+    /// Whether the data is lost or untrusted. The node can then be rebuilt from the other replicas.
     #[must_use]
     pub fn is_data_loss(&self) -> bool {
         use disk::OpenError::{DamagedFile, DiskFault, Store, Untrusted};
@@ -231,7 +228,7 @@ impl RunError {
 
 /// Called by [`run`] when the node starts listening, and before it stops.
 pub trait Observer: Send {
-    /// The node listens and communicates from now on.
+    /// The node has started listening.
     fn listening(&mut self, node: NodeHandle);
 
     /// The node is about to stop. It keeps serving until this completes.
@@ -246,9 +243,9 @@ impl<F: FnMut(SocketAddr) + Send> Observer for F {
     }
 }
 
-/// Runs a node until it is stopped by SIGTERM, SIGINT, an administrator, or the end of `until`. The node then rejects
-/// new requests, finishes those in progress, announces its departure to the members, syncs its disk, and this function
-/// returns.
+/// Runs a node until it is stopped by SIGTERM, SIGINT or an admin request, or until `until` completes. The
+/// node then rejects new requests, finishes those in flight, announces its shutdown to the other members and
+/// syncs its disk before this function returns.
 pub async fn run(
     server_options: ServerOptions,
     mut observer: impl Observer,
@@ -355,7 +352,7 @@ pub async fn run(
         _ => None,
     };
     if let Some(reason) = superseded {
-        // The node does not announce that it stops: the members would apply it to the other process of this id.
+        // Do not announce the shutdown: the members would apply it to the other process with this id.
         endpoint.refuse(reason);
         driver.peers().close(driver.clients(), reason).await;
         if let Some(disk) = driver.take_disk() {
@@ -386,14 +383,14 @@ pub async fn run(
     if let Some(disk) = driver.take_disk() {
         disk.close()?;
     }
-    // Closed last: until now the endpoint has refused diallers with the reason, and a closed endpoint gives none.
+    // Close the endpoint last. While it is open it can tell diallers why they are refused.
     endpoint.close(STOPPING_REASON).await;
     tracing::info!("stopped");
     outcome
 }
 
-/// The member whose name this node has, if this node joined as a new one because it was once started without its data.
-/// Only nodes of 0.1.0 joined then.
+/// The member whose name this node duplicates, if this node once started without its data and joined as a new
+/// member. Only 0.1.0 allowed that.
 fn overshadowed_member(meta: &BTreeMap<MetaKey, Bytes>) -> Option<NodeId> {
     let own: node::Identity = codec::decode(meta.get(&MetaKey::Identity)?).ok()?;
     Some(Recovered::parse(meta).ok()?.namesake(own.node)?.id)

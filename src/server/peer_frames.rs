@@ -1,4 +1,4 @@
-//! Decodes the frames of other nodes.
+//! Decodes frames from other nodes.
 
 use bytes::Bytes;
 
@@ -9,8 +9,9 @@ use crate::protocol::wire::envelope::{self, Frame, Kind};
 use crate::protocol::wire::peer::PeerMessage;
 use crate::transport::link::{CloseCode, LinkSender};
 
-/// Decodes the frames of a peer and passes the messages to the node. Messages that only later versions of Starling know
-/// are skipped or refused one by one. The link is closed at the first frame that does not decode.
+/// Decodes a peer's frames and passes the messages to the node. A message that was added in version 2 is
+/// skipped or refused individually if it is unknown or does not decode. Any other malformed frame closes the
+/// link.
 pub(super) fn handle(driver: &Driver, peer: NodeId, sender: &LinkSender, frames: &mut Vec<Bytes>) {
     let skip =
         |why: &dyn std::fmt::Display| tracing::debug!(%peer, "skipped a message of a later version: {why}");
@@ -24,7 +25,7 @@ pub(super) fn handle(driver: &Driver, peer: NodeId, sender: &LinkSender, frames:
                         Ok(program) => driver.peers().set_program(peer, program),
                         Err(error) => skip(&error),
                     },
-                    // This program sends nothing yet that a node with this protocol could refuse.
+                    // Nodes do not yet send any message that could get this reply.
                     Kind::UNSUPPORTED => {}
                     _ => match PeerMessage::decode_added(kind, body) {
                         Some(Ok(message)) => messages.push(message),

@@ -23,52 +23,51 @@ use crate::protocol::wire::program::Program;
 use crate::transport::endpoint::Endpoint;
 use crate::transport::link::{CloseCode, Link, LinkError, LinkReceiver, LinkSender, PushError};
 
-/// Limits on the messages that wait for one connection to be opened: their number, and their size in bytes. Further
-/// messages are dropped; the protocol tolerates lost messages.
+/// Limits on the number and total size of the messages queued while a connection is being opened. Further
+/// messages are dropped, which the protocol tolerates.
 const PENDING_MESSAGES_MAX: usize = 256;
 const PENDING_MESSAGE_BYTES_MAX: usize = 8 << 20;
 
-/// When nothing was received on a link for this long, the next message sent on it starts a check whether the other
-/// side still acknowledges data.
+/// After this long without receiving anything on a link, the next message sent on it starts a probe of
+/// whether the other side still acknowledges data.
 const PROBE_AFTER_SILENCE: Duration = Duration::from_secs(1);
 
-/// A link counts as stale when something was sent and nothing, not even a QUIC acknowledgement, was received within
-/// this time. Another link is then dialled in parallel. QUIC alone would retransmit at growing intervals until its
-/// idle timeout, and delay communication as long after a partition has healed. Silence alone proves nothing: most
+/// A link is stale if nothing, not even a QUIC acknowledgement, arrives within this time of sending. Another
+/// link is then dialled in parallel. Left to itself, QUIC would back off its retransmissions until the idle
+/// timeout, delaying recovery for as long after a partition heals. Silence alone proves nothing, because most
 /// pairs of nodes in a large cluster exchange few messages.
 const STALE_AFTER: Duration = Duration::from_secs(2);
 
-/// When two nodes dial each other at the same time, both attempts have ended after this time. If a node opens another
-/// link later than that, it has given up the existing one.
+/// When two nodes dial each other simultaneously, both attempts finish within this time. A node that opens
+/// another link any later has given up on the existing one.
 const DIAL_RACE_MAX: Duration = Duration::from_secs(10);
 
-/// The pause after the first failed attempt to dial, and its maximum. It doubles with each failure.
+/// The initial and maximum backoff after a failed dial. It doubles with each failure.
 const REDIAL_PAUSE_MIN: Duration = Duration::from_millis(200);
 const REDIAL_PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// What a node is told whose program knows no ring changes, once the ring has changed.
+/// The reason given for refusing a node that does not support ring changes, once the ring has changed.
 const OUTDATED_PROGRAM: &str = "the members of the cluster have changed, and this node runs a version of Starling that does not know how: upgrade it";
 
-/// How long a failed attempt to dial counts as recent.
+/// How long a failed dial counts as recent.
 const RECENT_FAILURE_WITHIN: Duration = Duration::from_secs(30);
 
 /// Minimum interval between log lines about peers that are refused repeatedly for the same reason or from the same
 /// address.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Limit on the number of remembered addresses; larger than any cluster. When it is reached, addresses that are not in
-/// use are removed.
+/// The limit on remembered addresses, larger than any cluster. Reaching it evicts the unused ones.
 const ADDRESSES_MAX: usize = 1 << 12;
 
-/// A superfluous link is closed after this time, so that messages in transit arrive.
+/// A redundant link is closed only after this time, so that messages in flight can arrive.
 const SUPERFLUOUS_LINK_GRACE: Duration = Duration::from_secs(1);
 
-/// Minimum interval between two notices to an outdated process of a peer, which has a lower incarnation than the
-/// connected one and still sends messages. The notice says that a later process exists.
+/// The minimum interval between notices that tell a peer's outdated process that a later one exists. A
+/// process is outdated if it still sends messages but has a lower incarnation than the connected one.
 const LATER_PROCESS_NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The connections of a node to other nodes (Single-Socket Channel): one per pair. When two nodes dial each other at
-/// the same time, the connection that the node with the lower id opened is kept.
+/// A node's connections to other nodes, one per pair (Single-Socket Channel). When two nodes dial each other
+/// simultaneously, the connection opened by the node with the lower id is kept.
 pub(super) struct Peers {
     endpoint: Endpoint,
     clock: Clock,
@@ -80,14 +79,14 @@ pub(super) struct Peers {
 struct ConnectionTable {
     links: BTreeMap<NodeId, PeerLink>,
     pending_connections: BTreeMap<SocketAddr, PendingConnection>,
-    /// The node that answered last at each address.
+    /// The node that last answered at each address.
     node_at_address: BTreeMap<SocketAddr, NodeId>,
-    /// The program of each node, as it was told on the latest link.
+    /// The version that each node reported on its latest link.
     programs: BTreeMap<NodeId, Program>,
     /// The last refusal that was logged: its reason, the peer's address, and the time.
     last_refusal: Option<(String, SocketAddr, Moment)>,
-    /// The serial number of the latest link. Numbers are never reused, so that the end of a link removes only this
-    /// link from the table.
+    /// The serial number of the latest link. Numbers are never reused, so a link that closes removes only
+    /// itself from the table.
     last_serial: u64,
 }
 
@@ -101,30 +100,30 @@ struct PeerLink {
     opened_by: NodeId,
     /// When the link was registered.
     since: Moment,
-    /// When a message was received on the link last, in microseconds of the clock.
+    /// When a message was last received on the link, in monotonic microseconds.
     last_received: Arc<AtomicU64>,
-    /// Set when a message was sent after [`PROBE_AFTER_SILENCE`]: the time, and the number of datagrams received until
-    /// then.
+    /// Set when a message is sent after [`PROBE_AFTER_SILENCE`]: the time, and the number of datagrams
+    /// received so far.
     probe: Option<(Moment, u64)>,
     /// Identifies the link in the table.
     serial: u64,
 }
 
-/// Messages that wait for a connection, and the state of dialling it. A node with several addresses is listed under
-/// the first one that is tried.
+/// The messages queued for a connection, and its dialling state. A node with several addresses is listed
+/// under the first one tried.
 #[derive(Default)]
 struct PendingConnection {
     messages: Vec<PendingMessage>,
     is_dialling: bool,
     /// No attempt begins before this time.
     redial_at: Moment,
-    /// The pause after the last failed attempt; zero if none has failed.
+    /// The backoff after the last failed attempt; zero if none has failed.
     pause: Duration,
     /// Why the last attempt failed, as it was logged.
     problem: String,
 }
 
-/// An encoded message without its envelope, and its destination; `None` is any node that answers.
+/// An encoded message without its envelope, and its destination. `None` means whichever node answers.
 struct PendingMessage {
     to: Option<NodeId>,
     message: Vec<u8>,
@@ -140,22 +139,22 @@ impl Peers {
         let _ = self.driver.set(Arc::downgrade(driver));
     }
 
-    /// Number of nodes to which there is a link.
+    /// The number of nodes that have a link.
     pub(super) fn links(&self) -> usize {
         self.lock().links.len()
     }
 
-    /// The programs of the nodes that have told it, by node.
+    /// The versions that peers have reported.
     pub(super) fn programs(&self) -> BTreeMap<NodeId, Program> {
         self.lock().programs.clone()
     }
 
-    /// A node has told its program.
+    /// Records the version that a peer reported.
     pub(super) fn set_program(&self, peer: NodeId, program: Program) {
         self.lock().programs.insert(peer, program);
     }
 
-    /// A node that is connected under version 1 of the protocol, if there is one.
+    /// Any peer that is connected with protocol version 1.
     pub(super) fn peer_of_version_1(&self) -> Option<NodeId> {
         let is_old = |link: &PeerLink| {
             link.sender.version() == ProtocolVersion::V1 && link.sender.close_reason().is_none()
@@ -173,12 +172,12 @@ impl Peers {
         &self.endpoint
     }
 
-    /// Whether there is an open link that another node has dialled. This proves that others can reach the node.
+    /// Whether another node has dialled a link that is still open, which proves that this node is reachable.
     pub(super) fn has_incoming_link(&self, own: NodeId) -> bool {
         self.lock().links.values().any(|link| link.opened_by != own && link.sender.close_reason().is_none())
     }
 
-    /// Whether an attempt to dial has failed recently.
+    /// Whether a dial has failed recently.
     pub(super) fn has_recent_dial_failure(&self) -> bool {
         let now = self.clock.now().monotonic;
         let has_failed_recently = |pending: &PendingConnection| {
@@ -238,7 +237,8 @@ impl Peers {
         if table.enqueue_or_dial(
             first,
             now,
-            // The version of the new link is not known yet. What version 1 lacks is repeated, or written in another way.
+            // The new link's version is not known yet, so queue only version 1 messages. The protocol retries
+            // the others or falls back to another method.
             (must_enqueue && message.since() == ProtocolVersion::V1)
                 .then(|| PendingMessage { to, message: codec::encode(message) }),
         ) {
@@ -260,8 +260,8 @@ impl Peers {
                 drop(strong);
                 serve(&driver, hello.node, peer_link, receiver, early_frames).await;
             }
-            // No refusal: the other side uses another link, or noticed that it has dialled itself. If its reason was lost,
-            // it dials again and gives it once more.
+            // Not a refusal: the other side is using another link, or noticed that it dialled itself. If its
+            // close reason was lost, it will redial and send it again.
             Err(_)
                 if matches!(
                     sender.close_reason(),
@@ -276,7 +276,7 @@ impl Peers {
         }
     }
 
-    /// Waits up to half a second until queued frames have reached peers and clients, then closes all links.
+    /// Waits up to half a second for queued frames to reach peers and clients, then closes all links.
     pub(super) async fn close(&self, clients: Vec<LinkSender>, reason: &str) {
         let mut links = clients;
         links.extend(self.senders());
@@ -296,7 +296,7 @@ impl Peers {
     fn register(&self, own: &Hello, hello: &Hello, opened_by: NodeId, sender: &LinkSender) -> PeerLink {
         let now = self.clock.now().monotonic;
         let mut table = self.lock();
-        // A node that was replaced by an older program does not tell.
+        // The node may have been downgraded to a release that does not report its version.
         table.programs.remove(&hello.node);
         table.last_serial += 1;
         let new = PeerLink {
@@ -324,7 +324,7 @@ impl Peers {
     fn log_refusal(&self, from: SocketAddr, reason: &str) {
         let now = self.clock.now().monotonic;
         let mut table = self.lock();
-        // The same peer may be refused for two reasons in turn: that of this side, and that of its own side.
+        // The same peer may be refused for two alternating reasons: ours and its own.
         let is_logged = table.last_refusal.as_ref().is_some_and(|(logged_reason, address, at)| {
             (logged_reason == reason || *address == from) && now.since(*at) < REFUSAL_LOG_INTERVAL
         });
@@ -340,8 +340,8 @@ impl Peers {
 }
 
 impl ConnectionTable {
-    /// Decides between a new link to `peer` and the existing one. Returns the superfluous link. Both nodes decide
-    /// independently, with the same result.
+    /// Chooses between a new link to `peer` and the existing one, and returns the redundant one. Both nodes
+    /// decide independently and reach the same result.
     fn register(&mut self, own: NodeId, peer: NodeId, new: PeerLink, now: Moment) -> Option<PeerLink> {
         let lower_id = own.min(peer);
         let replaces = self.links.get_mut(&peer).is_none_or(|old| {
@@ -354,8 +354,9 @@ impl ConnectionTable {
         if replaces { self.links.insert(peer, new) } else { Some(new) }
     }
 
-    /// Called when a message was received from `peer` on `link`. If the link in use has ended or is stale, `link`
-    /// replaces it: it may be the only one that works, for example when only one of the two nodes can dial the other.
+    /// Called when a message arrives from `peer` on `link`. If the link in use is closed or stale, `link`
+    /// replaces it: it may be the only one that works, for example when only one of the two nodes can dial
+    /// the other.
     fn on_received(&mut self, peer: NodeId, link: &PeerLink, now: Moment) {
         let is_needed = self.links.get(&peer).is_none_or(|used| {
             used.serial != link.serial
@@ -373,8 +374,7 @@ impl ConnectionTable {
         used.is_some_and(|used| used.incarnation > link.incarnation && used.sender.close_reason().is_none())
     }
 
-    /// Whether an open link shows that another node than `wanted` uses the address now, so that a message would not
-    /// reach `wanted`.
+    /// Whether an open link shows that the address now belongs to a node other than `wanted`.
     fn is_used_by_another_node(&self, address: SocketAddr, wanted: NodeId) -> bool {
         self.node_at_address
             .get(&address)
@@ -412,12 +412,12 @@ impl ConnectionTable {
         self.node_at_address.insert(address, node);
     }
 
-    /// Removes the pending connection after dialling has succeeded. Returns the queued messages.
+    /// Removes the pending connection after a successful dial, and returns its queued messages.
     fn take_pending(&mut self, first: SocketAddr) -> Vec<PendingMessage> {
         self.pending_connections.remove(&first).map(|pending| pending.messages).unwrap_or_default()
     }
 
-    /// Records that dialling has failed: drops the queued messages, and sets the pause before the next attempt.
+    /// Records a failed dial: drops the queued messages and sets the backoff.
     fn dial_failed(&mut self, address: SocketAddr, now: Moment) -> &mut PendingConnection {
         let pending = self.pending_connections.entry(address).or_default();
         pending.is_dialling = false;
@@ -429,8 +429,8 @@ impl ConnectionTable {
 }
 
 impl PeerLink {
-    /// Starts or ends the probe, then returns [`is_stale`](PeerLink::is_stale). To be called after each message that
-    /// is sent.
+    /// Starts or ends the probe, then returns [`is_stale`](PeerLink::is_stale). Call this after sending each
+    /// message.
     fn check_stale(&mut self, now: Moment) -> bool {
         if now.since(Moment(self.last_received.load(Ordering::Relaxed))) < PROBE_AFTER_SILENCE {
             self.probe = None;
@@ -477,14 +477,14 @@ async fn dial_and_serve(driver: Weak<Driver>, addresses: Vec<SocketAddr>, wanted
     let problem = failures.iter().filter_map(DialFailure::problem).collect::<Vec<_>>().join("; ");
     let mut table = peers.lock();
     let pending = table.dial_failed(first, peers.clock.now().monotonic);
-    // Logged once and not at every attempt, since an outage may last long.
+    // Log once rather than on every attempt, since an outage may last a long time.
     if !problem.is_empty() && pending.problem != problem {
         tracing::warn!(address = %first, "cannot reach a peer, and will keep trying: {problem}");
         pending.problem = problem;
     }
 }
 
-/// Serves the link to a node that answered at the address of another one.
+/// Serves the link to a node that answered at another node's address.
 pub(super) fn serve_other_node(driver: &Weak<Driver>, dialled: Dialled) {
     async_std::task::spawn(start_link(driver.clone(), None, dialled));
 }
@@ -570,8 +570,8 @@ async fn read_stream(
             table.on_received(peer, peer_link, now);
             table.has_later_process(peer, peer_link)
         };
-        // All answers are sent to the later process, so the outdated one would never learn that its node was recovered
-        // elsewhere.
+        // All replies go to the later process, so without this notice the outdated one would never learn that
+        // its node was recovered elsewhere.
         if has_later_process
             && notified_at.is_none_or(|at| now.since(at) >= LATER_PROCESS_NOTICE_INTERVAL)
             && let Some(message) = driver.later_process(peer, peer_link.incarnation)

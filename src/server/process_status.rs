@@ -1,4 +1,4 @@
-//! Adds the figures of the process to a node's status.
+//! Adds process-level statistics to a node's status.
 
 use nix::sys::resource::{UsageWho, getrusage};
 
@@ -7,8 +7,8 @@ use super::peers::Peers;
 use crate::protocol::node::Node;
 use crate::protocol::wire::client::Status;
 
-/// Adds CPU time, memory, disk figures, the number of connections, and the days until the node's certificate expires.
-/// Sorts all counts by name.
+/// Adds CPU time, memory, disk statistics, the number of connections, and the days until the node's
+/// certificate expires. Sorts all counts by name.
 pub(super) fn add_to(status: &mut Status, node: &Node, disk: Option<&Disk>, peers: &Peers) {
     let mut add = |name: &str, count: u64| status.counts.push((name.to_owned(), count));
     if let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) {
@@ -31,7 +31,7 @@ pub(super) fn add_to(status: &mut Status, node: &Node, disk: Option<&Disk>, peer
     status.counts.sort();
 }
 
-/// Why clients should rather use another node; `None` if they need not.
+/// Why clients should prefer another node; `None` if this one is ready.
 pub(super) fn why_unready(node: &Node, disk: Option<&Disk>) -> Option<String> {
     let is_verifying = disk.is_some_and(|disk| !disk.is_verified());
     node.why_unready().or(is_verifying.then(|| "the node is comparing its store with its log".to_owned()))

@@ -1,8 +1,9 @@
-//! The secret with which a restarted node resets connections to its previous process. It is stored in `DIR/reset`.
+//! The secret that lets a restarted node reset connections to its previous process. It is stored in
+//! `DIR/reset`.
 //!
-//! See [`transport::closed_connections`](crate::transport::closed_connections). The secret is not part of the node's
-//! durable state: if it is lost or damaged a new one is created, and peers of the previous process wait for their idle
-//! timeouts instead.
+//! See [`transport::closed_connections`](crate::transport::closed_connections). The secret is not part of the
+//! node's durable state. If it is lost or corrupt, a new one is created, and peers of the previous process
+//! wait for their idle timeouts instead.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};

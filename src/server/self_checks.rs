@@ -1,5 +1,5 @@
-//! Periodic checks of the node's clock, listen address and advertised addresses. The log gets a line when a problem
-//! persists, and one when it is over.
+//! Periodically checks the node's clock, listen address and advertised addresses. Logs once when a problem
+//! persists and once when it clears.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
@@ -14,11 +14,12 @@ use crate::protocol::config::CLOCK_SKEW_MAX;
 /// Interval between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Number of checks after which the node dials itself again at its advertised addresses. Each dial is a whole
+/// The node dials its own advertised addresses only once in this many checks, because each dial is a full
 /// handshake.
 const CHECKS_PER_SELF_DIAL: u32 = 12;
 
-/// Reports a condition only after two equal results in a row, so that a momentary problem causes no log line.
+/// Debounces a condition: it is reported only after two equal results in a row, so a transient problem is not
+/// logged.
 #[derive(Clone, Copy, Debug, Default)]
 struct Alert {
     /// Number of consecutive results that differ from what was last reported.
@@ -34,7 +35,7 @@ enum AlertChange {
 }
 
 impl Alert {
-    /// Records the result of a check. Returns a change when it was found twice in a row.
+    /// Records the result of a check. Returns a change once it has been seen twice in a row.
     fn record_result(&mut self, is_wrong: bool) -> Option<AlertChange> {
         self.differing_results = if is_wrong == self.is_raised { 0 } else { self.differing_results + 1 };
         if self.differing_results < 2 {
@@ -60,7 +61,7 @@ pub(super) async fn run(driver: Weak<Driver>, listen: SocketAddr) {
         drop(strong);
         check_clock(&mut clock, ahead_ms);
         check_listen_address(&mut interface, listen);
-        // The listen address itself needs no check by dialling.
+        // There is no need to dial the listen address itself.
         let other_addresses: Vec<SocketAddr> = own.into_iter().filter(|address| *address != listen).collect();
         if !other_addresses.is_empty() && (check % CHECKS_PER_SELF_DIAL == 0 || advertised.is_changing()) {
             check_advertised_addresses(&mut advertised, &driver, &other_addresses).await;
@@ -105,8 +106,8 @@ fn check_listen_address(alert: &mut Alert, listen: SocketAddr) {
     }
 }
 
-/// Dials this node at its advertised addresses. A failure alone proves nothing: some routers do not route packets from
-/// inside to their own outside address. So it counts only if no other node has an open link that it dialled itself.
+/// Dials this node at its advertised addresses. A failure alone proves nothing, because some routers do not
+/// support hairpin NAT. It counts only if there is also no open incoming link from another node.
 async fn check_advertised_addresses(alert: &mut Alert, driver: &Weak<Driver>, addresses: &[SocketAddr]) {
     let Some(strong) = driver.upgrade() else { return };
     let (endpoint, own) = (strong.peers().endpoint().clone(), strong.hello());

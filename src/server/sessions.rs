@@ -1,4 +1,5 @@
-//! Serves the connections of clients: decodes requests, checks the client's role, and passes the requests to the node.
+//! Serves client connections: decodes requests, checks the client's role, and passes the requests to the
+//! node.
 
 use std::sync::{Arc, Weak};
 
@@ -19,16 +20,16 @@ use crate::transport::validity::Lifetime;
 const EXPIRED: &str =
     "the client certificate or its CA has expired: issue a new certificate with `starling cert client`";
 
-/// Handles administrative requests that concern the process and not the protocol.
+/// Handles admin requests, which concern the process rather than the protocol.
 #[derive(Clone)]
 pub(super) struct AdminHandler {
-    /// Fault injection of the node's socket; `None` if the node was started without `--faults`.
+    /// Fault injection for the node's socket; `None` if the node was started without `--faults`.
     pub(super) faults: Option<Arc<Faults>>,
     /// Asks the process to stop.
     pub(super) stop: Sender<()>,
 }
 
-/// When the certificate of a session expires. TLS checks the dates only during the handshake.
+/// When a session's certificate expires. TLS checks validity only during the handshake.
 enum CertificateExpiry {
     /// The node's own HTTP gateway. Like the links between nodes, it outlives the node's certificate.
     Never,
@@ -84,7 +85,8 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
             };
             let ClientFrame { id, deadline_ms, request } = frame;
             let reply = match (required_role(&request), request) {
-                // Refused rather than disconnected, so that the client knows why, and that its writes were not applied.
+                // Refuse rather than disconnect, so that the client learns the reason and knows that its
+                // writes were not applied.
                 _ if has_expired => Answer::Refused(Problem::new(Code::Forbidden, EXPIRED)),
                 (required_role, _) if role < required_role => {
                     let message =

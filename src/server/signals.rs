@@ -10,10 +10,10 @@ use futures_lite::AsyncReadExt;
 use signal_hook::low_level::{pipe, unregister};
 use signal_hook::{SigId, flag};
 
-/// Receives signals, until it is dropped.
+/// Receives signals until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Signals {
-    /// Gets a byte for each signal.
+    /// Receives one byte per signal.
     received: Async<UnixStream>,
     has_received_any: Arc<AtomicBool>,
     handlers: Vec<SigId>,
@@ -34,15 +34,16 @@ impl Signals {
         Ok(signals)
     }
 
-    /// For long work that does not await.
+    /// Whether any signal has arrived. For long-running work that cannot await.
     pub(crate) fn has_received_any(&self) -> bool {
         self.has_received_any.load(Ordering::Relaxed)
     }
 
     /// Waits for the next signal.
     pub(crate) async fn next(&mut self) {
-        // Signals that came together count as one: some programs signal a process and then its whole group. The sending
-        // end is open as long as the handlers are, so what is not a byte is an error that lasts.
+        // Signals that arrive together count as one, because some programs signal a process and then its
+        // whole group. The sending end stays open as long as the handlers do, so any other result is a
+        // permanent error.
         if !matches!(self.received.read(&mut [0; 64]).await, Ok(1..)) {
             std::future::pending().await
         }

@@ -3,7 +3,7 @@
 //! ```text
 //! either node ──Program──────▶ the other    after the hello
 //! client      ──AskPrograms──▶ node
-//! client      ◀──Programs───── node         its own version and those of its connected peers
+//! client      ◀──Programs───── node         its own version and those its peers reported
 //! ```
 
 use serde::{Deserialize, Serialize};

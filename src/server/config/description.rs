@@ -1,4 +1,4 @@
-//! Settings by name, and which of them take effect without a restart.
+//! Lists settings by name, and says which of them can change without a restart.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -13,7 +13,7 @@ fn by_name(settings: &[(&str, &dyn Display)]) -> BTreeMap<String, String> {
 }
 
 impl ServerConfig {
-    /// The settings that a running node takes over.
+    /// The settings that a running node applies without a restart.
     #[must_use]
     pub fn live_settings(&self) -> BTreeMap<String, String> {
         let ServerConfig {
@@ -60,7 +60,7 @@ impl ServerConfig {
         ])
     }
 
-    /// The settings that are read at the start only, and are usually the same on all nodes.
+    /// The settings that are only read at startup and are usually the same on all nodes.
     #[must_use]
     pub fn start_settings(&self) -> BTreeMap<String, String> {
         let ServerConfig { node: NodeConfig { membership, exchange, .. }, disk, log, .. } = self;
@@ -84,7 +84,7 @@ impl ServerConfig {
 }
 
 impl Settings {
-    /// Of the settings that belong to this node alone, those that a restart would change from `started`.
+    /// The node-specific settings that differ from `started` and so need a restart.
     pub fn changed_own(&self, started: &Settings) -> impl Iterator<Item = &'static str> {
         [
             ("http.listen", self.http.listen != started.http.listen),

@@ -1,17 +1,18 @@
-//! The file of the secrets that seal contexts. Each line is 64 hexadecimal digits, or `founding` for the secret that was
-//! drawn at the founding. The first one seals, and all open.
+//! The file of secrets that sign contexts. Each line is either 64 hexadecimal digits or `founding`, the
+//! secret generated at bootstrap. The first secret signs new contexts, and all of them are accepted when
+//! verifying.
 
 use std::path::Path;
 
 use crate::protocol::causality::ClusterSecret;
 
-/// Stands for the secret of the founding.
+/// Refers to the secret generated at bootstrap.
 pub(super) const FOUNDING: &str = "founding";
 
-/// A node tries each secret on a context that is damaged.
+/// Limited because a node tries every secret before it rejects a context.
 const SECRETS_MAX: usize = 8;
 
-/// Reads the file. Errors show none of its contents.
+/// Reads the file. Errors never include its contents.
 pub fn load(path: &Path) -> Result<Vec<Option<ClusterSecret>>, String> {
     let parsed =
         std::fs::read_to_string(path).map_err(|error| error.to_string()).and_then(|text| parse(&text));

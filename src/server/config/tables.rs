@@ -1,4 +1,4 @@
-//! The tables of the configuration file: their settings, checks and defaults.
+//! The tables of the configuration file, with their validation and defaults.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -40,33 +40,33 @@ settings_table! {
     DiskSettings {
         /// Size of a log segment in bytes.
         segment_bytes: u64,
-        /// Bytes of log after which a checkpoint is made.
+        /// Make a checkpoint after this many bytes of log.
         checkpoint_bytes: u64,
-        /// Time after which a checkpoint is made.
+        /// Make a checkpoint after this time.
         checkpoint_interval_ms: u64,
-        /// Memory of new records above which they are written to the store.
+        /// Flush the memtable when it exceeds this size.
         memtable_bytes: u64,
-        /// Memory of new records above which updates are refused.
+        /// Refuse updates when the memtable and the unsynced log exceed this size.
         backlog_bytes_max: u64,
-        /// Free bytes on the file system below which writes are refused.
+        /// Refuse writes when the file system has fewer free bytes than this.
         free_space_floor_bytes: u64,
-        /// For how long a start reads the store before the node serves, at most.
+        /// Maximum time that startup spends reading the store before the node serves.
         warm_up_max_ms: u64,
-        /// Memory for memtable, record cache and sled's pages, in bytes.
+        /// Memory for the memtable, the record cache and sled's pages.
         cache_bytes: u64,
-        /// Memory for the latest changes, from which watches resume.
+        /// Memory for the change history, from which watches resume.
         history_bytes: u64,
-        /// Size in bytes from which on a record is stored in a file of its own.
+        /// Store records of at least this size in separate files.
         large_record_bytes: u64,
-        /// Number of records from which on the store packs them into blocks.
+        /// Pack records into blocks once the node has this many.
         blocks_from_records: u64,
-        /// Size of the store, in percent of the live data, above which it is rewritten.
+        /// Compact the store when its size exceeds this percentage of the live data.
         compact_percent: u64,
-        /// Size of the store in bytes below which it is never rewritten.
+        /// Never compact a store that is smaller than this.
         compact_floor_bytes: u64,
-        /// Live data copied per second while the store is rewritten.
+        /// Rate limit for compaction, in bytes of live data.
         compact_bytes_per_second: u64,
-        /// Live data read per second by the scrub.
+        /// Rate limit for the scrub, in bytes of live data.
         scrub_bytes_per_second: u64,
     }
 }
@@ -88,15 +88,15 @@ settings_table! {
 settings_table! {
     /// The table `[membership]`; see [`MembershipConfig`].
     MembershipSettings {
-        /// Interval between two rounds of gossip.
+        /// Interval between gossip rounds.
         period_ms: u64,
         /// Number of nodes that monitor each node.
         observers: usize,
-        /// Silence of a node after which it is probed through other nodes.
+        /// How long a node may be silent before it is probed through other nodes.
         silence_max_ms: u64,
-        /// Time from the suspicion of a node until it counts as down.
+        /// How long a node is suspect before it counts as down.
         suspicion_ms: u64,
-        /// Number of members that left or died and are still remembered.
+        /// Maximum number of departed or failed members to remember.
         book_max: usize,
     }
 }
@@ -105,11 +105,11 @@ settings_table! {
     ReplicationSettings {
         /// Maximum number of concurrent requests.
         requests_max: usize,
-        /// Time after which an unanswered message is sent again.
+        /// Time after which an unanswered message is resent.
         resend_after_ms: u64,
-        /// Minimum time after which a read from a slow replica is hedged.
+        /// Minimum delay before a read from a slow replica is hedged.
         hedge_min_ms: u64,
-        /// Reads of one owner, in a thousand, that are compared with a majority.
+        /// How many single-replica reads per thousand are compared with a majority read.
         staleness_sample_per_mille: u32,
     }
 }
@@ -117,7 +117,7 @@ settings_table! {
 settings_table! {
     /// The table `[exchange]`; see [`ExchangeConfig`].
     ExchangeSettings {
-        /// Interval between two exchanges with an owner that had equal contents.
+        /// Interval between anti-entropy sessions with a replica that was in sync.
         cycle_ms: u64,
         /// Maximum number of records sent per second.
         keys_per_second: u64,
@@ -131,9 +131,9 @@ settings_table! {
     HintSettings {
         /// Maximum size of all hints in bytes.
         bytes_max: u64,
-        /// Maximum size of the hints for one owner in bytes.
+        /// Maximum size of the hints for one replica in bytes.
         bytes_per_target_max: u64,
-        /// Interval between two checks for hints that can be replayed.
+        /// Interval between checks for hints that can be replayed.
         replay_every_ms: u64,
         /// Maximum number of hints replayed after each check.
         replay_batch: usize,
@@ -143,19 +143,19 @@ settings_table! {
 settings_table! {
     /// The table `[http]`; see [`HttpConfig`].
     HttpSettings {
-        /// Whether the node's own port serves HTTP/3.
+        /// Whether to serve HTTP/3 on the node's main port.
         http3: bool,
         /// `HOST:PORT` for HTTP/1.1 without TLS.
         listen: String,
         /// `HOST:PORT` for HTTP/1.1 with TLS.
         listen_tls: String,
-        /// The file of the bearer tokens.
+        /// The bearer token file.
         tokens: PathBuf,
         /// Whether the TCP addresses serve `/metrics` without credentials.
         public_metrics: bool,
-        /// The origins of the web pages that may send requests.
+        /// The allowed CORS origins.
         origins: Vec<String>,
-        /// Open connections of each address, at most.
+        /// Maximum number of open connections per listener.
         connections_max: usize,
     }
 }

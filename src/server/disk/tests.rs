@@ -25,13 +25,13 @@ fn small_options() -> DiskOptions {
         segment_bytes: 1 << 20,
         checkpoint_bytes: 512 << 10,
         checkpoint_interval: Duration::from_secs(3_600),
-        // Every record goes to the store at once.
+        // Flush every record immediately.
         memtable_bytes: 0,
         cache_bytes: 8 << 20,
         warm_up_max: Duration::ZERO,
         free_space_floor: 0,
         compact_percent: 0,
-        // Most tests begin without blocks, and go on with them.
+        // Most tests start without blocks and switch to them partway through.
         blocks_from_records: 100,
         ..DiskOptions::default()
     }
@@ -47,7 +47,7 @@ fn open_verified(path: &Path) -> Disk {
     disk
 }
 
-/// A directory that an earlier commit has written.
+/// Unpacks a golden data directory written in the given format.
 fn sample(format: u32) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let sample = format!("{}/tests/golden/directory-format-{format}.tar.gz", env!("CARGO_MANIFEST_DIR"));
@@ -230,7 +230,7 @@ fn updates_are_refused_while_the_backlog_exceeds_its_limit() {
         let (_, applied) = update(&mut disk, key(*number), put(number + 1, Some(&value(1))));
         applied == Applied::Refused(Refusal::Overloaded)
     });
-    // Each of 1,000 bytes counts twice: for the log and for the store.
+    // Each 1,000-byte value counts twice: in the log and in the memtable.
     assert!((5..10).contains(&refused.unwrap()), "{refused:?}");
     assert!(disk.is_saturated());
     let merged = (200..300).take_while(|number| {
@@ -262,7 +262,7 @@ fn a_store_that_lost_records_is_found_out_slot_by_slot() {
     let mut disk = open(folder.path());
     wait_until(&mut disk, Disk::is_verified);
     assert!(disk.untrusted_slots().iter().eq([&slot]));
-    // Such a slot does not vote: all reads and writes of it are refused as lost.
+    // A suspect slot refuses all reads and writes as lost.
     let mut replies = Vec::new();
     disk.submit(Ticket(1), DiskRequest::Read { slot, key: key(7) }, &mut replies).unwrap();
     assert!(matches!(replies.pop(), Some(DiskReply::Read { stored: Stored::Lost, .. })));
@@ -274,7 +274,8 @@ fn a_store_that_lost_records_is_found_out_slot_by_slot() {
     ));
 }
 
-/// sled opens most damaged files without an error but without some or all of their keys, and fails to open the others.
+/// sled opens most corrupt files without an error but with some or all keys missing, and fails to open the
+/// rest.
 #[test]
 fn store_damage_affects_only_the_damaged_slots() {
     check_store_damage(0, "store/db", 30, Some(100));
@@ -283,18 +284,20 @@ fn store_damage_affects_only_the_damaged_slots() {
 #[test]
 fn damage_of_blocks_or_their_addresses_affects_only_their_slots() {
     check_store_damage(1, "store/blocks", 12, Some(13));
-    // A few pages of sled have the addresses of all these records.
+    // The addresses of all these records fit in a few sled pages.
     check_store_damage(1, "store/db", 6, None);
 }
 
-/// Damages a file in many ways. Slots that are trusted must be whole. Unless the file is cut, fewer than `slots_max` are not.
+/// Corrupts a file in many ways. Trusted slots must be intact. Unless the file was truncated, fewer than
+/// `slots_max` may be untrusted.
 fn check_store_damage(blocks_from_records: u64, name: &str, rounds: usize, slots_max: Option<usize>) {
     let open = |path: &Path| {
         Disk::open(path, DiskOptions { blocks_from_records, ..small_options() }, || {}).unwrap()
     };
     const KEYS: u64 = 400;
     let folder = tempfile::tempdir().unwrap();
-    // Several runs, so that sled's file has several parts to damage, and older versions of its records.
+    // Use several runs, so that sled's file has several parts to corrupt and holds older versions of its
+    // records.
     for run in 0..8 {
         let mut disk = open(folder.path());
         for number in (0..KEYS).filter(|number| run == 0 || number % 8 == run) {
@@ -385,7 +388,7 @@ fn failed_log_write_poisons_the_disk_permanently() {
     update(&mut disk, key(1), put(1, Some(b"v")));
     disk.dispatch_jobs();
     wait_until(&mut disk, |disk| disk.durable() == Lsn(1));
-    // The next segment cannot be created: a directory that is not empty has its name.
+    // Block the next segment by putting a non-empty directory in its place.
     fs::create_dir_all(folder.path().join("log/00000000000000000002.seg/x")).unwrap();
     let begun = Instant::now();
     let mut number = 2;
@@ -456,8 +459,8 @@ const CHILD: &str = "STARLING_DISK_TEST_CHILD";
 /// Makes the child process compact its store repeatedly.
 const COMPACT_REPEATEDLY: &str = "STARLING_DISK_TEST_REWRITES";
 
-/// Not a test of its own, but the child process that [`nothing_durable_is_lost_to_kill_9`] starts and kills. Writes
-/// rising versions of 300 keys and prints each version that was reported durable.
+/// Not a test in itself, but the child process that [`nothing_durable_is_lost_to_kill_9`] starts and kills.
+/// Writes increasing versions of 300 keys and prints each version that is reported durable.
 #[test]
 fn child_process_writes_until_killed() {
     let Some(path) = std::env::var_os(CHILD) else { return };
@@ -470,7 +473,7 @@ fn child_process_writes_until_killed() {
     loop {
         for _ in 0..50 {
             version += 1;
-            // Now and then a record gets a file of its own.
+            // Occasionally write a record large enough to get its own file.
             let value = version.to_le_bytes().repeat(if version.is_multiple_of(37) { 5_000 } else { 60 });
             let lsn = overwrite(&mut disk, key(version % 300), version, &value);
             waiting.push_back((lsn, version));
@@ -519,8 +522,7 @@ fn nothing_durable_is_lost_to_kill_9() {
     let mut durable = BTreeMap::new();
     for round in 0_u64..15 {
         let (mut child, lines) = start_child(folder.path());
-        // The child is killed after a number of acknowledgements that differs from round to round, whatever it is
-        // doing then.
+        // Kill the child, whatever it is doing, after a number of acknowledgements that varies by round.
         let mut acknowledged = 0;
         let target = 1 + round * round * 40;
         for line in lines {
@@ -536,7 +538,7 @@ fn nothing_durable_is_lost_to_kill_9() {
         child.wait().unwrap();
         assert!(acknowledged >= target, "the child ended by itself");
 
-        // A second child is killed during its start.
+        // Kill a second child during startup.
         let (mut child, mut lines) = start_child(folder.path());
         assert!(lines.any(|line| line.contains("opening")));
         let begun = Instant::now();
@@ -574,7 +576,7 @@ fn store_files_are_rewritten_at_the_first_start_after_a_disk_failure() {
     let mut disk = open(folder.path());
     update(&mut disk, key(1), put(1, Some(b"v")));
     disk.close().unwrap();
-    // An extra file, since sled writes to its own files at each start.
+    // Use an extra file, since sled writes to its own files on every start.
     let file = fs::File::create(folder.path().join("store/untouched")).unwrap();
     (&file).write_all(b"contents").unwrap();
     let start_rewrites_files = || {
@@ -592,7 +594,7 @@ fn store_files_are_rewritten_at_the_first_start_after_a_disk_failure() {
     assert!(!start_rewrites_files(), "once is enough");
 }
 
-/// This happens after damage that no inspection detects, such as a page that sled itself has lost.
+/// This happens after corruption that inspection cannot detect, such as a page that sled itself has lost.
 #[test]
 fn store_that_failed_on_its_contents_is_salvaged_at_the_next_start() {
     let folder = tempfile::tempdir().unwrap();
@@ -648,7 +650,7 @@ fn damaged_store_without_its_log_is_not_changed() {
     disk.close().unwrap();
     fs::remove_dir_all(folder.path().join("log")).unwrap();
     let db = folder.path().join("store/db");
-    // sled does not open a database with a damaged snapshot.
+    // sled refuses to open a database with a corrupt snapshot.
     fs::write(folder.path().join("store/snap.7FFFFFFFFFFFFFFF"), "this is no snapshot").unwrap();
     let before = fs::read(&db).unwrap();
     let error = Disk::open(folder.path(), small_options(), || {}).unwrap_err();

@@ -1,4 +1,4 @@
-//! Counts the requests of clients, and measures the time from their arrival to their answers.
+//! Counts client requests and measures their latency from arrival to response.
 
 use std::collections::HashMap;
 
@@ -10,11 +10,11 @@ use crate::protocol::id::SessionId;
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::{Answer, Code, Outcome, Request, Write};
 
-/// The bounds of the histogram, in seconds.
+/// The histogram's bucket bounds, in seconds.
 const BUCKETS: [f64; 16] =
     [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
-/// The label of each [`Operation`], in their order.
+/// The label of each [`Operation`], in declaration order.
 const LABELS: [&str; 8] = ["get", "put", "delete", "increment", "conditional", "list", "watch", "insert"];
 
 #[derive(Clone, Copy)]
@@ -29,13 +29,13 @@ enum Operation {
     Insert,
 }
 
-/// The metrics of requests. Each attempt of a client counts.
+/// Request metrics. Each attempt by a client counts separately.
 pub(in crate::server) struct RequestMetrics {
     in_flight: HashMap<(SessionId, u64), (Operation, Moment)>,
     results: IntCounterVec,
     quorum_failures: IntCounterVec,
     durations: HistogramVec,
-    /// The series of each operation that need no lookup: successes, quorum failures, durations.
+    /// Each operation's success, quorum failure and duration series, cached to avoid a label lookup.
     series: [(IntCounter, IntCounter, Histogram); LABELS.len()],
 }
 
@@ -65,7 +65,7 @@ impl RequestMetrics {
     pub(in crate::server) fn begin(&mut self, id: (SessionId, u64), request: &Request, now: Moment) {
         let operation = match request {
             Request::Read(_) => Operation::Get,
-            // A direct read counts at the one owner that sends the values.
+            // A direct read is counted only on the replica that sends the values.
             Request::DirectRead(read) if read.wants_values => Operation::Get,
             Request::Write(Write { condition: Some(_), .. }) => Operation::Conditional,
             Request::Write(Write { adds: Some(_), .. }) => Operation::Increment,
@@ -82,7 +82,7 @@ impl RequestMetrics {
     pub(in crate::server) fn end(&mut self, id: (SessionId, u64), answer: &Answer, now: Moment) {
         let Some((operation, began)) = self.in_flight.remove(&id) else { return };
         if matches!(answer, Answer::Direct(None)) {
-            // The read counts at the coordinator that the client asks instead.
+            // The read will be counted on the coordinator that the client falls back to.
             return;
         }
         let (successes, quorum_failures, durations) = &self.series[operation as usize];
@@ -90,7 +90,7 @@ impl RequestMetrics {
         let problem = match answer {
             Answer::Refused(problem) => Some(problem),
             Answer::Read(read) => read.problem.as_ref(),
-            // That a condition does not hold is an answer, and no failure.
+            // A failed precondition is a normal result, not an error.
             Answer::Written(written) if written.outcome != Outcome::Committed && written.found.is_none() => {
                 written.problem.as_ref()
             }

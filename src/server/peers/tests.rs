@@ -20,8 +20,7 @@ fn messages(to: u64, bytes: usize) -> Option<PendingMessage> {
     Some(PendingMessage { to: Some(NodeId(to)), message: vec![0; bytes] })
 }
 
-/// Two endpoints, and `links` links between them: first the ends of the dialling side, then those of the accepting
-/// side.
+/// Creates two endpoints with `links` links between them. Returns the dialling ends, then the accepting ends.
 async fn linked(links: usize) -> (Endpoint, Endpoint, Vec<Link>, Vec<Link>) {
     let authority = Authority::create("test").unwrap();
     let (here, there) = (endpoint(&authority, "n1"), endpoint(&authority, "n2"));
@@ -71,9 +70,9 @@ fn both_nodes_keep_the_link_opened_by_the_lower_id_unless_it_was_given_up() {
         for own in [1, 2] {
             assert_eq!(kept(own, (1, 1), (2, 1), shortly_after), 1);
             assert_eq!(kept(own, (2, 1), (1, 1), shortly_after), 2);
-            // A node that dials although there is an older link cannot use that link.
+            // If a node dials despite an older link, it must be unable to use that link.
             assert_eq!(kept(own, (1, 1), (2, 1), DIAL_RACE_MAX), 2);
-            // A link to a restarted peer wins, and a late link of the peer's previous process loses.
+            // A link to a restarted peer wins, and a late link from the peer's previous process loses.
             assert_eq!(kept(own, (1, 1), (2, 2), shortly_after), 2);
             assert_eq!(kept(own, (2, 2), (1, 1), DIAL_RACE_MAX), 1);
         }
@@ -158,7 +157,7 @@ fn superfluous_link_is_used_when_the_other_one_is_lost() {
         let (here, _there, dialled, _accepted) = linked(2).await;
         let peers = Peers::new(here, Clock::start());
         let (own, other) = (hello(2, "n2", 1), hello(1, "n1", 1));
-        // The node with the lower id opened the first link, so the second one is superfluous.
+        // The node with the lower id opened the first link, so the second one is redundant.
         let used = peers.register(&own, &other, other.node, &dialled[0].sender);
         let spare = peers.register(&own, &other, own.node, &dialled[1].sender);
         let now = peers.clock.now().monotonic;

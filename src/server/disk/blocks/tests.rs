@@ -74,7 +74,7 @@ fn every_key_has_its_old_or_new_value_wherever_a_crash_comes() {
                 new.iter().map(|(key, value)| (&key[..], value.as_deref())).collect();
             let (before, mut reported) = (contents(&map), changes.iter());
             map.writes_left.set(rng.below(12));
-            // It begins as a store of an earlier version.
+            // Start as a store from a release without blocks.
             let block_bytes = if step < 5 { 0 } else { 80 };
             let outcome = apply(&map, &changes, block_bytes, |old| {
                 assert_eq!(old, before.get(reported.next().unwrap().0).map(Vec::as_slice));

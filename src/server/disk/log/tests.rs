@@ -12,7 +12,7 @@ fn open(folder: &Path) -> Result<(SegmentedLog, Scan), OpenError> {
     Ok((found.resume(SEGMENT).unwrap(), scan))
 }
 
-/// Appends one entry of about `bytes` as a group of its own.
+/// Appends one entry of about `bytes` as its own group.
 fn append(log: &mut SegmentedLog, lsn: u64, bytes: usize) {
     let mut group = Group::new(Lsn(lsn));
     group.push(&Entry::Meta(vec![(MetaKey::Start, Some(Bytes::from(vec![lsn as u8; bytes])))]));
@@ -147,7 +147,7 @@ fn a_torn_tail_is_cut_and_the_log_goes_on_behind_it() {
     assert_eq!((scan.end, scan.tail), (Lsn(2), Tail::Clean));
 }
 
-/// A start seals the tail that it found intact, so that later damage to the tail is detected.
+/// Startup writes an end marker after an intact tail, so that later corruption of that tail is detected.
 #[test]
 fn log_with_a_flipped_byte_or_missing_segment_is_untrusted() {
     let folder = tempfile::tempdir().unwrap();
@@ -178,7 +178,7 @@ fn log_with_a_flipped_byte_or_missing_segment_is_untrusted() {
 
 #[test]
 fn exhausted_quota_counts_as_out_of_space() {
-    // Only writing zeros ahead tolerates these errors; a group that does not fit is a failure of the disk.
+    // Only zero-filling tolerates these errors. A group that does not fit is a disk failure.
     for (number, expected) in [
         (nix::errno::Errno::ENOSPC, true),
         (nix::errno::Errno::EDQUOT, true),

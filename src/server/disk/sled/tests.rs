@@ -36,7 +36,7 @@ fn scan_misses_no_record_of_blocks_that_are_split_under_it() {
     assert_eq!(next, 2_000);
 }
 
-/// Gives these keys a value of 1,000 such bytes.
+/// Sets each key to 1,000 copies of `byte`.
 fn fill(store: &mut SledStore, keys: impl Iterator<Item = u8>, byte: u8) {
     let value = Some(StoredValue::from(Bytes::from(vec![byte; 1_000])));
     let batch = keys.map(|key| Replacement::new(contract::slot(1), vec![key].into(), value.clone()));
@@ -75,7 +75,7 @@ fn block_file_stays_small_under_updates_and_restarts() {
     let mut expected = [0; 200];
     for run in 0..4 {
         let mut store = open_with_blocks(folder.path());
-        // Each run leaves more keys as they are.
+        // Each run leaves more keys unchanged.
         for step in 0..50 {
             let (first, byte) = (step % (10 - 2 * run) * 20, run * 50 + step);
             fill(&mut store, first..first + 20, byte);
@@ -88,7 +88,7 @@ fn block_file_stays_small_under_updates_and_restarts() {
     }
 }
 
-/// The worst that a power failure can do: the block file has all later writes, and sled has none.
+/// The worst case for a power failure: the block file keeps all later writes, and sled keeps none.
 #[test]
 fn blocks_of_the_last_synced_state_are_not_overwritten() {
     let [folder, crashed] = [(); 2].map(|()| tempfile::tempdir().unwrap());
@@ -98,7 +98,7 @@ fn blocks_of_the_last_synced_state_are_not_overwritten() {
     store.close().unwrap();
     let copy = |path: &Path| fs::copy(path, crashed.path().join(path.file_name().unwrap())).unwrap();
     files_in(folder.path()).unwrap().iter().for_each(|path| _ = copy(path));
-    // Too few updates for a sync of sled.
+    // Too few updates to trigger a sync of sled.
     let mut store = open_with_blocks(folder.path());
     (3..8).for_each(|byte| fill(&mut store, (byte * 20..).take(5), byte));
     copy(&folder.path().join("blocks"));
@@ -115,7 +115,7 @@ fn block_that_is_damaged_while_the_store_is_open_is_not_taken_for_absent() {
         store.get(contract::slot(1), &[key]).unwrap().unwrap().check(&[key]).is_err()
     };
     assert!(is_corrupt(&store, 0));
-    // A write replaces the corrupt block. Its other key must still not pass for absent.
+    // A write replaces the corrupt block. Its other key must still not look absent.
     fill(&mut store, 1..2, 2);
     assert!(is_corrupt(&store, 0));
     assert_eq!(store.get(contract::slot(1), &[2]), Ok(None));
@@ -173,7 +173,7 @@ fn store_of_an_earlier_version_gets_a_key_index() {
         Replacement::new(Slot::of_key(key), Bytes::from_static(key), Some(value))
     };
     let store = SledStore::open(folder.path(), 8 << 20, 1).unwrap();
-    // An earlier version writes no index, whether the store has one or not.
+    // An earlier release does not update the index, whether or not the store has one.
     let write_as_before = |store: &SledStore, keys: [&'static [u8]; 2], through: u64| {
         store.call(|db| {
             for Replacement { slot, key, value, .. } in keys.map(holds) {

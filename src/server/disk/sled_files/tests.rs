@@ -59,7 +59,7 @@ fn salvaged(folder: &Path) -> Contents {
         Ok(())
     })
     .unwrap();
-    // What belongs to no slot: the position and the key index.
+    // Drop the entries that belong to no slot: the LSNs and the key index.
     found.retain(|key, _| !key.starts_with(&[0xff]));
     found
 }
@@ -135,7 +135,7 @@ fn corrupt_or_zeroed_segment_header_loses_no_record() {
             assert!(is_corrupt(folder.path(), 1), "segment at {offset}, {} bytes", bad.len());
             let found = salvaged(folder.path());
             let wrong = contents.iter().filter(|(key, value)| found.get(*key) != Some(value)).count();
-            // A zeroed sector also takes the first message with it, which holds at most one page.
+            // Zeroing the sector also destroys the first message, which holds at most one page.
             assert!(
                 wrong <= if bad.len() > SEGMENT_HEADER { 16 } else { 0 },
                 "segment at {offset}: {wrong} records"
@@ -145,7 +145,7 @@ fn corrupt_or_zeroed_segment_header_loses_no_record() {
     }
 }
 
-/// sled may open a database without a segment only if it loses no record. With two runs there is a snapshot.
+/// A database with a missing segment may be opened only if no record is lost. Two runs produce a snapshot.
 #[test]
 fn missing_segment_is_detected() {
     for runs in [1, 2] {
@@ -186,7 +186,7 @@ fn parser_accepts_arbitrary_bytes_without_panic() {
 
 #[test]
 fn values_that_look_like_messages_do_not_slow_the_search() {
-    // Headers of messages of 65,793 bytes, one after the other.
+    // Back-to-back headers of 65,793-byte messages.
     let segment: Vec<u8> = [0xfa, 1, 1, 1, 1, 1].iter().copied().cycle().take(SEGMENT_BYTES).collect();
     let mut found = Vec::new();
     format::scan_segment(&segment, SEGMENT_BYTES, 1, &mut |item| found.push(item));

@@ -1,4 +1,4 @@
-//! When a store begins to pack blocks, and that it keeps all records and their index.
+//! Tests when a store starts packing blocks, and that it keeps all records and their index.
 
 use super::compaction::{compact, listed};
 use super::*;
@@ -26,7 +26,7 @@ fn has_block_file(path: &Path) -> bool {
     path.join("store/blocks").exists()
 }
 
-/// The number of blocks with several entries that sled has itself.
+/// The number of multi-entry blocks stored directly in sled.
 fn blocks_in_sled(path: &Path) -> usize {
     let (mut count, segment_bytes) = (0, super::super::sled::SEGMENT_BYTES as u64);
     sled_files::salvage::<OpenError>(&path.join("store"), segment_bytes, u64::MAX, &mut |key, block| {
@@ -91,7 +91,8 @@ fn salvaged_and_compacted_stores_keep_records_and_index() {
     check_keys(folder.path(), 500);
 }
 
-/// The samples were written by [`write_keys`], and are never written again. That of format 7 has its blocks in sled.
+/// The samples were written by [`write_keys`] and must never be regenerated. The format 7 sample has its
+/// blocks in sled.
 #[test]
 fn samples_of_formats_7_and_8_open_and_take_further_records() {
     for format in [7, 8] {

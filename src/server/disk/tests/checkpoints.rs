@@ -1,4 +1,4 @@
-//! When records leave the memtable for the store.
+//! Tests when the memtable is flushed.
 
 use super::*;
 use crate::server::disk::checkpoint_schedule::QUIET_SPAN;
@@ -15,7 +15,7 @@ fn a_record_that_is_replaced_in_memory_never_reaches_the_store() {
     wait_until(&mut disk, |disk| disk.durable() == last);
     assert_eq!((disk.fed_through(), disk.engine.store().through().unwrap()), (Lsn(0), Lsn(0)));
     assert!(disk.engine.unfed_bytes() < 20 * 200, "of 20 records, 2 are left: {}", disk.engine.unfed_bytes());
-    // Much log asks for a checkpoint, and that for all records.
+    // A long log triggers a checkpoint, which flushes all records.
     disk.checkpoints.logged_bytes = disk.options.checkpoint_bytes;
     wait_until(&mut disk, |disk| disk.checkpoints.entry > last);
     assert_eq!((disk.engine.unfed_bytes(), disk.is_dirty()), (0, false));

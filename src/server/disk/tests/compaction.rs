@@ -1,4 +1,4 @@
-//! Compaction of the store during normal use, with kills of the process, and with damaged contents.
+//! Tests compaction under normal use, when the process is killed, and with corrupt contents.
 
 use super::*;
 use crate::protocol::storage::op::KeyRange;
@@ -35,9 +35,9 @@ fn writes_and_removals_during_compaction_reach_the_new_store() {
     compact(&mut disk, |disk| {
         for _ in 0..5 {
             version += 1;
-            // Existing keys before and after the end of the copy, new keys, and removals.
+            // Mix existing keys on both sides of the copy's position, new keys and removals.
             overwrite(disk, key(version % 500), version, &value(version));
-            // New keys are limited: a copy that grows more slowly than the store never completes.
+            // Limit new keys, because a copy that grows more slowly than the store never completes.
             if version <= 10_400 {
                 update(disk, key(version), put(version, Some(&value(version))));
             }
@@ -105,7 +105,7 @@ fn oversized_store_is_compacted_automatically() {
     let count = |disk: &Disk, wanted: &str| disk.counts().iter().find(|(name, _)| *name == wanted).unwrap().1;
     assert_eq!(count(&disk, "disk_compactions"), 1);
     let live = count(&disk, "live_bytes");
-    // Records include the operations of the last minute.
+    // Records also hold the operation ids of the last minute.
     assert!((1_000_000..2_000_000).contains(&live), "{live} live bytes in 1,000 records of 1,000");
     disk.close().unwrap();
 }
@@ -166,7 +166,7 @@ fn wrong_copy_is_discarded_and_the_store_stays_in_use() {
 #[test]
 fn compaction_is_aborted_on_close_and_when_space_is_short() {
     let folder = tempfile::tempdir().unwrap();
-    // Whether the next piece is due in the far future.
+    // Whether the next chunk is due far in the future.
     let waits_for_hours =
         |disk: &Disk| disk.compaction.due().is_some_and(|due| due > Instant::now() + TIMEOUT);
     let slow = || DiskOptions { compact_bytes_per_second: 1, ..small_options() };
@@ -299,12 +299,12 @@ fn all_keys_are_listed_at_every_step_of_flushes_and_a_compaction() {
     let folder = tempfile::tempdir().unwrap();
     let (mut disk, mut count, mut removed) = (open(folder.path()), 0, 0);
     compact(&mut disk, |disk| {
-        // The first flush takes several feeds.
+        // The first flush takes several batches.
         for _ in 0..if count == 0 { 600 } else { 5 } {
             count += 1;
             update(disk, key(count), put(count, Some(b"v")));
         }
-        // Keys go again before and after the copy has passed them.
+        // Remove keys both before and after the copy has passed them.
         for _ in 0..3 {
             removed += 1;
             let gone = key(removed);

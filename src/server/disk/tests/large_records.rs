@@ -1,4 +1,4 @@
-//! Records in files of their own: through replacements, crashes, compaction and damage.
+//! Tests large records across overwrites, crashes, compaction and corruption.
 
 use super::super::sled::files_in;
 use super::*;
@@ -99,7 +99,7 @@ fn file_without_a_stub_is_removed_after_a_start() {
     assert_eq!(files(folder.path()), needed);
 }
 
-/// The start finds the slot whole and no file yet, so the verification does not read the slot and sees no stub.
+/// The warm-up finds the slot intact and no file yet, so verification skips the slot and never sees the stub.
 #[test]
 fn first_file_stays_when_a_replay_writes_it() {
     let folder = tempfile::tempdir().unwrap();
@@ -140,7 +140,7 @@ fn salvaged_and_compacted_stores_keep_their_large_records() {
     assert_eq!(files(folder.path()).len(), 2);
 }
 
-/// The sample was written by [`directory`], and is never written again.
+/// The sample was written by [`directory`] and must never be regenerated.
 #[test]
 fn sample_of_format_6_opens() {
     let folder = sample(6);

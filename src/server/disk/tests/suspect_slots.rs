@@ -1,4 +1,5 @@
-//! Flipped bits and lost records: detected by reads and by the scrub, never served, reported once, and mended.
+//! Tests that flipped bits and lost records are detected by reads and the scrub, never served, reported once,
+//! and dropped.
 
 use super::super::log::FoundLog;
 use super::compaction::{compact, listed};
@@ -71,7 +72,7 @@ fn read_of_a_damaged_record_makes_the_slot_suspect_until_mended() {
     let (lsn, dropped) = mend(&mut disk, slot);
     assert_eq!((dropped, disk.untrusted_slots().len()), (1, 0));
     assert_eq!(read(&mut disk, key(7)), Stored::Absent);
-    // Writes the record again, as a refill would.
+    // Write the record again, as a rebuild would.
     update(&mut disk, key(7), put(900, Some(b"again")));
     wait_until(&mut disk, |disk| disk.durable() > lsn);
     drop(disk);
@@ -168,8 +169,7 @@ fn damage_from_before_a_start_is_reported_after_it() {
     assert!(replies.contains(&DiskReply::DamageFound { slots: vec![slot], why: DamageKind::Damaged }));
 }
 
-/// The verification after the start may not have reached the slot yet: the first request for a slot triggers its
-/// comparison.
+/// The startup verification may not have reached the slot yet, so the first request for it verifies it.
 #[test]
 fn record_missing_at_open_is_reported_lost_by_the_first_read() {
     let folder = tempfile::tempdir().unwrap();
@@ -222,7 +222,7 @@ fn verification_reads_what_an_interrupted_warm_up_has_left() {
 fn verification_reads_only_the_slots_that_the_start_has_not_found_whole() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = disk_with_200_keys(folder.path(), 0);
-    // A record that the log knows nothing of, in a slot that should be empty.
+    // A record that was never logged, in a slot that should be empty.
     let is_free = |key: &Bytes| disk.sums().get(Slot::of_key(key)).count == 0;
     let stray = (200..).map(key).find(is_free).unwrap();
     let (slot, sealed) = (Slot::of_key(&stray), StoredValue::seal(&stray, &record(1, b"v")));
@@ -273,7 +273,7 @@ fn scrub_reads_the_slots_that_the_verification_has_left_out() {
     wait_until(&mut disk, |disk| disk.untrusted_slots().contains(&slot));
 }
 
-/// Compaction copies damaged records unchanged, so that the damage is still detected and mended.
+/// Compaction copies corrupt records unchanged, so the corruption can still be detected and repaired.
 #[test]
 fn damaged_store_can_be_compacted_and_then_mended() {
     let folder = tempfile::tempdir().unwrap();
@@ -294,7 +294,8 @@ fn damaged_store_can_be_compacted_and_then_mended() {
     assert_eq!(read(&mut disk, key(7)), Stored::Absent);
 }
 
-/// Whoever meets a corrupt block first, the disk keeps running and distrusts only slots that had records in it.
+/// Whichever operation hits a corrupt block first, the disk keeps running and distrusts only the slots that
+/// had records in it.
 #[test]
 fn corrupt_block_affects_only_its_slots() {
     let finders: [fn(&mut Disk); 4] = [
@@ -340,7 +341,7 @@ fn corrupt_block_of_the_key_index_is_rebuilt() {
 fn disk_with_a_corrupt_block(bytes: &[u8]) -> (tempfile::TempDir, Disk) {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = disk_with_200_keys(folder.path(), 0);
-    // The copy has all records in blocks.
+    // Compaction packs all records into blocks.
     wait_until(&mut disk, |disk| disk.fed_through() >= Lsn(200));
     compact(&mut disk, |_| {});
     disk.engine.clear_cache();
@@ -368,8 +369,8 @@ fn read_lost(disk: &mut Disk, number: u64) -> Stored {
     }
 }
 
-/// Flips each byte of a log with several segments, one at a time. All acknowledged entries are read, or the directory
-/// is not trusted. Only the last group of a log without a seal may be taken for torn.
+/// Flips each byte of a multi-segment log in turn. Either all acknowledged entries are read, or the directory
+/// is untrusted. Only the last group of a log without an end marker may be treated as torn.
 #[test]
 fn flipped_log_byte_is_detected_or_truncates_only_the_last_group() {
     let folder = tempfile::tempdir().unwrap();
@@ -377,7 +378,7 @@ fn flipped_log_byte_is_detected_or_truncates_only_the_last_group() {
     let log = folder.path().join("log");
     let scan = |folder: &Path| FoundLog::read(folder, identity, 0).map(|(_, scan)| scan);
     for run in 0..3_u64 {
-        // The log is not closed, so that only the next start seals it.
+        // Leave the log unclosed, so that only the next start writes an end marker.
         let mut segments = FoundLog::read(&log, identity, 0).unwrap().0.resume(1 << 20).unwrap();
         for number in 10 * run + 1..=10 * run + 10 {
             let (key, record) = (key(number), record(number, b"a value"));
