@@ -1,4 +1,5 @@
-//! The documents agree with the code: files, tests and metrics that they name exist, the program in the README compiles.
+//! Checks the documentation against the code: the files, tests, scenarios and metrics that it names exist, its
+//! links resolve, and its Rust examples are taken from tested files.
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 #![allow(clippy::disallowed_methods, reason = "tests wait with real deadlines")]
 
@@ -18,7 +19,21 @@ fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// The texts between backticks, outside of fenced code.
+/// The Markdown files directly in `folder`, as sorted paths relative to the repository root.
+fn pages(folder: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(root().join(folder)).unwrap() {
+        let path = entry.unwrap().path();
+        if path.extension().is_some_and(|extension| extension == "md") {
+            found.push(format!("{folder}/{}", path.file_name().unwrap().to_str().unwrap()));
+        }
+    }
+    assert!(!found.is_empty(), "no pages in {folder}");
+    found.sort();
+    found
+}
+
+/// All inline code spans, ignoring fenced blocks.
 fn quoted(text: &str) -> Vec<String> {
     let mut fenced = false;
     let mut found = Vec::new();
@@ -32,7 +47,7 @@ fn quoted(text: &str) -> Vec<String> {
     found
 }
 
-/// The names of all functions below `folder`, with the path of their file.
+/// Collects the names of the private functions, including tests, in all Rust files under `folder`.
 fn functions(folder: &Path, found: &mut BTreeSet<String>) {
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
@@ -52,19 +67,22 @@ fn functions(folder: &Path, found: &mut BTreeSet<String>) {
 fn files_that_documents_name_are_there() {
     let mut missing = Vec::new();
     let mut seen = 0;
+    let mut documents = pages("docs/design");
     for document in [
         "README.md",
         "docs/architecture.md",
-        "docs/protocol.md",
         "docs/patterns.md",
         "docs/lab.md",
         "docs/repair.md",
         "docs/operations.md",
     ] {
+        documents.push(document.to_owned());
+    }
+    for document in &documents {
         for name in quoted(&read(document)) {
             if name.ends_with(".rs") && !name.contains(' ') {
                 seen += 1;
-                // Files of the library are named from `src`, or from the world that the document is about.
+                // A path may be relative to the repository root, `src` or `src/protocol`.
                 let places = ["", "src", "src/protocol"];
                 if !places.iter().any(|place| root().join(place).join(&name).exists()) {
                     missing.push(format!("{document}: {name}"));
@@ -76,12 +94,12 @@ fn files_that_documents_name_are_there() {
     assert!(missing.is_empty(), "{missing:#?}");
 }
 
-/// The names of tests in the last cells of the tables of a document.
+/// The test names in the last column of a document's table.
 fn proofs(document: &str) -> Vec<String> {
     let text = read(document);
     let rows = text.lines().filter(|line| line.starts_with("| ")).skip(2);
     let cells = rows.map(|row| row.trim_end_matches('|').rsplit(" | ").next().unwrap());
-    // Commands and files are not functions.
+    // Skip commands and file names.
     let is_function =
         |name: &String| name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
     cells.flat_map(quoted).filter(is_function).collect()
@@ -117,7 +135,8 @@ fn scenarios_on_the_page_of_patterns_exist() {
     assert!(missing.is_empty(), "{missing:#?}");
 }
 
-/// The scenarios that a text names, in parentheses that hold nothing else: (`one`) or (`one`, `another`).
+/// The scenarios that a text cites. A citation is a parenthesis that contains only names: (`one`) or (`one`,
+/// `another`).
 fn scenarios_in_parentheses(text: &str) -> BTreeSet<String> {
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let in_parentheses = text.split('(').skip(1).filter_map(|rest| rest.split(')').next());
@@ -130,36 +149,38 @@ fn scenarios_in_parentheses(text: &str) -> BTreeSet<String> {
     names.map(|name| name.trim_matches('`').to_owned()).collect()
 }
 
-/// The comment of a scenario has a line `# Rule: docs/protocol.md#SECTION`, and that section names the scenario.
+/// Each scenario's header has a line `# Rule: docs/design/PAGE.md#SECTION`, and that `##` section cites the
+/// scenario. Conversely, every scenario that a section cites exists.
 #[test]
-fn scenarios_and_the_rules_in_the_protocol_name_each_other() {
-    let protocol = read("docs/protocol.md");
-    let sections: BTreeMap<String, BTreeSet<String>> = protocol
-        .split("\n## ")
-        .skip(1)
-        .map(|section| {
+fn scenarios_and_the_design_pages_name_each_other() {
+    // Maps `docs/design/PAGE.md#SECTION` to the scenarios that the section cites.
+    let mut sections: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for page in pages("docs/design") {
+        let text = read(&page);
+        for section in text.split("\n## ").skip(1) {
             let heading = format!("## {}", section.lines().next().unwrap());
-            (anchors(&heading).pop_first().unwrap(), scenarios_in_parentheses(section))
-        })
-        .collect();
+            let anchor = anchors(&heading).pop_first().unwrap();
+            sections.insert(format!("{page}#{anchor}"), scenarios_in_parentheses(section));
+        }
+    }
     let mut wrong = Vec::new();
     let scenarios = scenarios();
     for name in &scenarios {
         let text = read(&format!("tests/scenarios/{name}.scenario"));
         let comment = text.lines().take_while(|line| line.starts_with('#'));
-        let rules: Vec<&str> =
-            comment.filter_map(|line| line.strip_prefix("# Rule: docs/protocol.md#")).collect();
+        let rules: Vec<&str> = comment.filter_map(|line| line.strip_prefix("# Rule: ")).collect();
         let is_named = |rule: &&str| sections.get(*rule).is_some_and(|named| named.contains(name));
         if rules.is_empty() || !rules.iter().all(is_named) {
             wrong.push(format!("{name}.scenario: {rules:?}"));
         }
     }
-    let named: BTreeSet<String> = sections.into_values().flatten().collect();
-    wrong.extend(named.difference(&scenarios).map(|name| format!("docs/protocol.md: {name}")));
+    for (section, named) in &sections {
+        wrong.extend(named.difference(&scenarios).map(|name| format!("{section}: {name}")));
+    }
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// The tree in `docs/architecture.md` has a line for every folder of the library and of the protocol.
+/// The tree in `docs/architecture.md` lists every directory in `src` and `src/protocol`.
 #[test]
 fn the_architecture_lists_all_modules() {
     let text = read("docs/architecture.md");
@@ -175,7 +196,7 @@ fn the_architecture_lists_all_modules() {
     assert!(missing.is_empty(), "{missing:#?}");
 }
 
-/// The programs on a page are pieces of a file that the tests compile or run.
+/// Every Rust example on these pages is an excerpt of a file that the tests compile or run.
 #[test]
 fn programs_in_the_documents_are_pieces_of_tested_files() {
     for (page, source) in
@@ -198,7 +219,7 @@ fn programs_in_the_documents_are_pieces_of_tested_files() {
 fn fields(value: &serde_json::Value, found: &mut BTreeSet<String>) {
     if let serde_json::Value::Object(object) = value {
         for (name, value) in object {
-            // `counts` holds the metrics, and is none itself.
+            // `counts` is only a container for the metrics.
             if name != "counts" {
                 found.insert(name.clone());
             }
@@ -211,7 +232,7 @@ fn fields(value: &serde_json::Value, found: &mut BTreeSet<String>) {
 #[test]
 fn the_page_on_metrics_lists_the_fields_of_status() {
     let text = read("docs/metrics.md");
-    // `tests/system/operations` checks the metrics for Prometheus, which come before.
+    // The Prometheus metrics earlier on the page are checked in `tests/system/operations`.
     let (_, text) = text.split_once("\n## Status\n").unwrap();
     let first_cells = text.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
     let listed: BTreeSet<String> = first_cells.flat_map(quoted).collect();
@@ -227,7 +248,7 @@ fn the_page_on_metrics_lists_the_fields_of_status() {
     assert!(difference.is_empty(), "in one of the two only: {difference:#?}");
 }
 
-/// The anchors of a document's headings, as GitHub makes them.
+/// The anchors of a document's headings, as GitHub generates them.
 fn anchors(text: &str) -> BTreeSet<String> {
     let mut fenced = false;
     let headings = text.lines().filter(|line| {
@@ -242,24 +263,33 @@ fn anchors(text: &str) -> BTreeSet<String> {
     headings.map(anchor).collect()
 }
 
+/// Every relative link points to an existing file and, if it has an anchor, to one of that file's headings.
 #[test]
-fn links_to_headings_lead_to_one() {
-    let mut documents = vec![root().join("README.md")];
-    documents.extend(fs::read_dir(root().join("docs")).unwrap().map(|entry| entry.unwrap().path()));
+fn links_lead_to_files_and_headings() {
+    let mut documents = vec!["README.md".to_owned()];
+    documents.extend(pages("docs"));
+    documents.extend(pages("docs/design"));
     let (mut seen, mut broken) = (0, Vec::new());
-    for path in documents.iter().filter(|path| path.extension().is_some_and(|extension| extension == "md")) {
-        let text = fs::read_to_string(path).unwrap();
+    for document in &documents {
+        let path = root().join(document);
+        let text = read(document);
         for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
-            let Some((file, anchor)) = link.split_once('#').filter(|_| !link.contains("://")) else {
+            if link.contains("://") {
                 continue;
-            };
+            }
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
             let target = if file.is_empty() { path.clone() } else { path.parent().unwrap().join(file) };
             seen += 1;
-            if !fs::read_to_string(&target).is_ok_and(|text| anchors(&text).contains(anchor)) {
-                broken.push(format!("{}: {link}", path.display()));
+            let resolves = if anchor.is_empty() {
+                target.exists()
+            } else {
+                fs::read_to_string(&target).is_ok_and(|text| anchors(&text).contains(anchor))
+            };
+            if !resolves {
+                broken.push(format!("{document}: {link}"));
             }
         }
     }
-    assert!(seen > 10, "only {seen} links to headings found: the check would prove nothing");
+    assert!(seen > 10, "only {seen} links found: the check would prove nothing");
     assert!(broken.is_empty(), "{broken:#?}");
 }
