@@ -263,9 +263,9 @@ fn anchors(text: &str) -> BTreeSet<String> {
     headings.map(anchor).collect()
 }
 
-/// Every relative link points to an existing file and, if it has an anchor, to one of that file's headings.
+/// `tests/tidy.rs` checks the links that have no anchor.
 #[test]
-fn links_lead_to_files_and_headings() {
+fn links_to_headings_lead_to_one() {
     let mut documents = vec!["README.md".to_owned()];
     documents.extend(pages("docs"));
     documents.extend(pages("docs/design"));
@@ -274,22 +274,16 @@ fn links_lead_to_files_and_headings() {
         let path = root().join(document);
         let text = read(document);
         for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
-            if link.contains("://") {
+            let Some((file, anchor)) = link.split_once('#').filter(|_| !link.contains("://")) else {
                 continue;
-            }
-            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            };
             let target = if file.is_empty() { path.clone() } else { path.parent().unwrap().join(file) };
             seen += 1;
-            let resolves = if anchor.is_empty() {
-                target.exists()
-            } else {
-                fs::read_to_string(&target).is_ok_and(|text| anchors(&text).contains(anchor))
-            };
-            if !resolves {
+            if !fs::read_to_string(&target).is_ok_and(|text| anchors(&text).contains(anchor)) {
                 broken.push(format!("{document}: {link}"));
             }
         }
     }
-    assert!(seen > 10, "only {seen} links found: the check would prove nothing");
+    assert!(seen > 10, "only {seen} links to headings found: the check would prove nothing");
     assert!(broken.is_empty(), "{broken:#?}");
 }
