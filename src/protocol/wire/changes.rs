@@ -135,14 +135,14 @@ pub struct Checkpoint {
     pub undecided: Vec<Bytes>,
 }
 
-/// The first byte of a stored checkpoint without undecided keys. Version 0.2.0 reads only this format.
+/// The first byte of a stored checkpoint without undecided keys. 0.2.0 reads only this format.
 const CURSOR_ONLY: u8 = 1;
 
 /// The first byte of a stored checkpoint with undecided keys.
 const WITH_KEYS: u8 = 2;
 
 impl Checkpoint {
-    /// The stored form: format, fields, checksum.
+    /// Encodes the checkpoint for storage: a format byte, the fields and a checksum.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = match &self.undecided[..] {
@@ -170,25 +170,22 @@ fn checksum(bytes: &[u8]) -> [u8; 4] {
     (xxh3_64(bytes) as u32).to_le_bytes()
 }
 
-/// A message between nodes.
+/// A watch message between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HistoryMessage {
-    /// Asks about the receiver's history.
+    /// Queries the receiver's change history.
     Ask {
-        /// Comes back with the answer.
         request: RequestId,
-        /// The data directory whose log the position refers to. A node with another one answers from its beginning.
+        /// The data directory whose log the query's LSN refers to. A node with a different directory replies
+        /// from the start of its log.
         directory: Option<Incarnation>,
-        /// The question.
         query: HistoryQuery,
     },
-    /// Answers `Ask`.
+    /// Reply to `Ask`.
     Reply {
-        /// Of the `Ask`.
         request: RequestId,
         /// The sender's data directory.
         directory: Incarnation,
-        /// The answer.
         reply: HistoryReply,
     },
 }

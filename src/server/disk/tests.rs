@@ -252,7 +252,7 @@ fn a_store_that_lost_records_is_found_out_slot_by_slot() {
         update(&mut disk, key(number), put(number + 1, Some(b"v")));
     }
     disk.close().unwrap();
-    // Removes a record from the store without a log entry, as a truncated or damaged file would.
+    // Remove a record from the store without a log entry, as a truncated or corrupt file would.
     let mut store = SledStore::open(&folder.path().join("store"), 8 << 20, 1).unwrap();
     let lost = key(7);
     let slot = Slot::of_key(&lost);

@@ -7,7 +7,7 @@ use super::*;
 
 type Hosts = Arc<Mutex<BTreeMap<&'static str, Vec<&'static str>>>>;
 
-/// A resolver with these hosts, and the table behind it, which a test may change.
+/// A resolver for these hosts, and its lookup table, which a test may change.
 fn hosts(all: &[(&'static str, &[&'static str])]) -> (Hosts, Resolver) {
     let hosts: Hosts = Arc::new(Mutex::new(all.iter().map(|(name, ips)| (*name, ips.to_vec())).collect()));
     let known = Arc::clone(&hosts);
