@@ -1,11 +1,13 @@
-//! The history of a run: all operations of clients with their results. It is the input of the checkers in
+//! The history of a run: every client operation with its result. This is the input to the checkers in
 //! [`invariants`](super::invariants).
 //!
-//! A history holds client-visible facts only, so that the same checkers serve the simulator and a real cluster. The
-//! central fact is which values a client was **shown**, that is, which values its reads returned: a write may supersede
-//! a value only if its client had been shown that value and sent the context that came with it. The checkers do not
-//! trust the contexts themselves: a context that covers too much is exactly the kind of bug that loses acknowledged
-//! writes.
+//! A history holds only facts that clients can observe, so the same checkers work on the simulator and on a
+//! real cluster. The central fact is which values a client was **shown**, that is, which values its reads
+//! returned. A write may supersede a value only if its client was shown that value and sent the context that
+//! came with it. The checkers never trust the contexts themselves, because a context that covers too much is
+//! exactly the kind of bug that loses acknowledged writes.
+//!
+//! Identifiers call a key's replicas its `owners`.
 
 mod registers;
 pub mod shared_keys;
@@ -25,19 +27,19 @@ use crate::protocol::wire::client::{Level, Outcome};
 
 pub use registers::{REGISTER_OPERATIONS_MAX, Register, RegisterAction, RegisterOperation, RegisterResult};
 
-/// Identifies one write operation of a history, deletes included. The value of a put contains it.
+/// Identifies one put or delete in a history. A put embeds the ID in its value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteId(pub u64);
 
 impl WriteId {
-    /// The value that the write puts.
+    /// The value that this write stores.
     #[must_use]
     pub fn to_value(self) -> Bytes {
         Bytes::from(format!("v{}", self.0))
     }
 
-    /// The value padded to `size` bytes; unpadded if it is that long already. The value states its size, so a value
-    /// that lost bytes matches no write.
+    /// The value, padded to `size` bytes unless it is already that long. The size is embedded in the value,
+    /// so a truncated value matches no write.
     #[must_use]
     pub fn to_sized_value(self, size: usize) -> Bytes {
         let mut value = format!("v{}/{size}/", self.0).into_bytes();
@@ -48,7 +50,7 @@ impl WriteId {
         Bytes::from(value)
     }
 
-    /// The value of a write of a scenario: `v3=apple`, padded with zeros to `size` bytes.
+    /// The value for a write in a scenario, such as `v3=apple`, padded with zeros to `size` bytes.
     #[must_use]
     pub fn to_labelled_value(self, word: &str, size: usize) -> Bytes {
         let mut value = format!("{self}={word}").into_bytes();
@@ -56,7 +58,7 @@ impl WriteId {
         Bytes::from(value)
     }
 
-    /// The label in a scenario's value; the whole value if there is none.
+    /// The label in a scenario's value, or the whole value if it has no label.
     #[must_use]
     pub fn label_of(value: &[u8]) -> String {
         let text = String::from_utf8_lossy(value);
@@ -68,11 +70,11 @@ impl WriteId {
         }
     }
 
-    /// The write that put this value; `None` if no write of a history did.
+    /// The write that stored this value, or `None` if no write could have produced it.
     #[must_use]
     pub fn of_value(value: &[u8]) -> Option<WriteId> {
         let text = std::str::from_utf8(value).ok()?.strip_prefix('v')?;
-        // Values of scenarios have a label behind the number.
+        // In scenarios, a label follows the number.
         if let Some((Ok(id), _)) = text.split_once('=').map(|(id, word)| (id.parse(), word)) {
             return Some(WriteId(id));
         }
@@ -95,108 +97,104 @@ impl fmt::Debug for WriteId {
     }
 }
 
-/// The operations of all clients, and the facts about the run that the checkers need.
+/// The operations of all clients, plus the facts about the run that the checkers need.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// How many owners each key has: the smaller of the replicas and the nodes.
+    /// The number of replicas per key: the replication factor, capped at the number of nodes.
     pub owners: usize,
-    /// Whether ring changes give keys other owners. Then only writes and reads of a majority are sure to meet.
+    /// Whether ring changes move keys between nodes. If so, only majority reads and writes are guaranteed to
+    /// overlap.
     pub owners_change: bool,
-    /// All operations, ordered by the time at which they were invoked.
+    /// All operations, in order of invocation.
     pub operations: Vec<Operation>,
-    /// The indexes of the writes that are entries of bulk inserts, ascending.
+    /// The indexes of the writes that were part of a bulk insert, in ascending order.
     pub inserts: Vec<usize>,
-    /// The pages of keys that clients were told.
+    /// The listing pages that clients received.
     pub listings: Vec<Listing>,
-    /// Whether a healthy cluster was asked for all of its keys and has not told them.
+    /// Whether a healthy cluster was asked to list all its keys and has not done so.
     pub owes_listing: bool,
-    /// The watch of a client, once the healthy cluster was asked for its last changes.
+    /// What the watch reported. Set once the healed cluster has been polled for the final changes.
     pub watch: Option<watch::Watched>,
-    /// Values that expire, each under a key of its own.
+    /// Values with a TTL, each under its own key.
     pub expiring: Vec<ExpiringValue>,
-    /// Counters, to which one client adds.
+    /// Counters, each incremented by a single client.
     pub counters: Vec<Counter>,
-    /// Registers, which clients write on conditions.
+    /// Keys that clients update by compare-and-set.
     pub registers: Vec<Register>,
     /// Keys on which clients combine all features.
     pub shared_keys: Vec<shared_keys::SharedKey>,
-    /// Whether an operation takes effect at most once however often it is attempted. False while the clocks of the
-    /// nodes differ by more than the lifetime of an operation id, which is how long nodes remember ids.
+    /// Whether an operation takes effect at most once, however often it is retried. False if node clocks
+    /// differ by more than the deduplication window (the lifetime of an operation ID).
     pub retries_are_exact: bool,
-    /// The machines that lost their disk, each with the time. Of earlier writes only those that a majority
-    /// acknowledged, or that an atomic read returned, must survive: others may have been on that disk alone.
+    /// The time and machine of each disk loss. An earlier write must survive only if a majority acknowledged
+    /// it or an atomic read returned it; any other write may have existed only on that disk.
     pub lost_disks: Vec<(Moment, usize)>,
-    /// The number of hints that each node still kept at the end; only nodes that reported it.
+    /// The number of hints left on each node at the end, for the nodes that reported it.
     pub hints: Vec<(String, u64)>,
-    /// The last reads of each key that was read from all owners at the end, after healing.
+    /// For each key, the final read from all replicas after healing.
     pub final_reads: BTreeMap<Bytes, FinalReads>,
-    /// For each key the dots that a certified round of reaping has forgotten, so that records need not cover them.
-    /// `None` if the rounds were not observed.
+    /// For each key, the dots that a certified round of tombstone GC ("reaping") removed. Records need not
+    /// cover them. `None` if GC rounds were not observed.
     pub reaped: Option<BTreeMap<Bytes, BTreeSet<Dot>>>,
 }
 
-/// One operation of a client, with all of its attempts.
+/// One client operation, including all its attempts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// The number of the client.
     pub client: u32,
-    /// The key.
     pub key: Bytes,
     /// What the client requested.
     pub action: Action,
     /// When the first attempt was sent.
     pub invoked: Moment,
-    /// When the client had its answer or gave up; [`Moment::NEVER`] while it waits.
+    /// When the client got its response or gave up; [`Moment::NEVER`] while it is still waiting.
     pub ended: Moment,
-    /// How it ended.
     pub ending: Ending,
-    /// How many attempts were made.
     pub attempts: u32,
-    /// The time by which the operation had to succeed, since enough of the cluster was healthy; `None` if it was
-    /// allowed to fail. Checked by [`liveness`](super::invariants::liveness).
+    /// The deadline by which the operation had to succeed because enough of the cluster was healthy, or
+    /// `None` if it was allowed to fail. Checked by [`liveness`](super::invariants::liveness).
     pub must_succeed_by: Option<Moment>,
 }
 
-/// A value that expires, and what its key was seen to have.
+/// A value with a TTL, and the reads of its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExpiringValue {
-    /// The key.
     pub key: Bytes,
-    /// When the write began.
+    /// When the write started.
     pub started: Moment,
-    /// How long after that it expires.
+    /// Measured from `started`.
     pub ttl: Duration,
     /// When the client learned that the write was committed.
     pub committed: Option<Moment>,
-    /// The reads that were answered: begin, end, and whether there was a value.
+    /// The successful reads: start, end, and whether a value was returned.
     pub reads: Vec<(Moment, Moment, bool)>,
 }
 
-/// A counter, and what it was seen to be.
+/// The operations on one counter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counter {
-    /// The key.
     pub key: Bytes,
-    /// What was added to it, at most [`ADDITIONS_MAX`] times.
+    /// The increments and decrements, at most [`ADDITIONS_MAX`].
     pub additions: Vec<Addition>,
-    /// Deletes, each of which ends the counter as far as its node knows it.
+    /// The deletes. Each removes the part of the counter that its coordinator knows about.
     pub deletions: Vec<Addition>,
-    /// The reads that were answered.
+    /// The successful reads.
     pub sums: Vec<Sum>,
 }
 
-/// The most additions to a counter whose numbers fit into a sum.
+/// The maximum number of increments per counter, so that the sum of their amounts does not overflow.
 pub const ADDITIONS_MAX: usize = 30;
 
 impl Counter {
-    /// The amount of the increment at this place: a power of four, so that a sum shows how often each one counts. Every third
-    /// one is negative.
+    /// The amount of the increment with this index. It is a power of four, so a sum reveals how often each
+    /// increment was counted. Every third amount is negative.
     #[must_use]
     pub fn number(place: usize) -> i64 {
         (if place % 3 == 2 { -1 } else { 1 }) << (2 * place)
     }
 
-    /// How often (0 to 3) each of the first `places` increments counts in a sum, and the rest in units of 4^`places`.
+    /// Decodes a sum: how often (0 to 3) each of the first `places` increments was counted, and the remainder
+    /// in units of 4^`places`.
     #[must_use]
     pub fn counts(sum: i64, places: usize) -> (Vec<i64>, i128) {
         let mut rest = i128::from(sum);
@@ -210,14 +208,13 @@ impl Counter {
     }
 }
 
-/// An addition to a counter, or a deletion of it.
+/// An increment ("addition") or a delete of a counter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Addition {
-    /// When it began.
     pub started: Moment,
     /// When its outcome was known.
     pub ended: Moment,
-    /// Its outcome over all attempts.
+    /// The outcome across all attempts.
     pub outcome: Outcome,
 }
 
@@ -230,35 +227,29 @@ impl Default for Addition {
 /// A read of a counter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sum {
-    /// When it began.
     pub invoked: Moment,
-    /// When it was answered.
     pub ended: Moment,
-    /// The values that were shown.
+    /// The values that the read returned.
     pub values: Vec<Bytes>,
 }
 
-/// A page of keys that a client was told.
+/// One page of a listing, as a client received it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listing {
-    /// The number of the client.
     pub client: u32,
-    /// The first key that was asked for.
+    /// The start of the requested range.
     pub from: Bytes,
-    /// The last key that the page covers; `None` if it covers all others.
+    /// The last key that the page covers, or `None` if it extends to the end of the range.
     pub through: Option<Bytes>,
-    /// The keys.
     pub keys: Vec<Bytes>,
-    /// The places of those that may exist or not.
+    /// The indexes in `keys` of the keys that may or may not exist.
     pub undecided: Vec<u32>,
-    /// When the client asked.
     pub invoked: Moment,
-    /// When it had the answer.
     pub ended: Moment,
 }
 
 impl Listing {
-    /// Whether the page says that the key exists; `None` if it leaves that open.
+    /// Whether the key exists according to this page, or `None` if it is out of range or undecided.
     #[must_use]
     pub fn states(&self, key: &Bytes) -> Option<bool> {
         if *key < self.from || self.through.as_ref().is_some_and(|through| key > through) {
@@ -276,25 +267,22 @@ impl Listing {
 pub enum Action {
     /// A put or a delete.
     Write {
-        /// Which write it is.
         id: WriteId,
-        /// Whether it is a delete.
         deletes: bool,
-        /// What it may supersede.
+        /// The values that the write may supersede.
         basis: Basis,
-        /// How many owners must have it.
+        /// The write consistency level.
         w: Level,
-        /// Whether hints may have counted towards `w`. False if the answer named enough owners.
+        /// Whether hints may have counted towards `w`. False if the response named enough replicas.
         sloppy: bool,
     },
-    /// A read.
     Read {
-        /// How many owners must reply.
+        /// The read consistency level.
         r: Level,
-        /// Whether the values must be on a majority of owners before they are returned.
+        /// Whether the values must be on a majority of the replicas before they are returned.
         atomic: bool,
     },
-    /// A comparison of the records of all owners.
+    /// A comparison of the records on all replicas.
     Compare,
 }
 
@@ -319,33 +307,34 @@ impl fmt::Display for Action {
     }
 }
 
-/// What a write may supersede.
+/// The values that a write may supersede.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Basis {
-    /// The values that the client was shown together with the context that it sends; none for a blind put.
+    /// The values that the client was shown along with the context it sends. Empty for a blind put.
     Shown(BTreeSet<WriteId>),
-    /// The values that the coordinator found: a delete without a context reads the key first and deletes what it read.
+    /// Whatever the coordinator finds: a delete without a context reads the key and deletes the values it
+    /// read.
     CurrentValues,
-    /// Nothing: the client sends a damaged context or one of another key, and the write must be refused.
+    /// Nothing: the client sends a corrupt context or another key's context, and the write must be rejected.
     Nothing,
 }
 
-/// The result of an operation as its client knows it.
+/// The result of an operation, as its client sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// It has not ended.
+    /// Still in flight.
     Open,
-    /// The write is on as many disks as were requested; with its dot, if the answer contained it.
+    /// The write is on as many disks as requested. Holds its dot, if the response included one.
     Committed(Option<Dot>),
-    /// The write may have happened, may still happen, or may never happen.
+    /// The write may have taken effect, may take effect later, or may never do so.
     Unknown,
-    /// A write never happened and never will: every attempt was refused before anything was logged.
+    /// The write did not and will not take effect: every attempt was rejected before anything was logged.
     NotApplied,
-    /// The read returned this.
+    /// The read succeeded with this result.
     Answered(Seen),
-    /// The read failed: too few owners replied in time.
+    /// The read failed: too few replicas replied in time.
     Unavailable,
-    /// All owners hold equal records.
+    /// All replicas hold identical records.
     Equal,
 }
 
@@ -356,12 +345,12 @@ pub struct Seen {
     pub values: Vec<(WriteId, Dot)>,
     /// Values that no client ever wrote.
     pub foreign: Vec<Bytes>,
-    /// Whether the answer said that the key was deleted.
+    /// Whether the response reported the key as deleted.
     pub deleted: bool,
 }
 
 impl Seen {
-    /// What a client sees of these siblings.
+    /// Decodes the siblings in a read response.
     #[must_use]
     pub fn of(siblings: &[Sibling], deleted: bool) -> Seen {
         let mut seen = Seen { deleted, ..Seen::default() };
@@ -382,42 +371,40 @@ impl Seen {
     }
 }
 
-/// The last reads of a key: what a client was shown by all owners, and the record of each owner.
+/// The final state of a key: a read from all replicas, and each replica's record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FinalReads {
-    /// The index of the read of all owners in [`History::operations`].
+    /// The index of the read in [`History::operations`].
     pub read: usize,
-    /// The record of each owner: outer `None` if the owner did not reply, inner `None` if it has no record.
+    /// Each replica's record. The outer `None` means that it did not reply, the inner `None` that it has no
+    /// record.
     pub owners: Vec<(NodeId, Option<Option<Record>>)>,
 }
 
-/// An operation that is a write, with its index in the history.
+/// A view of a write operation, with its index in the history.
 #[derive(Clone, Copy, Debug)]
 pub struct IndexedWrite<'a> {
     /// Its index in [`History::operations`].
     pub index: usize,
-    /// The operation.
     pub operation: &'a Operation,
-    /// Which write it is.
     pub id: WriteId,
-    /// Whether it deletes.
     pub deletes: bool,
-    /// What it may supersede.
+    /// The values that the write may supersede.
     pub basis: &'a Basis,
-    /// How many owners must have it.
+    /// The write consistency level.
     pub w: Level,
-    /// Whether hints may have stood in for some of them.
+    /// Whether hints may have counted towards `w`.
     pub sloppy: bool,
 }
 
 impl IndexedWrite<'_> {
-    /// Whether the write may have happened: it was not refused, and did not have to be.
+    /// Whether the write may have taken effect: it was not rejected, and its context was valid.
     #[must_use]
     pub fn is_possible(&self) -> bool {
         self.operation.ending != Ending::NotApplied && *self.basis != Basis::Nothing
     }
 
-    /// Whether the client was told that the write happened.
+    /// Whether the client was told that the write was committed.
     #[must_use]
     pub fn is_committed(&self) -> bool {
         matches!(self.operation.ending, Ending::Committed(_))
@@ -442,7 +429,7 @@ impl Operation {
         }
     }
 
-    /// The read level and what the client was shown, if this is a read that was answered.
+    /// The consistency level and the result, if this is a successful read.
     #[must_use]
     pub fn as_answered(&self) -> Option<(Level, &Seen)> {
         match (&self.action, &self.ending) {
@@ -451,7 +438,7 @@ impl Operation {
         }
     }
 
-    /// What the client was shown, if this is an atomic read that was answered.
+    /// The result, if this is a successful atomic read.
     #[must_use]
     pub fn as_atomic(&self) -> Option<&Seen> {
         match (&self.action, &self.ending) {
@@ -462,21 +449,21 @@ impl Operation {
 }
 
 impl History {
-    /// Whether a certified round of reaping may have forgotten this dot.
+    /// Whether a certified round of tombstone GC may have removed this dot.
     #[must_use]
     pub fn may_be_reaped(&self, key: &Bytes, dot: Dot) -> bool {
         let of_key = self.reaped.as_ref().map(|reaped| reaped.get(key));
         of_key.is_none_or(|reaped| reaped.is_some_and(|dots| dots.contains(&dot)))
     }
 
-    /// The number of machines that lost their disk at `since` or later.
+    /// The number of machines that lost their disk at or after `since`.
     fn disks_lost_since(&self, since: Moment) -> usize {
         let lost = self.lost_disks.iter().filter(|(at, _)| *at >= since);
         lost.map(|(_, machine)| machine).collect::<BTreeSet<_>>().len()
     }
 
-    /// The history as it must be checked after disks were lost: a write that fewer than a majority of owners
-    /// acknowledged counts as unknown if at least as many machines have lost their disks since.
+    /// The history adjusted for lost disks. A write that fewer than a majority of the replicas acknowledged
+    /// becomes *unknown* if at least that many machines have lost their disks since it started.
     #[must_use]
     pub fn after_lost_disks(&self) -> Cow<'_, History> {
         if self.lost_disks.is_empty() {
@@ -496,21 +483,22 @@ impl History {
         Cow::Owned(history)
     }
 
-    /// Whether a value that this read showed must survive, given whether its write was committed.
+    /// Whether a value that this read returned must survive, given whether its write was committed.
     #[must_use]
     pub fn is_binding_read(&self, read: &Operation, is_committed: bool) -> bool {
         self.disks_lost_since(read.invoked) == 0 || is_committed || read.as_atomic().is_some()
     }
 
-    /// Whether a majority of the owners has acknowledged a write, without hints.
+    /// Whether a majority of the replicas acknowledged the write, not counting hints.
     #[must_use]
     pub fn is_at_majority(&self, write: &IndexedWrite<'_>) -> bool {
         let has_majority = write.w.of(self.owners) >= Level::Majority.of(self.owners);
         write.is_committed() && !write.sloppy && has_majority
     }
 
-    /// Records how many owners acknowledged a write. If they are as many as requested, no hint counted; but not in a
-    /// change of the owners, which needs as many of the new ones.
+    /// Records how many replicas acknowledged a write. If that satisfies its consistency level, no hint was
+    /// counted. This does not hold in runs with ring changes, where a write also needs a quorum of the new
+    /// replicas.
     pub fn set_acks(&mut self, index: usize, acks: usize) {
         if self.owners_change {
             return;
@@ -523,7 +511,7 @@ impl History {
         }
     }
 
-    /// Every key with the indexes of its operations, in order.
+    /// The indexes of each key's operations, in order.
     #[must_use]
     pub fn by_key(&self) -> BTreeMap<&Bytes, Vec<usize>> {
         let mut keys: BTreeMap<&Bytes, Vec<usize>> = BTreeMap::new();
@@ -533,11 +521,11 @@ impl History {
         keys
     }
 
-    /// Whether every read of `r` owners and every write of `w` owners have at least one owner in common.
+    /// Whether every read at level `r` and every write at level `w` have a replica in common.
     #[must_use]
     pub fn quorums_overlap(&self, r: Level, w: Level) -> bool {
         let (r, w, majority) = (r.of(self.owners), w.of(self.owners), Level::Majority.of(self.owners));
-        // A change of owners copies what a majority has acknowledged. The rest follows later, as hints.
+        // A ring change copies the writes that a majority acknowledged. The others follow later, as hints.
         if self.owners_change { r.min(w) >= majority } else { r + w > self.owners }
     }
 }

@@ -1,5 +1,5 @@
-//! Shared by the simulator and the lab: [`history`] records the operations of clients and their results,
-//! [`invariants`] has the checkers of a history, [`scenario`] parses and runs scripts of faults and requests, and
+//! Code shared by the simulator and the lab: [`history`] records client operations and their results,
+//! [`invariants`] checks a history, [`scenario`] parses and runs scripts of faults and requests, and
 //! [`snapshot`] describes a cluster at one moment.
 
 pub mod history;

@@ -1,4 +1,4 @@
-//! What clients did to registers: keys that are written on a condition.
+//! The history of registers: keys that are updated by conditional writes (CAS).
 
 use bytes::Bytes;
 
@@ -7,53 +7,48 @@ use crate::protocol::time::Moment;
 /// A register, and the operations of all clients on it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Register {
-    /// The key.
     pub key: Bytes,
     /// At most [`REGISTER_OPERATIONS_MAX`].
     pub operations: Vec<RegisterOperation>,
 }
 
-/// The most operations on a register whose order can be searched for.
+/// The maximum number of operations per register, which bounds the search for a linearization.
 pub const REGISTER_OPERATIONS_MAX: usize = 32;
 
-/// An operation on a register.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegisterOperation {
-    /// When it began.
     pub started: Moment,
-    /// When it was answered; [`Moment::NEVER`] if it was not.
+    /// When the response arrived; [`Moment::NEVER`] if it never did.
     pub ended: Moment,
-    /// What was asked.
     pub action: RegisterAction,
-    /// What was answered.
     pub result: RegisterResult,
 }
 
-/// What was asked of a register.
+/// The request of a register operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegisterAction {
-    /// Its value.
     Read,
-    /// To write a value, which no other operation writes, or to delete (`None`).
+    /// Writes a value that no other operation writes, or deletes the key.
     Write {
-        /// What the key has to have: `Some(None)` if it has to be absent, `None` if the write has no condition.
+        /// The precondition: the expected value, `Some(None)` if the key must be absent, or `None` for an
+        /// unconditional write.
         expects: Option<Option<Bytes>>,
-        /// The value.
+        /// `None` for a delete.
         value: Option<Bytes>,
-        /// When it expires, if it does.
+        /// When the value expires, if it has a TTL.
         expires: Option<Moment>,
     },
 }
 
-/// What was answered.
+/// The result of a register operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegisterResult {
-    /// Nothing that counts: the operation may have an effect at any time, or never.
+    /// No definite result: the operation may take effect at any time, or never.
     Unknown,
-    /// It has had no effect and will have none.
+    /// The operation did not and will not take effect.
     NotApplied,
-    /// The write was done, and its value has this version.
+    /// The write succeeded, and its value has this version.
     Done(u64),
-    /// A read was answered with these values and their versions; or the condition did not hold, and the key has these.
+    /// The values and versions returned by a read, or by a write whose precondition failed.
     Shown(Vec<(Bytes, u64)>),
 }

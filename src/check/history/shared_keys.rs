@@ -1,7 +1,9 @@
-//! Operations on shared keys, where puts, deletes, expiry, increments, conditional writes and bulk inserts meet.
+//! The history of shared keys, which mix puts, deletes, TTLs, increments, conditional writes and bulk
+//! inserts.
 //!
-//! An operation is identified by its index on the key. Every value that a read returns can be decoded into the operations that
-//! produced it: an increment is ±4^index, and a put writes a multiple of 4^[`SHARED_OPERATIONS_MAX`], or a text.
+//! An operation is identified by its index on the key. Every value that a read returns can be decoded into
+//! the operations that produced it: an increment is ±4^index, and a put writes either a multiple of
+//! 4^[`SHARED_OPERATIONS_MAX`] or a string.
 
 use bytes::Bytes;
 
@@ -29,9 +31,9 @@ pub struct SharedOperation {
     pub ended: Moment,
     /// What the client requested.
     pub action: SharedAction,
-    /// *Committed* also stands for an answered read, and *not applied* for a condition that did not hold.
+    /// *Committed* also means a successful read, and *not applied* a failed precondition.
     pub outcome: Outcome,
-    /// The values that a read returned, each with whether it was reported to expire.
+    /// The values that a read returned, each with whether it was reported to have a TTL.
     pub values: Vec<(Bytes, bool)>,
 }
 

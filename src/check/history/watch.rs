@@ -1,4 +1,4 @@
-//! What a client that watches all keys was told.
+//! The changes reported to a client that watches all keys.
 
 use std::collections::BTreeMap;
 
@@ -8,51 +8,48 @@ use crate::protocol::causality::{ContextToken, Dot, VersionVector};
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::ReadAnswer;
 
-/// A watch. All fields but `sessions` describe the time since its last reset.
+/// The history of a watch. All fields except `sessions` cover the time since its last reset.
 #[derive(Clone, Debug, Default)]
 pub struct Watched {
     /// When it got its first cursor.
     pub since: Moment,
-    /// The keys that it has reported.
+    /// The keys it has reported.
     pub keys: BTreeMap<Bytes, WatchedKey>,
-    /// All reported changes in order, split at each resume and reset, after which a watch may repeat itself.
+    /// All reported changes in order, split at each resume and reset, where a watch may repeat itself.
     pub sessions: Vec<Vec<Report>>,
-    /// Whether it has read all changes after the last write of the run.
+    /// Whether it caught up after the last write of the run.
     pub is_complete: bool,
 }
 
 /// A change that a watch delivered.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// When it was delivered.
     pub at: Moment,
-    /// The changed key.
     pub key: Bytes,
     /// The key's new state.
     pub state: KeyVersion,
 }
 
-/// What a watch has reported of one key.
+/// What a watch has reported about one key.
 #[derive(Clone, Debug, Default)]
 pub struct WatchedKey {
     /// The writes that any report covered.
     pub covered: VersionVector,
-    /// The last report.
+    /// The last reported state.
     pub last: KeyVersion,
     /// What a read returned after the last write of the run.
     pub read: Option<KeyVersion>,
 }
 
-/// A state of a key, as a client is shown it.
+/// The state of a key, as a client sees it.
 #[derive(Clone, Debug, Default)]
 pub struct KeyVersion {
-    /// The writes that it covers.
     pub context: VersionVector,
     /// The values, sorted.
     pub values: Vec<Bytes>,
     /// The dot of each value.
     pub dots: Vec<Dot>,
-    /// Whether a value expires.
+    /// Whether any of the values has a TTL.
     pub expires: bool,
 }
 

@@ -1,21 +1,22 @@
-//! Invariant 8, second half: after an *atomic* read, no later read returns less.
+//! Invariant 8, second half: no read that follows an *atomic* read returns older data.
 //!
-//! An atomic read shows only what a majority holds (the write-back of Attiya, Bar-Noy and Dolev, *Sharing Memory
-//! Robustly in Message-Passing Systems*, 1995). A read that begins after it has ended, and that meets every majority
-//! in at least one owner, may therefore not fall behind it, in two ways:
+//! An atomic read returns only values that a majority holds (the write-back phase of Attiya, Bar-Noy and
+//! Dolev, *Sharing Memory Robustly in Message-Passing Systems*, 1995). So a read that starts after it has
+//! ended, and whose quorum overlaps every majority, must obey two rules:
 //!
-//! 1. Each value that it showed is shown again, or something took its place.
-//! 2. What it no longer showed stays out of sight: a value that was at a majority before the atomic read began, and
-//!    that the atomic read did not show, had been superseded by what it wrote back. And since an atomic read brings what
-//!    it shows to a majority, whatever that took the place of is superseded for everybody who comes later.
+//! 1. It returns every value that the atomic read returned, or a successor of that value.
+//! 2. It returns no value that the atomic read saw superseded. That covers (a) a value that was on a majority
+//!    before the atomic read started and that the atomic read did not return, and (b) any value superseded by
+//!    one that the atomic read returned, and therefore wrote back to a majority.
 //!
-//! How many owners the atomic read itself asked does not matter, but for the first half of the second rule, which needs
-//! one that met every majority itself. The second rule is about values that everybody saw under one dot, as in
+//! The atomic read's own consistency level matters only for rule 2a, where its quorum must overlap every
+//! majority too. Rule 2 applies only to values that every client saw under the same dot, as in
 //! [`regular_reads`](super::regular_reads).
 //!
-//! The check is linear in the reads and in the values that live at one time. A value leaves the set of those that a
-//! read must explain when a committed write took its place, since [`regular_reads`](super::regular_reads) asks for that
-//! one, or when a later atomic read showed what took its place.
+//! The check is linear in the number of reads and the number of values that are live at the same time. A read
+//! no longer has to account for a value once a committed write has superseded it, because
+//! [`regular_reads`](super::regular_reads) then requires that write, or once a later atomic read has returned
+//! its successor.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +26,8 @@ use super::{Invariant, Violation, seconds};
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::Level;
 
-/// Checks every read of a majority or more against the atomic reads that had ended when it began.
+/// Checks every read whose quorum overlaps every majority against the atomic reads that ended before it
+/// started.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -62,7 +64,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// A read that returned less than an earlier atomic read.
+/// A read that returned older data than an earlier atomic read.
 struct StaleRead<'a> {
     kind: Kind,
     id: WriteId,
@@ -71,37 +73,37 @@ struct StaleRead<'a> {
 }
 
 enum Kind {
-    /// A value is missing.
+    /// A value that the atomic read returned is missing (rule 1).
     Missing,
-    /// A value reappeared.
+    /// A value that the atomic read no longer returned has reappeared (rule 2a).
     Reappeared,
-    /// A superseded value is still shown.
+    /// A superseded value is still returned (rule 2b).
     Superseded,
 }
 
-/// The state of one key at the moment at which a read begins. Reads are processed in that order.
+/// The state of one key at the moment a read starts. Reads are processed in order of their start times.
 struct Sweep<'a> {
     writes: Writes<'a>,
     history: &'a History,
-    /// The reads to check, the last one first.
+    /// The reads still to check, latest first.
     reads: Vec<&'a Operation>,
-    /// The atomic reads that were answered, in the order in which they ended.
+    /// The successful atomic reads, ordered by end time.
     atomic: Vec<(&'a Operation, &'a Seen)>,
-    /// How many of [`Sweep::atomic`] had ended.
+    /// How many of [`Sweep::atomic`] have ended so far.
     ended: usize,
-    /// The committed writes whose quorum meets every majority, the last one to end first.
+    /// The committed writes whose quorum overlaps every majority, latest end time first.
     pending_writes: Vec<(Moment, WriteId)>,
-    /// The values that a read must explain, each with the atomic read that showed it first.
+    /// The values that a read must account for, each with the first atomic read that returned it.
     required: BTreeMap<WriteId, &'a Operation>,
-    /// Values that need not be explained any more.
+    /// The values that reads no longer have to account for.
     settled: BTreeSet<WriteId>,
-    /// Since when a majority holds, or held, a value.
+    /// When each value was first known to be on a majority.
     held_since: BTreeMap<WriteId, Moment>,
-    /// The values superseded by those that atomic reads showed.
+    /// The values superseded by a value that an atomic read returned.
     superseded: Superseded,
-    /// For each superseded value the first atomic read that showed what supersedes it.
+    /// For each superseded value, the first atomic read that returned a successor.
     superseded_by: BTreeMap<WriteId, &'a Operation>,
-    /// For each value the number of atomic reads known not to have hidden it.
+    /// For each value, how many atomic reads have already been checked against rule 2a.
     checked: BTreeMap<WriteId, usize>,
 }
 
@@ -155,7 +157,8 @@ impl<'a> Sweep<'a> {
         while let Some((ended, id)) = self.pending_writes.pop_if(|(ended, _)| *ended < now) {
             let Some((w, basis)) = self.writes.get(id).map(|write| (write.w, write.basis)) else { continue };
             let owners = self.history.owners;
-            // With an even number of owners, half of them meet every majority, but not the other half.
+            // With an even number of replicas, a write to half of them overlaps every majority but is not one
+            // itself.
             if w.of(owners) >= Level::Majority.of(owners) {
                 self.hold(id, ended);
             }
@@ -190,7 +193,7 @@ impl<'a> Sweep<'a> {
         self.settled.insert(id)
     }
 
-    /// Whoever explains this value explains all values that it superseded.
+    /// Settles the values that `id` superseded: a read that accounts for `id` accounts for them too.
     fn settle_before(&mut self, id: WriteId, until: Moment) {
         let mut waiting = vec![id];
         while let Some(id) = waiting.pop() {
@@ -203,7 +206,7 @@ impl<'a> Sweep<'a> {
         }
     }
 
-    /// A value that an atomic read showed and that is gone.
+    /// Finds a value that an atomic read returned and that `late` does not account for.
     fn missing(&self, late: &'a Operation, visible: &BTreeSet<WriteId>) -> Option<StaleRead<'a>> {
         // A value that is shown proves that the reader met no record that supersedes it.
         let standing: BTreeSet<WriteId> =
@@ -217,7 +220,7 @@ impl<'a> Sweep<'a> {
         Some(StaleRead { kind: Kind::Missing, id: *id, early, late })
     }
 
-    /// A value that an atomic read did not show, or showed superseded, and that this read shows again.
+    /// Finds a value that `late` returns although an atomic read omitted it or returned its successor.
     fn back(&mut self, late: &'a Operation, visible: &BTreeSet<WriteId>) -> Option<StaleRead<'a>> {
         for id in visible.iter().filter(|id| self.writes.has_one_dot(**id)) {
             if let Some(early) = self.superseded_by.get(id) {
@@ -237,7 +240,7 @@ impl<'a> Sweep<'a> {
     }
 }
 
-/// Whether it is an answered read that has at least one owner in common with every majority.
+/// Whether this is a successful read whose quorum overlaps every majority.
 fn meets_majorities(history: &History, read: &Operation) -> bool {
     read.as_answered().is_some_and(|(r, _)| history.quorums_overlap(r, Level::Majority))
 }
@@ -361,8 +364,8 @@ mod tests {
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).atomic_read_of(Level::One, &[], 30..40).read(&[1], 50..60);
         assert_eq!(check(&builder.history), [], "a single owner need not know of it");
-        // Not reported when the first read began before the value was at a majority, nor for another attempt of a
-        // write.
+        // No violation if the first read started before the value was on a majority, or if the value comes
+        // from another attempt of the write.
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).delete(2, &[1], 20..100).atomic_read(&[], 5..40).read(&[1], 50..60);
         assert_eq!(check(&builder.history), []);

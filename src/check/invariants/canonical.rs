@@ -1,14 +1,13 @@
-//! Invariant 5 for the last records of the owners: equal records have equal bytes.
+//! Invariant 5, for the final records on the replicas: equal records have identical encodings.
 //!
-//! The simulator checks messages as well; property tests of [`causality`](crate::protocol::causality) check the
-//! laws of merging.
+//! The simulator checks messages as well. The property tests in [`causality`](crate::protocol::causality)
+//! check the merge laws.
 
 use super::super::history::History;
 use super::{Invariant, Violation};
 use crate::protocol::codec;
 
-/// Checks the records of the owners at the end: equal records have equal bytes and one hash, different records do
-/// not.
+/// Checks that two final records have the same encoding and hash if and only if they are equal.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();

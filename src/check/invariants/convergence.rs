@@ -1,14 +1,15 @@
-//! Invariant 6: after healing and without new writes, all owners of a key hold equal records.
+//! Invariant 6: once the cluster has healed and writes have stopped, all replicas of a key hold the same
+//! record.
 //!
-//! In the simulator, half of the seeds read every key from all owners first, and read repair converges them. In the
-//! other half the records are compared before anybody reads the key: then exchanges must converge the owners, and
-//! once all are equal, further exchanges must send no records.
+//! In the simulator, half of the seeds first read every key from all replicas, so read repair makes them
+//! converge. The other half compare the records before any read. There anti-entropy has to do the work, and
+//! once the replicas match, further sessions must not send any records.
 
 use super::super::history::History;
 use super::{Invariant, Violation};
 use crate::protocol::causality::Record;
 
-/// Compares what the owners hold at the end.
+/// Compares the final records on the replicas.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();

@@ -1,5 +1,5 @@
-//! Invariant 28: a committed addition counts once until the counter is deleted, one that was not applied never, and no
-//! addition twice.
+//! Invariant 28: a committed increment counts exactly once until the counter is deleted. An increment that
+//! was not applied never counts, and no increment counts twice.
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ use super::super::history::{ADDITIONS_MAX, Addition, Counter, History, Sum};
 use super::{Invariant, Violation, seconds};
 use crate::protocol::wire::client::Outcome;
 
-/// Checks every read of a counter. Each of its additions shows in a digit of its own.
+/// Checks every read of a counter. Each increment occupies its own base-4 digit of the sum.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     history.counters.iter().filter_map(first_wrong_sum).collect()
@@ -45,7 +45,7 @@ fn problem(counter: &Counter, sum: &Sum) -> Option<String> {
             is_committed(deletion) && deletion.ended < sum.invoked && knew_it
         });
         let is_due = is_committed(addition) && addition.ended < sum.invoked && !may_be_deleted;
-        // An addition that meets a deletion is refused, and may have been seen before that.
+        // An increment that races with a delete is rejected, but may be visible until then.
         let was_refused = addition.outcome == Outcome::NotApplied
             && (counter.deletions.is_empty() || addition.ended < sum.invoked);
         let may_count = !was_refused && addition.started < sum.ended;
@@ -104,7 +104,7 @@ mod tests {
                 Counter { key: "k".into(), additions: vec![addition.clone(); 3], sums, ..Counter::default() };
             !check(&History { counters: vec![counter], ..History::default() }).is_empty()
         };
-        // 1 + 4 - 16; then with the decrement lost, added, and subtracted twice.
+        // The correct sum 1 + 4 - 16, then the decrement lost, added, and subtracted twice.
         assert_eq!(["-11", "5", "21", "-27"].map(is_wrong), [false, true, true, true]);
     }
 

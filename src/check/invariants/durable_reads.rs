@@ -1,17 +1,20 @@
-//! Invariant 15: what was read is durable.
+//! Invariant 15: a value that has been read is durable.
 //!
-//! Once any read, of any level, has shown a value, every later read of all owners shows it, or a value that
-//! superseded it through an unbroken chain of writes whose clients had been shown the previous one. This holds
-//! whatever crashed in between, and however the write itself ended. A replica that answers from a state that a
-//! crash can undo violates it.
+//! Once a read at any consistency level has returned a value, every later read from all replicas returns that
+//! value or a successor, reached through an unbroken chain of writes whose clients had each read the previous
+//! value. This holds whatever crashed in between, and whatever the outcome of the write. A replica violates
+//! it by serving state that a crash can undo.
 //!
-//! Without lost disks this holds without exception. A value that was read once, not atomically, may have been on
-//! one disk alone if its write was not committed by a majority: after a lost disk it need not survive. Where ring
-//! changes move keys, such a value may be missing until its node has handed it over: the last reads must show it. Nor
-//! is a value checked here that only a hint saved, until the hint is delivered: at the end
-//! [`no_lost_write`](super::no_lost_write) checks it.
+//! There are exceptions only for values that may not have reached a majority, meaning that no majority
+//! committed the write and no atomic read returned it:
 //!
-//! The check is linear in the writes that no known write superseded, as in [`regular_reads`](super::regular_reads).
+//! * After a disk loss, such a value need not survive. If only a hint saved it, it is not checked here;
+//!   [`no_lost_write`](super::no_lost_write) checks it at the end, after the hint has been delivered.
+//! * During a ring change, it may be missing until its node has handed it over. The final reads must return
+//!   it.
+//!
+//! As in [`regular_reads`](super::regular_reads), the check is linear in the number of writes that no known
+//! write has superseded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +22,7 @@ use super::super::history::{Basis, History, WriteId};
 use super::supersession::Writes;
 use super::{Invariant, Violation, seconds};
 
-/// Checks every read of all owners against all reads that were answered before it began.
+/// Checks every read from all replicas against the reads that ended before it started.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     history
@@ -43,11 +46,12 @@ fn check_key(history: &History, key: &bytes::Bytes, operations: &[usize]) -> Opt
     earlier.sort_by_key(|&index| history.operations[index].ended);
     let mut earlier = earlier.into_iter().peekable();
     let writes = Writes::of(history, operations);
-    // Values that were shown, with the first read that showed each, and that no shown value superseded.
+    // The values that were read and that no other read value supersedes, each with the first read that
+    // returned it.
     let mut required: BTreeMap<WriteId, usize> = BTreeMap::new();
     let mut met: BTreeSet<WriteId> = BTreeSet::new();
     let mut settled: BTreeSet<WriteId> = BTreeSet::new();
-    // Values that a majority of the owners had, so that a change of the owners takes them along at once.
+    // The values that were on a majority, and that a ring change therefore copies immediately.
     let mut at_majority: BTreeSet<WriteId> = BTreeSet::new();
     let last = history.final_reads.get(key).map(|last| last.read);
     for index in complete {
@@ -65,7 +69,7 @@ fn check_key(history: &History, key: &bytes::Bytes, operations: &[usize]) -> Opt
             at_majority.extend(seen.ids().into_iter().filter(is_at_majority));
             for (id, _) in seen.values.iter().filter(|(id, _)| must_survive(*id) && met.insert(*id)) {
                 if let Some(Basis::Shown(shown)) = writes.get(*id).map(|write| write.basis) {
-                    // Whatever explains this value explains those that it superseded.
+                    // A read that accounts for this value also accounts for the values it superseded.
                     shown.iter().for_each(|superseded| {
                         required.remove(superseded);
                         settled.insert(*superseded);

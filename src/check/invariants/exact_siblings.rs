@@ -1,16 +1,17 @@
-//! Invariant 2: exact siblings, no more and no fewer.
+//! Invariant 2: the siblings of a key are exactly the writes that no other write has superseded.
 //!
-//! * [`check`] compares what the owners hold at the end with the writes that no other write superseded, judged by
-//!   what the client of each write had been *shown*. More is a false sibling, less a false overwrite.
-//! * `sim::invariants::read_replies` checks every read of the simulator: the values and the context that the client
-//!   gets must follow from the records that the replicas replied with, by a separate, simpler merge.
+//! * [`check`] compares the final records with that set of writes, which it derives from the values each
+//!   writer had been *shown*. An extra value is a false sibling, and a missing one is a false overwrite.
+//! * `sim::invariants::read_replies` checks every read in the simulator. It merges the replicas' replies with
+//!   a separate, simpler implementation, and compares the result with the values and context that the client
+//!   got.
 //!
-//! A record may hold several attempts of one operation as siblings, when coordinators that could not reach each
-//! other issued a dot each. They carry the same operation id and are read as one value. Two siblings of one write
-//! with different operation ids are what a retry must never make.
+//! A record may hold several attempts of one operation as siblings, if coordinators that could not reach each
+//! other issued a dot each. They share an operation ID and are read as one value. A retry must never create
+//! two siblings of one write with different operation IDs.
 //!
-//! False siblings are not reported while the clocks of the nodes differ by more than the lifetime of an operation
-//! id, nor behind more operations than a record remembers: see [`no_resurrection`](super::no_resurrection).
+//! False siblings are not reported if node clocks differ by more than the deduplication window, or if the key
+//! has had more operations since than a record remembers; see [`no_resurrection`](super::no_resurrection).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,7 @@ use bytes::Bytes;
 use crate::protocol::causality::{OperationId, Record};
 use crate::protocol::time::Moment;
 
-/// Checks the records of all owners of each key at the end.
+/// Checks the final record of each key on every replica.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -32,8 +33,8 @@ pub fn check(history: &History) -> Vec<Violation> {
         let held =
             || final_reads.owners.iter().filter_map(|(node, record)| Some((node, record.as_ref()?.as_ref())));
         let writes = Writes::of(history, &operations);
-        // Writes that are known to have happened: those that were committed, those that were shown and cannot have
-        // been lost with a disk since, and those that an owner holds.
+        // The writes known to have taken effect: they were committed, or were read and cannot have been lost
+        // with a disk since, or are still on a replica.
         let committed: BTreeSet<WriteId> = writes.iter().filter(|w| w.is_committed()).map(|w| w.id).collect();
         let mut happened = committed.clone();
         for read in operations.iter().map(|&index| &history.operations[index]) {
@@ -61,7 +62,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// The first write that an owner wrongly holds or wrongly lacks, and why.
+/// The first write that a replica should not have or is missing, with the reason.
 fn wrong_with(
     key: &Bytes,
     record: Option<&Record>,
@@ -97,8 +98,8 @@ fn wrong_with(
     })
 }
 
-/// A write with two siblings that are not known to be attempts of one operation. Records forget old operation ids
-/// on purpose; siblings without one are ignored.
+/// Finds a write that has two siblings with different operation IDs. Records deliberately forget old
+/// operation IDs, so siblings without one are ignored.
 fn unrelated_siblings_of_one_write(record: &Record) -> Option<WriteId> {
     let mut met: BTreeMap<WriteId, OperationId> = BTreeMap::new();
     for sibling in record.siblings() {

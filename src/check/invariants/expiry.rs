@@ -1,4 +1,4 @@
-//! Invariant 27: a committed value is there until it expires, and never afterwards.
+//! Invariant 27: a committed value is visible until it expires, and never afterwards.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use super::super::history::{ExpiringValue, History};
 use super::{Invariant, Violation, seconds};
 use crate::protocol::time::Moment;
 
-/// How far the time of a node may be from the true one, in runs in which values expire.
+/// The maximum clock error of a node in runs that use TTLs.
 pub(super) const CLOCKS_WITHIN: Duration = Duration::from_millis(1_500);
 
-/// Checks every read of a value that expires. Nobody else writes its key.
+/// Checks every read of a value with a TTL. Each such key is written only once.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     history.expiring.iter().filter_map(first_wrong_read).collect()

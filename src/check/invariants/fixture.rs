@@ -1,4 +1,4 @@
-//! Builds histories and records for the tests of checkers.
+//! Builders of histories and records for testing the checkers.
 
 use std::ops::Range;
 
@@ -14,7 +14,7 @@ use crate::protocol::id::{Actor, NodeId, ReapEpoch};
 use crate::protocol::time::{Moment, Timestamp, WallTime};
 use crate::protocol::wire::client::Level;
 
-/// Builds a history, on one key at a time. Each operation has a client of its own.
+/// Builds a history, one key at a time. Each operation gets its own client.
 pub(super) struct HistoryBuilder {
     pub(super) history: History,
     key: Bytes,
@@ -27,7 +27,7 @@ impl HistoryBuilder {
         HistoryBuilder { history, key: Bytes::from_static(b"k") }
     }
 
-    /// Operations that are added from here on use another key.
+    /// Switches to another key for the operations added from now on.
     pub(super) fn on(&mut self, key: &'static str) -> &mut HistoryBuilder {
         self.key = Bytes::from_static(key.as_bytes());
         self
@@ -47,7 +47,7 @@ impl HistoryBuilder {
         self.write(id, false, basis(shown), w, when, Ending::Committed(Some(dot(id))))
     }
 
-    /// Lets hints count towards the quorum of the write that was added last.
+    /// Marks the last write as sloppy, so that hints count towards its quorum.
     pub(super) fn sloppy(&mut self) -> &mut HistoryBuilder {
         if let Some(Operation { action: Action::Write { sloppy, .. }, .. }) =
             self.history.operations.last_mut()
@@ -109,7 +109,7 @@ impl HistoryBuilder {
         self
     }
 
-    /// The read of all owners at the end.
+    /// Adds the final read from all replicas.
     pub(super) fn final_reads(&mut self, shown: &[u64]) -> &mut HistoryBuilder {
         self.read_of(Level::All, shown, 1_000..1_010);
         let read = self.history.operations.len() - 1;
@@ -117,7 +117,7 @@ impl HistoryBuilder {
         self
     }
 
-    /// Sets the record of each owner at the end.
+    /// Sets the final record on each replica.
     pub(super) fn held(&mut self, owners: &[&[u64]]) -> &mut HistoryBuilder {
         if let Some(final_reads) = self.history.final_reads.get_mut(&self.key) {
             final_reads.owners = (1_u64..)
@@ -162,25 +162,25 @@ fn basis(shown: &[u64]) -> Basis {
     Basis::Shown(shown.iter().map(|id| WriteId(*id)).collect())
 }
 
-/// The dot with this number. Every hundred numbers belong to another actor.
+/// The dot with this number. Each block of a hundred numbers belongs to a different actor.
 pub(crate) fn dot(number: u64) -> Dot {
     Dot { actor: Actor(1 + number / 100), at: Timestamp(number) }
 }
 
-/// A record with these siblings, given as numbers of dot and value. Each is an operation of its own.
+/// A record with these siblings, given as (dot, value) numbers. Each is a separate operation.
 pub(crate) fn record(siblings: &[(u64, u64)]) -> Record {
     let siblings: Vec<_> = siblings.iter().map(|&(number, value)| (number, value, number)).collect();
     record_of(&siblings)
 }
 
-/// A record with these siblings, given as numbers of dot, value and operation.
+/// A record with these siblings, given as (dot, value, operation) numbers.
 pub(crate) fn record_of(siblings: &[(u64, u64, u64)]) -> Record {
     siblings.iter().fold(Record::default(), |record, &(number, value, operation)| {
         written(&record, &put(number, Some(value), operation, &[]))
     })
 }
 
-/// A put with these numbers, whose context covers the dots in `covered`.
+/// A put with these dot, value and operation numbers, whose context covers the dots in `covered`.
 pub(crate) fn put(number: u64, value: Option<u64>, operation: u64, covered: &[u64]) -> Put {
     Put {
         context: covered.iter().map(|number| dot(*number)).collect(),
@@ -195,7 +195,7 @@ pub(crate) fn put(number: u64, value: Option<u64>, operation: u64, covered: &[u6
     }
 }
 
-/// The record after the put was applied to it.
+/// The record after applying the put.
 pub(crate) fn written(record: &Record, put: &Put) -> Record {
     match Record::apply(&Change::Put(put.clone()), Some(record)) {
         Applied::Changed { record, .. } => record,
@@ -207,12 +207,12 @@ fn ballot(number: u64) -> Ballot {
     Ballot { round: number, actor: dot(number).actor }
 }
 
-/// The record after a promise of the ballot with this number.
+/// The record after promising the ballot with this number.
 pub(crate) fn promised(record: &Record, number: u64) -> Record {
     record.merged(&Record::promise(ballot(number), ReapEpoch::default()))
 }
 
-/// The register state that replaces the record with a value, under the ballot with this number.
+/// The register state that writes `value` under the ballot with this number.
 pub(crate) fn voted(record: &Record, number: u64, value: u64) -> Record {
     let write = ConditionalWrite {
         guard: Guard::Nothing,

@@ -1,8 +1,7 @@
-//! Invariant 10: after healing the number of hints reaches zero, and no hint is dropped before its owners hold its
-//! record.
+//! Invariant 10: all hints drain after healing, and no hint is dropped before the replicas have its record.
 //!
-//! This file checks the end of a run: within a bound after healing no node keeps a hint. The simulator also checks
-//! every removal of a hint, in `sim::invariants::hint_removal`.
+//! This file checks the first half: no node holds a hint a bounded time after healing. The simulator checks
+//! the second half at every hint removal, in `sim::invariants::hint_removal`.
 
 use super::super::history::History;
 use super::{Invariant, Violation};

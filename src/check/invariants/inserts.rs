@@ -1,10 +1,11 @@
-//! Invariant 31: a bulk insert writes no key that a majority had when it began. Its value would become a sibling, where the
-//! client would have replaced the other one.
+//! Invariant 31: a bulk insert never writes a key that a majority already had when it started. Otherwise its
+//! value would become a sibling of the existing one, which the client meant to replace.
 
 use super::super::history::{History, IndexedWrite};
 use super::{Invariant, Violation, seconds};
 
-/// Checks every committed entry of an insert. A key that may have been deleted may have been forgotten, too.
+/// Checks every committed entry of a bulk insert. Skips keys that may have been deleted, since their
+/// tombstones may have been garbage-collected.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     let keys = if history.inserts.is_empty() { Default::default() } else { history.by_key() };

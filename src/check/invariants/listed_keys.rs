@@ -1,8 +1,8 @@
-//! Invariant 26: a listing has every key that a read of a majority would find, each once and in order, and no key whose
-//! values are all deleted.
+//! Invariant 26: a listing includes every key that a majority read would find, once and in order, and no key
+//! whose values have all been deleted.
 //!
-//! A key that a page could have and lacks counts as a read that found nothing, and is checked as
-//! [such a read](super::regular_reads). Keys that the answer calls undecided are left out.
+//! A key that is missing from a page covering its range counts as a read that found nothing, and is checked
+//! as [such a read](super::regular_reads). Keys that the page marks as undecided are skipped.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use super::supersession::Writes;
 use super::{Invariant, Violation, counters, regular_reads, seconds};
 use crate::protocol::wire::client::Level;
 
-/// Checks every page, and that a healed cluster has listed all of its keys.
+/// Checks every page, and that the healed cluster listed all its keys.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -53,7 +53,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// Committed keys that a page lacks.
+/// Finds committed keys that are missing from a page.
 fn missing_keys(history: &History) -> Vec<Violation> {
     let keys: BTreeSet<&Bytes> = history.operations.iter().map(|operation| &operation.key).collect();
     let lacks = |listing: &Listing| {
@@ -87,7 +87,7 @@ fn missing_keys(history: &History) -> Vec<Violation> {
         .collect()
 }
 
-/// Whether a delete that ended before the listing began had been shown every value that the key may have had since.
+/// Whether a delete that ended before the listing started covers every value the key may have had.
 fn is_deleted(history: &History, writes: &Writes<'_>, listing: &Listing) -> bool {
     let is_put = |deletes: bool| !deletes;
     let puts: BTreeSet<WriteId> = writes
@@ -116,12 +116,12 @@ fn feature_keys(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// The pages that say whether the key exists, each with its answer.
+/// The pages that state whether the key exists, each with what it states.
 fn answers<'a>(history: &'a History, key: &Bytes) -> Vec<(&'a Listing, bool)> {
     history.listings.iter().filter_map(|listing| Some((listing, listing.states(key)?))).collect()
 }
 
-/// Replaces the reads of expiring keys and counters by the listings, and runs the checkers of those features.
+/// Runs the expiry and counter checkers with the listings in place of the reads.
 fn as_reads(history: &History) -> Vec<Violation> {
     let mut listed = history.clone();
     for value in &mut listed.expiring {
@@ -129,7 +129,7 @@ fn as_reads(history: &History) -> Vec<Violation> {
         value.reads = answers(history, &value.key).into_iter().map(read).collect();
     }
     for counter in &mut listed.counters {
-        // A listed counter has no known sum, so only its absence can be checked.
+        // A listing does not reveal a counter's sum, so only its absence can be checked.
         let sum = |(listing, exists): (&Listing, bool)| {
             (!exists).then_some(Sum { invoked: listing.invoked, ended: listing.ended, values: Vec::new() })
         };
@@ -185,7 +185,7 @@ mod tests {
     use crate::protocol::time::Moment;
     use crate::protocol::wire::client::Outcome;
 
-    /// The violations if a page without an end has the key, or does not.
+    /// The number of violations when an unbounded page includes the key, and when it omits it.
     fn violations(history: &History, when: (u64, u64)) -> (usize, usize) {
         let key = history.operations[0].key.clone();
         let check_with = |keys: Vec<Bytes>, undecided: Vec<u32>| {
@@ -246,7 +246,7 @@ mod tests {
         Moment(number * 1_000_000)
     }
 
-    /// Whether it is wrong to list the key at that second, and whether it is wrong not to.
+    /// Whether listing the key at second `at` is a violation, and whether omitting it is.
     fn is_wrong(history: &History, at: u64) -> [bool; 2] {
         [vec![Bytes::from("k")], Vec::new()].map(|keys| {
             let (from, through, undecided) = (Bytes::new(), None, Vec::new());

@@ -1,9 +1,10 @@
-//! Invariant 16: once the owners of a key are healthy and connected, every operation ends well within its deadline.
+//! Invariant 16: once a key's replicas are healthy and connected, every operation succeeds well within its
+//! deadline.
 
 use super::super::history::{Action, Ending, History};
 use super::{Invariant, Violation, seconds};
 
-/// Checks the operations that the cluster had to complete.
+/// Checks the operations that were required to succeed.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations: Vec<Violation> = Vec::new();
@@ -11,7 +12,7 @@ pub fn check(history: &History) -> Vec<Violation> {
         let Some(must_succeed_by) = operation.must_succeed_by else { continue };
         let went_well =
             matches!(operation.ending, Ending::Committed(_) | Ending::Answered(_) | Ending::Equal);
-        // Owners that all answer but differ are reported by the convergence checker.
+        // If all replicas reply but differ, the convergence checker reports it.
         let is_told = operation.action == Action::Compare && history.final_reads.contains_key(&operation.key);
         let is_reported = violations.iter().any(|violation| violation.key.as_ref() == Some(&operation.key));
         if went_well && operation.ended <= must_succeed_by || is_told || is_reported {

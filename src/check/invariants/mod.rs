@@ -1,44 +1,45 @@
-//! The invariants of the store, and the checkers of those that clients can see, one file each.
+//! The store's invariants, with one checker per file for those that clients can observe.
 //!
-//! A checker takes a [`History`] alone, so it also checks real clusters. Numbers are those of `docs/simulator.md`
-//! and appear in every report.
+//! A checker needs only a [`History`], so it works on real clusters too. The numbers match
+//! `docs/simulator.md` and appear in every report.
 //!
-//! | # | checker of histories | checker in `sim::invariants` | what it checks |
+//! | # | history checker | checker in `sim::invariants` | what it examines |
 //! | --- | --- | --- | --- |
-//! | 1 | [`no_lost_write`] | | the last reads |
-//! | 2 | [`exact_siblings`] | `read_replies` | the last reads; each read against the replies that it got |
+//! | 1 | [`no_lost_write`] | | the final reads |
+//! | 2 | [`exact_siblings`] | `read_replies` | the final records; each read against the replicas' replies |
 //! | 3 | [`one_dot_one_value`] | `issued_dots` | every read; every issued dot, message and record |
-//! | 4 | | `honest_contexts` | every record on a disk; rounds of reaping are the only way to forget dots |
-//! | 5 | [`canonical`] | `message_encoding` | the last records; messages |
-//! | 6 | [`convergence`] | | the last records; in half of the seeds before any read |
-//! | 7 | [`no_resurrection`] | | reads of all owners |
+//! | 4 | | `honest_contexts` | every record on disk; only tombstone GC may forget dots |
+//! | 5 | [`canonical`] | `message_encoding` | the final records; messages |
+//! | 6 | [`convergence`] | | the final records; in half of the seeds, before any read |
+//! | 7 | [`no_resurrection`] | | reads from all replicas |
 //! | 8 | [`regular_reads`], [`atomic_reads`] | | every read |
-//! | 9 | [`outcomes`] | | every read, and the last records |
-//! | 10 | [`hints_drain`] | `hint_removal` | the hints left at the end; every removal of a hint |
-//! | 11 | | `repair_only_adds` | every change of a record, and every issued dot |
-//! | 12 | | `views_agree` | views and rings, during the run and after healing |
-//! | 13 | | | not implemented: ring changes |
+//! | 9 | [`outcomes`] | | every read, and the final records |
+//! | 10 | [`hints_drain`] | `hint_removal` | the hints left at the end; every hint removal |
+//! | 11 | | `repair_only_adds` | every change to a record, and every issued dot |
+//! | 12 | | `views_agree` | membership views and rings, during the run and after healing |
+//! | 13 | | | no checker of its own: 1, 7 and 8 in runs with ring changes |
 //! | 14 | | `incarnations` | every start, message and issued dot |
-//! | 15 | [`durable_reads`] | | reads of all owners |
-//! | 16 | [`liveness`] | | operations with a deadline for the cluster |
-//! | 17 | | `bounds` | every record and answer, and the queues and hints of every node |
+//! | 15 | [`durable_reads`] | | reads from all replicas |
+//! | 16 | [`liveness`] | | operations that a healthy cluster must complete |
+//! | 17 | | `bounds` | every record and response, and every node's queues and hints |
 //! | 18 | | `determinism` | the trace hashes of two runs |
-//! | 19 | | `deletions_forgotten` | every disk at the end, under some seeds |
-//! | 20 | | `requests_end` | the queues of every node at the end |
+//! | 19 | | `deletions_forgotten` | every disk at the end, in some seeds |
+//! | 20 | | `requests_end` | every node's queues at the end |
 //! | 21 | | `hints_known` | every disk at the end |
-//! | 22 | | `honest_answers` | every answer to a write, against the disks of the nodes that it names |
-//! | 23 | | `zones_spread` | the owners of every used key at the end |
-//! | 24 | | `common_time` | the times that all nodes tell at the end |
+//! | 22 | | `honest_answers` | every write response, against the disks of the nodes it names |
+//! | 23 | | `zones_spread` | the replicas of every used key at the end |
+//! | 24 | | `common_time` | every node's time at the end |
 //! | 25 | | `one_process` | old processes of nodes that were recovered elsewhere |
-//! | 26 | [`listed_keys`] | | every page of keys, and all of them at the end |
-//! | 27 | [`expiry`] | | reads of values that expire |
+//! | 26 | [`listed_keys`] | | every listing page, and a full listing at the end |
+//! | 27 | [`expiry`] | | reads of values with a TTL |
 //! | 28 | [`counters`] | | every read of a counter |
-//! | 29 | [`registers`] | | all operations on a key that is written on conditions |
-//! | 30 | [`watches`] | | what a watch was told, against the last reads |
+//! | 29 | [`registers`] | | all operations on a CAS key |
+//! | 30 | [`watches`] | | the changes that a watch reported, against the final reads |
 //! | 31 | [`inserts`] | | committed entries of bulk inserts |
 //! | 32 | [`shared_keys`] | | reads, conditional writes, inserts and listings of keys that combine features |
 //!
-//! Each file ends with histories that violate its invariant: a checker that cannot fail is worthless.
+//! Each checker's tests include histories that violate its invariant: a checker that cannot fail is
+//! worthless.
 
 use std::fmt;
 
@@ -68,72 +69,71 @@ pub mod shared_keys;
 mod supersession;
 pub mod watches;
 
-/// An invariant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Invariant {
-    /// Not numbered: a node panicked, refused to start from its own disk, or requested wake-ups without end.
+    /// 0: no node panics, refuses to start from its own disk, or requests wake-ups in an endless loop.
     NoMalfunction,
     /// 1: no acknowledged write is lost.
     NoLostWrite,
-    /// 2: exact siblings, no more and no fewer.
+    /// 2: the siblings are exactly the writes that were not superseded.
     ExactSiblings,
-    /// 3: one dot names one value.
+    /// 3: a dot identifies one value.
     OneDotOneValue,
-    /// 4: contexts cover what was merged or seen superseded, and never shrink.
+    /// 4: a context covers only writes that were merged or seen superseded, and never shrinks.
     HonestContexts,
-    /// 5: equal records have equal bytes.
+    /// 5: equal records have identical encodings.
     Canonical,
-    /// 6: owners converge.
+    /// 6: replicas converge.
     Convergence,
-    /// 7: what was superseded or deleted stays so.
+    /// 7: deleted and overwritten values never come back.
     NoResurrection,
-    /// 8: strict quorums are regular.
+    /// 8: reads with strict quorums are regular.
     RegularReads,
-    /// 8 as well: after an atomic read no later read returns less.
+    /// Also 8: no read that follows an atomic read returns older data.
     AtomicReads,
-    /// 9: unknown is not failed, and not applied is nowhere.
+    /// 9: *unknown* does not mean failed, and a write reported as *not applied* never appears.
     Outcomes,
     /// 10: hints drain, and none is dropped early.
     HintsDrain,
-    /// 11: repair only adds.
+    /// 11: repair only adds information.
     RepairOnlyAdds,
-    /// 12: views agree.
+    /// 12: membership views and rings agree.
     ViewsAgree,
-    /// 14: incarnations rise, durably, before the first dot or message.
+    /// 14: a node durably raises its incarnation before its first dot or message.
     Incarnations,
-    /// 15: what was read is durable.
+    /// 15: a value that has been read is durable.
     DurableReads,
-    /// 16: a healthy cluster serves.
+    /// 16: a healthy cluster serves requests.
     Liveness,
-    /// 17: everything stays under its cap, and a cap answers with an error.
+    /// 17: every limit holds, and hitting one returns an error.
     Bounds,
-    /// 18: a seed has one trace.
+    /// 18: a seed always produces the same trace.
     Determinism,
-    /// 19: what was deleted is forgotten once every owner is back.
+    /// 19: tombstones are garbage-collected once every replica is back.
     DeletionsForgotten,
-    /// 20: every request ends.
+    /// 20: every request completes.
     RequestsEnd,
-    /// 21: a node knows every hint that lies on its disk.
+    /// 21: a node knows about every hint on its disk.
     HintsKnown,
-    /// 22: whoever an answer names has the write on disk.
+    /// 22: every node named in a write response has the write on disk.
     HonestAnswers,
-    /// 23: the replicas of a key are spread over the zones.
+    /// 23: a key's replicas are spread across zones.
     ZonesSpread,
-    /// 24: no single clock decides what time it is.
+    /// 24: no single clock determines node time.
     CommonTime,
-    /// 25: a process ends when its node was recovered elsewhere.
+    /// 25: a process exits when its node has been recovered elsewhere.
     OneProcess,
-    /// 26: a listing has every key once.
+    /// 26: a listing includes every key exactly once.
     ListedKeys,
-    /// 27: a value is there until it expires.
+    /// 27: a value is visible until it expires.
     Expiry,
-    /// 28: an addition counts once.
+    /// 28: an increment counts exactly once.
     Counters,
     /// 29: registers are linearizable.
     Registers,
     /// 30: a watch misses no change.
     Watches,
-    /// 31: an insert writes new keys only.
+    /// 31: a bulk insert writes only new keys.
     Inserts,
     /// 32: features that share a key keep their guarantees.
     SharedKeys,
@@ -179,7 +179,7 @@ impl Invariant {
         }
     }
 
-    /// The invariant in a few words, as reports show it.
+    /// A short description for reports.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -220,21 +220,20 @@ impl Invariant {
     }
 }
 
-/// A violated invariant, with the evidence.
+/// An invariant violation, with the evidence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The invariant.
     pub invariant: Invariant,
-    /// The key, if the violation concerns one.
+    /// The affected key, if any.
     pub key: Option<Bytes>,
-    /// From when to when the violation took shape, if known.
+    /// The time span in which the violation developed, if known.
     pub span: Option<(Moment, Moment)>,
-    /// What was observed, as text.
+    /// A description of what was observed.
     pub evidence: String,
 }
 
 impl Violation {
-    /// A violation that concerns no single key.
+    /// A violation that is not tied to one key.
     pub fn general(invariant: Invariant, evidence: impl Into<String>) -> Violation {
         Violation { invariant, key: None, span: None, evidence: evidence.into() }
     }
@@ -263,8 +262,8 @@ impl fmt::Display for Violation {
 /// Finds the violations of one invariant in a history.
 pub type Checker = fn(&History) -> Vec<Violation>;
 
-/// The invariants that clients can see, with their checkers. Each checker reports at most one violation of each
-/// key.
+/// The invariants that clients can observe, with their checkers. A checker normally reports only the first
+/// violation on each key.
 pub const CHECKERS: [(Invariant, Checker); 19] = [
     (Invariant::NoLostWrite, no_lost_write::check),
     (Invariant::OneDotOneValue, one_dot_one_value::check),
@@ -294,7 +293,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     CHECKERS.iter().flat_map(|(_, check)| check(history)).collect()
 }
 
-/// A time as text, in seconds with milliseconds.
+/// Formats a time in seconds, with millisecond precision.
 fn seconds(at: Moment) -> String {
     match at {
         Moment::NEVER => "never".to_owned(),

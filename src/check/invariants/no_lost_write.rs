@@ -1,16 +1,16 @@
 //! Invariant 1: no acknowledged write is lost.
 //!
-//! At the end, each committed write is among the siblings, or a write that may have happened came from a client
-//! that had been *shown* its value and sent the context that came with it; and so on along the chain. That a
-//! context covers the dot would be no proof: reused dots and contexts that cover too much pass that test, and they
-//! are what loses writes.
+//! At the end, each committed write must either be among the siblings or have a successor: a write that may
+//! have taken effect, whose client had been *shown* the value and sent the context that came with it. The
+//! same then applies to the successor. It is not enough that a context covers the write's dot. Reused dots
+//! and contexts that cover too much would pass that test, and those are the bugs that lose writes.
 
 use super::super::history::History;
 use super::supersession::Writes;
 use super::{Invariant, Violation, seconds};
 use crate::protocol::time::Moment;
 
-/// Checks every key that was read from all owners at the end.
+/// Checks every key that was read from all replicas at the end.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -65,8 +65,7 @@ mod tests {
 
     #[test]
     fn broken_chain_explains_nothing() {
-        // The client of v2 was shown v1, and v3 remains, but its client was never shown v2: so v2 is lost, and v1
-        // with it.
+        // v2 and v3 both supersede v1. Only v3 remains, and its client never read v2, so v2 is lost.
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).put(2, &[1], 20..30).put(3, &[1], 40..50).final_reads(&[3]);
         let violations = check(&builder.history);
@@ -105,7 +104,8 @@ mod tests {
         let mut builder = HistoryBuilder::new(3);
         builder.blind_delete(2, 20..30).put(1, &[], 40..50).final_reads(&[]);
         assert_eq!(check(&builder.history).len(), 1, "the delete was over when the value was written");
-        // A second attempt may arrive so late that 64 other operations have made the record forget the first.
+        // A second attempt may arrive so late that 64 newer operations have pushed the first out of the
+        // record.
         builder.history.operations[0].attempts = 2;
         assert_eq!(check(&builder.history).len(), 1);
         (100..200).for_each(|id| {

@@ -1,15 +1,19 @@
-//! Invariant 7, and the half of invariant 2 that clients can see: deleted or overwritten values stay so.
+//! Invariant 7, and the client-visible half of invariant 2: deleted and overwritten values never come back.
 //!
-//! Once a write is committed whose client had been shown a value and sent the context that came with it, no read of
-//! all owners shows that value again. A value that reappears is a resurrected delete, or a false sibling.
+//! Once a write is committed whose client had read a value and sent the context that came with it, no read
+//! from all replicas returns that value again. A value that reappears is either a resurrected delete or a
+//! false sibling.
 //!
-//! Reads of fewer owners are not checked: an attempt of the value's own write that arrives late is recognised by
-//! the operation id of the superseded attempt, which may be on a single owner so far.
+//! Reads from fewer replicas are not checked. A late attempt of the value's own write is recognised by the
+//! operation ID of the superseded attempt, and that ID may so far be on only one replica.
 //!
-//! Nor is anything checked while the clocks of the nodes differ by more than the lifetime of an operation id: then
-//! records forget operations too early, and a second attempt (nodes make some themselves, when they forward a
-//! request) can restore a value. That limit is documented, as is another one: a record remembers the newest 64
-//! operations of its key, and a value written before them may reappear with an attempt that is still in flight.
+//! Deduplication has two documented limits, and the checker allows for both:
+//!
+//! * If node clocks differ by more than the deduplication window, records forget operations too early, and a
+//!   retry can restore a value. Nodes retry on their own when they forward a request, so nothing is checked
+//!   in such runs.
+//! * A record remembers only the latest 64 operations on its key. An older value may reappear through an
+//!   attempt that is still in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +22,7 @@ use super::supersession::Writes;
 use super::{Invariant, Violation, seconds};
 use crate::protocol::time::Moment;
 
-/// Checks every answered read of all owners against the committed writes.
+/// Checks every successful read from all replicas against the committed writes.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -27,7 +31,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     }
     for (key, operations) in history.by_key() {
         let writes = Writes::of(history, &operations);
-        // For each superseded value since when, and by which write.
+        // For each superseded value: when it was superseded, and by which write.
         let mut dead: BTreeMap<WriteId, (Moment, WriteId)> = BTreeMap::new();
         for write in writes.iter().filter(|write| write.is_committed()) {
             let Basis::Shown(shown) = write.basis else { continue };
@@ -86,8 +90,8 @@ mod tests {
     #[test]
     fn value_may_be_read_while_its_successor_is_not_committed() {
         let mut builder = HistoryBuilder::new(3);
-        // Not reported: a read concurrent with the write, a write of unknown outcome, a read of too few owners, and
-        // a true sibling.
+        // None of these is a violation: a read concurrent with the write, a write with an unknown outcome, a
+        // read from too few replicas, and a true sibling.
         builder.put(1, &[], 0..10).put(2, &[1], 20..30).read_of(Level::All, &[1], 25..35);
         builder.put(3, &[], 40..50).unknown_put(4, &[3], 52..55).read_of(Level::All, &[2, 3], 60..70);
         builder.read(&[1], 80..90).final_reads(&[2, 4]);

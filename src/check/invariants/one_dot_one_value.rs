@@ -1,4 +1,4 @@
-//! Invariant 3: one dot names one value of one key, for all time.
+//! Invariant 3: a dot identifies one value of one key, and is never reused.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::super::history::{Ending, History, WriteId};
 use super::{Invariant, Violation, seconds};
 use crate::protocol::causality::Dot;
 
-/// Checks what clients saw: every value was written by a client, to that key, and each dot has one value.
+/// Checks that every value a client read had been written to that key, and that no dot has two values.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();

@@ -1,15 +1,14 @@
-//! Invariant 9: unknown does not mean failed; a write that was *not applied* is nowhere, ever.
+//! Invariant 9: *unknown* does not mean failed, but a write reported as *not applied* never appears anywhere.
 //!
-//! A write with a damaged context, or one of another key, has to be refused: it is never committed, and no owner
-//! has it even if its client never received the refusal.
+//! A write with a corrupt context or another key's context must be rejected. It is never committed, and no
+//! replica has it, even if its client never received the rejection.
 
 use std::collections::BTreeMap;
 
 use super::super::history::{Basis, History, IndexedWrite, WriteId};
 use super::{Invariant, Violation, seconds};
 
-/// Searches everything that was read, and the last records of the owners, for values of writes that were answered
-/// *not applied* or had to be.
+/// Searches all reads and final records for the values of writes that were rejected or should have been.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();

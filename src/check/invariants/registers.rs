@@ -1,4 +1,4 @@
-//! Invariant 29: registers are linearizable, and their versions rise.
+//! Invariant 29: registers (CAS keys) are linearizable, and their versions increase.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use super::expiry::CLOCKS_WITHIN;
 use super::{Invariant, Violation, seconds};
 use crate::protocol::time::Moment;
 
-/// Checks each register by itself.
+/// Checks each register independently.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     if !history.retries_are_exact {
@@ -21,7 +21,7 @@ pub fn check(history: &History) -> Vec<Violation> {
 }
 
 fn problem(register: &Register) -> Option<Violation> {
-    // Reads without an answer tell nothing, and what was not applied must not be needed.
+    // Failed reads carry no information, and the linearization must not rely on writes that were not applied.
     let counts = |operation: &&RegisterOperation| match operation.result {
         RegisterResult::Done(_) | RegisterResult::Shown(_) => true,
         RegisterResult::Unknown => operation.action != RegisterAction::Read,
@@ -38,7 +38,7 @@ fn problem(register: &Register) -> Option<Violation> {
     Some(Violation::of_key(Invariant::Registers, &register.key, span, evidence))
 }
 
-/// Looks for a version that is not above one that was known before its write began.
+/// Finds a write whose version does not exceed a version that was known before the write started.
 fn version_that_fell(operations: &[RegisterOperation]) -> Option<String> {
     let known = |operation: &RegisterOperation| match &operation.result {
         RegisterResult::Done(version) => Some(*version),
@@ -59,9 +59,9 @@ fn version_that_fell(operations: &[RegisterOperation]) -> Option<String> {
     })
 }
 
-/// Whether the operations can have happened one after the other, each at a moment between its begin and its end
-/// (linearizability: Herlihy and Wing, 1990). Searches through all orders, and visits no state twice (Wing and Gong, 1993;
-/// Lowe, 2017).
+/// Whether the operations are linearizable: whether they can be ordered so that each takes effect at one
+/// instant between its start and its end (Herlihy and Wing, 1990). Searches all orders without visiting any
+/// state twice (Wing and Gong, 1993; Lowe, 2017).
 fn has_order(operations: &[RegisterOperation]) -> bool {
     let is_certain = |operation: &RegisterOperation| {
         matches!(operation.result, RegisterResult::Done(_) | RegisterResult::Shown(_))
@@ -83,7 +83,7 @@ fn has_order(operations: &[RegisterOperation]) -> bool {
         for at in left().filter(|at| Some(operations[*at].started) <= first_end) {
             let operation = &operations[at];
             let expires = value.and_then(|value| expiries.get(value));
-            // The clocks of the nodes differ, so around that time either may be seen.
+            // Node clocks differ, so near the expiry time the value may be either visible or gone.
             let is_there = expires.is_none_or(|expires| operation.started <= *expires + CLOCKS_WITHIN);
             let is_gone = expires.is_some_and(|expires| operation.ended + CLOCKS_WITHIN >= *expires);
             if (is_there && fits(operation, value)) || (is_gone && fits(operation, None)) {
@@ -94,7 +94,7 @@ fn has_order(operations: &[RegisterOperation]) -> bool {
     false
 }
 
-/// The value that an operation writes, and when that expires.
+/// The value that an operation writes and its expiry time, if it has a TTL.
 fn expiry(operation: &RegisterOperation) -> Option<(&Bytes, Moment)> {
     match &operation.action {
         RegisterAction::Write { value, expires, .. } => value.as_ref().zip(*expires),
@@ -102,7 +102,7 @@ fn expiry(operation: &RegisterOperation) -> Option<(&Bytes, Moment)> {
     }
 }
 
-/// What an operation leaves there; `None` if it changes nothing.
+/// The register's value after the operation, or `None` if the operation does not change it.
 fn written(operation: &RegisterOperation) -> Option<Option<&Bytes>> {
     match (&operation.action, &operation.result) {
         (RegisterAction::Write { value, .. }, RegisterResult::Done(_) | RegisterResult::Unknown) => {
@@ -112,7 +112,7 @@ fn written(operation: &RegisterOperation) -> Option<Option<&Bytes>> {
     }
 }
 
-/// Whether the answer to an operation fits the value before it.
+/// Whether an operation's result is consistent with the register's previous value.
 fn fits(operation: &RegisterOperation, before: Option<&Bytes>) -> bool {
     let is_value = |shown: &[(Bytes, u64)], value: Option<&Bytes>| match shown {
         [] => value.is_none(),
@@ -125,7 +125,8 @@ fn fits(operation: &RegisterOperation, before: Option<&Bytes>) -> bool {
             let holds = expects.as_ref().is_none_or(|expected| expected.as_ref() == before);
             match result {
                 RegisterResult::Done(_) | RegisterResult::Unknown => holds,
-                // A retry is refused because an attempt before it was, and told what the key has by then.
+                // A retry fails if an earlier attempt failed, but reports the key's current value, which may
+                // match by then.
                 RegisterResult::Shown(values) => {
                     let is_late =
                         expects.as_ref().is_some_and(|expected| is_value(values, expected.as_ref()));

@@ -1,14 +1,17 @@
-//! Invariant 8: strict quorums are regular (Lamport, *On Interprocess Communication*, 1986, extended to values with
-//! siblings). A read whose quorum meets that of every committed write shows each write that ended before the read
-//! began, or a value that superseded it; and it shows no value that was superseded by such a write or by another
-//! value that it shows.
+//! Invariant 8: reads with strict quorums are regular (Lamport, *On Interprocess Communication*, 1986,
+//! extended to siblings). For every committed write that ended before a read started, and whose quorum
+//! overlaps the read's:
 //!
-//! The second half applies to values that were seen under one dot only: of a write with two attempts, a client may
-//! be shown, and supersede, one dot while an owner that has only met the other dot still shows that.
+//! 1. The read returns that write's value or a successor.
+//! 2. The read returns no value that the write superseded, and none that is superseded by another value it
+//!    returns.
 //!
-//! The check is linear in the number of writes that no committed write superseded. A read need not explain a write
-//! any more as soon as a committed write, ended before the read, came from a client that had been shown it or a
-//! successor: whatever explains the later write explains all that it superseded.
+//! Rule 2 applies only to values that every client saw under the same dot. If a write took two attempts, a
+//! client may read and supersede one dot while a replica that has only the other dot still returns the value.
+//!
+//! The check is linear in the number of writes that no committed write has superseded. Once a committed write
+//! has superseded a value, directly or indirectly, later reads no longer have to account for that value:
+//! accounting for the successor covers it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +20,7 @@ use super::supersession::{Superseded, Writes};
 use super::{Invariant, Violation, seconds};
 use crate::protocol::wire::client::Level;
 
-/// Checks every answered read against the committed writes whose quorum it must meet.
+/// Checks every successful read against the committed writes whose quorums it overlaps.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -61,13 +64,14 @@ pub fn check(history: &History) -> Vec<Violation> {
 }
 
 enum Fault {
-    /// The write is not shown.
+    /// The read does not return the write or a successor.
     Missing,
-    /// The write is shown although it was superseded.
+    /// The read returns the write although it was superseded.
     Reappeared,
 }
 
-/// The first write that a read of `r` owners returned wrongly, and that read.
+/// Finds the first write that a read from `r` replicas got wrong. Returns the indexes of the write and the
+/// read.
 fn first_wrong_read(
     history: &History,
     writes: &Writes<'_>,
@@ -104,7 +108,7 @@ fn first_wrong_read(
             }
         }
         let visible = seen.ids();
-        // A value that is shown proves that the reader met no record that supersedes it.
+        // If the read returned a value, it cannot have seen a record that supersedes it.
         let standing: BTreeSet<WriteId> =
             visible.iter().filter(|id| writes.has_one_dot(**id)).copied().collect();
         let may_know =
@@ -122,8 +126,8 @@ fn first_wrong_read(
     None
 }
 
-/// Whether every read of `r` owners meets the quorum of the write. Most of a sloppy write's quorum may be hints,
-/// which reads do not ask for.
+/// Whether every read at level `r` overlaps the write's quorum. A sloppy quorum may consist mostly of hints,
+/// which reads never consult.
 fn must_meet(history: &History, r: Level, write: &IndexedWrite<'_>) -> bool {
     !write.sloppy && history.quorums_overlap(r, write.w)
 }
@@ -186,7 +190,7 @@ mod tests {
         assert_eq!(check(&builder.history), []);
         builder.read(&[1, 2], 60..70);
         assert_eq!(check(&builder.history).len(), 1);
-        // The dot of the other attempt, for a write that took two.
+        // The write took two attempts, and this read returns the dot of the other one.
         if let Some(Ending::Answered(seen)) =
             builder.history.operations.last_mut().map(|read| &mut read.ending)
         {

@@ -1,17 +1,18 @@
 //! Invariant 32: features that share a key keep their guarantees.
 //!
-//! Every put and increment is visible from its commit until it expires or another write replaces it, and no longer. Which write
-//! may replace which is the same for plain keys, counters and registers, so the rules hold while a key changes between them:
+//! Every put and increment is visible from its commit until it expires or another write replaces it, and no
+//! longer. The rules for which write may replace which are the same for plain keys, counters and registers,
+//! so they also hold while a key changes from one kind to another:
 //!
 //! | write | may replace a put | may replace an increment |
 //! | --- | --- | --- |
 //! | put without a context, increment, bulk insert, CAS on absence | no | no |
-//! | put or delete with a context | if its client had read it | if its client had read a counter, and the increment did not start after it |
-//! | delete without a context | if the put did not start after it | the same, or if it overlapped another increment |
-//! | CAS on a value or version | if its client had read it | if its client had read it |
+//! | put or delete with a context | if its client had read the put | if its client had read a counter, unless the increment started after the write ended |
+//! | delete without a context | unless the put started after the delete ended | likewise, or if the delete overlapped another increment |
+//! | CAS on a value or version | if its client had read the put | if its client had read the increment |
 //!
-//! The rules are checked against every *observation*: a read, a successful CAS (which saw what its condition names), a bulk
-//! insert (which saw nothing), and a listing.
+//! The rules are checked against every *observation*: a read, a successful CAS (which saw the state that its
+//! condition names), a bulk insert (which saw no value), and a listing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,10 +24,10 @@ use super::{Invariant, Violation, seconds};
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::Outcome;
 
-/// By then all attempts of a write have passed their deadline.
+/// All attempts of a write have passed their deadline this long after it started.
 const ATTEMPTS_END_WITHIN: Duration = Duration::from_secs(5);
 
-/// Checks each shared key by itself.
+/// Checks each shared key independently.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     if !history.retries_are_exact {
@@ -46,8 +47,8 @@ pub fn check(history: &History) -> Vec<Violation> {
         .collect()
 }
 
-/// Whether a replica may have acknowledged a plain write after it lost the register with its disk. The protocol does not guarantee
-/// such a write.
+/// Whether a replica may have acknowledged a plain write after losing the register with its disk. The
+/// protocol makes no guarantee about such a write.
 fn may_have_lost_its_register(key: &SharedKey, history: &History) -> bool {
     let is_conditional = |operation: &&SharedOperation| {
         matches!(replaces(operation), Replaces::IfAbsent | Replaces::IfUnchanged(_))
@@ -65,12 +66,12 @@ struct Problem {
     evidence: String,
 }
 
-/// The time during which the key was seen in some state.
+/// The interval during which the key was observed in some state.
 #[derive(Clone, Copy)]
 struct Observation {
     started: Moment,
     ended: Moment,
-    /// The operation that saw it; `None` for a listing.
+    /// The index of the observing operation, or `None` for a listing.
     by: Option<usize>,
 }
 
@@ -134,7 +135,7 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// Checks an observation of exactly these puts and increments.
+    /// Checks an observation that saw exactly the puts and increments in `seen`.
     fn check_state(&self, observation: Observation, seen: &BTreeSet<usize>) -> Result<(), Problem> {
         let problem = |write| match seen.contains(&write) {
             true => self.why_invisible(write, observation).map(|why| format!("saw #{write}, which {why}")),
@@ -163,7 +164,8 @@ impl<'a> Checker<'a> {
 
     fn must_be_visible(&self, write: usize, observation: Observation) -> bool {
         let operation = &self.operations[write];
-        // An atomic read has written back what it returned. A refused increment is withdrawn whoever has seen it.
+        // An atomic read writes back what it returns. A rejected increment is withdrawn even if it has been
+        // read.
         let proves_it = |(index, by): (usize, &SharedOperation)| {
             let is_atomic = by.action == SharedAction::Read { atomic: true };
             by.ended < observation.started
@@ -193,22 +195,23 @@ impl<'a> Checker<'a> {
         })
     }
 
-    /// Each attempt of a delete without a context reads the key anew. One that did not commit may have found a partial sum that
-    /// the committed one missed, and deletes it, with all later increments, when it spreads.
+    /// Each attempt of a delete without a context reads the key again. An attempt that did not commit may
+    /// have found a partial sum that the committed attempt missed. When it spreads, it deletes that partial
+    /// sum with all its later increments.
     fn overlaps_an_increment(&self, delete: &SharedOperation) -> bool {
         let mut increments =
             self.operations.iter().filter(|operation| operation.action == SharedAction::Increment);
         increments.any(|increment| increment.started <= delete.ended && delete.started <= increment.ended)
     }
 
-    /// Why the observation must not include a write; `None` if it may.
+    /// The reason why the observation must not include this write, or `None` if it may.
     fn why_invisible(&self, write: usize, observation: Observation) -> Option<String> {
         let operation = &self.operations[write];
         if operation.started > observation.ended {
             return Some("had not started".into());
         }
         if operation.outcome == Outcome::NotApplied {
-            // An increment that meets a delete is refused, and may be seen until then.
+            // An increment that races with a delete is rejected, but may be visible until then.
             let is_withdrawn = self.is_increment(write) && observation.started <= operation.ended;
             return (!is_withdrawn).then(|| "was not applied".into());
         }
@@ -228,7 +231,7 @@ impl<'a> Checker<'a> {
     }
 }
 
-/// The puts and increments that a read returned, or what is wrong with its values.
+/// Decodes the puts and increments that a read returned, or says what is wrong with its values.
 fn decode(read: &SharedOperation, operations: &[SharedOperation]) -> Result<BTreeSet<usize>, String> {
     let mut returned = BTreeSet::new();
     for (value, is_expiring) in &read.values {
@@ -244,7 +247,7 @@ fn decode(read: &SharedOperation, operations: &[SharedOperation]) -> Result<BTre
         match put.map(action) {
             None if !increments.is_empty() => {}
             Some(Some(SharedAction::Put { expires, .. })) => {
-                // A sum outlives the expiring number that it includes.
+                // A sum outlives the expiring number that it was added to.
                 if *is_expiring != expires.is_some() && (*is_expiring || increments.is_empty()) {
                     return Err(format!("returned {value:?} with the wrong expiry"));
                 }

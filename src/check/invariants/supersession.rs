@@ -1,4 +1,4 @@
-//! Which write may have superseded which: the chain of what clients were shown.
+//! Works out which writes may have superseded which, from the values that each writer had read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,21 +7,20 @@ use super::super::history::{Basis, Ending, History, IndexedWrite, WriteId};
 use crate::protocol::causality::{Dot, OPERATION_LIFETIME, OPERATIONS_MAX};
 use crate::protocol::time::Moment;
 
-/// Upper bound of the difference between the clocks by which operations are ordered, in histories whose retries
-/// take effect once.
+/// The maximum clock skew that affects the order of operations, in histories where retries are deduplicated.
 const CLOCKS_DIFFER_MAX: Duration = Duration::from_secs(5);
 
-/// The writes of one key.
+/// The writes to one key.
 pub(super) struct Writes<'a> {
     by_id: BTreeMap<WriteId, IndexedWrite<'a>>,
     successors: BTreeMap<WriteId, Vec<IndexedWrite<'a>>>,
     /// Deletes without a context, which read the key themselves.
     blind_deletes: Vec<IndexedWrite<'a>>,
-    /// The start times of writes that may have happened, in order.
+    /// The sorted start times of the writes that may have taken effect.
     begun: Vec<Moment>,
     retries_are_exact: bool,
-    /// The dot under which every reader saw each value; `None` if there were several, or if a client was told of
-    /// the write but not of its dot.
+    /// The dot under which every reader saw each value. `None` if there were several, or if the write's
+    /// response did not include its dot.
     dots: BTreeMap<WriteId, Option<Dot>>,
 }
 
@@ -75,9 +74,9 @@ impl<'a> Writes<'a> {
 
     /// Whether every reader saw this value under the same dot.
     ///
-    /// Each attempt of a write may have a dot of its own. Then one client may be shown one dot and supersede it
-    /// while another client is shown the other, until the owners have exchanged their records. With a single dot, a
-    /// context that covers the value covers it everywhere.
+    /// Each attempt of a write may get its own dot. Until the replicas have merged their records, one client
+    /// may then read and supersede one dot while another client reads the other. With a single dot, a context
+    /// that covers the value covers it on every replica.
     pub(super) fn has_one_dot(&self, id: WriteId) -> bool {
         self.dots.get(&id).is_some_and(Option::is_some)
     }
@@ -86,16 +85,16 @@ impl<'a> Writes<'a> {
         self.by_id.values()
     }
 
-    /// Whether a read that ended at `until` may show `visible` and not `missing`: an unbroken chain of writes that
-    /// may have happened, whose clients had been shown the previous one, leads from `missing` to a visible value or
-    /// to a delete.
+    /// Whether a read that ended at `until` may return `visible` and omit `missing`. It may if an unbroken
+    /// chain of writes leads from `missing` to a visible value or to a delete, where each write may have
+    /// taken effect and its client had read the previous value.
     ///
-    /// A delete ends the chain, since a deletion cannot be shown.
+    /// A delete ends the chain, because reads do not return tombstones.
     pub(super) fn is_explained(&self, missing: WriteId, visible: &BTreeSet<WriteId>, until: Moment) -> bool {
         self.is_explained_by(missing, visible, until, |_| true)
     }
 
-    /// The same, with only those writes that a reader who was shown `visible` may know of.
+    /// Like `is_explained`, but the chain may use only the writes that `may_know` accepts.
     pub(super) fn is_explained_by(
         &self,
         missing: WriteId,
@@ -117,8 +116,8 @@ impl<'a> Writes<'a> {
                 return true;
             }
             for write in self.successors.get(&id).into_iter().flatten() {
-                // A write that began at the very moment of the answer may have been seen: equal times cannot be
-                // ordered.
+                // A write that started at the very moment of the response may have been seen, because equal
+                // times cannot be ordered.
                 if !write.is_possible() || write.operation.invoked > until || !may_know(write.id) {
                     continue;
                 }
@@ -131,10 +130,12 @@ impl<'a> Writes<'a> {
         false
     }
 
-    /// Whether every record that a reader met before `until` must recognise another attempt of this write. Records
-    /// remember the newest [`OPERATIONS_MAX`] operations of their key, and none that began a lifetime before the
-    /// newest. Beyond that an attempt that arrives late, or that a second coordinator executed and whose record is
-    /// merged late, counts as a new write, and its value reappears. That limit is documented.
+    /// Whether every record that a reader saw before `until` must still deduplicate a retry of this write.
+    ///
+    /// A record remembers the latest [`OPERATIONS_MAX`] operations on its key, and none that started more
+    /// than an operation lifetime before the latest. Beyond that documented limit, a late attempt counts as a
+    /// new write and its value reappears. So does an attempt that a second coordinator executed and whose
+    /// record is merged late.
     pub(super) fn is_remembered(&self, id: WriteId, until: Moment) -> bool {
         let Some(write) = self.get(id) else { return true };
         let invoked = write.operation.invoked;
@@ -144,15 +145,15 @@ impl<'a> Writes<'a> {
             && before(until) <= before(outlived)
     }
 
-    /// Whether a delete without a context may have found this write.
+    /// Whether a delete without a context may have removed this write.
     fn may_be_deleted_blindly(&self, id: WriteId, until: Moment) -> bool {
         let Some(swept) = self.get(id) else { return false };
         let possible = |delete: &&IndexedWrite<'a>| delete.is_possible() && delete.operation.invoked < until;
-        // The latest first: it is the likeliest to have begun before `until` and ended after the write began.
+        // Try the latest first: it is the most likely to have ended after the write started.
         self.blind_deletes.iter().rev().filter(possible).any(|delete| {
-            // A delete without an answer may still be in progress, and so may another attempt of an answered one,
-            // if it arrives so late that records have forgotten the first; but no longer than the lifetime of an
-            // operation, unless clocks differ.
+            // A delete without a response may still be in flight. So may a retry of a completed delete, if it
+            // arrives after records have forgotten the first attempt. Neither outlasts the operation
+            // lifetime, unless clocks are skewed.
             let is_over = delete.operation.attempts < 2 || self.is_remembered(delete.id, until);
             let ended = match delete.operation.ended {
                 _ if !self.retries_are_exact => Moment::NEVER,
@@ -165,7 +166,7 @@ impl<'a> Writes<'a> {
     }
 }
 
-/// Values that may not be shown any more, if each [has one dot](Writes::has_one_dot).
+/// Values that reads may no longer return, provided that each [has one dot](Writes::has_one_dot).
 #[derive(Default)]
 pub(super) struct Superseded(BTreeSet<WriteId>);
 
@@ -174,18 +175,17 @@ impl Superseded {
         self.0.contains(&id)
     }
 
-    /// Marks all values as superseded that this write, which has happened, supersedes directly or through others.
-    /// Each value is visited once.
+    /// Marks every value that the write `id` supersedes, directly or transitively. The write must have taken
+    /// effect. Each value is visited once.
     ///
-    /// Returns the values that were not superseded before.
+    /// Returns the newly marked values.
     pub(super) fn add(&mut self, writes: &Writes<'_>, id: WriteId) -> BTreeSet<WriteId> {
         let new = self.superseded_for_reader(writes, [id]);
         self.0.extend(&new);
         new
     }
 
-    /// Whether a reader who was shown `id` must regard any of `these` as superseded, apart from those that are
-    /// superseded for everybody.
+    /// Whether `id` supersedes any of `these`, ignoring values that are already marked as superseded.
     pub(super) fn is_any_superseded_for_reader(
         &self,
         writes: &Writes<'_>,
@@ -209,8 +209,7 @@ impl Superseded {
         false
     }
 
-    /// The values that are superseded for a reader who was shown these, apart from those that are superseded for
-    /// everybody.
+    /// The values that any of `shown` supersedes, ignoring values that are already marked as superseded.
     pub(super) fn superseded_for_reader(
         &self,
         writes: &Writes<'_>,

@@ -1,5 +1,5 @@
-//! Invariant 30: a watch reports every committed write or a state that replaced it, in order, and ends with what a read
-//! returns.
+//! Invariant 30: a watch reports every committed write or a later state of its key, in order, and its last
+//! report matches what a read returns.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use super::{Invariant, Violation, registers, seconds};
 use crate::protocol::causality::Dot;
 use crate::protocol::time::Moment;
 
-/// Checks the watch of the run, if there is one.
+/// Checks the run's watch, if it has one.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     let Some(watch) = &history.watch else { return Vec::new() };
@@ -36,11 +36,12 @@ pub fn check(history: &History) -> Vec<Violation> {
     });
     let outdated = watch.keys.iter().filter_map(|(key, WatchedKey { last, read, .. })| {
         let read = read.as_ref()?;
-        // The value may expire after the read. A resume misses the expiry of a sibling until the next sibling expires.
+        // A value may expire after the read. A resumed watch also misses a sibling's expiry until the next
+        // sibling expires.
         let is_subset =
             |part: &KeyVersion, all: &KeyVersion| part.values.iter().all(|value| all.values.contains(value));
         let is_expiring = read.expires && (is_subset(last, read) || is_subset(read, last));
-        // Like a read, a watch may show a write that one disk alone had.
+        // Like a read, a watch may report a write that was on only one disk.
         let may_be_lost = !history.lost_disks.is_empty()
             && last.context != read.context
             && last.context.dominates(&read.context);
@@ -92,7 +93,7 @@ fn order_problem<'a>(
     if history.registers.iter().any(|register| register.key == report.key) {
         return register_problem(history, earlier, report);
     }
-    // The contexts of other keys may shrink, because they may become registers.
+    // Other keys may become registers, which can shrink their contexts.
     let is_plain = history.operations.iter().any(|operation| operation.key == report.key)
         || history.counters.iter().any(|counter| counter.key == report.key);
     // Compaction shrinks a context without changing the values, which may then expire.
@@ -108,7 +109,7 @@ fn order_problem<'a>(
         .map(|before| (before, "a superseded value returned"))
 }
 
-/// The report that showed this value as superseded by a committed write.
+/// Finds an earlier report in which a committed write had superseded this value.
 fn superseded_in<'a>(
     history: &History,
     earlier: &[&'a Report],
@@ -129,7 +130,7 @@ fn superseded_in<'a>(
     is_superseded.then_some(report)
 }
 
-/// The versions of a register rise, and a value that was gone does not return.
+/// Checks that a register's versions increase, and that a deleted or expired value does not return.
 fn register_problem<'a>(
     history: &History,
     earlier: &[&'a Report],
@@ -168,7 +169,8 @@ fn undecided_state(history: &History, watch: &Watched, register: &Register) -> O
         }
         let operation = implied.operations.iter_mut().find(|operation| operation.action == write.action)?;
         if operation.result == RegisterResult::Unknown {
-            // The report proves that the write took effect, so the other operations have to agree with that.
+            // The report proves that the write took effect, so the other operations must be consistent with
+            // it.
             (operation.result, operation.ended) = (RegisterResult::Done(dot.at.0), report.at);
         } else if operation.result != RegisterResult::Done(dot.at.0) {
             let evidence = format!(
@@ -201,7 +203,8 @@ fn undecided_state(history: &History, watch: &Watched, register: &Register) -> O
     })
 }
 
-/// The conditional write of this value. Plain writes are reported before they are committed.
+/// The conditional write that stored this value. Plain writes are skipped, because a watch may report them
+/// before they are committed.
 fn conditional_write<'a>(history: &'a History, key: &Bytes, value: &Bytes) -> Option<&'a RegisterOperation> {
     let register = history.registers.iter().find(|register| register.key == key)?;
     register.operations.iter().find(|operation| {
@@ -214,7 +217,7 @@ mod tests {
     use super::super::fixture::{HistoryBuilder, dot};
     use super::*;
 
-    /// A state with these values, by the numbers of their writes, and this context.
+    /// A state with these values and this context, both given as write numbers.
     fn state(values: &[u64], context: &[u64]) -> KeyVersion {
         KeyVersion {
             context: context.iter().map(|number| dot(*number)).collect(),
@@ -231,7 +234,7 @@ mod tests {
         !check(&History { watch: Some(watch), ..history.clone() }).is_empty()
     }
 
-    /// A register with conditional writes, one after the other: the expected value, the new value and the result.
+    /// A register with sequential conditional writes, each given as (expected value, new value, result).
     fn register(writes: &[(Option<u64>, u64, RegisterResult)]) -> History {
         let operation = |(expected, value, result): &(Option<u64>, u64, RegisterResult)| RegisterOperation {
             started: Moment(10 * value),

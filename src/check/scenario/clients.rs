@@ -1,4 +1,4 @@
-//! The clients of a scenario: the contexts that each of them holds, and the history of their operations.
+//! The clients of a scenario: the contexts they hold, and the history of their operations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,65 +16,65 @@ use crate::protocol::wire::changes::{ChangePage, KeyChange, PollChanges, WatchCu
 use crate::protocol::wire::client::{Answer, Level, Outcome, Problem, ReadAnswer, Written};
 use crate::protocol::wire::insert::Insertion;
 
-/// The most keys that are tried to find one with the wanted owners. With five nodes one key in sixty has them.
+/// The maximum number of keys to try when searching for one with the requested replicas. With five nodes, one
+/// key in sixty matches.
 const CANDIDATES_MAX: u32 = 100_000;
 
-/// How far the clocks of nodes may be from those of clients.
+/// The maximum clock skew between nodes and clients.
 const CLOCKS_WITHIN: Duration = Duration::from_secs(1);
 
-/// The number of the client that deletes expired values in the history.
+/// The pseudo-client that deletes expired values in the history.
 const EXPIRY_CLIENT: u32 = 999;
 
-/// All clients, and the history.
 pub(super) struct Clients {
-    /// The names of keys in the script, and the keys that they stand for.
+    /// Maps key names in the script to the actual keys.
     keys: BTreeMap<String, Bytes>,
-    /// The keys that a step adds to. The history has no writes of them: nobody could tell which of them a sum includes.
+    /// The keys that a step increments or writes conditionally. Their writes are left out of the history.
     unchecked: BTreeSet<Bytes>,
     clients: BTreeMap<String, Client>,
-    /// The cursors of watches, by the names of their clients.
+    /// Watch cursors, by client name.
     cursors: BTreeMap<Option<String>, WatchCursor>,
-    /// The values of the writes, as the script names them.
+    /// Each write's value as it appears in the script.
     values: BTreeMap<WriteId, String>,
     writes: u64,
     pending: BTreeMap<usize, PendingRequest>,
-    /// Values that expire: for the checkers each is deleted then, as far as anybody knows.
+    /// Pending expiries. The history records each as a delete with an unknown outcome.
     expirations: Vec<(Duration, Bytes, WriteId)>,
     pub(super) history: History,
 }
 
-/// A client with a name. Only such clients keep contexts.
+/// A named client. Only named clients keep contexts.
 #[derive(Default)]
 struct Client {
     /// Its number in the history.
     number: u32,
-    /// The last context of each key, by the key's name in the script.
+    /// The latest context for each key, by the key's name in the script.
     held: BTreeMap<String, HeldContext>,
 }
 
-/// A context that a client holds, and the writes whose values it was shown with the context.
+/// A context that a client holds, and the writes whose values came with it.
 #[derive(Clone)]
 struct HeldContext {
     token: ContextToken,
     shown: BTreeSet<WriteId>,
 }
 
-/// A request without an answer.
+/// A request in flight.
 struct PendingRequest {
-    /// Its index in the history; `None` for requests that are no reads or writes.
+    /// Its index in the history, or `None` if the history does not record it.
     index: Option<usize>,
     client_request: ClientRequest,
     /// The context that was sent.
     sent: Option<HeldContext>,
 }
 
-/// A time since the start of the scenario as a time of the history.
+/// Converts the time since the start of the scenario to a history timestamp.
 pub(super) fn moment(at: Duration) -> Moment {
     Moment::default() + at
 }
 
 impl Clients {
-    /// Finds a key with the wanted owners for every name in the script.
+    /// Resolves each key name in the script to a key with the requested replicas.
     pub(super) fn new(scenario: &Scenario, target: &mut dyn ScenarioTarget) -> Result<Clients, String> {
         let mut keys = BTreeMap::new();
         for key_name in scenario.used_keys() {
@@ -94,7 +94,7 @@ impl Clients {
             owners: scenario.owners(),
             owners_change: scenario.changes_members(),
             retries_are_exact: !scenario.steps.iter().any(jumps),
-            // The time is not known before the scenario runs.
+            // The times of the losses are not known until the scenario runs.
             lost_disks: (0..wiped.len()).map(|machine| (Moment::NEVER, machine)).collect(),
             ..History::default()
         };
@@ -114,22 +114,22 @@ impl Clients {
         })
     }
 
-    /// The key that a name in the script stands for.
+    /// The actual key for a name in the script.
     pub(super) fn key(&self, key_name: &str) -> Bytes {
         self.keys.get(key_name).cloned().unwrap_or_default()
     }
 
-    /// All names of keys with their keys.
+    /// Every key name with its actual key.
     pub(super) fn keys(&self) -> Vec<(String, Bytes)> {
         self.keys.iter().map(|(key_name, key)| (key_name.clone(), key.clone())).collect()
     }
 
-    /// Whether a client has a request without an answer.
+    /// Whether the client has a request in flight.
     pub(super) fn is_busy(&self, client: &str) -> bool {
         self.pending.values().any(|pending| pending.client_request.client.as_deref() == Some(client))
     }
 
-    /// The numbers of the writes with the values of the script, for readers of violations.
+    /// A legend for violation reports, which maps write IDs to the values in the script.
     pub(super) fn values(&self) -> Vec<String> {
         self.values.iter().map(|(id, value)| format!("{id} is {value}")).collect()
     }
@@ -147,7 +147,7 @@ impl Clients {
                 let client = self.clients.entry(name.clone());
                 client.or_insert_with(|| Client { number: next, ..Client::default() }).number
             }
-            // Each request without a client name has a client of its own.
+            // Each anonymous request gets its own client.
             None => 1_000 + number as u32,
         };
         let mut sent = None;
@@ -231,7 +231,7 @@ impl Clients {
         TargetRequest { via, deadline, operation: request }
     }
 
-    /// Ends an operation: updates the contexts of the client and the history.
+    /// Completes an operation, updating the client's contexts and the history.
     pub(super) fn answered(
         &mut self,
         number: usize,
@@ -245,7 +245,7 @@ impl Clients {
         let client = client_request.client.as_deref();
         let key = self.key(&key_name);
         match &reply.answer {
-            // The condition did not hold.
+            // The precondition failed.
             Answer::Written(Written { found: Some(found), .. }) => StepResult {
                 outcome: Some(Outcome::NotApplied),
                 values: Some(values_of(&found.values)),
@@ -346,13 +346,13 @@ impl Clients {
         }
     }
 
-    /// What the script calls a key.
+    /// The script's name for a key.
     fn name_of_key(&self, key: &Bytes) -> String {
         let named = self.keys.iter().find(|(_, known)| *known == key).map(|(name, _)| name.clone());
         named.unwrap_or_else(|| String::from_utf8_lossy(key).into_owned())
     }
 
-    /// A page of a watch as the script describes it.
+    /// Formats a page of watch changes in the syntax of `expect changes`.
     fn changes(&self, page: &ChangePage) -> Vec<String> {
         let changed = page.changes.iter().cloned().map(KeyChange::into_parts).map(|(key, state)| {
             format!("{}={}", self.name_of_key(&key), Vec::from_iter(values_of(&state.values)).join("+"))
@@ -361,12 +361,13 @@ impl Clients {
         page.is_reset.then(|| "reset".to_owned()).into_iter().chain(changed).chain(undecided).collect()
     }
 
-    /// What the history says of a read. The checkers know the values of puts, and no sums.
+    /// The result to record for a read. It is empty for unchecked keys, whose values the checkers cannot
+    /// decode.
     fn seen(&self, key: &Bytes, read: &ReadAnswer) -> Seen {
         if self.unchecked.contains(key) { Seen::default() } else { Seen::of(&read.values, read.deleted) }
     }
 
-    /// Begins a read of all owners at the end.
+    /// Starts a final read from all replicas.
     pub(super) fn begin_final_read(&mut self, key: &Bytes, now: Duration) -> usize {
         self.begin(0, key, Action::Read { r: Level::All, atomic: false }, now)
     }
@@ -376,7 +377,7 @@ impl Clients {
         self.history.operations[index].must_succeed_by = Some(moment(by));
     }
 
-    /// Ends a read of all owners at the end.
+    /// Completes a final read from all replicas.
     pub(super) fn end_final_read(&mut self, index: usize, reply: &Reply) {
         let key = self.history.operations[index].key.clone();
         let ending = match &reply.answer {
@@ -389,7 +390,7 @@ impl Clients {
         self.end(Some(index), ending, reply);
     }
 
-    /// Records what every owner holds at the end. Returns whether all hold the same.
+    /// Records each replica's final record. Returns whether they are all equal.
     pub(super) fn record_replicas(&mut self, key: &Bytes, reply: &Reply) -> bool {
         let Answer::Explained(explanation) = &reply.answer else { return false };
         let owners: Vec<_> = explanation
@@ -405,7 +406,7 @@ impl Clients {
         is_equal
     }
 
-    /// The context that `client` sends with a write of the key with this name.
+    /// The context that `client` sends when it writes this key.
     fn held(&self, client: Option<&str>, source: &ContextSource, key_name: &str) -> Option<HeldContext> {
         let (holder, key_name) = match source {
             ContextSource::Own => (client?, key_name),
@@ -463,8 +464,8 @@ impl Clients {
     ) {
         let Some(client) = client.and_then(|name| self.clients.get_mut(name)) else { return };
         let (Outcome::Committed, Some(token)) = (written.outcome, written.context.clone()) else { return };
-        // If the written value is the only one, the client has seen all that the new context covers. Otherwise the
-        // context covers what it covered when it was sent.
+        // If the written value is the only sibling, the client has seen everything that the new context
+        // covers. Otherwise the response just echoes the context that was sent.
         let mut shown = sent.map(|held| held.shown).unwrap_or_default();
         let action = index.and_then(|index| self.history.operations.get(index)).map(|known| &known.action);
         if let Some(Action::Write { id, deletes: false, .. }) = action
@@ -485,7 +486,7 @@ impl Clients {
     }
 }
 
-/// Finds a key that these nodes own, in this order.
+/// Finds a key whose replicas are these nodes, in this order.
 fn key_owned_by(key_name: &str, owners: &[String], target: &mut dyn ScenarioTarget) -> Result<Bytes, String> {
     for number in 1..=CANDIDATES_MAX {
         let candidate = if number == 1 { key_name.to_owned() } else { format!("{key_name}~{number}") };
@@ -516,10 +517,10 @@ fn latest_of(siblings: &[Sibling]) -> Option<String> {
     newest.value.as_ref().map(|value| WriteId::label_of(value))
 }
 
-/// A record as the script describes it.
+/// Converts a record to the terms that scripts use.
 pub(crate) fn content_of(record: Option<&Record>) -> ReplicaContent {
     let Some(record) = record else { return ReplicaContent::Nothing };
-    // Nothing has expired at the beginning of time.
+    // At time zero nothing has expired, so expired values are included.
     let values = values_of(record.shown_at(WallTime::default()).siblings());
     if values.is_empty() {
         ReplicaContent::Deletion

@@ -1,62 +1,60 @@
-//! Commands that act on a cluster and on the network between its nodes, as the prompt of the lab and scenarios
-//! write them.
+//! The node and network commands shared by the lab's prompt and by scenarios.
 //!
 //! ```text
-//! partition n1,n2 | n3,n4,n5      cut both ways between the groups; one group alone is cut from all the rest
+//! partition n1,n2 | n3,n4,n5      partition the groups; a single group is isolated from all other nodes
 //! cut n1,n2 | n3,n4,n5            the same
-//! cut n1 > n2                     lose what n1 sends to n2, one way; <> for both ways
-//! delay 50ms 10ms n1 > n2         50 ms, give or take 10 ms; without a link: every link
-//! loss 5% n1 <> n2                lose 5 in a hundred datagrams; duplicate and reorder alike
-//! heal                            remove all faults
-//! kill n1                         SIGKILL; restart, pause (SIGSTOP), resume
-//! wipe n1                         SIGKILL, and the loss of its disk; restart then recovers it
-//! backup n1                       copy its disk; restore n1 puts the copy back later, after a SIGKILL
-//! add n6                          start another node, which joins the cluster
-//! leave n2                        n2 hands over what it holds, and ends
-//! remove n3                       n3, which does not run, is lost for good
-//! replace n3 n6                   a new node takes over the slots of n3
+//! cut n1 > n2                     drop traffic from n1 to n2; <> for both directions
+//! delay 50ms 10ms n1 > n2         delay by 50 ms ± 10 ms; applies to every link if none is given
+//! loss 5% n1 <> n2                drop 5 % of datagrams; likewise duplicate and reorder
+//! heal                            remove all network faults
+//! kill n1                         SIGKILL; likewise restart, pause (SIGSTOP) and resume
+//! wipe n1                         SIGKILL and delete its data; restart then rebuilds it
+//! backup n1                       copy its data; restore n1 kills the node and puts the copy back
+//! add n6                          start a new node, which joins the cluster
+//! leave n2                        n2 hands over its data and exits
+//! remove n3                       permanently remove n3, which must be down
+//! replace n3 n6                   a new node takes over n3's slots
 //! ```
 
 use std::time::Duration;
 
 use crate::units::{self, Bare, Kind};
 
-/// A command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Show processes, health and faults of all nodes.
+    /// Show the process state, health and faults of every node.
     Status,
-    /// Cut both ways between the groups.
+    /// Drop all traffic between the groups.
     Partition(Vec<Vec<String>>),
-    /// Change the fault of some links.
+    /// Change the faults on some links.
     Fault(Links, FaultChange),
-    /// Remove all faults.
+    /// Remove all network faults.
     Heal,
     /// SIGKILL.
     Kill(Vec<String>),
-    /// SIGKILL, then delete the disk. The next start recovers the node from the others.
+    /// SIGKILL, then delete the node's data. At its next start it rebuilds from the other replicas.
     Wipe(Vec<String>),
-    /// Copy the disk as it is now.
+    /// Copy the node's data directory.
     Backup(Vec<String>),
-    /// SIGKILL, then replace the disk with the last copy.
+    /// SIGKILL, then replace the node's data with the last backup.
     Restore(Vec<String>),
-    /// Start nodes that do not run; stop running nodes in good order and start them again.
+    /// Start the nodes, shutting them down cleanly first if they are running.
     Restart(Vec<String>),
     /// SIGSTOP.
     Pause(Vec<String>),
     /// SIGCONT.
     Resume(Vec<String>),
-    /// Start a new node, which joins. Without a name it gets the next number.
+    /// Start a new node, which joins the cluster. It gets the next number unless a name is given.
     Add(Option<String>),
-    /// Let members that run hand over what they hold, and end.
+    /// Make running members hand over their data and exit.
     Leave(Vec<String>),
-    /// Remove members that do not run.
+    /// Remove members that are down.
     Remove(Vec<String>),
-    /// Remove members that do not run, although what only they held is lost.
+    /// Remove members that are down, accepting the loss of any data that only they had (`--data-lost`).
     GiveUp(Vec<String>),
-    /// Let a new node take over the slots of a member. Without a name it gets the next number.
+    /// Start a new node that takes over a member's slots. It gets the next number unless a name is given.
     Replace(String, Option<String>),
-    /// Wait until all running nodes see each other, and the members do not change any more.
+    /// Wait until all running nodes see each other and no ring change is in progress.
     Wait(Duration),
     /// Stop all nodes and the lab.
     Stop,
@@ -65,36 +63,31 @@ pub enum Command {
 /// Directed links between nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Links {
-    /// Every link.
     All,
-    /// From each node of `from` to each node of `to`, and back if `both`.
+    /// From each node in `from` to each node in `to`.
     Between {
-        /// The senders.
         from: Vec<String>,
-        /// The receivers.
         to: Vec<String>,
         /// Whether the opposite direction is included.
         both: bool,
     },
 }
 
-/// A change of the fault of a link. Other faults of the link stay.
+/// A change to one kind of fault on a link. The link's other faults are unaffected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FaultChange {
-    /// Lose every datagram.
+    /// Drop every datagram.
     Cut,
-    /// Delay datagrams.
     Delay {
-        /// Mean delay.
         mean_ms: u32,
-        /// Deviation from the mean, in either direction.
+        /// The maximum deviation from the mean, in either direction.
         jitter_ms: u32,
     },
-    /// Lose this share of datagrams, in thousandths.
+    /// Drop this fraction of datagrams, in thousandths.
     Loss(u16),
-    /// Send this share of datagrams twice, in thousandths.
+    /// Send this fraction of datagrams twice, in thousandths.
     Duplicate(u16),
-    /// Let this share of datagrams be overtaken, in thousandths.
+    /// Deliver this fraction of datagrams out of order, in thousandths.
     Reorder(u16),
 }
 
@@ -131,30 +124,30 @@ pub const VERBS: &[(&str, &str, &str)] = &[
     ("stop", "stop", "end the nodes and the lab"),
 ];
 
-/// How long `wait` waits by default.
+/// The default timeout of `wait`.
 pub const WAIT_DEFAULT: Duration = Duration::from_secs(60);
 
-/// From this number on, `wait` reads a number without a unit as milliseconds. Earlier versions did so with every
-/// number.
+/// `wait` reads a bare number as milliseconds from this value up, and as seconds below it. Earlier versions
+/// always read milliseconds.
 const WAIT_MILLIS_FROM: f64 = 1_000.0;
 
-/// The longest delay of a datagram.
 const DELAY_MAX: Duration = Duration::from_secs(3_600);
 
 impl Command {
-    /// Whether members join or leave.
+    /// Whether the command adds or removes a member.
     #[must_use]
     pub fn changes_members(&self) -> bool {
         use Command::{Add, GiveUp, Leave, Remove, Replace};
         matches!(self, Add(_) | Leave(_) | Remove(_) | GiveUp(_) | Replace(..))
     }
 
-    /// Parses a command; `nodes` are the existing names. `None` if the first word is no verb of a command.
+    /// Parses a command, given the names of the existing nodes. Returns `None` if the first word is not a
+    /// command.
     pub fn parse(words: &[String], nodes: &[String]) -> Option<Result<Command, String>> {
         Command::parse_noting(words, nodes, &mut Vec::new())
     }
 
-    /// Like [`Command::parse`], and adds to `assumed` what was assumed about numbers without a unit.
+    /// Like [`Command::parse`], but adds a note to `assumed` for each number whose unit had to be guessed.
     pub fn parse_noting(
         words: &[String],
         nodes: &[String],
@@ -167,7 +160,7 @@ impl Command {
     }
 }
 
-/// Parses the words behind a verb.
+/// Parses a command's arguments.
 struct Parser<'a> {
     nodes: &'a [String],
     usage: &'a str,
@@ -257,7 +250,7 @@ impl Parser<'_> {
         Ok(span)
     }
 
-    /// Takes a delay in milliseconds from the words.
+    /// Parses a delay in milliseconds and returns it with the remaining words.
     fn millis<'w>(&mut self, words: &'w [String]) -> Result<(u32, &'w [String]), String> {
         let (text, rest) = units::take(Kind::Span, words).ok_or("say how long")?;
         let delay = self.span(&text, Bare::Millis)?;
@@ -334,10 +327,10 @@ fn bare_unit_of_wait(number: &str) -> Bare {
     }
 }
 
-/// The node with this name, in any case.
+/// Looks up a node name, ignoring case.
 ///
 /// # Errors
-/// There is none; which there are.
+/// There is no such node. The message lists the valid names.
 pub fn node(name: &str, nodes: &[String]) -> Result<String, String> {
     let found = nodes.iter().find(|node| node.eq_ignore_ascii_case(name)).cloned();
     found.ok_or_else(|| format!("there is no node {name:?}, there are {}", nodes.join(", ")))

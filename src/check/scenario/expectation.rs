@@ -8,11 +8,11 @@ use crate::protocol::wire::client::{Health, Outcome};
 /// One `expect` line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expectation {
-    /// Its line in the script.
+    /// The line number in the script.
     pub line: usize,
-    /// Its text in the script.
+    /// The source text.
     pub text: String,
-    /// The kind of cluster that it applies to; both if `None`.
+    /// The kind of cluster it applies to; both if `None`.
     pub only_on: Option<TargetKind>,
     /// It holds if any of these conditions does.
     pub any_of: Vec<Condition>,
@@ -23,35 +23,35 @@ pub struct Expectation {
 pub enum Condition {
     /// The write has this outcome.
     Outcome(Outcome),
-    /// The read was not answered.
+    /// The read failed.
     Unavailable,
-    /// The read returned these values, no more and no fewer.
+    /// The read returned exactly these values.
     Values(BTreeSet<String>),
-    /// This is the value with the newest timestamp.
+    /// This value has the latest timestamp.
     Latest(String),
     /// There are this many siblings.
     Siblings(usize),
-    /// The read found a deletion.
+    /// The read found a tombstone.
     Deleted,
     /// The read found no record.
     Absent,
-    /// These owners acknowledged a write, and no others.
+    /// Exactly these replicas acknowledged the write.
     Acks(BTreeSet<String>),
-    /// These nodes keep hints of a write for owners, and no others.
+    /// Exactly these nodes hold hints for the write.
     Hinted(BTreeSet<String>),
-    /// These owners replied to a read, and no others.
+    /// Exactly these replicas replied to the read.
     Replies(BTreeSet<String>),
-    /// All owners hold equal records, or not.
+    /// Whether all replicas hold equal records.
     ReplicasEqual(bool),
-    /// The longest context among the owners has at most this many actors.
+    /// The longest context on any replica has at most this many actors.
     ActorsAtMost(usize),
-    /// The owner with this name holds this.
+    /// The named replica has this content.
     Holds(String, ReplicaContent),
-    /// The listing has these keys, no more and no fewer.
+    /// The listing returned exactly these keys.
     Keys(BTreeSet<String>),
     /// The watch reports these changes, in this order.
     Changes(Vec<String>),
-    /// The node that was asked reports this state of a member.
+    /// The queried node reports this state for the named member.
     Member(String, MemberState),
 }
 
@@ -64,45 +64,42 @@ pub enum MemberState {
     Reachable(bool),
 }
 
-/// The result of a step.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StepResult {
     /// The outcome of a write.
     pub outcome: Option<Outcome>,
-    /// Whether a read or an inspection was not answered.
+    /// Whether a request other than a write failed.
     pub unavailable: bool,
     /// The values that a read returned.
     pub values: Option<BTreeSet<String>>,
-    /// The value with the newest timestamp.
+    /// The value with the latest timestamp.
     pub latest: Option<String>,
-    /// How many values there were.
     pub siblings: Option<usize>,
-    /// Whether a read said that the key was deleted.
+    /// Whether a read reported the key as deleted.
     pub deleted: bool,
-    /// The owners that acknowledged the write.
+    /// The replicas that acknowledged the write.
     pub acks: BTreeSet<String>,
-    /// The nodes that keep a hint.
+    /// The nodes that hold a hint for the write.
     pub hinted: BTreeSet<String>,
-    /// The owners that replied to the read.
+    /// The replicas that replied to the read.
     pub replies: BTreeSet<String>,
-    /// What each owner holds; `None` for an owner that did not reply.
+    /// Each replica's content, or `None` if it did not reply.
     pub contents: Vec<(String, Option<ReplicaContent>)>,
-    /// Whether the records of all owners are equal.
+    /// Whether all replicas hold equal records.
     pub equal: bool,
-    /// The number of actors in the longest context among the owners.
+    /// The number of actors in the longest context on any replica.
     pub actors: usize,
-    /// The keys that a listing has.
+    /// The keys that a listing returned.
     pub keys: Option<BTreeSet<String>>,
     /// The changes that a watch reports: `key=value`, with `+` between concurrent values.
     pub changes: Option<Vec<String>>,
     /// Name, health and reachability of each member.
     pub members: Vec<(String, Health, bool)>,
-    /// The code of the problem, if the request failed or was answered in part.
+    /// The error code, if the request failed or only partly succeeded.
     pub problem: Option<&'static str>,
 }
 
 impl Expectation {
-    /// Whether it holds.
     #[must_use]
     pub fn holds(&self, found: &StepResult) -> bool {
         self.any_of.iter().any(|condition| condition.holds(found))
@@ -149,7 +146,7 @@ impl Condition {
         }
     }
 
-    /// The verbs after which the condition can be expected.
+    /// The verbs whose results this condition applies to.
     pub(super) fn verbs(&self) -> &'static [&'static str] {
         match self {
             Condition::Outcome(_) | Condition::Acks(_) | Condition::Hinted(_) => {

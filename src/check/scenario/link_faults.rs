@@ -1,20 +1,22 @@
-//! The active faults of the links between nodes.
+//! The faults currently injected on the links between nodes.
 
 use std::collections::BTreeMap;
 
 use super::command::{FaultChange, Links};
 use crate::protocol::wire::client::Fault;
 
-/// The fault of each directed link (sender, receiver). The lab keeps them, because a restarted node has no faults.
+/// The faults on each directed link (sender, receiver). The lab has to remember them, because a node forgets
+/// its faults when it restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LinkFaults {
     links: BTreeMap<(String, String), Fault>,
-    /// What was changed on all links, which those of further nodes get as well.
+    /// The faults that were applied to all links. Nodes added later inherit them.
     of_all: Fault,
 }
 
 impl LinkFaults {
-    /// Cuts all links between different groups, in both directions. Nodes in no group keep their links.
+    /// Cuts all links between different groups, in both directions. Nodes that are in no group keep their
+    /// links.
     pub fn partition(&mut self, groups: &[Vec<String>]) {
         for (index, group) in groups.iter().enumerate() {
             for other in &groups[index + 1..] {
@@ -24,7 +26,7 @@ impl LinkFaults {
         }
     }
 
-    /// Changes the faults of some links; `nodes` are all nodes.
+    /// Changes the faults on some links. `nodes` lists every node, for `Links::All`.
     pub fn change(&mut self, links: &Links, change: FaultChange, nodes: &[String]) {
         let (from, to, both) = match links {
             Links::All => {
@@ -52,7 +54,7 @@ impl LinkFaults {
         }
     }
 
-    /// A node has come: its links to the other `nodes` get the faults that all links have.
+    /// Applies the cluster-wide faults to the links between a new node and the other `nodes`.
     pub fn add_node(&mut self, node: &str, nodes: &[String]) {
         for other in nodes.iter().filter(|other| *other != node && !self.of_all.is_none()) {
             self.links.insert((node.to_owned(), other.clone()), self.of_all);
@@ -60,15 +62,15 @@ impl LinkFaults {
         }
     }
 
-    /// Removes all faults.
     pub fn heal(&mut self) {
         *self = LinkFaults::default();
     }
 
-    /// The faults that `node` has to apply towards `peer`: to what it sends, and to what it receives.
+    /// The outbound and inbound faults that `node` must apply to its traffic with `peer`.
     ///
-    /// A cut is applied at both ends, so that a sender that has just restarted, and has not been told of it yet, is
-    /// not heard either. All other faults are applied by the sender alone; at both ends they would happen twice.
+    /// A dropped link is enforced at both ends, so it also holds for a sender that has just restarted and has
+    /// not been given its faults yet. All other faults are applied only by the sender, or they would happen
+    /// twice.
     #[must_use]
     pub fn at(&self, node: &str, peer: &str) -> (Fault, Fault) {
         let outbound = self.of(node, peer);
@@ -76,7 +78,7 @@ impl LinkFaults {
         (outbound, inbound)
     }
 
-    /// The fault of what `sender` sends to `receiver`.
+    /// The faults on the link from `sender` to `receiver`.
     #[must_use]
     pub fn of(&self, sender: &str, receiver: &str) -> Fault {
         self.links.get(&(sender.to_owned(), receiver.to_owned())).copied().unwrap_or_default()
@@ -88,7 +90,7 @@ impl LinkFaults {
         self.links.is_empty()
     }
 
-    /// The faults of what `node` sends as text, one entry for each different fault.
+    /// Describes the faults on `node`'s outbound links, with one entry per distinct fault.
     #[must_use]
     pub fn described(&self, node: &str) -> Vec<String> {
         let mut by_fault: BTreeMap<String, Vec<&str>> = BTreeMap::new();

@@ -1,5 +1,5 @@
-//! Scenarios: readable scripts of commands, client requests and expected results, for the simulator and for real
-//! processes.
+//! Scenarios: readable scripts of faults, client requests and expected results, which run on the simulator or
+//! on real processes.
 //!
 //! ```text
 //!                      ┌── ScenarioTarget: simulated cluster, in virtual time
@@ -10,11 +10,12 @@
 //!              └──▶ History ──▶ invariants::check
 //! ```
 //!
-//! * [`script`] is a parsed scenario, [`parse`] the parser, [`command`] the commands that the lab's prompt has too,
-//!   [`link_faults`] the active network faults after these commands.
-//! * [`expectation`] compares the result of a step with what was expected.
-//! * [`run`] runs the steps on a [`target::ScenarioTarget`]; [`clients`] are its clients, [`report_text`] formats
-//!   its report.
+//! * [`script`] holds a parsed scenario, and [`parse`] is the parser.
+//! * [`command`] defines the commands shared with the lab's prompt, and [`link_faults`] tracks the network
+//!   faults that they inject.
+//! * [`expectation`] compares the result of a step with the expected one.
+//! * [`run`] runs the steps on a [`target::ScenarioTarget`], using [`clients`] to send requests and
+//!   [`report_text`] to format the report.
 //!
 //! The language is described in `docs/scenarios.md`.
 

@@ -1,13 +1,13 @@
-//! Parses a scenario: one item per line, with comments behind `#`.
+//! The scenario parser. A scenario has one statement per line, and `#` starts a comment.
 //!
 //! ```text
-//! # A title, and why one should look.
-//! only in sim                                      for what real machines cannot do
-//! nodes 5                                          5 unless told otherwise
-//! replicas 3                                       3 unless told otherwise
-//! key cart owned by n1,n2,n3                       in the order of preference
-//! at 5s   partition n1,n2 | n3,n4,n5               since the beginning
-//! then    put cart apple via n1 w=one as alice     when all above is answered
+//! # A title, followed by an explanation.
+//! only in sim                                      needed for faults that the lab cannot inject
+//! nodes 5                                          default 5
+//! replicas 3                                       default 3
+//! key cart owned by n1,n2,n3                       the key's replicas, in preference order
+//! at 5s   partition n1,n2 | n3,n4,n5               time since the start
+//! then    put cart apple via n1 w=one as alice     once all earlier steps have completed
 //!         expect committed
 //! ```
 
@@ -29,17 +29,17 @@ mod sim_faults;
 /// The longest time span in a scenario.
 const SPAN_MAX: Duration = Duration::from_secs(35 * 24 * 3_600);
 
-/// Keywords that can stand in a list of expected values.
+/// Keywords that can appear in a list of expected values.
 const VALUE_KEYWORDS: [&str; 3] = ["or", "nothing", "deletion"];
 
 /// A syntax error and its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScenarioError {
-    /// Line number, from 1.
+    /// 1-based line number.
     pub line: usize,
-    /// Character in the line, from 1.
+    /// 1-based column, in characters.
     pub column: usize,
-    /// What is wrong, and what would be right.
+    /// What is wrong, and how to fix it.
     pub message: String,
 }
 
@@ -70,7 +70,7 @@ struct Words {
     /// Line number, from 1.
     line: usize,
     left: std::vec::IntoIter<Word>,
-    /// The column behind the last parsed word.
+    /// The column after the last word of the line.
     end: usize,
 }
 
@@ -236,7 +236,8 @@ fn step(scenario: &mut Scenario, start: StepStart, words: &mut Words, line: &str
     Ok(())
 }
 
-/// Gives the node that a command starts its name: the next number, or that of a node that has left.
+/// Names the node that `add` or `replace` starts. It gets the next number, or reuses the name of a node that
+/// has left.
 fn with_named_node(command: Command, scenario: &mut Scenario) -> Result<Command, String> {
     let (name, is_replaced) = match &command {
         Command::Add(name) => (name.clone(), None),
@@ -270,7 +271,7 @@ fn with_named_node(command: Command, scenario: &mut Scenario) -> Result<Command,
     })
 }
 
-/// The verb of a step, by which the parser decides what can be expected of it.
+/// A step's verb, which determines the expectations that may follow it.
 fn verb_of(action: &StepAction) -> &'static str {
     match action {
         StepAction::Request(request) => match request.operation {
@@ -287,7 +288,7 @@ fn verb_of(action: &StepAction) -> &'static str {
     }
 }
 
-/// A time span in whole milliseconds.
+/// Parses a duration, truncated to whole milliseconds.
 fn span(text: &str) -> Result<Duration, String> {
     let span = units::span(text, Bare::Refused)?;
     // Scenarios with longer spans would take too long in the simulator.
@@ -297,7 +298,7 @@ fn span(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_millis(u64::try_from(span.as_millis()).unwrap_or(u64::MAX)))
 }
 
-/// The line without its comment, which begins with a `#` at the beginning of a word.
+/// Strips the comment, which starts at an unquoted `#` at the beginning of a word.
 fn without_comment(line: &str) -> &str {
     let mut last = ' ';
     let mut quote = None;
@@ -320,7 +321,7 @@ fn verb_start(line: &str, column: usize) -> usize {
 }
 
 impl Words {
-    /// Splits a line into words; `'two words'` are one.
+    /// Splits a line into words. A quoted string such as `'two words'` is one word.
     fn of(line: usize, text: &str) -> Parsed<Words> {
         let mut words = Vec::new();
         let mut characters = without_comment(text).chars().enumerate().peekable();
@@ -361,8 +362,8 @@ impl Words {
         self.left.as_slice().first()
     }
 
-    /// Converts `or`, `nothing` and `deletion` to lower case, except where a step puts exactly that spelling as a
-    /// value.
+    /// Lowercases the keywords `or`, `nothing` and `deletion`, unless an earlier step puts a value with
+    /// exactly that spelling.
     fn lowercase_among_values(&mut self, steps: &[Step]) {
         for word in self.left.as_mut_slice() {
             let is_put = |step: &Step| matches!(&step.action, StepAction::Request(ClientRequest { operation: ClientOperation::Put { value, .. }, .. }) if *value == word.text);
@@ -373,7 +374,7 @@ impl Words {
         }
     }
 
-    /// Consumes the next word if it is this one, in any case.
+    /// Consumes the next word if it equals `wanted`, ignoring case.
     fn next_is(&mut self, wanted: &str) -> bool {
         let is_it = self.peek().is_some_and(|word| word.text.eq_ignore_ascii_case(wanted));
         if is_it {
@@ -418,8 +419,8 @@ impl Words {
         }
     }
 
-    /// Node names, separated by commas, blanks or both, with the column of the first. Ends before the first word
-    /// that is no node.
+    /// Parses node names separated by commas, spaces or both, and stops at the first word that is not a node.
+    /// Also returns the column of the first name.
     fn node_list(&mut self, names: &[String]) -> Parsed<(Vec<String>, usize)> {
         let first = self.word("the name of a node")?;
         let at = first.column;
@@ -465,7 +466,7 @@ impl Words {
     }
 }
 
-/// The words up to the end of the line or an `or`, as a set.
+/// Consumes the words up to the next `or` or the end of the line.
 fn ordered_words_until_or(words: &mut Words) -> Vec<String> {
     let mut taken = Vec::new();
     while words.peek().is_some_and(|word| word.text != "or") {
@@ -474,7 +475,7 @@ fn ordered_words_until_or(words: &mut Words) -> Vec<String> {
     taken
 }
 
-/// The same as a set.
+/// Like `ordered_words_until_or`, but returns a set.
 fn words_until_or(words: &mut Words) -> BTreeSet<String> {
     ordered_words_until_or(words).into_iter().collect()
 }

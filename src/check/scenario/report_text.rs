@@ -1,4 +1,4 @@
-//! Formats the report of a scenario: a few lines for every step, in order.
+//! Formats a scenario's report: a few lines for each step, in order.
 //!
 //! ```text
 //!   10.0 s  put cart apple via n1 w=one as alice
@@ -7,8 +7,8 @@
 //!           cart    n1 apple | n2 nothing | n3 nothing
 //! ```
 //!
-//! The text contains no ids, and does not depend on the order of messages or on microseconds, so it changes only
-//! when the behaviour of the cluster does.
+//! The text contains no IDs and does not depend on message order or exact timing, so it changes only when the
+//! cluster's behaviour does.
 
 use std::time::Duration;
 
@@ -17,13 +17,13 @@ use super::script::StepStart;
 use super::target::ReplicaContent;
 use crate::protocol::wire::client::{Health, Outcome};
 
-/// Answers that took less are shown without their duration; longer durations are rounded to half a second.
+/// Faster responses are shown without a duration. Longer durations are rounded to half a second.
 const PROMPT_ANSWER_MAX: Duration = Duration::from_millis(900);
 
-/// A step that begins later than planned by less than this is shown with its planned time.
+/// A step that starts less than this much late is shown with its scheduled time.
 const START_TOLERANCE: Duration = Duration::from_millis(500);
 
-/// Contexts with more actors are mentioned.
+/// Reports mention the size of a context that has more actors than this.
 const LONG_CONTEXT: usize = 11;
 
 /// The first line of a step.
@@ -36,19 +36,19 @@ pub(super) fn step(start: StepStart, began: Duration, text: &str) -> String {
     format!("{when:>8}  {text}")
 }
 
-/// Seconds with one digit.
+/// Seconds with one decimal place.
 fn tenths(at: Duration) -> String {
     let tenths = (at.as_millis() + 50) / 100;
     format!("{}.{}", tenths / 10, tenths % 10)
 }
 
-/// Seconds rounded to the half.
+/// Seconds, rounded to the nearest half.
 fn halves(span: Duration) -> String {
     let halves = (span.as_millis() + 250) / 500;
     format!("{}.{}", halves / 2, halves % 2 * 5)
 }
 
-/// A further line of a step.
+/// An indented detail line under a step.
 pub(super) fn detail(label: &str, text: &str) -> String {
     format!("          {label:<7} {text}").trim_end().to_owned()
 }
@@ -109,7 +109,7 @@ fn written(outcome: Outcome, found: &StepResult) -> String {
             let acks = found.acks.len();
             format!("committed by {acks}, with a hint at {}{siblings}", hinted.join(", "))
         }
-        // The answer to a bulk insert names no owners.
+        // The response to a bulk insert does not name the replicas.
         Outcome::Committed if found.acks.is_empty() => format!("committed{siblings}"),
         Outcome::Committed => format!("committed by {}{siblings}", found.acks.len()),
         Outcome::Unknown if found.acks.is_empty() => format!("unknown{}", because(found)),
@@ -126,7 +126,7 @@ fn quoted<'a>(values: impl Iterator<Item = &'a String>) -> String {
     values.map(String::as_str).collect::<Vec<_>>().join(", ")
 }
 
-/// What a node holds of a key.
+/// Formats a replica's copy of a key.
 pub(super) fn content(held: &ReplicaContent) -> String {
     match held {
         ReplicaContent::Nothing => "nothing".to_owned(),

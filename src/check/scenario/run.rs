@@ -11,18 +11,17 @@ use super::script::{Scenario, Step, StepAction, StepStart};
 use super::target::{ReplicaContent, Reply, ScenarioTarget, TargetOperation, TargetRequest};
 use crate::protocol::wire::client::Level;
 
-/// Upper bound of the time from the last step until the owners of a key hold equal records.
+/// How long a key's replicas may take to converge after the last step.
 const CONVERGENCE_MAX: Duration = Duration::from_secs(30);
 
-/// How long a `then` step waits after the last answer. Meanwhile owners that the answer did not need acknowledge the
-/// write, and read repair ends.
+/// How long a `then` step waits after the last response. This lets the replicas outside the quorum apply the
+/// write, and lets read repair finish.
 const SETTLING: Duration = Duration::from_millis(100);
 
-/// The request number of all requests after the last step. Other requests have the number of their step, and no
-/// scenario has that many steps.
+/// The request number used after the last step. Other requests use their step's number, and no scenario has
+/// this many steps.
 const FINAL_REQUEST_NUMBER: usize = 999_999;
 
-/// Deadline of a read of all owners at the end.
 const FINAL_READ_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The result of a scenario.
@@ -30,7 +29,7 @@ const FINAL_READ_DEADLINE: Duration = Duration::from_secs(5);
 pub struct Outcome {
     /// The report, line by line.
     pub lines: Vec<String>,
-    /// The answers to requests and the errors of commands with their times, by the number of the step.
+    /// The response to each request and the error of each failed command, with its time, by step number.
     pub answers: BTreeMap<usize, (Duration, String)>,
     /// The number of expectations that were met.
     pub held: usize,
@@ -38,7 +37,7 @@ pub struct Outcome {
     pub failures: Vec<String>,
     /// The violations that the checkers found.
     pub violations: Vec<Violation>,
-    /// The recorded trace of the nodes; the simulator only.
+    /// The trace of the nodes. Only the simulator records one.
     pub timeline: Vec<String>,
 }
 
@@ -49,14 +48,15 @@ impl Outcome {
         self.failures.is_empty() && self.violations.is_empty()
     }
 
-    /// The result of a scenario that could not begin.
+    /// The result of a scenario that could not start.
     #[must_use]
     pub fn not_begun(why: String) -> Outcome {
         Outcome { lines: vec![why.clone()], failures: vec![why], ..Outcome::default() }
     }
 }
 
-/// Runs a scenario on a complete and healthy cluster. `write` gets each line of the report as soon as it is known.
+/// Runs a scenario on a fully formed, healthy cluster. Passes each line of the report to `write` as soon as
+/// it is ready.
 pub fn run_on(scenario: &Scenario, target: &mut dyn ScenarioTarget, write: &mut dyn FnMut(&str)) -> Outcome {
     let fits = if target.kind() == super::TargetKind::Lab { scenario.check_for_lab() } else { Ok(()) };
     let clients = match fits.and_then(|()| Clients::new(scenario, target)) {
@@ -90,11 +90,11 @@ struct ScenarioRun<'a> {
     clients: Clients,
     write: &'a mut dyn FnMut(&str),
     outcome: Outcome,
-    /// Steps whose lines are not written yet, since they or an earlier step wait for an answer.
+    /// Steps that have not been reported yet, because they or an earlier step are waiting for a response.
     reports: VecDeque<StepReport>,
-    /// For each key, by its name in the script: what its owners held when that was reported last.
+    /// The last reported replica contents of each key, by its name in the script.
     shown: BTreeMap<String, Vec<ReplicaContent>>,
-    /// The number of requests without an answer.
+    /// The number of requests in flight.
     open: usize,
 }
 
@@ -105,7 +105,7 @@ struct StepReport {
     began: Duration,
     is_open: bool,
     lines: Vec<String>,
-    /// What the owners held after the step.
+    /// The replica contents after the step.
     contents: Vec<String>,
 }
 
@@ -121,7 +121,7 @@ impl ScenarioRun<'_> {
         self.write_line(&text);
     }
 
-    /// Waits for the start time of a step and begins it. Returns whether the scenario can continue.
+    /// Waits for a step's start time and starts it. Returns whether the scenario can continue.
     fn step(&mut self, number: usize, step: &Step) -> bool {
         match step.start {
             StepStart::At(at) => self.receive_replies(Some(at)),
@@ -170,7 +170,7 @@ impl ScenarioRun<'_> {
         done.is_ok()
     }
 
-    /// Receives replies until a time, or until no request is open.
+    /// Receives replies until the given time or, without one, until no request is in flight.
     fn receive_replies(&mut self, until: Option<Duration>) {
         while until.is_some() || self.open > 0 {
             if !self.receive_reply(until) {
@@ -179,7 +179,7 @@ impl ScenarioRun<'_> {
         }
     }
 
-    /// Receives one reply, or waits until a time. Returns whether there was one.
+    /// Waits for one reply, at most until the given time. Returns whether one arrived.
     fn receive_reply(&mut self, until: Option<Duration>) -> bool {
         if until.is_none() && self.open == 0 {
             return false;
@@ -211,8 +211,8 @@ impl ScenarioRun<'_> {
         }
     }
 
-    /// Adds what the owners of the keys hold, where that changed, to the latest step; then writes the reports of
-    /// finished steps.
+    /// Adds any changed replica contents to the latest step's report, then writes the reports of the finished
+    /// steps.
     fn report_disk_changes(&mut self) {
         let mut lines = Vec::new();
         for (key_name, key) in self.clients.keys() {
@@ -240,7 +240,7 @@ impl ScenarioRun<'_> {
         }
     }
 
-    /// Heals everything, reads every key from all owners, compares their records, and runs the checkers.
+    /// Removes all faults, reads every key from all replicas, compares their records, and runs the checkers.
     fn finish(&mut self, steps: usize) {
         self.receive_replies(None);
         let settled = self.target.now() + SETTLING;
@@ -273,7 +273,7 @@ impl ScenarioRun<'_> {
         self.write_line(&format!("{held} expectations held{failed}; {violations}"));
     }
 
-    /// Reads a key from all owners until they hold equal records.
+    /// Reads a key from all replicas until they have converged.
     fn await_equal_replicas(&mut self, key_name: &str, key: &bytes::Bytes) {
         let deadline = self.target.now() + CONVERGENCE_MAX;
         loop {

@@ -13,197 +13,167 @@ use crate::protocol::wire::client::Level;
 /// A scenario: the cluster, the steps, and the expected results.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scenario {
-    /// The first line of the comment at the top.
+    /// The first comment line.
     pub title: String,
-    /// The line of `only in sim`, if the scenario can run in the simulator only.
+    /// The line number of `only in sim`, if the scenario runs only in the simulator.
     pub only_in_sim: Option<usize>,
-    /// The number of nodes at the beginning. Default 5.
+    /// The initial number of nodes. Default 5.
     pub nodes: u16,
-    /// The number of nodes that steps add. They have the next numbers.
+    /// The number of nodes that steps add. They are numbered after the initial nodes.
     pub added: u16,
-    /// The number of replicas of every key. Default 3.
+    /// The replication factor. Default 3.
     pub replicas: Replicas,
-    /// Keys with given owners.
+    /// The keys that are pinned to particular replicas.
     pub keys: Vec<KeyOwners>,
-    /// The steps, in order.
     pub steps: Vec<Step>,
 }
 
-/// A name that stands for a key with these owners.
+/// A key name that is pinned to particular replicas.
 ///
-/// The owners of a key depend on random node ids, so a key that has the wanted owners is searched once the cluster
-/// is there.
+/// Placement depends on random node IDs, so the runner searches for a key with these replicas once the
+/// cluster is up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyOwners {
     /// The name in the script.
     pub key: String,
-    /// The owners, in the ring's order of preference.
+    /// The replicas, in preference order.
     pub owners: Vec<String>,
 }
 
 /// A step and its expected results.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// Its line in the script.
+    /// The line number in the script.
     pub line: usize,
-    /// Its text in the script.
+    /// The source text, without the start time and comment.
     pub text: String,
-    /// When it begins.
     pub start: StepStart,
-    /// What it does.
     pub action: StepAction,
-    /// The expected results.
     pub expectations: Vec<Expectation>,
 }
 
-/// When a step begins; never before the previous one.
+/// When a step starts. It never starts before the previous step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepStart {
-    /// This long after the start of the scenario, or when the previous steps have begun if that is later.
+    /// This long after the start of the scenario, or once the previous steps have started if that is later.
     At(Duration),
-    /// When all earlier steps are answered.
+    /// Once all earlier steps have completed.
     Then,
 }
 
 /// What a step does.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StepAction {
-    /// A command to the nodes or to the network, as in the lab.
+    /// A node or network command, as at the lab's prompt.
     Command(Command),
     /// A fault that only the simulator can inject.
     SimFault(SimFault),
-    /// A request of a client.
     Request(ClientRequest),
 }
 
-/// A fault that real machines have, but that a lab cannot cause.
+/// A fault that occurs on real machines, but that the lab cannot inject.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SimFault {
-    /// Sets the wall clocks of these nodes by so many milliseconds.
+    /// Shifts the wall clocks of these nodes by this many milliseconds.
     Clock(Vec<String>, i64),
-    /// Changes the state of the disks of these nodes.
+    /// Changes the state of these nodes' disks.
     Disk(Vec<String>, DiskState),
-    /// Flips a bit in what the stores of these nodes hold of this key.
+    /// Flips a bit in this key's record in these nodes' stores.
     Rot(Vec<String>, String),
-    /// The stores of these nodes lack the record of this key when they are opened next, and report no error.
+    /// Silently drops this key's record from these nodes' stores when they are next opened.
     Lose(Vec<String>, String),
-    /// Messages with records from the first to the second nodes are delivered a second time, this much later, until
-    /// everything heals.
+    /// Until the next `heal`, redelivers every message that carries records from the first nodes to the
+    /// second, after this delay.
     Echo(Duration, Vec<String>, Vec<String>),
 }
 
-/// The state of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskState {
     /// Every operation takes a hundred times as long.
     Slow,
-    /// Synced log entries are not written to the store.
+    /// Synced log entries are not flushed to the store.
     Lagging,
-    /// Normal speed; the store has caught up with its log.
+    /// Normal speed, and the store has caught up with the log.
     Well,
-    /// A bit of the log flips while the node is down; not at its very end, where it could pass for a torn write.
+    /// A bit flips in the log while the node is down. It is not at the very end, where it could pass for a
+    /// torn write.
     Damaged,
 }
 
-/// A request of a client.
+/// A client request in a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientRequest {
-    /// The name of the client; a client without a name keeps no contexts.
+    /// The client's name. An anonymous client keeps no contexts.
     pub client: Option<String>,
-    /// The node that gets the request; otherwise an owner of the key.
+    /// The node to send the request to; by default a replica of the key.
     pub via: Option<String>,
     /// How long the client waits.
     pub deadline: Duration,
-    /// The operation.
     pub operation: ClientOperation,
 }
 
-/// The operation that a client requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientOperation {
-    /// Store a value.
     Put {
-        /// The key.
         key: String,
-        /// The value.
         value: String,
-        /// Whether it is sent as a bulk insert, which writes only a key that is new.
+        /// Whether to send it as a bulk insert, which skips existing keys.
         is_bulk: bool,
         /// The minimum size of the value in bytes.
         size: usize,
-        /// How many owners must have it on disk.
         w: Level,
-        /// Whether hints count as owners.
+        /// Whether hints count towards `w`.
         sloppy: bool,
-        /// The context that the write carries.
         context: ContextSource,
-        /// How long the value stays.
         ttl: Option<Duration>,
-        /// What has to hold of the key.
+        /// The write's precondition.
         condition: Option<Condition>,
     },
-    /// Delete.
     Delete {
-        /// The key.
         key: String,
-        /// How many owners must have it on disk.
         w: Level,
-        /// Whether hints count as owners.
+        /// Whether hints count towards `w`.
         sloppy: bool,
-        /// The context that the delete carries. Without one it deletes whatever it finds.
+        /// Without a context, the delete removes whatever it finds.
         context: ContextSource,
-        /// What has to hold of the key.
+        /// The write's precondition.
         condition: Option<Condition>,
     },
-    /// Add to a number.
     Increment {
-        /// The key.
         key: String,
-        /// What is added.
+        /// The amount to add.
         number: i64,
-        /// How many owners must have it on disk, or other nodes for them.
+        /// Hints count towards it, unless it is `all`.
         w: Level,
     },
-    /// Read.
     Get {
-        /// The key.
         key: String,
-        /// How many owners must reply.
         r: Level,
         /// Whether the values must be on a majority before they are returned.
         atomic: bool,
-        /// The nodes that the client reads from directly; empty if it asks a coordinator.
+        /// The nodes for a direct read; empty to go through a coordinator.
         from: Vec<String>,
     },
-    /// Ask what each owner holds.
-    Explain {
-        /// The key.
-        key: String,
-    },
-    /// Ask a node for its view of the members.
+    /// Fetches each replica's record.
+    Explain { key: String },
+    /// Fetches a node's membership view.
     Members,
-    /// Ask for the changes since the client's last `watch`.
-    Watch {
-        /// The beginning of the keys.
-        prefix: String,
-    },
-    /// List the keys that begin like this.
-    List {
-        /// The beginning.
-        prefix: String,
-    },
+    /// Polls for the changes since the client's last `watch`.
+    Watch { prefix: String },
+    /// Lists the keys with this prefix.
+    List { prefix: String },
 }
 
-/// The origin of the context that a write carries.
+/// Which context a write carries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ContextSource {
-    /// The last context of the client itself.
+    /// The client's own latest context.
     Own,
-    /// None.
+    /// No context.
     Blind,
-    /// The last context of another client.
+    /// Another client's latest context.
     OtherClient(String),
-    /// The last context that another client got for another key, which no client should send.
+    /// Another client's latest context for a different key. Correct clients never send this.
     OtherKey(String, String),
 }
 
@@ -211,15 +181,15 @@ impl Scenario {
     /// Parses a scenario.
     ///
     /// # Errors
-    /// The first thing that is wrong with it, with its place and what would be right.
+    /// The first syntax error, with its position and a suggested fix.
     pub fn parse(text: &str) -> Result<Scenario, ScenarioError> {
         parse::scenario(text)
     }
 
-    /// Whether real processes can perform it.
+    /// Checks that the scenario can run on real processes.
     ///
     /// # Errors
-    /// Why not, and what to do instead.
+    /// The scenario is marked `only in sim`. The message says how to run it instead.
     pub fn check_for_lab(&self) -> Result<(), String> {
         self.only_in_sim.map_or(Ok(()), |line| {
             Err(format!(
@@ -229,13 +199,13 @@ impl Scenario {
         })
     }
 
-    /// The names of the nodes: n1, n2, ...; those that steps add are the last ones.
+    /// The node names n1, n2, ..., including the nodes that steps add.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         (1..=self.nodes + self.added).map(|number| format!("n{number}")).collect()
     }
 
-    /// Whether members join or leave.
+    /// Whether any step adds or removes a member.
     #[must_use]
     pub fn changes_members(&self) -> bool {
         self.steps.iter().any(|step| match &step.action {
@@ -244,14 +214,14 @@ impl Scenario {
         })
     }
 
-    /// The number of owners of each key.
+    /// The number of replicas per key, capped at the number of nodes.
     #[must_use]
     pub fn owners(&self) -> usize {
         self.replicas.get().min(usize::from(self.nodes))
     }
 
-    /// The names of the keys that a step adds to, or writes on a condition. The checkers, which know the values of puts and
-    /// who has seen them, leave these out.
+    /// The names of the keys that a step increments or writes conditionally. The checkers skip these keys,
+    /// because they track only plain puts and who has read them.
     #[must_use]
     pub fn unchecked_keys(&self) -> BTreeSet<&str> {
         let is_special = |step: &&Step| {
@@ -266,7 +236,7 @@ impl Scenario {
         self.steps.iter().filter(is_special).filter_map(|step| step.action.key()).collect()
     }
 
-    /// The names of the keys that its steps use.
+    /// The names of all keys that the steps use.
     #[must_use]
     pub fn used_keys(&self) -> BTreeSet<&str> {
         self.steps.iter().filter_map(|step| step.action.key()).collect()
@@ -274,7 +244,7 @@ impl Scenario {
 }
 
 impl StepAction {
-    /// The key that the step concerns, if any.
+    /// The key that the step acts on, if any.
     #[must_use]
     pub fn key(&self) -> Option<&str> {
         match self {
@@ -286,7 +256,7 @@ impl StepAction {
 }
 
 impl ClientOperation {
-    /// The key that the operation concerns, if any.
+    /// The key that the operation acts on, if any.
     #[must_use]
     pub fn key(&self) -> Option<&str> {
         match self {

@@ -11,10 +11,8 @@ use crate::protocol::causality::{Condition, ContextToken};
 use crate::protocol::id::NodeId;
 use crate::protocol::wire::client::{Answer, Code, Level, PollChanges, Problem, ReadAnswer};
 
-/// The kind of cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TargetKind {
-    /// The simulator.
     Sim,
     /// Real processes.
     Lab,
@@ -29,81 +27,60 @@ impl fmt::Display for TargetKind {
     }
 }
 
-/// A request of a client, with all of its attempts.
+/// A client request, including its retries.
 #[derive(Clone, Debug)]
 pub struct TargetRequest {
-    /// The node that gets the request; otherwise an owner of the key.
+    /// The node to send the request to; by default a replica of the key.
     pub via: Option<String>,
-    /// How long the client waits, over all attempts.
+    /// How long the client waits, across all attempts.
     pub deadline: Duration,
-    /// The operation.
     pub operation: TargetOperation,
 }
 
-/// The operation of a request, with the key as the cluster knows it.
+/// A request's operation, with key names resolved to actual keys.
 #[derive(Clone, Debug)]
 pub enum TargetOperation {
-    /// A put, a delete or an addition.
+    /// A put, delete or increment.
     Write {
-        /// The key.
         key: Bytes,
-        /// The value; `None` deletes.
+        /// `None` for a delete or an increment.
         value: Option<Bytes>,
-        /// The context that is sent.
         context: Option<ContextToken>,
-        /// How many owners must have it on disk.
         w: Level,
-        /// Whether hints count as owners.
+        /// Whether hints count towards `w`.
         sloppy: bool,
-        /// How long the value stays.
         ttl: Option<Duration>,
-        /// Adds this instead of a value.
+        /// The amount, if this is an increment.
         adds: Option<i64>,
-        /// What has to hold of the key.
+        /// The write's precondition.
         condition: Option<Condition>,
     },
     /// A bulk insert of one key.
-    Insert {
-        /// The key.
-        key: Bytes,
-        /// The value.
-        value: Bytes,
-        /// How many owners must have it on disk.
-        w: Level,
-    },
-    /// A read.
+    Insert { key: Bytes, value: Bytes, w: Level },
     Read {
-        /// The key.
         key: Bytes,
-        /// How many owners must reply.
         r: Level,
         /// Whether the values must be on a majority before they are returned.
         atomic: bool,
     },
     /// One attempt of a majority read without a coordinator.
     DirectRead {
-        /// The key.
         key: Bytes,
-        /// The nodes that are asked; the first one for the values.
+        /// The nodes to ask. The first returns the values, the others only a hash.
         from: Vec<String>,
     },
-    /// Ask what each owner holds.
-    Explain {
-        /// The key.
-        key: Bytes,
-    },
-    /// Ask the node for its view of the members.
+    /// Fetches each replica's record.
+    Explain { key: Bytes },
+    /// Fetches the node's membership view.
     Members,
-    /// Ask for the next changes.
+    /// Polls for the next changes.
     Watch(PollChanges),
-    /// List keys, up to a thousand.
-    List {
-        /// The beginning of the keys.
-        prefix: Bytes,
-    },
+    /// Lists up to a thousand keys.
+    List { prefix: Bytes },
 }
 
-/// The answer to a [direct read](TargetOperation::DirectRead), from what the nodes have agreed on.
+/// Builds the response to a [direct read](TargetOperation::DirectRead) from the result that the nodes agreed
+/// on, if any.
 #[must_use]
 pub fn direct_answer(agreed: Option<ReadAnswer>) -> Answer {
     let problem =
@@ -111,23 +88,22 @@ pub fn direct_answer(agreed: Option<ReadAnswer>) -> Answer {
     agreed.map_or_else(|| Answer::Refused(problem()), Answer::Read)
 }
 
-/// The answer to a request.
+/// The response to a request.
 #[derive(Clone, Debug)]
 pub struct Reply {
-    /// The result over all attempts: a write is *not applied* only if every attempt was refused.
+    /// The result across all attempts: a write is *not applied* only if every attempt was rejected.
     pub answer: Answer,
-    /// When it arrived, since the start of the scenario.
+    /// When it arrived, measured from the start of the scenario.
     pub at: Duration,
-    /// How many attempts were made.
     pub attempts: u32,
 }
 
-/// What the disk of a node holds of a key.
+/// A replica's copy of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaContent {
     /// No record.
     Nothing,
-    /// A deletion.
+    /// A tombstone.
     Deletion,
     /// These values, in alphabetical order.
     Values(Vec<String>),
@@ -135,40 +111,38 @@ pub enum ReplicaContent {
     Down,
 }
 
-/// A cluster that is complete and healthy at the start of the scenario, and its clock.
+/// A cluster that scenarios can run on, and its clock. It is fully formed and healthy when the scenario
+/// starts.
 pub trait ScenarioTarget {
-    /// The kind of cluster.
     fn kind(&self) -> TargetKind;
 
     /// Time since the start of the scenario.
     fn now(&mut self) -> Duration;
 
-    /// The owners of a key, in the order of preference.
+    /// A key's replicas, in preference order.
     fn owners(&mut self, key: &[u8]) -> Vec<NodeId>;
 
-    /// The name of a node.
     fn name(&mut self, node: NodeId) -> String;
 
-    /// Executes a command. Fails if that is impossible.
     fn command(&mut self, command: &Command) -> Result<(), String>;
 
-    /// Injects a fault that only the simulator supports; `key` is the key that it concerns, if any.
+    /// Injects a fault that only the simulator supports. `key` is the affected key, if any.
     fn sim_fault(&mut self, sim_fault: &SimFault, key: &[u8]) -> Result<(), String>;
 
-    /// Sends a request with this number and returns at once.
+    /// Sends a request under this number without waiting for the reply.
     fn send(&mut self, number: usize, target_request: TargetRequest);
 
-    /// The next reply; `None` when `until` has passed. Without `until`, a request must be open.
+    /// The next reply, or `None` once `until` has passed. Without `until`, a request must be in flight.
     fn next_reply(&mut self, until: Option<Duration>) -> Option<(usize, Reply)>;
 
-    /// What the disks of these nodes hold of a key; `None` if the target cannot look at disks.
+    /// The key's contents on these nodes' disks, or `None` if the target cannot inspect disks.
     fn contents(&mut self, key: &[u8], owners: &[NodeId]) -> Option<Vec<ReplicaContent>>;
 
-    /// The step with this number is about to begin; the number after the last stands for the final checks. `keys` has
-    /// the names of the script with their keys.
+    /// Called just before the step with this number starts. The number after the last step means the final
+    /// checks. `keys` maps the script's key names to actual keys.
     fn before_step(&mut self, _number: usize, _keys: Vec<(String, Bytes)>) {}
 
-    /// Ends all faults, starts or resumes all nodes, and waits until all see each other.
+    /// Removes all faults, starts or resumes all nodes, and waits until they all see each other.
     fn recover(&mut self) -> Result<(), String>;
 }
 

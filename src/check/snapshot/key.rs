@@ -1,4 +1,4 @@
-//! One key in snapshots: the siblings and the version vector at each node.
+//! A snapshot of one key: its siblings and version vector on each node.
 
 use std::collections::BTreeMap;
 
@@ -8,39 +8,38 @@ use crate::protocol::causality::{Dot, Record, Sibling};
 use crate::protocol::id::Actor;
 use crate::protocol::ring::slot::Slot;
 
-/// Characters of a value that are shown.
+/// Longer values are truncated for display.
 const VALUE_CHARS_MAX: usize = 80;
 
-/// One key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct KeySnapshot {
     name: String,
     slot: u16,
-    /// By node. Nodes that do not run are left out.
+    /// By node name. Nodes that are not running are omitted.
     pub held: BTreeMap<String, Held>,
 }
 
 impl KeySnapshot {
-    /// A key that is shown under this name.
+    /// A snapshot of `key` that is displayed as `name`.
     #[must_use]
     pub fn new(name: &str, key: &[u8], held: BTreeMap<String, Held>) -> KeySnapshot {
         KeySnapshot { name: name.to_owned(), slot: Slot::of_key(key).get(), held }
     }
 }
 
-/// What one node holds of a key; by default nothing.
+/// One node's copy of a key. The default is no record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Held {
     siblings: Vec<ShownSibling>,
     version_vector: Vec<ShownDot>,
-    /// Why it is not known.
+    /// Why the record could not be read.
     problem: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct ShownSibling {
     dot: ShownDot,
-    /// `None` for a deletion.
+    /// `None` for a tombstone.
     value: Option<String>,
 }
 
@@ -53,7 +52,7 @@ struct ShownDot {
 }
 
 impl Held {
-    /// A record whose values `text_of` turns into text.
+    /// Converts a record, using `text_of` to format its values.
     pub fn of(record: &Record, actors: &ActorNames, text_of: fn(&[u8]) -> String) -> Held {
         let dot = |dot: Dot| ShownDot {
             actor: actors.of(dot.actor),
@@ -82,19 +81,20 @@ impl Held {
         held
     }
 
-    /// A record that cannot be read.
+    /// A record that could not be read.
     #[must_use]
     pub fn unknown(problem: String) -> Held {
         Held { problem: Some(problem), ..Held::default() }
     }
 
-    /// The values, without deletions.
+    /// The values, without tombstones.
     pub fn values(&self) -> impl Iterator<Item = &str> {
         self.siblings.iter().filter_map(|sibling| sibling.value.as_deref())
     }
 }
 
-/// Names for actors, which are random numbers: `n1` for the first one seen of that node, `n1.2` for the next.
+/// Readable names for actors, which are random numbers: `n1` for the first actor seen on that node, `n1.2`
+/// for the next.
 #[derive(Debug, Default)]
 pub struct ActorNames {
     names: BTreeMap<Actor, String>,
@@ -102,7 +102,7 @@ pub struct ActorNames {
 }
 
 impl ActorNames {
-    /// Learns the present actor of a node.
+    /// Records a node's current actor.
     pub fn learn(&mut self, actor: Actor, node: &str) {
         self.names.entry(actor).or_insert_with(|| {
             let count = self.actors_by_node.entry(node.to_owned()).or_default();

@@ -1,5 +1,5 @@
-//! The state of a cluster at one moment, as the lab's web page draws it. The lab takes snapshots of real nodes, the
-//! simulator of simulated ones. Nodes appear by name.
+//! The state of a cluster at one moment, as the lab's web page draws it. The lab takes snapshots of real
+//! nodes, and the simulator of simulated ones. Nodes are identified by name.
 
 mod key;
 mod ring;
@@ -23,9 +23,9 @@ pub struct Snapshot {
     pub nodes: Vec<NodeSnapshot>,
     /// The directed links that have a fault.
     pub faults: Vec<FaultyLink>,
-    /// The newest version of the ring that any node has shown.
+    /// The latest ring version that any node has reported.
     pub ring: Option<RingSnapshot>,
-    /// The keys that are watched.
+    /// The keys that the page is following.
     pub keys: Vec<KeySnapshot>,
 }
 
@@ -33,37 +33,32 @@ pub struct Snapshot {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ProcessState {
-    /// It runs.
     Running,
-    /// It is suspended.
     Paused,
-    /// It was killed or stopped, or has failed.
+    /// Killed, stopped or crashed.
     #[default]
     Down,
-    /// It has ended, and is no member any more.
+    /// Exited, and no longer a member.
     Left,
 }
 
-/// One node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct NodeSnapshot {
-    /// Its name.
     pub name: String,
-    /// Its process.
     pub process: ProcessState,
-    /// Why it does not serve, or what else is wrong with it.
+    /// Why the node is not serving, or any other problem it has.
     pub note: Option<String>,
-    /// What it believes of each member; `None` if it does not answer.
+    /// The node's view of each member, or `None` if it does not respond.
     pub beliefs: Option<BTreeMap<String, &'static str>>,
-    /// The version of its ring; 0 if unknown.
+    /// Its ring version, or 0 if unknown.
     pub ring_version: u64,
-    /// The number of its records, if known.
+    /// The number of records it stores, if known.
     pub keys: Option<u64>,
-    /// The hints that it keeps for others.
+    /// The number of hints it holds for other nodes.
     pub hints: u64,
-    /// The slots that it has lost and copies from the other owners.
+    /// The number of lost slots that it is rebuilding from the other replicas.
     pub slots_refilling: u64,
-    /// How far its clock is from the median of the others, in whole seconds.
+    /// Its clock's offset from the median of the other clocks, in whole seconds.
     pub clock_offset_s: i64,
 }
 
@@ -93,7 +88,7 @@ impl FaultyLink {
     }
 }
 
-/// What a node believes of a member, in one word.
+/// A node's view of a member, in one word.
 #[must_use]
 pub fn belief(member: &MemberView) -> &'static str {
     match member.health {
@@ -105,7 +100,7 @@ pub fn belief(member: &MemberView) -> &'static str {
     }
 }
 
-/// What a node believes of these members, by name.
+/// A node's view of these members, by name.
 pub fn beliefs<'a>(members: impl IntoIterator<Item = &'a MemberView>) -> BTreeMap<String, &'static str> {
     members.into_iter().map(|member| (member.entry.name.to_string(), belief(member))).collect()
 }

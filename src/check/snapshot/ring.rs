@@ -1,4 +1,5 @@
-//! The ring in snapshots. The owners of all slots take 48 KiB, so snapshots refer to them by number.
+//! A snapshot of the ring. The replicas of all slots take 48 KiB, so snapshots refer to a placement by
+//! number.
 
 use std::collections::BTreeMap;
 
@@ -10,27 +11,25 @@ use crate::protocol::ring::replicas::Replicas;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::ring::version::{RingMembers, VersionedRing};
 
-/// One version of the ring.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RingSnapshot {
-    /// Its number.
     pub version: u64,
     stage: &'static str,
-    /// The number of the [`Placement`] in force.
+    /// The number of the current [`Placement`].
     placement: usize,
-    /// The number of the one after the change that is under way.
+    /// The number of the target placement, while a ring change is in progress.
     next: Option<usize>,
 }
 
-/// The owners of all slots.
+/// The replicas of every slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Placement {
     members: Vec<String>,
-    /// Slot after slot, one character for each owner: `0` plus its index in `members`.
+    /// One character per replica, slot by slot: `0` plus the replica's index in `members`.
     owners: String,
 }
 
-/// The newest version of a cluster's ring, and the placements that it has had.
+/// A cluster's latest ring version, and every placement it has had.
 #[derive(Debug, Default)]
 pub struct Rings {
     newest: Option<RingSnapshot>,
@@ -39,12 +38,12 @@ pub struct Rings {
 }
 
 impl Rings {
-    /// Learns the name of a node.
+    /// Records a node's name.
     pub fn name(&mut self, node: NodeId, name: &str) {
         self.names.entry(node).or_insert_with(|| name.to_owned());
     }
 
-    /// Takes a version, unless a newer one is known.
+    /// Records a ring version, unless a newer one is already known.
     pub fn update(&mut self, ring: &VersionedRing, replicas: Replicas) {
         if ring.version().0 > self.version() {
             self.newest = Some(RingSnapshot {
@@ -63,19 +62,18 @@ impl Rings {
         })
     }
 
-    /// The number of the newest version; 0 before the first.
+    /// The latest version number, or 0 if there is none yet.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.newest.as_ref().map_or(0, |ring| ring.version)
     }
 
-    /// The newest version.
     #[must_use]
     pub fn newest(&self) -> Option<RingSnapshot> {
         self.newest.clone()
     }
 
-    /// Computes the placement with this number. Numbers count from 0.
+    /// Computes the placement with this zero-based number.
     #[must_use]
     pub fn placement(&self, number: usize) -> Option<Placement> {
         let (members, replicas) = self.placements.get(number)?;

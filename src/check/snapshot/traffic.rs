@@ -1,24 +1,24 @@
-//! Throughput and latency of one second.
+//! Throughput and latency over one second.
 
 use std::time::Duration;
 
 use serde::Serialize;
 
-/// The operations that ended in one second.
+/// Statistics for the operations that completed in one second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Traffic {
     /// How many succeeded.
     pub done: usize,
-    /// How many failed, or have an unknown outcome.
+    /// How many failed or had an unknown outcome.
     pub failed: usize,
-    /// The median latency of those that succeeded, in microseconds.
+    /// The median latency of the successful operations, in microseconds.
     pub p50_us: Option<u64>,
-    /// Their 99th percentile.
+    /// Their 99th-percentile latency.
     pub p99_us: Option<u64>,
 }
 
 impl Traffic {
-    /// Sums up operations: each has its latency, or `None` if it failed.
+    /// Summarises operations, each given as its latency or `None` if it failed.
     #[must_use]
     pub fn of(operations: &[Option<Duration>]) -> Traffic {
         let mut latencies: Vec<Duration> = operations.iter().flatten().copied().collect();

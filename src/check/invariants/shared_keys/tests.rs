@@ -1,4 +1,4 @@
-//! Histories of shared keys. Operations run one after the other, ten seconds apart, unless a test overlaps them.
+//! Histories of shared keys. Operations run sequentially, ten seconds apart, unless a test overlaps them.
 
 use bytes::Bytes;
 
@@ -17,7 +17,8 @@ fn second(number: usize) -> Moment {
     Moment(number as u64 * 1_000_000)
 }
 
-/// Committed operations. The reads return `results` in order: each value is the sum of the writes with these indexes.
+/// A key with these committed operations. The reads return `results` in order, where each value is the sum of
+/// the writes with the given indexes.
 fn key(actions: &[SharedAction], results: &[&[&[usize]]]) -> SharedKey {
     let number = |index: &usize| match actions[*index] {
         INCREMENT => Counter::number(*index),

@@ -1,9 +1,9 @@
-//! The values of options.
+//! Parses option values.
 
 use crate::protocol::wire::client::Level;
 use crate::units;
 
-/// `one`, `majority`, `all`, or a number.
+/// Parses a consistency level: `one`, `majority`, `all`, or a number.
 pub(super) fn level(text: &str) -> Result<Level, String> {
     match text.to_lowercase().as_str() {
         "one" => Ok(Level::One),
@@ -16,9 +16,9 @@ pub(super) fn level(text: &str) -> Result<Level, String> {
     }
 }
 
-/// The size of a value in bytes.
+/// Parses a value size in bytes.
 pub(super) fn bytes(text: &str) -> Result<usize, String> {
-    // More than any node accepts.
+    // This limit is more than any node accepts.
     let size = usize::try_from(units::size(text)?).ok().filter(|size| *size <= 16 << 20);
     size.ok_or_else(|| format!("{text:?} is too large for a value: 16MiB is the most"))
 }

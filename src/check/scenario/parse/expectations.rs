@@ -7,11 +7,11 @@ use super::super::target::{ReplicaContent, TargetKind};
 use super::{Parsed, Word, Words, ordered_words_until_or, verb_start, without_comment, words_until_or};
 use crate::protocol::wire::client::{Health, Outcome};
 
-/// What can be expected, for error messages.
+/// The valid conditions, for error messages.
 const KNOWN: &str = "committed, unknown, not applied, unavailable, values, latest, siblings, deleted, absent, acks, hinted, \
                      replies, replicas equal, replicas differ, keys, changes, at most 11 actors, or what a node holds or is (n1 holds apple, n2 down)";
 
-/// Parses the words behind `expect`.
+/// Parses the words after `expect`.
 pub(super) fn expectation(
     words: &mut Words,
     names: &[String],

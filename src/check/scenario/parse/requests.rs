@@ -1,4 +1,4 @@
-//! Parses the requests of clients, with their options.
+//! Parses client requests and their options.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use crate::protocol::causality::Condition;
 use crate::protocol::wire::client::Level;
 use crate::units::Kind;
 
-/// The default deadline of a request, equal to that of the client library.
+/// The default request deadline, the same as in the client library.
 pub(super) const DEADLINE: Duration = Duration::from_secs(5);
 
-/// Parses the rest of a step that begins with the verb of a request.
+/// Parses the rest of a step whose verb is a client request.
 pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -> Parsed<ClientRequest> {
     let mut request =
         ClientRequest { client: None, via: None, deadline: DEADLINE, operation: ClientOperation::Members };

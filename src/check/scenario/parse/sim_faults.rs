@@ -4,10 +4,9 @@ use super::super::script::{DiskState, SimFault};
 use super::{Parsed, Word, Words, span};
 use crate::units::Kind;
 
-/// The verbs of these faults.
 pub(super) const VERBS: [&str; 5] = ["clock", "disk", "rot", "lose", "echo"];
 
-/// Parses the rest of a step that begins with one of them.
+/// Parses the rest of a step whose verb is in `VERBS`.
 pub(super) fn sim_fault(verb: &Word, words: &mut Words, names: &[String]) -> Parsed<SimFault> {
     match verb.text.as_str() {
         "clock" => {
