@@ -27,7 +27,7 @@ use super::invariants::honest_contexts::{ExecutedWrite, KeyWrites, RecordSummary
 use super::invariants::issued_dots::Dots;
 use super::invariants::repair_only_adds::{self, ExpectedWrites};
 use crate::check::invariants::{Invariant, Violation};
-use crate::protocol::causality::{Applied, Change, Dot, OperationId, Record, Refusal};
+use crate::protocol::causality::{Applied, Change, Dot, OperationId, Record, Refusal, VersionVector};
 use crate::protocol::id::{NodeId, SessionId};
 use crate::protocol::input::Input;
 use crate::protocol::ring::slot::Slot;
@@ -89,6 +89,8 @@ struct ObservedReplica {
     is_current: bool,
     /// Whether a crash may have kept a removal or a compaction that was not known to be durable.
     may_be_gone: bool,
+    /// The writes in hints that this node has delivered and removed.
+    delivered: VersionVector,
     since: Moment,
 }
 
@@ -366,6 +368,9 @@ impl Observer {
                 }
                 let since = std::mem::replace(&mut replica.since, now);
                 let held = std::mem::take(&mut replica.applied);
+                if owners.is_some() {
+                    replica.delivered.join(&held.context);
+                }
                 let was_current = std::mem::replace(&mut replica.is_current, true);
                 observed.unsynced.push_back((lsn, key, Rc::default()));
                 if matches!(requested, DiskOperation::Reap) {

@@ -27,7 +27,7 @@ pub enum Named {
     Hinted,
 }
 
-/// Checks a node that an answer names, given what it has on disk and whether all owners have the write there.
+/// Checks a node that an answer names, given what it has on disk and whether its hint has reached all replicas.
 /// Returns what is wrong.
 #[must_use]
 pub fn check(
@@ -35,9 +35,9 @@ pub fn check(
     held: Option<&RecordSummary>,
     dot: Dot,
     writes_of_key: &KeyWrites,
-    all_owners_have_it: impl FnOnce() -> bool,
+    is_delivered: impl FnOnce() -> bool,
 ) -> Option<String> {
-    if has(held, dot, writes_of_key) || named == Named::Hinted && all_owners_have_it() {
+    if has(held, dot, writes_of_key) || named == Named::Hinted && is_delivered() {
         return None;
     }
     let what = match named {

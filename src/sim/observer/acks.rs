@@ -66,13 +66,18 @@ impl Observer {
         for (host, named) in named.filter(|(host, _)| has_all_records(*host)) {
             self.acks_checked += 1;
             let held = self.hosts[host].on_disk(key);
-            let is_on_all_owners = || {
+            let is_delivered = || {
+                // Invariant 10 has checked the replicas at the removal. A ring change may have added one since.
+                let replica = self.hosts[host].replicas.get(&key);
+                if replica.is_some_and(|replica| replica.delivered.covers(dot)) {
+                    return true;
+                }
                 let mut sound_owners = owners.iter().filter(|owner| has_all_records(**owner));
                 sound_owners
                     .all(|owner| honest_answers::has(self.hosts[*owner].on_disk(key), dot, writes_of_key))
             };
             let evidence =
-                honest_answers::check((&host::name(host), named), held, dot, writes_of_key, is_on_all_owners);
+                honest_answers::check((&host::name(host), named), held, dot, writes_of_key, is_delivered);
             let violation = |evidence| {
                 Violation::of_key(Invariant::HonestAnswers, &self.key_names[key], (now, now), evidence)
             };
