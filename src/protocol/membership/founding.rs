@@ -272,8 +272,9 @@ impl Founding {
         }
         if let Some(size) = self.found.filter(|_| found.is_some()) {
             let (mine, theirs) = ((Some(size), self.replicas), (found, replicas));
-            if mine != theirs {
-                let other = &self.candidates[&from].entry.name;
+            // The sender is missing if the table was full.
+            if let Some(other) = self.candidates.get(&from).filter(|_| mine != theirs) {
+                let other = &other.entry.name;
                 actions.push(FoundingAction::Warn(messages::different_terms(
                     &self.own.name,
                     mine,
