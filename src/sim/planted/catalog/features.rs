@@ -227,7 +227,7 @@ pub(super) const FEATURES: &[Entry] = &[
     },
     Entry {
         bug: Planted::WatchIgnoresExpiry,
-        number: "own 69",
+        number: "own 77",
         name: "a watch sets no expiry timers",
         seen_in: OWN,
         profile: profiles::WATCHED_EXPIRATIONS,
