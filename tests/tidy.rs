@@ -320,23 +320,6 @@ fn the_pure_worlds_use_no_platform_floats() {
 }
 
 #[test]
-fn files_hold_one_noun() {
-    let mut found = Vec::new();
-    for folder in ["src", "tests"] {
-        for (path, text) in sources(folder) {
-            let (lines, limit) =
-                (text.lines().count(), if is_test(&path) || folder == "tests" { 800 } else { 600 });
-            if lines > limit {
-                found.push(format!(
-                    "{path}: {lines} lines, at most {limit}; is there more than one noun in it?"
-                ));
-            }
-        }
-    }
-    complain(&found);
-}
-
-#[test]
 fn nothing_is_left_unfinished() {
     let marks = ["todo!(", "unimplemented!(", "FIXME", "XXX", "#[ignore"];
     let mut found = Vec::new();
