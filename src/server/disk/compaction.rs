@@ -143,12 +143,12 @@ impl Compaction {
                 taken = disk_bytes,
                 live,
                 free,
-                "no space to rewrite the store, which takes too much"
+                "the store needs compaction, but there is not enough free space"
             );
             (self.tolerated_bytes, self.tolerated_for_live) = (disk_bytes + disk_bytes / 4, live);
             return;
         }
-        tracing::info!(taken = disk_bytes, live, "rewriting the store");
+        tracing::info!(taken = disk_bytes, live, "compacting the store");
         self.phase = Phase::Requested;
     }
 
@@ -242,7 +242,7 @@ impl Compaction {
                 tracing::info!(
                     taken = disk_bytes,
                     rewritten = self.phase == Phase::RemovingOld,
-                    "done with the store's copy"
+                    "compaction ended"
                 );
                 self.phase = Phase::Idle;
             }
@@ -326,11 +326,11 @@ mod tests {
             compaction.is_running()
         };
         assert!(starts(301, 100, 1_000));
-        assert!(!starts(300, 100, 1_000), "not yet three times");
+        assert!(!starts(300, 100, 1_000), "not yet above three times the live data");
         assert!(starts(65, 0, 1_000));
-        assert!(!starts(64, 0, 1_000), "not worth it");
-        assert!(!starts(301, 100, 399), "it would eat up the free space");
-        assert!(starts(1_000, 0, 164), "a full disk is when the space of what was removed is needed");
+        assert!(!starts(64, 0, 1_000), "too small to be worth compacting");
+        assert!(!starts(301, 100, 399), "the copy would use up the free space");
+        assert!(starts(1_000, 0, 164), "a nearly full disk needs compaction most");
         assert!(starts(1_000, 0, 99), "below the floor it may use all but the reserve");
         assert!(!starts(1_000, 0, 88));
         let mut off = Compaction::new(now);
@@ -358,7 +358,7 @@ mod tests {
         ];
         for (taken, live, is_started) in cases {
             compaction.start_if_needed(taken * MIB, live * MIB, u64::MAX, &options());
-            assert_eq!(compaction.is_running(), is_started, "{taken} for {live}");
+            assert_eq!(compaction.is_running(), is_started, "{taken} MiB on disk, {live} MiB live");
             if is_started {
                 assert!(matches!(
                     compaction.next(Lsn(7), live * MIB, now, &options()),
@@ -402,7 +402,7 @@ mod tests {
             assert_eq!(
                 task(&mut compaction, now + Duration::from_secs(9)),
                 most,
-                "what is late is made up for"
+                "a late step copies more to catch up"
             );
             compaction.on_event(&CompactionEvent::Copied { bytes: 0, is_all: true }, 0, now, &options());
             assert_eq!(task(&mut compaction, now), "Compare 0 to 0");

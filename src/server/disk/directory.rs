@@ -52,8 +52,8 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What to do about a directory that cannot be trusted.
-const RECOVERY_ADVICE: &str = "It counts as a lost disk; the other replicas have the data. To begin anew under the same name \
-                        and fetch it from them, start the node with --recover";
+const RECOVERY_ADVICE: &str = "Treat it as a lost disk: start the node with --recover to rebuild it from the other replicas under the \
+     same name";
 
 /// Why a data directory cannot be used. Its log was not changed, unless the message says that a write failed.
 #[derive(Debug, Error)]
@@ -63,7 +63,8 @@ pub enum OpenError {
     NotADirectory(PathBuf),
     /// The directory contains files that do not belong to a node.
     #[error(
-        "{} holds other files ({others}) and no data of a node; name an empty directory, or one that does not exist yet",
+        "{} is not a data directory and contains other files ({others}); use an empty directory, or one that \
+         does not exist yet",
         path.display()
     )]
     Occupied {
@@ -76,8 +77,8 @@ pub enum OpenError {
     InUse(PathBuf),
     /// The directory has an unsupported format version.
     #[error(
-        "the data directory {} has format {found}; this program reads formats 1 to {FORMAT}. \
-         Use the version of starling that wrote it",
+        "the data directory {} has format {found}, but this binary supports formats 1 to {FORMAT}. Use the \
+         version of starling that wrote it",
         path.display()
     )]
     AnotherFormat { path: PathBuf, found: String },
@@ -85,15 +86,16 @@ pub enum OpenError {
     #[error("the data directory can no longer be trusted: {0}. {RECOVERY_ADVICE}")]
     Untrusted(#[from] Untrusted),
     /// The `format` or `current` file is corrupt.
-    #[error("the data directory can no longer be trusted: the file {} is damaged. {RECOVERY_ADVICE}", .0.display())]
+    #[error("the data directory can no longer be trusted: the file {} is corrupt. {RECOVERY_ADVICE}", .0.display())]
     DamagedFile(PathBuf),
     /// The store failed.
-    #[error("the store in the data directory cannot be opened: {0}. {RECOVERY_ADVICE}")]
+    #[error("cannot open the store in the data directory: {0}. {RECOVERY_ADVICE}")]
     Store(#[from] StoreError),
     /// The disk or its file system reported an error.
     #[error(
-        "cannot {doing} {}: {source}. The data is as it was. If the disk recovers, start the node again; otherwise it counts \
-         as a lost disk, and --recover begins anew under the same name and fetches the data from the other replicas",
+        "cannot {doing} {}: {source}. The data was not changed. If the disk recovers, restart the node; \
+         otherwise treat it as a lost disk, and use --recover to rebuild the node from the other replicas \
+         under the same name",
         path.display()
     )]
     DiskFault {
@@ -104,9 +106,10 @@ pub enum OpenError {
     },
     /// The store is corrupt, and there is not enough space to salvage it.
     #[error(
-        "the store {} is damaged. To copy what can be read of it, up to {needed} bytes have to be free on its disk, and \
-         {free} are: make room and start the node again. If the other replicas have the data, the directory may go: then \
-         --recover begins anew under the same name and fetches it from them",
+        "the store {} is corrupt. Salvaging it needs up to {needed} bytes of free disk space, but only \
+         {free} are available: free some space and restart the node. Alternatively, if the other replicas \
+         have the data, delete the data directory and use --recover to rebuild the node from them under the \
+         same name",
         path.display()
     )]
     NoRoomToRepair {
@@ -118,8 +121,8 @@ pub enum OpenError {
     },
     /// There is no free space left.
     #[error(
-        "there is no space left on the disk of {}, or no free inode (see `df` and `df -i`). The data is intact; make room and \
-         start the node again",
+        "there is no space left on the disk of {}, or it is out of inodes (see `df` and `df -i`). The data \
+         is intact; free some space and restart the node",
         .0.display()
     )]
     NoSpace(PathBuf),
@@ -236,7 +239,7 @@ impl Directory {
         let note = self.failure_file();
         thread::spawn(move || {
             if let Err(error) = fs::write(note, failure.as_str()) {
-                tracing::warn!(%error, "cannot note the failure of the disk for the next start");
+                tracing::warn!(%error, "cannot record the disk failure for the next start");
             }
         });
     }
@@ -287,7 +290,7 @@ fn read_format(folder: &Path) -> Result<(u32, LogId), OpenError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             // Without the log id, the log's checksums cannot be verified.
             if folder.join("log").exists() || folder.join("store").exists() {
-                return Err(another("unknown (the file named format is missing)".to_owned()));
+                return Err(another("unknown (the `format` file is missing)".to_owned()));
             }
             let new = getrandom::u64().map_err(|error| io::Error::other(error.to_string()));
             let written = new.and_then(|id| write_format(folder, 1, LogId(id)).map(|()| (1, LogId(id))));
@@ -388,7 +391,10 @@ mod tests {
         directory.raise_format(1).unwrap();
         drop(directory);
         let text = fs::read_to_string(folder.path().join("format")).unwrap();
-        assert!(text.starts_with("starling-data 2 "), "a program of format 1 refuses it: {text}");
+        assert!(
+            text.starts_with("starling-data 2 "),
+            "a binary that only supports format 1 must refuse it: {text}"
+        );
         let directory = Directory::open(folder.path()).unwrap();
         assert_eq!((directory.format, directory.log), (2, log));
     }

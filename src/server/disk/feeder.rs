@@ -152,7 +152,7 @@ pub(super) fn start(
         let outcome = feeder.run(jobs, idle, reporter).map_err(|error| error.to_string());
         if outcome.is_err() {
             // All handles share the failure state, so this keeps any of them from flushing on drop.
-            feeder.store.abandon("the thread of the store has ended");
+            feeder.store.abandon("the store thread has exited");
         }
         outcome
     })
@@ -303,7 +303,7 @@ impl Feeder {
             CompactionTask::CreateCopy => {
                 // This also cleans up after an aborted compaction.
                 let Some(number) = self.stores.next_free(self.number) else {
-                    tracing::warn!("the store stays as it is: there is no place for its copy");
+                    tracing::warn!("skipping compaction: no directory is available for the new store");
                     return Ok(CompactionEvent::Removed);
                 };
                 let folder = self.stores.folder(number);
@@ -374,7 +374,7 @@ impl Feeder {
         self.publish_live_size();
         match self.store.bytes_on_disk() {
             Ok(bytes) => self.store_size.disk_bytes.store(bytes, Ordering::Relaxed),
-            Err(error) => tracing::warn!(%error, "cannot tell the size of the store"),
+            Err(error) => tracing::warn!(%error, "cannot get the size of the store"),
         }
     }
 }
@@ -417,9 +417,9 @@ fn crash_point(_name: &str) {
 
 /// Builds the error for a compaction that cannot continue.
 fn failed(error: impl std::fmt::Display) -> StoreError {
-    StoreError(format!("it could not be rewritten: {error}"))
+    StoreError(format!("compaction failed: {error}"))
 }
 
 fn large_record_failed(error: io::Error) -> StoreError {
-    StoreError(format!("the file of a large record could not be written or removed: {error}"))
+    StoreError(format!("cannot write or remove a large record's file: {error}"))
 }

@@ -134,7 +134,7 @@ impl Disk {
             self.engine.store().set_format(block_file::FORMAT);
             tracing::info!(
                 format = block_file::FORMAT,
-                "the store packs its records into blocks from now on"
+                "upgraded the data format: the store now packs records into blocks"
             );
         }
         Ok(())

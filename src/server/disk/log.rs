@@ -106,7 +106,7 @@ impl FoundLog {
             match (generation, path.extension().and_then(|extension| extension.to_str())) {
                 (Some(generation), Some("seg")) => segments.push((generation, path)),
                 (Some(_), Some("spare")) => spares.push(path),
-                _ => tracing::warn!(?path, "a file that does not belong to the log lies in its folder"),
+                _ => tracing::warn!(?path, "ignoring an unexpected file in the log directory"),
             }
         }
         segments.sort_unstable();
@@ -191,7 +191,7 @@ impl SegmentedLog {
     /// Deletes the new spare. The log works without it, and may need the space.
     fn give_up_new_spare(&mut self, error: &io::Error) -> io::Result<bool> {
         if std::mem::take(&mut self.current.prepares_successor) {
-            tracing::warn!(%error, "the next segment of the log is not prepared");
+            tracing::warn!(%error, "cannot preallocate the next log segment");
             self.take_new_spare().map_or(Ok(()), fs::remove_file)?;
         }
         Ok(false)

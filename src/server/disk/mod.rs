@@ -77,7 +77,7 @@ const CLOSING_FLUSH_MAX: Duration = Duration::from_secs(8);
 /// The disk has failed and the node must stop. Entries that were not reported durable may or may not be on
 /// disk.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("the disk of this node has failed: {0}")]
+#[error("this node's disk has failed: {0}")]
 pub struct Poisoned(pub String);
 
 /// The disk of one node.
@@ -135,7 +135,7 @@ impl Disk {
         self.handle_corrupt_blocks()?;
         let found = self.suspect_slots.verify(&request, &mut self.engine);
         if found.map_err(|StoreError(reason)| self.poison(reason))? > 0 {
-            tracing::error!("the store does not hold what the log says it should hold of what is asked for");
+            tracing::error!("a request found corrupt or missing records in the store");
         }
         if let Some(reply) = self.suspect_slots.answer(ticket, &request) {
             replies.push(reply);
@@ -265,7 +265,7 @@ impl Disk {
             Ok(event) => self.on_event(event, replies),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => {
-                return Err(self.poison("its threads have ended".to_owned()));
+                return Err(self.poison("the disk threads have exited".to_owned()));
             }
         }
         self.poll(replies)
@@ -418,7 +418,7 @@ impl Disk {
                 if !self.engine.is_replayed() && self.progress_logged_at.elapsed() >= Duration::from_secs(1) {
                     self.progress_logged_at = Instant::now();
                     let left_bytes = self.engine.unfed_bytes();
-                    tracing::info!(left_bytes, "feeding the store from the log of the last run");
+                    tracing::info!(left_bytes, "replaying the log into the store");
                 }
             }
             Event::Checkpointed(through) => {
@@ -454,7 +454,7 @@ impl Disk {
         if comparison.which == WhichStore::Copy {
             let is_right = comparison.differing.iter().all(|(slot, _)| is_suspect(slot));
             if !is_right {
-                tracing::error!(differing = ?comparison.differing, "the copy of the store is wrong, and is given up");
+                tracing::error!(differing = ?comparison.differing, "aborting compaction: the new store does not match the log");
             }
             self.compaction.on_compared(last, comparison.bytes, is_right, now, &self.options);
             return;
@@ -463,12 +463,15 @@ impl Disk {
             let why = if *damaged > 0 { DamageKind::Damaged } else { DamageKind::Mismatch };
             if self.suspect_slots.mark(*slot, why) {
                 self.suspect_slots.count_damaged(*damaged);
-                tracing::error!(%slot, damaged, "the store does not hold what the log says it should hold");
+                tracing::error!(%slot, damaged, "a slot in the store has corrupt or missing records");
             }
         }
         let was_verified = self.scrub.is_verified();
         if self.scrub.on_compared(last, comparison.bytes, now) && !was_verified {
-            tracing::info!(untrusted = self.suspect_slots.slots().len(), "compared the store with the log");
+            tracing::info!(
+                untrusted = self.suspect_slots.slots().len(),
+                "verified the store against the log"
+            );
             self.consider_compaction();
         }
     }
@@ -501,9 +504,10 @@ impl Disk {
     fn check_stall(&mut self) -> Result<(), Poisoned> {
         for (thread, since) in [("log", self.writer_busy_since), ("store", self.feeder_busy_since)] {
             if since.is_some_and(|since| since.elapsed() > self.options.stall_limit) {
-                return Err(
-                    self.poison(format!("the {thread} has not answered for {:?}", self.options.stall_limit))
-                );
+                return Err(self.poison(format!(
+                    "the {thread} thread has not responded for {:?}",
+                    self.options.stall_limit
+                )));
             }
         }
         Ok(())

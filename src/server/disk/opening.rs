@@ -85,13 +85,13 @@ pub(super) fn open(stores: &Stores, expected: &Expected, cache_bytes: u64) -> Re
             return salvage(stores, number, expected, cache_bytes);
         }
         let disk_bytes =
-            disk_usage(&folder).map_err(|source| OpenError::io("look at the size of", &folder, source))?;
+            disk_usage(&folder).map_err(|source| OpenError::io("get the size of", &folder, source))?;
         let is_full_inspection = last_failure.is_some() || disk_bytes <= FULL_INSPECTION_BYTES_MAX;
         if expected.inspect(&folder, is_full_inspection)?.is_corrupt {
             return salvage(stores, number, expected, cache_bytes);
         }
         if last_failure.is_some() {
-            tracing::warn!(?folder, "the disk has failed in the last run; writing the store anew");
+            tracing::warn!(?folder, "the disk failed during the last run; rewriting the store's files");
             for folder in [folder.join("blobs"), folder.clone()].iter().filter(|folder| folder.is_dir()) {
                 let files = files_in(folder).map_err(|source| OpenError::io("list", folder, source))?;
                 for file in files {
@@ -104,7 +104,7 @@ pub(super) fn open(stores: &Stores, expected: &Expected, cache_bytes: u64) -> Re
         Ok(store) => Ok(OpenedStore { number, store, is_salvaged: false }),
         // The block file is truncated, or the inspection missed something.
         Err(OpenError::Store(StoreError(reason))) => {
-            tracing::error!(reason, "the store does not open");
+            tracing::error!(reason, "cannot open the store");
             salvage(stores, number, expected, cache_bytes)
         }
         Err(error) => Err(error),
@@ -119,14 +119,18 @@ fn salvage(
     cache_bytes: u64,
 ) -> Result<OpenedStore, OpenError> {
     let folder = stores.folder(damaged);
-    tracing::error!(?folder, "the store is damaged; copying what can be read into a new one");
+    tracing::error!(?folder, "the store is corrupt; salvaging its readable records into a new store");
     check_free_space(&folder)?;
-    let no_free_number =
-        || StoreError(format!("{} is damaged, and there is no place for a copy", folder.display()));
+    let no_free_number = || {
+        StoreError(format!(
+            "{} is corrupt, and no directory is available for a salvaged copy",
+            folder.display()
+        ))
+    };
     let number = stores.next_free(damaged).ok_or_else(no_free_number)?;
     let mut store = SledStore::open(&stores.folder(number), cache_bytes, expected.format)?;
     match copy(&folder, &mut store, expected) {
-        Ok(records) => tracing::warn!(records, "copied what could be read of the damaged store"),
+        Ok(records) => tracing::warn!(records, "salvaged the readable records of the corrupt store"),
         Err(error) => {
             // Delete the new store, leaving the directory as it was.
             store.close()?;
@@ -176,7 +180,7 @@ fn copy(damaged: &Path, store: &mut SledStore, expected: &Expected) -> Result<u6
 /// Checks that the copy fits on the disk. Running out of space would abort the copy and affect other
 /// programs.
 fn check_free_space(folder: &Path) -> Result<(), OpenError> {
-    let failed = |source| OpenError::io("look at the size of", folder, source);
+    let failed = |source| OpenError::io("get the size of", folder, source);
     let needed = disk_usage(folder).map_err(failed)?;
     let space = statvfs(folder).map_err(|error| failed(error.into()))?;
     let free = space.blocks_available() * space.fragment_size();

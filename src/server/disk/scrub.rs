@@ -163,7 +163,7 @@ mod tests {
         assert!(scrub.on_compared(Slot::new(SLOTS - 1).unwrap(), 7 << 20, now));
         assert_eq!(scrub.take_uncharged_bytes(), 0);
         scrub.postpone(now, wait);
-        assert_eq!(scrub.due, now + Duration::from_secs(7), "it is not due before");
+        assert_eq!(scrub.due, now + Duration::from_secs(7), "a step that is not yet due is not postponed");
         let now = now + Duration::from_secs(7);
         scrub.postpone(now, wait);
         assert!(!scrub.is_due(now) && scrub.is_due(now + wait));

@@ -157,9 +157,9 @@ impl SledStore {
         if self.format.load(Ordering::Relaxed) < block_file::FORMAT && !self.block_file.exists() {
             return Ok(());
         }
-        tracing::info!(folder = ?self.folder, "looking for the blocks of the store");
+        tracing::info!(folder = ?self.folder, "scanning the store for blocks in use");
         let unreadable = |source| OpenError::io("read the store in", &self.folder, source);
-        let damaged = |DamagedBlock| StoreError("its block file is damaged".to_owned());
+        let damaged = |DamagedBlock| StoreError("its block file is corrupt".to_owned());
         let mut used = self.call(|db| self.tree(db).addresses()).map_err(|error| {
             if self.is_damaged() { error.into() } else { unreadable(io::Error::other(error.0)) }
         })?;
@@ -360,7 +360,7 @@ impl SledStore {
         let Some(found) = self.call(|db| db.get(key))? else { return Ok(Lsn(0)) };
         match <[u8; 8]>::try_from(found.as_ref()) {
             Ok(bytes) => Ok(Lsn(u64::from_be_bytes(bytes))),
-            Err(_) => Err(StoreError("the applied position is damaged".to_owned())),
+            Err(_) => Err(StoreError("its applied log position is corrupt".to_owned())),
         }
     }
 
@@ -537,7 +537,7 @@ fn failed(error: impl std::fmt::Display) -> StoreError {
 /// Extracts the message from a panic payload.
 pub(super) fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "it panicked".to_owned())
+    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "sled panicked".to_owned())
 }
 
 #[cfg(test)]

@@ -58,7 +58,7 @@ impl FreeSpace {
         let space = match statvfs(data) {
             Ok(space) => space,
             // In this case, only a failed write will reveal a full disk.
-            Err(error) => return tracing::warn!(%error, "cannot ask for the free space"),
+            Err(error) => return tracing::warn!(%error, "cannot check free disk space"),
         };
         self.free_bytes = space.blocks_available() * space.fragment_size();
         self.free_inodes = inodes_of(&space);

@@ -63,7 +63,7 @@ impl Disk {
             let emptied = opening::replace_damaged(&stores, number, &mut engine, low_water)?;
             tracing::warn!(
                 slots = emptied.len(),
-                "slots that had damage are empty now, to be filled by their other owners"
+                "emptied the corrupt slots; they will be rebuilt from other replicas"
             );
             for (slot, why) in emptied {
                 suspect_slots.mark(slot, why);

@@ -114,7 +114,7 @@ impl Stores {
         });
         match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(%error, ?folder, "what is left of a rewritten store cannot be removed; remove it by hand");
+                tracing::warn!(%error, ?folder, "cannot remove an unused store; remove it by hand");
                 false
             }
             _ => true,

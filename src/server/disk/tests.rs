@@ -95,7 +95,7 @@ fn wait_until(disk: &mut Disk, mut done: impl FnMut(&Disk) -> bool) {
     let begun = Instant::now();
     while !done(disk) {
         disk.wait(Duration::from_millis(50), &mut Vec::new()).unwrap();
-        assert!(begun.elapsed() < TIMEOUT, "it takes too long");
+        assert!(begun.elapsed() < TIMEOUT, "timed out");
     }
 }
 
@@ -156,7 +156,7 @@ fn checkpoints_keep_the_log_short() {
         .unwrap()
         .map(|file| file.unwrap().metadata().unwrap().len())
         .sum();
-    assert!(log_bytes <= 4 << 20, "{log_bytes} bytes of log are left of many more");
+    assert!(log_bytes <= 4 << 20, "{log_bytes} bytes of log were not freed");
     let mut disk = open(folder.path());
     assert!(matches!(read(&mut disk, key(399)), Stored::Present(_)));
 }
@@ -238,7 +238,7 @@ fn updates_are_refused_while_the_backlog_exceeds_its_limit() {
             Change::Merge { record: record(1, &value(1)), own: Actor(99), age: RecordAge::default() };
         update(&mut disk, key(*number), change).1 != Applied::Refused(Refusal::Overloaded)
     });
-    assert!((1..4).contains(&merged.count()), "writes of other owners are taken a little longer");
+    assert!((1..4).contains(&merged.count()), "writes from other replicas are accepted a little longer");
     wait_until(&mut disk, |disk| !disk.is_saturated());
     let (_, applied) = update(&mut disk, key(99), put(100, Some(b"v")));
     assert!(matches!(applied, Applied::Changed { .. }));
@@ -337,7 +337,10 @@ fn check_store_damage(blocks_from_records: u64, name: &str, rounds: usize, slots
             assert!(record.values() == [value(number + number % 8)], "round {round}, key {number}");
         }
     }
-    assert!(found >= rounds / 5, "the damage was harmless too often for this test to mean anything: {found}");
+    assert!(
+        found >= rounds / 5,
+        "the corruption was harmless too often for this test to mean anything: {found}"
+    );
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -407,11 +410,11 @@ fn failed_log_write_poisons_the_disk_permanently() {
         number += 1;
         assert!(begun.elapsed() < TIMEOUT);
     };
-    assert!(poisoned.0.contains("the log could not be written"), "{poisoned}");
+    assert!(poisoned.0.contains("cannot write to the log"), "{poisoned}");
     assert_eq!(disk.poll(&mut Vec::new()), Err(poisoned.clone()));
     assert_eq!(disk.close(), Err(poisoned));
     while !folder.path().join("failed").exists() {
-        assert!(begun.elapsed() < TIMEOUT, "the next start has to know");
+        assert!(begun.elapsed() < TIMEOUT, "the failure must be recorded for the next start");
         std::thread::yield_now();
     }
 }
@@ -435,7 +438,7 @@ fn hanging_thread_poisons_the_disk() {
         }
         assert!(begun.elapsed() < TIMEOUT);
     };
-    assert!(poisoned.0.contains("has not answered"), "{poisoned}");
+    assert!(poisoned.0.contains("has not responded"), "{poisoned}");
 }
 
 #[test]
@@ -536,7 +539,7 @@ fn nothing_durable_is_lost_to_kill_9() {
             }
         }
         child.wait().unwrap();
-        assert!(acknowledged >= target, "the child ended by itself");
+        assert!(acknowledged >= target, "the child exited before it was killed");
 
         // Kill a second child during startup.
         let (mut child, mut lines) = start_child(folder.path());
@@ -591,7 +594,7 @@ fn store_files_are_rewritten_at_the_first_start_after_a_disk_failure() {
     wait_until(&mut disk, |disk| disk.directory.last_failure() == Some(Failure::Disk));
     disk.close().unwrap();
     assert!(start_rewrites_files());
-    assert!(!start_rewrites_files(), "once is enough");
+    assert!(!start_rewrites_files(), "the files are rewritten only once");
 }
 
 /// This happens after corruption that inspection cannot detect, such as a page that sled itself has lost.

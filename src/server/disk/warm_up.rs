@@ -26,7 +26,7 @@ impl Disk {
         if !slots.is_empty() {
             tracing::info!(
                 records = self.engine.sums().records(),
-                "reading the store, for {limit:?} at most"
+                "warming up the store for at most {limit:?}"
             );
         }
         let mut sizes = Vec::new();
@@ -35,14 +35,14 @@ impl Disk {
         {
             if self.progress_logged_at.elapsed() >= PROGRESS_INTERVAL {
                 self.progress_logged_at = Instant::now();
-                tracing::info!(percent = 100 * done / slots.len(), "reading the store");
+                tracing::info!(percent = 100 * done / slots.len(), "warming up the store");
             }
             let found = match self.suspect_slots.verify_slot(slot, &mut self.engine) {
                 Ok(found) => found,
                 Err(StoreError(reason)) => return drop(self.poison(reason)),
             };
             if found.damage.is_some() {
-                tracing::error!(%slot, "the store does not hold what the log says it should hold");
+                tracing::error!(%slot, "a slot in the store has corrupt or missing records");
             } else if let Some(bytes) = found.stored_bytes {
                 sizes.push((slot, bytes));
             }

@@ -155,5 +155,5 @@ pub(super) fn writer(mut log: SegmentedLog, reporter: Reporter) -> io::Result<Wo
 }
 
 fn log_failed(error: io::Error) -> String {
-    format!("the log could not be written: {error}")
+    format!("cannot write to the log: {error}")
 }

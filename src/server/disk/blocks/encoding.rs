@@ -54,7 +54,10 @@ fn take_entry<'a>(rest: &mut &'a [u8]) -> Option<Entry<'a>> {
 /// Encodes a group of entries produced by [`partition`], or a subset of one.
 pub(super) fn encode(entries: &[Entry<'_>]) -> Vec<u8> {
     if let [(_, value)] = entries {
-        assert!(!matches!(value, [TAG | ADDRESS_TAG, ..]), "the value would be taken for something else");
+        assert!(
+            !matches!(value, [TAG | ADDRESS_TAG, ..]),
+            "the value would be mistaken for a block or a block address"
+        );
         return value.to_vec();
     }
     let mut block = Vec::with_capacity(1 + entries.iter().map(encoded_len).sum::<usize>());

@@ -18,7 +18,7 @@ struct Crashed;
 
 impl From<DamagedBlock> for Crashed {
     fn from(_: DamagedBlock) -> Crashed {
-        panic!("a block is damaged")
+        panic!("a block is corrupt")
     }
 }
 

@@ -80,7 +80,7 @@ fn zeros_are_written_ahead_up_to_the_limit() {
     assert_eq!(
         file(folder.path(), 1).metadata().unwrap().len(),
         length,
-        "a write within the zeros adds nothing"
+        "a write to preallocated space does not grow the file"
     );
 }
 
@@ -94,7 +94,7 @@ fn new_spare_keeps_pace_with_the_log_and_becomes_its_next_segment() {
     };
     let (mut log, _) = open(folder.path()).unwrap();
     write(&mut log, 1, 10);
-    assert_eq!(spare_bytes(), None, "a log that is hardly used takes no more space");
+    assert_eq!(spare_bytes(), None, "a nearly empty log preallocates no spare");
     write(&mut log, 2, 300_000);
     assert_eq!(spare_bytes(), Some(2 * SPARE_STEP_BYTES));
     write(&mut log, 3, 600_000);
@@ -106,7 +106,7 @@ fn new_spare_keeps_pace_with_the_log_and_becomes_its_next_segment() {
     assert!(spare_bytes().is_some());
     drop(log);
     let (mut log, scan) = open(folder.path()).unwrap();
-    assert_eq!((scan.end, scan.tail, spare_bytes()), (Lsn(5), Tail::Clean, None), "a start uses it");
+    assert_eq!((scan.end, scan.tail, spare_bytes()), (Lsn(5), Tail::Clean, None), "reopening uses the spare");
 
     write(&mut log, 6, 300_000);
     assert!(spare_bytes().is_some());
@@ -205,7 +205,7 @@ fn segments_without_proof_of_sync_are_rewritten_at_start() {
     assert_eq!(
         (scan.end, scan.synced),
         (Lsn(9), Lsn(8)),
-        "only of the last entry nothing says that it was synced"
+        "only the last entry lacks proof that it was synced"
     );
     let is_written =
         |generation| file(folder.path(), generation).metadata().unwrap().modified().unwrap() > long_ago;

@@ -139,6 +139,6 @@ impl BlockMap for BlockTree<'_> {
 
 impl From<DamagedBlock> for sled::Error {
     fn from(_: DamagedBlock) -> sled::Error {
-        sled::Error::Unsupported("a block of records is damaged".to_owned())
+        sled::Error::Unsupported("a block of records is corrupt".to_owned())
     }
 }

@@ -101,6 +101,6 @@ fn samples_of_formats_7_and_8_open_and_take_further_records() {
         assert_eq!(check_keys(folder.path(), 500).directory.format, format);
         write_keys(folder.path(), 500..510, 1);
         assert_eq!(check_keys(folder.path(), 510).directory.format, 8);
-        assert!(folder.path().join("store").exists(), "it was taken for damaged");
+        assert!(folder.path().join("store").exists(), "the store was wrongly treated as corrupt");
     }
 }

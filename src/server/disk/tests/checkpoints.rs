@@ -14,7 +14,11 @@ fn a_record_that_is_replaced_in_memory_never_reaches_the_store() {
     let last = disk.engine.last();
     wait_until(&mut disk, |disk| disk.durable() == last);
     assert_eq!((disk.fed_through(), disk.engine.store().through().unwrap()), (Lsn(0), Lsn(0)));
-    assert!(disk.engine.unfed_bytes() < 20 * 200, "of 20 records, 2 are left: {}", disk.engine.unfed_bytes());
+    assert!(
+        disk.engine.unfed_bytes() < 20 * 200,
+        "only 2 of 20 records should be unflushed: {}",
+        disk.engine.unfed_bytes()
+    );
     // A long log triggers a checkpoint, which flushes all records.
     disk.checkpoints.logged_bytes = disk.options.checkpoint_bytes;
     wait_until(&mut disk, |disk| disk.checkpoints.entry > last);
@@ -36,11 +40,11 @@ fn checkpoint_comes_when_requests_have_paused() {
         disk.checkpoints.wanted.is_none() && !disk.engine.is_flushing()
     };
     disk.checkpoints.used_at -= QUIET_SPAN;
-    assert!(is_put_off(&mut disk), "the last one is recent");
+    assert!(is_put_off(&mut disk), "the last checkpoint is recent");
     disk.checkpoints.last -= QUIET_SPAN;
     let read = DiskRequest::Read { slot: Slot::of_key(&key(1)), key: key(1) };
     disk.submit(Ticket(0), read, &mut Vec::new()).unwrap();
-    assert!(is_put_off(&mut disk), "a read came");
+    assert!(is_put_off(&mut disk), "a read counts as activity");
     disk.checkpoints.used_at -= QUIET_SPAN;
     wait_until(&mut disk, |disk| disk.checkpoints.entry > last);
     disk.close().unwrap();

@@ -17,7 +17,7 @@ pub(super) fn compact(disk: &mut Disk, mut meanwhile: impl FnMut(&mut Disk)) {
     while disk.compaction.is_running() {
         meanwhile(disk);
         disk.wait(Duration::from_millis(20), &mut Vec::new()).unwrap();
-        assert!(begun.elapsed() < 6 * TIMEOUT, "it takes too long");
+        assert!(begun.elapsed() < 6 * TIMEOUT, "timed out");
     }
     assert_eq!(disk.compaction.count, before + 1);
 }
@@ -136,7 +136,7 @@ fn emptied_store_is_compacted_again_and_frees_its_space() {
     disk.begin_checkpoint();
     wait_until(&mut disk, |disk| disk.compaction.count == 2 && !disk.compaction.is_running());
     let empty = disk_usage(&folder.path().join("store-3")).unwrap();
-    assert!(empty <= 16 << 20, "{empty} bytes for nothing");
+    assert!(empty <= 16 << 20, "{empty} bytes for an empty store");
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn leftover_stores_that_cannot_be_removed_do_not_block_compaction() {
 fn check(folder: &Path, durable: &BTreeMap<u64, u64>, context: &str) {
     let mut disk = open(folder);
     assert_eq!(store_folders(folder).len(), 1, "{context}");
-    for round in ["at once", "when all is fed"] {
+    for round in ["at once", "after the memtable flush"] {
         for (number, version) in durable {
             let Stored::Present(record) = read(&mut disk, key(*number)) else {
                 panic!("{context}: key {number} is gone {round}")
@@ -241,7 +241,7 @@ fn crash_at_any_point_of_compaction_leaves_one_complete_store() {
                 durable.insert(version % 300, version);
             }
         }
-        assert_eq!(child.wait().unwrap().code(), None, "it ends by a signal");
+        assert_eq!(child.wait().unwrap().code(), None, "the child must be killed by a signal");
         check(folder.path(), &durable, at);
         let switched = number.saturating_sub(2);
         let expected = if switched == 0 { "store".to_owned() } else { format!("store-{}", switched + 1) };
@@ -278,12 +278,12 @@ fn nothing_durable_is_lost_to_kill_9_during_compactions() {
             }
         }
         child.wait().unwrap();
-        assert!(acknowledged >= target, "the child ended by itself");
+        assert!(acknowledged >= target, "the child exited before it was killed");
         compactions += reported - 1;
         check(folder.path(), &durable, &format!("round {round}"));
     }
-    assert!(compactions > kills / 4, "{compactions} rewritings in {kills} rounds");
-    println!("{kills} kills, {compactions} rewritings");
+    assert!(compactions > kills / 4, "{compactions} compactions in {kills} rounds");
+    println!("{kills} kills, {compactions} compactions");
 }
 
 /// The number of keys in the key index.

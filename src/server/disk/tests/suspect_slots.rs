@@ -65,7 +65,7 @@ fn read_of_a_damaged_record_makes_the_slot_suspect_until_mended() {
     }
     let lost = || DiskReply::Read { ticket: Ticket(1), lsn: Lsn(0), stored: Stored::Lost };
     let doubted = DiskReply::DamageFound { slots: vec![slot], why: DamageKind::Damaged };
-    assert_eq!(replies, [lost(), doubted, lost()], "told once");
+    assert_eq!(replies, [lost(), doubted, lost()], "reported once");
     assert!(reported_doubts(&mut disk).is_empty());
     assert!(disk.untrusted_slots().iter().eq([&slot]));
 
@@ -78,7 +78,7 @@ fn read_of_a_damaged_record_makes_the_slot_suspect_until_mended() {
     drop(disk);
     let mut disk = open(folder.path());
     wait_until(&mut disk, Disk::is_verified);
-    assert_eq!(disk.untrusted_slots().len(), 0, "what was mended stays mended");
+    assert_eq!(disk.untrusted_slots().len(), 0, "the repair survives a restart");
     assert_eq!(read(&mut disk, key(7)), Stored::Present(record(900, b"again")));
 }
 
@@ -131,7 +131,7 @@ fn scrub_finds_damage_that_no_read_hits() {
     found.sort();
     let mut expected = expected.to_vec();
     expected.sort();
-    assert_eq!(found, expected, "told once, however often it is found");
+    assert_eq!(found, expected, "reported once, however often it is found");
     assert_eq!(disk.suspect_slots.damaged(), 1);
     for (slot, why) in expected {
         let (_, dropped) = mend(&mut disk, slot);
