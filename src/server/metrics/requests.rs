@@ -45,14 +45,16 @@ impl RequestMetrics {
             IntCounterVec::new(Opts::new(name, help), labels).expect("the names are valid")
         };
         let results =
-            counter("starling_requests_total", "Answered requests of clients.", &["operation", "result"]);
+            counter("starling_requests_total", "Client requests completed.", &["operation", "result"]);
         let quorum_failures = counter(
             "starling_quorum_failures_total",
-            "Requests that too few owners answered.",
+            "Requests that failed because too few replicas replied.",
             &["operation"],
         );
-        let about =
-            HistogramOpts::new("starling_request_duration_seconds", "Time from a request to its answer.");
+        let about = HistogramOpts::new(
+            "starling_request_duration_seconds",
+            "Time from receiving a request to responding.",
+        );
         let durations =
             HistogramVec::new(about.buckets(BUCKETS.to_vec()), &["operation"]).expect("the names are valid");
         let series = LABELS.map(|label| {
