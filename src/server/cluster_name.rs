@@ -15,8 +15,8 @@ use thiserror::Error;
 pub enum ClusterNameError {
     /// The directory holds another cluster's data.
     #[error(
-        "the data directory {} belongs to cluster {found}, not to {wanted}: start the node with --cluster {found}, or give \
-         it a directory of its own", path.display()
+        "the data directory {} belongs to cluster {found}, not to {wanted}: start the node with --cluster \
+         {found}, or use a different directory", path.display()
     )]
     AnotherCluster {
         path: PathBuf,

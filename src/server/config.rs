@@ -194,10 +194,10 @@ pub struct Settings {
 #[derive(Debug, Error)]
 pub enum ConfigError {
     /// The file cannot be read.
-    #[error("the configuration {} cannot be read: {error}", path.display())]
+    #[error("cannot read the configuration file {}: {error}", path.display())]
     File { path: PathBuf, error: std::io::Error },
     /// The file is malformed. The message gives the line and, for an unknown setting, lists the valid ones.
-    #[error("the configuration {} is not understood: {error}", path.display())]
+    #[error("invalid configuration file {}: {error}", path.display())]
     Syntax { path: PathBuf, error: Box<toml::de::Error> },
     /// A setting has an invalid value.
     #[error("{setting}: {reason}")]
@@ -210,8 +210,9 @@ pub fn load_toml<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigError> {
         std::fs::read_to_string(path).map_err(|error| ConfigError::File { path: path.to_owned(), error })?;
     if holds_private_key(&text) {
         // The TOML parser's errors quote the offending line, which would leak the key.
-        let error =
-            std::io::Error::other("it holds a private key; give the name of the key's file (key = \"FILE\")");
+        let error = std::io::Error::other(
+            "it contains a private key; put the key in a separate file and set key = \"FILE\"",
+        );
         return Err(ConfigError::File { path: path.to_owned(), error });
     }
     let syntax = |error| ConfigError::Syntax { path: path.to_owned(), error: Box::new(error) };
@@ -260,23 +261,25 @@ impl Settings {
     /// Validates all settings and fills in the defaults. Also does the first lookup of host names.
     pub fn resolve(self) -> Result<ServerConfig, ConfigError> {
         let setting = |setting, reason: String| ConfigError::Setting { setting, reason };
-        let data =
-            self.data.ok_or_else(|| setting("data", "say where the data lives: --data DIR".to_owned()))?;
+        let data = self
+            .data
+            .ok_or_else(|| setting("data", "a data directory is required: use --data DIR".to_owned()))?;
         let listen = listen_address("listen", self.listen.as_deref().unwrap_or(ADDRESS_DEFAULT))?;
         let advertise = self.advertise.unwrap_or_default();
         if listen.ip().is_unspecified() && advertise.is_empty() {
-            let reason = format!("{listen} is no address that others can reach; add --advertise HOST:PORT");
+            let reason = format!(
+                "other nodes cannot connect to the wildcard address {listen}; add --advertise HOST:PORT"
+            );
             return Err(setting("listen", reason));
         }
         let names = HostNames::new(&self.seeds.unwrap_or_default(), &advertise, listen, Resolver::default())?;
         if self.found == Some(0) {
-            return Err(setting("found", "a cluster is founded with at least one node".to_owned()));
+            return Err(setting("found", "a new cluster needs at least one initial member".to_owned()));
         }
         // The default name is the listen address: it is unique, and operators recognise it.
         let default_name = || listen.to_string().replace([':', '[', ']'], "-").trim_matches('-').to_owned();
         if listen.port() == 0 && self.name.is_none() {
-            let reason =
-                "a node whose port the system chooses needs a name of its own: --name NAME".to_owned();
+            let reason = "a node that listens on port 0 has no default name: use --name NAME".to_owned();
             return Err(setting("name", reason));
         }
         let name =
@@ -306,8 +309,7 @@ impl Settings {
             (None, None, None) => None,
             (Some(ca), Some(certificate), Some(key)) => Some(CredentialFiles { ca, certificate, key }),
             _ => {
-                let reason =
-                    "ca, cert and key go together: give all three, or none for the development authority";
+                let reason = "specify all three, or none to use the development CA";
                 return Err(setting("ca, cert, key", reason.to_owned()));
             }
         };
@@ -335,12 +337,14 @@ impl Settings {
 /// Resolves the `HOST:PORT` to listen on.
 fn listen_address(setting: &'static str, text: &str) -> Result<SocketAddr, ConfigError> {
     let wrong = |reason| ConfigError::Setting { setting, reason };
-    let found =
-        text.to_socket_addrs().map_err(|error| wrong(format!("{text:?} is no HOST:PORT: {error}")))?;
+    let found = text
+        .to_socket_addrs()
+        .map_err(|error| wrong(format!("{text:?} is not a valid HOST:PORT: {error}")))?;
     let mut found: Vec<_> = found.collect();
     // A name like `localhost` may have IPv4 and IPv6 addresses; IPv4 comes first because it works in most networks.
     found.sort_by_key(SocketAddr::is_ipv6);
-    let listen = found.first().copied().ok_or_else(|| wrong(format!("{text:?} has no address")))?;
+    let listen =
+        found.first().copied().ok_or_else(|| wrong(format!("{text:?} does not resolve to any address")))?;
     match host_names::explain_unusable_address(listen, true).filter(|_| !listen.ip().is_unspecified()) {
         Some(reason) => Err(wrong(reason)),
         None => Ok(listen),

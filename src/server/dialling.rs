@@ -49,7 +49,7 @@ impl DialFailure {
     pub(super) fn problem(&self) -> Option<String> {
         match self {
             DialFailure::OwnAddress => None,
-            DialFailure::OtherNode(address, name) => Some(format!("at {address} is {name} now")),
+            DialFailure::OtherNode(address, name) => Some(format!("{address} now belongs to {name}")),
             DialFailure::Unreachable(problem) => Some(problem.clone()),
         }
     }
@@ -72,7 +72,7 @@ pub(super) async fn dial_any_address(
         match dial(endpoint, address, own.clone()).await {
             Err(problem) => Err((index, DialFailure::Unreachable(problem))),
             Ok(dialled) if is_same_node(own, &dialled.hello, address) => {
-                dialled.sender.close(CloseCode::DONE, "a node needs no connection to itself");
+                dialled.sender.close(CloseCode::DONE, "the node connected to itself");
                 Err((index, DialFailure::OwnAddress))
             }
             Ok(dialled) if wanted.is_some_and(|wanted| wanted != dialled.hello.node) => {
@@ -95,7 +95,8 @@ pub(super) fn is_same_node(own: &Hello, hello: &Hello, address: SocketAddr) -> b
     if hello.node == own.node && hello.incarnation != own.incarnation {
         tracing::warn!(
             %address,
-            "another process runs as this node ({}): stop one of them, and give a copied data directory back to its node",
+            "another process is running as this node ({}): stop one of them. A data directory, or a copy of \
+             it, must be used by only one node",
             own.node
         );
     }
@@ -109,10 +110,8 @@ async fn dial(endpoint: &Endpoint, address: SocketAddr, own: Hello) -> Result<Di
         (endpoint.identity(), link.identity())
         && ours != theirs
     {
-        let reason = format!(
-            "the certificate is that of {}, and this node belongs to cluster {ours}",
-            link.identity()
-        );
+        let reason =
+            format!("the certificate belongs to {}, but this node is in cluster {ours}", link.identity());
         link.close(CloseCode::WRONG_CLUSTER, &reason);
         return Err(reason);
     }
@@ -146,18 +145,19 @@ pub(super) async fn exchange_hellos(
         async { receiver.next_batch(&mut frames).await.map_err(|error| violation(error.to_string())) };
     let timed_out = async {
         async_io::Timer::after(HELLO_TIMEOUT).await;
-        Err((CloseCode::TOO_SLOW, "no hello came in time".to_owned()))
+        Err((CloseCode::TOO_SLOW, "timed out waiting for the hello message".to_owned()))
     };
     future::or(received, timed_out).await?;
     let early_frames = frames.split_off(1.min(frames.len()));
     let hello = match frames.first().map(|frame| envelope::decode_version_1(version, frame)) {
         Some(Ok(PeerMessage::Hello(hello))) => hello,
-        _ => return Err(violation("the first message was no hello of this version".to_owned())),
+        _ => return Err(violation("the first message was not a valid hello".to_owned())),
     };
     match sender.identity() {
         Identity::Node { name, .. } if *name == hello.name.as_str() => {}
         other => {
-            let reason = format!("{other} says that it is called {}: the certificate decides", hello.name);
+            let reason =
+                format!("{other} claims the name {}, which does not match its certificate", hello.name);
             return Err((CloseCode::FORBIDDEN, reason));
         }
     }

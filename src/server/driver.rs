@@ -292,7 +292,7 @@ impl Driver {
             false
         };
         if !future::or(finished, timed_out).await {
-            tracing::warn!("stopping with requests under way: they did not finish in time");
+            tracing::warn!("timed out waiting for requests in flight; stopping anyway");
         }
     }
 
@@ -398,7 +398,7 @@ impl Driver {
             }
             Err(PushError::Full | PushError::Closed) => {
                 // The client is not reading its responses. Closing its connection affects no other client.
-                link.close(CloseCode::BUSY, "the answers of this connection are not being read");
+                link.close(CloseCode::BUSY, "the client is not reading its responses");
                 state.sessions.remove(&session);
             }
         }
@@ -420,7 +420,8 @@ impl Driver {
             Notice::Ring(ring) => log_ring(ring, name),
             Notice::Amnesia => {
                 tracing::warn!(
-                    "a write of this node is unknown to it, or its clock jumped: it takes a new actor"
+                    "switching to a new actor id: this node has lost some of its own writes, or its clock \
+                     jumped"
                 );
             }
             Notice::DamageFound { slots, why } => {
@@ -433,13 +434,13 @@ impl Driver {
             }
             Notice::Refilling { slots_left, records, per_second, left_for } => {
                 let seconds_left = left_for.map(|span| span.as_secs());
-                tracing::info!(slots_left, records, per_second, seconds_left, "refilling");
+                tracing::info!(slots_left, records, per_second, seconds_left, "rebuilding slots");
             }
             Notice::Whole { records, took } => {
                 tracing::info!(
                     records,
                     ms = took.as_millis() as u64,
-                    "refilled: the node votes for all of its slots"
+                    "rebuild complete: the node counts towards read quorums for all of its slots"
                 );
             }
             Notice::Fenced { generation } => {

@@ -68,7 +68,7 @@ impl NodeHandle {
             for link in links.filter(|link| !link.is_trusted_by(credentials)) {
                 // Do not use *forbidden*: the other side may have a new certificate by now, and should
                 // redial.
-                link.close(CloseCode::DONE, "the authority of this connection is no longer trusted");
+                link.close(CloseCode::DONE, "the CA of this connection is no longer trusted");
             }
         }
         Ok(())

@@ -44,7 +44,7 @@ impl Resolver {
     fn look_up(&self, text: &str) -> Result<Vec<SocketAddr>, String> {
         let mut found = (self.0)(text).map_err(|error| error.to_string())?;
         if found.is_empty() {
-            return Err("it has no address".to_owned());
+            return Err("no addresses found".to_owned());
         }
         // A name like `localhost` may have IPv4 and IPv6 addresses; IPv4 comes first because it works in most
         // networks.
@@ -171,14 +171,17 @@ impl HostNames {
         let missing: BTreeSet<_> =
             self.all().filter_map(|name| Some((&name.text, name.problem.as_ref()?))).collect();
         for (name, problem) in missing {
-            tracing::warn!("{name} has no address ({problem}): going on without it, and looking again");
+            tracing::warn!(
+                "cannot resolve {name} ({problem}); continuing without it, and retrying in the background"
+            );
         }
         let is_local = |address: &SocketAddr| address.ip().is_loopback();
         let Some(listen) = self.listen.filter(is_local) else { return };
         if let Some(seed) = self.seed_addresses().iter().find(|seed| !is_local(seed)) {
             tracing::warn!(
-                "this node listens on {listen}, which reaches nothing outside of this machine: if the seed {seed} is on \
-                 another one, start it with --listen 0.0.0.0:{port} --advertise HOST:{port}",
+                "this node listens on the loopback address {listen} and cannot reach other machines: if the \
+                 seed {seed} is on another machine, restart with --listen 0.0.0.0:{port} --advertise \
+                 HOST:{port}",
                 port = listen.port()
             );
         }
@@ -193,13 +196,13 @@ impl HostName {
         resolver: &Resolver,
     ) -> Result<HostName, ConfigError> {
         let wrong = |reason| ConfigError::Setting { setting, reason };
-        let is_host_name =
-            is_host_name(text).map_err(|reason| wrong(format!("{text:?} is no HOST:PORT: {reason}")))?;
+        let is_host_name = is_host_name(text)
+            .map_err(|reason| wrong(format!("{text:?} is not a valid HOST:PORT: {reason}")))?;
         let mut name = HostName { text: text.to_owned(), addresses: Vec::new(), problem: None };
         match resolver.look_up(text) {
             Ok(found) => name.addresses = filter_by_family(listen, found),
             Err(problem) if is_host_name => name.problem = Some(problem),
-            Err(problem) => return Err(wrong(format!("{text:?} is no HOST:PORT: {problem}"))),
+            Err(problem) => return Err(wrong(format!("{text:?} is not a valid HOST:PORT: {problem}"))),
         }
         Ok(name)
     }
@@ -219,7 +222,7 @@ impl HostName {
                     return None;
                 }
                 let change = LookupChange::AddressesChanged(format!(
-                    "{name} stands for {} now, not for {known}",
+                    "{name} now resolves to {} (previously {known})",
                     join_addresses(&found)
                 ));
                 self.addresses = found;
@@ -227,7 +230,7 @@ impl HostName {
             }
             Err(problem) => {
                 let change = LookupChange::LookupFailed(format!(
-                    "{name} has no address any more ({problem}): going on with {known}"
+                    "{name} no longer resolves ({problem}); still using {known}"
                 ));
                 self.problem.replace(problem).is_none().then_some(change)
             }
@@ -270,8 +273,8 @@ fn is_lookup_due(uptime: Duration, since_lookup: Duration, has_problem: bool) ->
 /// Whether a `HOST:PORT` contains a host name, which may resolve later, rather than an address.
 fn is_host_name(text: &str) -> Result<bool, String> {
     let (host, port) =
-        text.rsplit_once(':').ok_or_else(|| format!("the port is missing, as in {text}:7400"))?;
-    port.parse::<u16>().map_err(|_| format!("{port:?} is no port"))?;
+        text.rsplit_once(':').ok_or_else(|| format!("the port is missing (for example, {text}:7400)"))?;
+    port.parse::<u16>().map_err(|_| format!("{port:?} is not a valid port"))?;
     let is_address = text.parse::<SocketAddr>().is_ok() || host.parse::<Ipv6Addr>().is_ok();
     // Host names do not end in a number: `10.0.0` is an address in an old notation, or a mistake.
     let last = host.trim_end_matches('.').rsplit('.').next().unwrap_or_default();
@@ -279,7 +282,7 @@ fn is_host_name(text: &str) -> Result<bool, String> {
         return Ok(false);
     }
     if host.is_empty() || !host.chars().all(|c| c.is_alphanumeric() || matches!(c, '-' | '_' | '.')) {
-        return Err(format!("{host:?} is no name of a host"));
+        return Err(format!("{host:?} is not a valid host name"));
     }
     Ok(true)
 }
@@ -297,21 +300,19 @@ pub(super) fn explain_unusable_address(address: SocketAddr, is_port_picked: bool
     if let Some(what) = explain_unusable_ip(address.ip()) {
         let port = if address.port() == 0 { 7_400 } else { address.port() };
         return Some(format!(
-            "{address} {what}; name one that others reach, as in --advertise 192.0.2.1:{port}"
+            "{address} {what}; use an address that other nodes can reach, as in --advertise 192.0.2.1:{port}"
         ));
     }
     (address.port() == 0 && !is_port_picked)
-        .then(|| format!("{address} has port 0, to which nobody can send; write the port that others use"))
+        .then(|| format!("{address} has port 0; specify the port that other nodes should connect to"))
 }
 
 fn explain_unusable_ip(ip: IpAddr) -> Option<&'static str> {
     let is_broadcast = matches!(ip.to_canonical(), IpAddr::V4(ip) if ip.is_broadcast());
     match ip.to_canonical() {
-        ip if ip.is_unspecified() => {
-            Some("stands for all addresses of this machine, and others cannot send to it")
-        }
-        ip if ip.is_multicast() => Some("is a multicast address, not that of one node"),
-        _ if is_broadcast => Some("is a broadcast address, not that of one node"),
+        ip if ip.is_unspecified() => Some("is a wildcard address"),
+        ip if ip.is_multicast() => Some("is a multicast address"),
+        _ if is_broadcast => Some("is a broadcast address"),
         _ => None,
     }
 }

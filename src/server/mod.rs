@@ -126,22 +126,23 @@ pub enum RunError {
     #[error("the data directory {} is empty", .0.display())]
     NoData(PathBuf),
     /// The signal handlers cannot be installed.
-    #[error("cannot await signals: {0}")]
+    #[error("cannot install signal handlers: {0}")]
     Signals(#[source] std::io::Error),
     /// The OS random number generator failed.
-    #[error("the system gives no randomness: {0}")]
+    #[error("the system's random number generator failed: {0}")]
     Randomness(getrandom::Error),
     /// The disk failed while the node ran.
     #[error(transparent)]
     Poisoned(#[from] Poisoned),
     /// The node's code panicked, so its state can no longer be trusted.
-    #[error("the node panicked, as the log says; start it again, and report it")]
+    #[error("the node panicked (see the log); restart it, and please report the bug")]
     Panicked,
     /// This node was recovered without its disk by another process. This process must exit, because its
     /// acknowledgements no longer count.
     #[error(
-        "this node came back without its disk somewhere else (amnesia generation {generation}): this process has no say \
-         any more; put its data directory aside, or recover here and stop the other one"
+        "this node was recovered by another process (amnesia generation {generation}), so this process is \
+         fenced off. Either move its data directory aside, or stop the other process and restart this one \
+         with --recover"
     )]
     Fenced {
         /// The other process's amnesia generation, which a node increases whenever it has lost records.
@@ -150,9 +151,10 @@ pub enum RunError {
     /// Another member remembers a later state of this node than its data directory holds: the directory is an old
     /// copy, or another process runs from a copy.
     #[error(
-        "{by} remembers more of this node than its data directory holds: {}. The directory is a restored backup or a copy, \
-         or another process runs from a copy of it. Make sure that no other process runs as this node, put the directory \
-         aside, and start the node with --recover: it gets its data back from the other owners",
+        "the data directory is stale: {by} has seen a later state of this node ({}). The directory is a \
+         restored backup or a copy, or another process is running from a copy of it. Make sure that no other \
+         process is running as this node, move the directory aside, and start the node with --recover to \
+         rebuild it from the other replicas",
         describe_mismatch(remembers, claim)
     )]
     StaleDirectory {
@@ -165,9 +167,10 @@ pub enum RunError {
     },
     /// The node is new, but the cluster already has a member with its name.
     #[error(
-        "the cluster has a member {name} already ({member}), and this data directory holds none of its data. If the disk of \
-         {name} is not mounted, mount it and start the node again. If the data is lost, start it with --recover: it gets the \
-         data back from the other owners. A further node needs a name of its own (--name)"
+        "the cluster already has a member named {name} ({member}), but this data directory holds none of its \
+         data. If the disk of {name} is not mounted, mount it and restart the node. If the data is lost, \
+         start the node with --recover to rebuild it from the other replicas. To add a new node, choose a \
+         different --name"
     )]
     NameTaken {
         name: Name,
@@ -176,12 +179,12 @@ pub enum RunError {
     },
     /// The node has left the cluster, and the other members no longer need anything from it.
     #[error(
-        "{name} has left the cluster{}. To use this machine again, put the data directory aside: the node then joins as a \
-         new one",
+        "{name} has left the cluster{}. To reuse this machine, move the data directory aside; it will then \
+         join as a new node",
         if *has_handed_over {
-            ", and the other members have all that it held"
+            " and handed over all of its data"
         } else {
-            ": `starling members remove` or `replace` took it for lost"
+            ": it was removed as lost by `starling members remove` or `replace`"
         }
     )]
     Retired {
@@ -190,7 +193,7 @@ pub enum RunError {
         has_handed_over: bool,
     },
     /// The UDP socket failed permanently.
-    #[error("the node's UDP socket has failed, as the log says")]
+    #[error("the node's UDP socket has failed; see the log for the cause")]
     SocketFailed,
 }
 
@@ -198,7 +201,7 @@ pub enum RunError {
 fn describe_mismatch(remembers: &BootRecord, claim: &BootClaim) -> String {
     let BootClaim { now, began, .. } = claim;
     format!(
-        "start {} with its log at {}, and this directory's log ended at {} before start {}",
+        "incarnation {} reached log position {}, but this directory's log ended at {} before incarnation {}",
         remembers.incarnation.0, remembers.position.0, began.0, now.incarnation.0
     )
 }
@@ -347,7 +350,7 @@ pub async fn run(
     let superseded = match &outcome {
         Err(RunError::Retired { .. }) => Some("the node has left the cluster"),
         Err(RunError::Fenced { .. } | RunError::StaleDirectory { .. } | RunError::NameTaken { .. }) => {
-            Some("another process or member stands for this node")
+            Some("another process or member has this node's identity")
         }
         _ => None,
     };
@@ -375,7 +378,7 @@ pub async fn run(
     };
     let second_signal = async {
         signals.next().await;
-        tracing::warn!("told to stop again: not waiting for what is under way");
+        tracing::warn!("received another stop signal; not waiting for requests in flight");
     };
     future::or(stop, second_signal).await;
     endpoint.refuse(STOPPING_REASON);

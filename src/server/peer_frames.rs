@@ -14,7 +14,7 @@ use crate::transport::link::{CloseCode, LinkSender};
 /// link.
 pub(super) fn handle(driver: &Driver, peer: NodeId, sender: &LinkSender, frames: &mut Vec<Bytes>) {
     let skip =
-        |why: &dyn std::fmt::Display| tracing::debug!(%peer, "skipped a message of a later version: {why}");
+        |why: &dyn std::fmt::Display| tracing::debug!(%peer, "skipped a message from a newer release: {why}");
     let mut messages = Vec::with_capacity(frames.len());
     for frame in frames.drain(..) {
         let message = match Frame::open(sender.version(), &frame) {
@@ -30,7 +30,7 @@ pub(super) fn handle(driver: &Driver, peer: NodeId, sender: &LinkSender, frames:
                     _ => match PeerMessage::decode_added(kind, body) {
                         Some(Ok(message)) => messages.push(message),
                         Some(Err(error)) => skip(&error),
-                        None if number == 0 => skip(&format_args!("its kind is {}", kind.0)),
+                        None if number == 0 => skip(&format_args!("unknown message kind {}", kind.0)),
                         None => drop(sender.push(|out| envelope::encode_unsupported(number, out))),
                     },
                 }
@@ -41,8 +41,8 @@ pub(super) fn handle(driver: &Driver, peer: NodeId, sender: &LinkSender, frames:
         match message {
             Ok(message) => messages.push(message),
             Err(error) => {
-                tracing::warn!(%peer, "a peer sent what is no message: {error}");
-                sender.close(CloseCode::VIOLATION, "a frame was no message of this version");
+                tracing::warn!(%peer, "received a malformed message from a peer: {error}");
+                sender.close(CloseCode::VIOLATION, "malformed message frame");
                 break;
             }
         }

@@ -47,7 +47,8 @@ const REDIAL_PAUSE_MIN: Duration = Duration::from_millis(200);
 const REDIAL_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// The reason given for refusing a node that does not support ring changes, once the ring has changed.
-const OUTDATED_PROGRAM: &str = "the members of the cluster have changed, and this node runs a version of Starling that does not know how: upgrade it";
+const OUTDATED_PROGRAM: &str = "the cluster's membership has changed, and this node's version of Starling does not support ring \
+     changes: upgrade it";
 
 /// How long a failed dial counts as recent.
 const RECENT_FAILURE_WITHIN: Duration = Duration::from_secs(30);
@@ -219,7 +220,7 @@ impl Peers {
                 Err(PushError::Full) if !peer_link.check_stale(now) => return,
                 Err(PushError::Full) => {}
                 Err(error @ PushError::TooLong { .. }) => {
-                    return tracing::error!("a message for another node was not sent: {error}");
+                    return tracing::error!("dropped a message to a peer: {error}");
                 }
                 Err(PushError::Closed) => {
                     let serial = peer_link.serial;
@@ -252,7 +253,7 @@ impl Peers {
         let (sender, mut receiver) = (link.sender, link.receiver);
         match exchange_hellos(&sender, &mut receiver, &own).await {
             Ok((hello, _)) if is_same_node(&own, &hello, sender.remote_address()) => {
-                sender.close(CloseCode::DONE, "a node needs no connection to itself");
+                sender.close(CloseCode::DONE, "the node connected to itself");
             }
             Ok((hello, early_frames)) => {
                 let Some(strong) = driver.upgrade() else { return };
@@ -313,7 +314,7 @@ impl Peers {
         {
             async_std::task::spawn(async move {
                 async_io::Timer::after(SUPERFLUOUS_LINK_GRACE).await;
-                superfluous.sender.close(CloseCode::DONE, "another connection between the two nodes is used");
+                superfluous.sender.close(CloseCode::DONE, "duplicate connection between two nodes");
             });
         }
         new

@@ -34,7 +34,7 @@ pub(super) fn add_to(status: &mut Status, node: &Node, disk: Option<&Disk>, peer
 /// Why clients should prefer another node; `None` if this one is ready.
 pub(super) fn why_unready(node: &Node, disk: Option<&Disk>) -> Option<String> {
     let is_verifying = disk.is_some_and(|disk| !disk.is_verified());
-    node.why_unready().or(is_verifying.then(|| "the node is comparing its store with its log".to_owned()))
+    node.why_unready().or(is_verifying.then(|| "the node is verifying its store against its log".to_owned()))
 }
 
 /// The resident set size in bytes; `None` on systems without `/proc`.

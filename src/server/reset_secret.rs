@@ -20,7 +20,7 @@ pub(super) fn load_or_create(data: &Path) -> Option<ResetSecret> {
         return Some(ResetSecret::new(stored));
     }
     create(&path)
-        .inspect_err(|error| tracing::warn!(path = %path.display(), %error, "no secret for resets"))
+        .inspect_err(|error| tracing::warn!(path = %path.display(), %error, "cannot create the connection reset secret"))
         .ok()
 }
 

@@ -76,13 +76,13 @@ fn check_clock(alert: &mut Alert, ahead_ms: i64) {
     let direction = if ahead_ms < 0 { "behind" } else { "ahead of" };
     match alert.record_result(offset > limit) {
         Some(AlertChange::Raised) => tracing::warn!(
-            "the clock of this node is {:.1} s {direction} the median of the clocks that it hears: set it, or \
-             have NTP do so. Off by more than {:.1} s, it leaves writes to other owners",
+            "this node's clock is {:.1} s {direction} the cluster median: correct it, or enable NTP. While \
+             it is off by more than {:.1} s, the node forwards writes to other replicas",
             offset.as_secs_f64(),
             CLOCK_SKEW_MAX.as_secs_f64()
         ),
         Some(AlertChange::Cleared) => {
-            tracing::info!("the clock of this node is right again, to {} ms", offset.as_millis())
+            tracing::info!("this node's clock is back in sync, to within {} ms", offset.as_millis())
         }
         None => {}
     }
@@ -96,11 +96,11 @@ fn check_listen_address(alert: &mut Alert, listen: SocketAddr) {
     let ip = listen.ip();
     match alert.record_result(is_missing) {
         Some(AlertChange::Raised) => tracing::warn!(
-            "{ip}, on which this node listens, is no address of this machine any more: nobody can reach the node. Give the \
-             address back to its interface, or start the node with another --listen"
+            "the listen address {ip} is no longer assigned to this machine, so the node is unreachable. \
+             Restore the address, or restart the node with a different --listen"
         ),
         Some(AlertChange::Cleared) => {
-            tracing::info!("{ip}, on which this node listens, is an address of this machine again")
+            tracing::info!("the listen address {ip} is assigned to this machine again")
         }
         None => {}
     }
@@ -124,12 +124,12 @@ async fn check_advertised_addresses(alert: &mut Alert, driver: &Weak<Driver>, ad
     let is_unreachable = problems.len() == addresses.len() && !strong.peers().has_incoming_link(own.node);
     match alert.record_result(is_unreachable) {
         Some(AlertChange::Raised) => tracing::warn!(
-            "nobody seems to reach this node at the addresses that it tells others: it tried them itself, and {}. Check \
-             --advertise, and that UDP is let through to it",
+            "this node appears to be unreachable at its advertised addresses ({}). Check --advertise, and \
+             that firewalls allow UDP traffic to it",
             problems.join("; ")
         ),
         Some(AlertChange::Cleared) => {
-            tracing::info!("this node is reached at an address that it tells others")
+            tracing::info!("this node is now reachable at an advertised address")
         }
         None => {}
     }

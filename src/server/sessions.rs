@@ -79,7 +79,7 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
                     continue;
                 }
                 Err(_) => {
-                    sender.close(CloseCode::VIOLATION, "a frame was no request of this version");
+                    sender.close(CloseCode::VIOLATION, "malformed request frame");
                     break;
                 }
             };
@@ -89,8 +89,10 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
                 // writes were not applied.
                 _ if has_expired => Answer::Refused(Problem::new(Code::Forbidden, EXPIRED)),
                 (required_role, _) if role < required_role => {
-                    let message =
-                        format!("the certificate's role is {role}, and this needs the role {required_role}");
+                    let message = format!(
+                        "this request requires the {required_role} role, but the certificate's role is \
+                             {role}"
+                    );
                     Answer::Refused(Problem::new(Code::Forbidden, message))
                 }
                 (_, Request::Admin(request)) => admin.handle(request),
@@ -100,16 +102,15 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
                 {
                     let what = match write {
                         Write { adds: Some(_), .. } => "counters",
-                        Write { condition: Some(_), .. } => "keys that are written on conditions",
+                        Write { condition: Some(_), .. } => "keys that use conditional writes",
                         _ => "values that expire",
                     };
-                    let message = format!(
-                        "the node {peer} runs 0.1.0, which cannot store {what}: upgrade all nodes first"
-                    );
+                    let message =
+                        format!("node {peer} runs 0.1.0, which cannot store {what}: upgrade all nodes first");
                     Answer::Refused(Problem::new(Code::BadRequest, message))
                 }
                 (_, Request::Insert(_)) if let Some(peer) = driver.peers().peer_of_version_1() => {
-                    let message = format!("the node {peer} runs 0.1.0, which takes no bulk inserts");
+                    let message = format!("node {peer} runs 0.1.0, which does not support bulk inserts");
                     Answer::Refused(Problem::new(Code::BadRequest, message))
                 }
                 (_, Request::Programs) => Answer::Programs(driver.programs()),
@@ -160,7 +161,7 @@ impl AdminHandler {
             }
             (_, None) => Answer::Refused(Problem::new(
                 Code::BadRequest,
-                "the node was started without --faults, so that nobody can break its network by mistake",
+                "fault injection is disabled: the node was started without --faults",
             )),
             (AdminRequest::SetFault { peer, outbound, inbound }, Some(faults)) => {
                 let set = faults

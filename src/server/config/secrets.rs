@@ -16,7 +16,7 @@ const SECRETS_MAX: usize = 8;
 pub fn load(path: &Path) -> Result<Vec<Option<ClusterSecret>>, String> {
     let parsed =
         std::fs::read_to_string(path).map_err(|error| error.to_string()).and_then(|text| parse(&text));
-    parsed.map_err(|why| format!("the secrets {} cannot be used: {why}", path.display()))
+    parsed.map_err(|why| format!("cannot use the secrets file {}: {why}", path.display()))
 }
 
 fn parse(text: &str) -> Result<Vec<Option<ClusterSecret>>, String> {
@@ -24,15 +24,15 @@ fn parse(text: &str) -> Result<Vec<Option<ClusterSecret>>, String> {
     let secret = |(number, line): (usize, &str)| match key_of(line) {
         Some(key) => Ok(Some(ClusterSecret::new(key))),
         None if line.eq_ignore_ascii_case(FOUNDING) => Ok(None),
-        None => Err(format!(
-            "line {number} is neither what `starling cert secret` prints nor the word {FOUNDING}"
-        )),
+        None => {
+            Err(format!("line {number} must be a secret from `starling cert secret`, or the word {FOUNDING}"))
+        }
     };
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     let secrets: Vec<_> = lines.map(secret).collect::<Result<_, _>>()?;
     match secrets.len() {
         1..=SECRETS_MAX => Ok(secrets),
-        count => Err(format!("the file has {count} secrets; write 1 to {SECRETS_MAX}")),
+        count => Err(format!("it contains {count} secrets, expected 1 to {SECRETS_MAX}")),
     }
 }
 

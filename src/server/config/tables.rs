@@ -164,16 +164,16 @@ impl HttpSettings {
     pub(super) fn resolve(self) -> Result<HttpConfig, ConfigError> {
         let wrong = |reason| ConfigError::Setting { setting: "http", reason };
         if self.connections_max == Some(0) {
-            return Err(wrong("connections_max is at least 1".to_owned()));
+            return Err(wrong("connections_max must be at least 1".to_owned()));
         }
         let origin = |text: String| {
             let origin = text.trim().trim_end_matches('/').to_ascii_lowercase();
             let is_valid = origin
                 .split_once("://")
                 .is_some_and(|(_, host)| !host.is_empty() && !host.contains(['/', '*']));
-            is_valid
-                .then_some(origin)
-                .ok_or_else(|| wrong(format!("{text:?} is no origin such as https://app.example")))
+            is_valid.then_some(origin).ok_or_else(|| {
+                wrong(format!("{text:?} is not a valid origin; expected a URL such as https://app.example"))
+            })
         };
         Ok(HttpConfig {
             http3: self.http3.unwrap_or(true),
@@ -206,15 +206,15 @@ impl MembershipSettings {
     pub(super) fn resolve(self) -> Result<MembershipConfig, ConfigError> {
         let default = MembershipConfig::default();
         if self.period_ms == Some(0) || self.observers == Some(0) {
-            let reason = "period_ms and observers are at least 1".to_owned();
+            let reason = "period_ms and observers must be at least 1".to_owned();
             return Err(ConfigError::Setting { setting: "membership", reason });
         }
         let period = self.period_ms.map_or(default.period, Duration::from_millis);
         let silence_max = self.silence_max_ms.map_or(default.silence_max, Duration::from_millis);
         if silence_max < period {
             let reason = format!(
-                "silence_max_ms is {} and has to be at least period_ms = {}, or nobody is ever heard often enough to count \
-                 as reachable",
+                "silence_max_ms is {} but must be at least period_ms = {}, or healthy nodes would be \
+                 considered unreachable",
                 silence_max.as_millis(),
                 period.as_millis()
             );
@@ -234,13 +234,13 @@ impl ReplicationSettings {
     pub(super) fn resolve(self) -> Result<ReplicationConfig, ConfigError> {
         let default = ReplicationConfig::default();
         if self.requests_max == Some(0) || self.resend_after_ms == Some(0) {
-            let reason = "requests_max and resend_after_ms are at least 1".to_owned();
+            let reason = "requests_max and resend_after_ms must be at least 1".to_owned();
             return Err(ConfigError::Setting { setting: "replication", reason });
         }
         let staleness_sample_per_mille =
             self.staleness_sample_per_mille.unwrap_or(default.staleness_sample_per_mille);
         if staleness_sample_per_mille > 1_000 {
-            let reason = "staleness_sample_per_mille is at most 1000".to_owned();
+            let reason = "staleness_sample_per_mille must be at most 1000".to_owned();
             return Err(ConfigError::Setting { setting: "replication", reason });
         }
         Ok(ReplicationConfig {
@@ -256,7 +256,7 @@ impl ExchangeSettings {
     pub(super) fn resolve(self) -> Result<ExchangeConfig, ConfigError> {
         let default = ExchangeConfig::default();
         if [self.cycle_ms, self.keys_per_second, self.bytes_per_second].contains(&Some(0)) {
-            let reason = "cycle_ms, keys_per_second and bytes_per_second are at least 1".to_owned();
+            let reason = "cycle_ms, keys_per_second and bytes_per_second must be at least 1".to_owned();
             return Err(ConfigError::Setting { setting: "exchange", reason });
         }
         Ok(ExchangeConfig {
@@ -273,12 +273,12 @@ impl HintSettings {
         let wrong = |reason: &str| ConfigError::Setting { setting: "hints", reason: reason.to_owned() };
         if self.replay_every_ms == Some(0) || self.replay_batch == Some(0) {
             return Err(wrong(
-                "replay_every_ms and replay_batch are at least 1; bytes_max = 0 keeps no hints",
+                "replay_every_ms and replay_batch must be at least 1; to disable hints, set bytes_max = 0",
             ));
         }
         let bytes_max = self.bytes_max.unwrap_or(default.bytes_max);
         if self.bytes_per_target_max.is_some_and(|bytes| bytes > bytes_max) {
-            return Err(wrong("bytes_per_target_max is at most bytes_max"));
+            return Err(wrong("bytes_per_target_max must be at most bytes_max"));
         }
         Ok(HintConfig {
             bytes_max,
@@ -293,11 +293,11 @@ impl DiskSettings {
     pub(super) fn resolve(self) -> Result<DiskOptions, ConfigError> {
         let default = DiskOptions::default();
         if self.segment_bytes.is_some_and(|bytes| bytes < 64 << 10) {
-            let reason = "a segment of the log has at least 65536 bytes".to_owned();
+            let reason = "must be at least 65536".to_owned();
             return Err(ConfigError::Setting { setting: "disk.segment_bytes", reason });
         }
         if self.compact_bytes_per_second == Some(0) {
-            let reason = "a store is copied at some pace; compact_percent = 0 never rewrites it".to_owned();
+            let reason = "must be at least 1; to disable compaction, set compact_percent = 0".to_owned();
             return Err(ConfigError::Setting { setting: "disk.compact_bytes_per_second", reason });
         }
         Ok(DiskOptions {

@@ -1,4 +1,4 @@
-#![allow(clippy::unwrap_used, reason = "a test ends at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -33,7 +33,9 @@ fn panic_in_handle_fails_the_node_and_blocks_further_inputs() {
     }));
     assert!(panicked.is_err());
     assert!(matches!(driver.failed.1.try_recv(), Ok(RunError::Panicked)));
-    driver.handle(std::iter::from_fn(|| -> Option<Input> { panic!("nobody may ask for this") }));
+    driver.handle(std::iter::from_fn(|| -> Option<Input> {
+        panic!("a failed driver must not read its inputs")
+    }));
     assert!(driver.hello().is_none());
     assert!(driver.take_disk().is_some());
 }

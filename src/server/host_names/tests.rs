@@ -1,4 +1,4 @@
-#![allow(clippy::unwrap_used, reason = "a test ends at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -44,7 +44,7 @@ fn unresolved_seed_is_omitted_until_it_resolves() {
     assert_eq!(names.seed_addresses(), addresses(&["10.0.0.1:7400", "10.0.0.2:7400"]));
     hosts.lock().unwrap().clear();
     names.refresh();
-    assert_eq!(names.seed_addresses().len(), 2, "a name server that is down takes nothing away");
+    assert_eq!(names.seed_addresses().len(), 2, "a failed lookup keeps the known addresses");
     assert!(names.has_unresolved_name());
 }
 
@@ -86,13 +86,13 @@ fn malformed_addresses_are_errors() {
     let (_, resolver) = hosts(&[]);
     let system = Resolver::default();
     for (text, reason) in [
-        ("nowhere", "the port is missing, as in nowhere:7400"),
+        ("nowhere", "the port is missing (for example, nowhere:7400)"),
         ("127.0.0.1", "the port is missing"),
-        ("db1:http", "\"http\" is no port"),
-        ("db1:70000", "\"70000\" is no port"),
-        ("http://db1:7400", "is no name of a host"),
-        (":7400", "is no name of a host"),
-        ("10.0.0.256:7400", "is no HOST:PORT"),
+        ("db1:http", "\"http\" is not a valid port"),
+        ("db1:70000", "\"70000\" is not a valid port"),
+        ("http://db1:7400", "is not a valid host name"),
+        (":7400", "is not a valid host name"),
+        ("10.0.0.256:7400", "is not a valid HOST:PORT"),
     ] {
         for resolver in [&resolver, &system] {
             let error = names(&[text], &[], "127.0.0.1:1", resolver).unwrap_err();

@@ -1,4 +1,4 @@
-#![allow(clippy::unwrap_used, reason = "a test ends at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 use super::*;
 use crate::protocol::ring::entry::Name;
@@ -113,7 +113,7 @@ fn pending_messages_are_bounded_in_number_and_bytes() {
     }
     assert_eq!(table.pending_connections[&address].messages.len(), PENDING_MESSAGES_MAX);
     table.dial_failed(address, now);
-    assert!(!table.enqueue_or_dial(address, now, messages(2, 1)), "after a failure comes a pause");
+    assert!(!table.enqueue_or_dial(address, now, messages(2, 1)), "a failed dial is followed by a backoff");
     let now = now + REDIAL_PAUSE_MIN;
     assert!(table.enqueue_or_dial(address, now, messages(2, PENDING_MESSAGE_BYTES_MAX)));
     table.enqueue_or_dial(address, now, messages(2, 1));
@@ -129,12 +129,15 @@ fn address_used_by_another_node_is_not_dialled() {
         let peers = Peers::new(here, Clock::start());
         peers.register(&hello(1, "n1", 1), &hello(2, "n2", 1), NodeId(1), &dialled[0].sender);
         let mut table = peers.lock();
-        assert!(!table.is_used_by_another_node(address, NodeId(9)), "nobody has answered there yet");
+        assert!(
+            !table.is_used_by_another_node(address, NodeId(9)),
+            "no node has replied at that address yet"
+        );
         table.set_node_at_address(address, NodeId(2));
         assert!(table.is_used_by_another_node(address, NodeId(9)));
         assert!(!table.is_used_by_another_node(address, NodeId(2)));
         dialled[0].close(CloseCode::DONE, "gone");
-        assert!(!table.is_used_by_another_node(address, NodeId(9)), "whoever lived there is gone");
+        assert!(!table.is_used_by_another_node(address, NodeId(9)), "the node at that address is gone");
     });
 }
 
@@ -163,7 +166,7 @@ fn superfluous_link_is_used_when_the_other_one_is_lost() {
         let now = peers.clock.now().monotonic;
         let mut table = peers.lock();
         table.on_received(other.node, &spare, now);
-        assert_eq!(table.links[&other.node].serial, used.serial, "nothing is wrong with it");
+        assert_eq!(table.links[&other.node].serial, used.serial, "a healthy link is kept");
         dialled[0].close(CloseCode::DONE, "lost");
         table.on_received(other.node, &spare, now);
         assert_eq!(table.links[&other.node].serial, spare.serial);
