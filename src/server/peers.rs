@@ -47,8 +47,8 @@ const REDIAL_PAUSE_MIN: Duration = Duration::from_millis(200);
 const REDIAL_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// The reason given for refusing a node that does not support ring changes, once the ring has changed.
-const OUTDATED_PROGRAM: &str = "the cluster's membership has changed, and this node's version of Starling does not support ring \
-     changes: upgrade it";
+const OUTDATED_PROGRAM: &str = "the cluster's membership has changed, and this node's version of Starling \
+     does not support ring changes: upgrade it";
 
 /// How long a failed dial counts as recent.
 const RECENT_FAILURE_WITHIN: Duration = Duration::from_secs(30);

@@ -91,7 +91,7 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
                 (required_role, _) if role < required_role => {
                     let message = format!(
                         "this request requires the {required_role} role, but the certificate's role is \
-                             {role}"
+                         {role}"
                     );
                     Answer::Refused(Problem::new(Code::Forbidden, message))
                 }

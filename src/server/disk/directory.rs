@@ -52,8 +52,8 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What to do about a directory that cannot be trusted.
-const RECOVERY_ADVICE: &str = "Treat it as a lost disk: start the node with --recover to rebuild it from the other replicas under the \
-     same name";
+const RECOVERY_ADVICE: &str = "Treat it as a lost disk: start the node with --recover to rebuild it from \
+     the other replicas under the same name";
 
 /// Why a data directory cannot be used. Its log was not changed, unless the message says that a write failed.
 #[derive(Debug, Error)]
