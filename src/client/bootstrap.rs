@@ -78,7 +78,7 @@ pub(super) async fn find(
             None => {}
         }
     }
-    let no_answer = || format!("no answer within {:.1} s", limit.as_secs_f64());
+    let no_answer = || format!("no response within {:.1} s", limit.as_secs_f64());
     let error = |(address, problem): (&SocketAddr, Option<String>)| SeedError {
         address: *address,
         said: problem.unwrap_or_else(no_answer),
@@ -99,7 +99,7 @@ async fn try_seed(
     // Without this timeout, a seed that never responds would keep its link open for ever.
     let timed_out = async {
         Timer::at(until).await;
-        Err("it accepted the connection and never answered".to_owned())
+        Err("the node accepted the connection but did not respond".to_owned())
     };
     let result = futures_lite::future::or(ask_for_topology(&endpoint, seed, until), timed_out).await;
     // The receiver is gone if another seed was faster; then the link is dropped, which closes it.
@@ -127,7 +127,7 @@ async fn ask_for_topology(
             Ok(ContactedNode { link, topology, asked, answered })
         }
         Some(Ok(Some(AnswerFrame { answer: Answer::Refused(problem), .. }))) => Err(problem.message),
-        Some(Err(error)) => Err(format!("it answered with garbage: {error}")),
-        Some(Ok(_)) | None => Err("it answered something that was not asked".to_owned()),
+        Some(Err(error)) => Err(format!("cannot decode the response: {error}")),
+        Some(Ok(_)) | None => Err("unexpected response to the topology request".to_owned()),
     }
 }

@@ -356,14 +356,13 @@ impl Cluster {
         let attempts = addresses.into_iter().map(|address| async move {
             match endpoint.connect(address, Protocol::Client).await {
                 Ok(link) if is_node_named(&link, wanted) => Ok(link),
-                Ok(link) => Err(format!("at {address} is {} now", link.identity())),
+                Ok(link) => Err(format!("{address} now belongs to {}", link.identity())),
                 Err(error) => Err(error.to_string()),
             }
         });
         first_success(attempts, NEXT_ADDRESS_AFTER).await.map_err(|errors| {
-            let errors =
-                if errors.is_empty() { "no address of it is known".to_owned() } else { errors.join("; ") };
-            Problem::new(Code::Connection, format!("{name} cannot be reached: {errors}"))
+            let errors = if errors.is_empty() { "no known address".to_owned() } else { errors.join("; ") };
+            Problem::new(Code::Connection, format!("cannot reach {name}: {errors}"))
         })
     }
 

@@ -267,7 +267,7 @@ impl Connection {
     }
 
     pub(super) fn close(&self) {
-        self.sender.close(CloseCode::DONE, "the client is done");
+        self.sender.close(CloseCode::DONE, "the client is closing");
     }
 
     /// Reads responses until the link closes, and returns the reason.
@@ -279,9 +279,12 @@ impl Connection {
             }
             if let Err(error) = self.dispatch(&mut payloads) {
                 // Later responses cannot be trusted either, so close the link. The node can be redialled.
-                self.sender.close(CloseCode::VIOLATION, "an answer does not decode");
+                self.sender.close(CloseCode::VIOLATION, "cannot decode a response");
                 let from = self.sender.remote_address();
-                return Problem::new(Code::Connection, format!("{from} answered with garbage: {error}"));
+                return Problem::new(
+                    Code::Connection,
+                    format!("cannot decode a response from {from}: {error}"),
+                );
             }
         }
     }
@@ -375,7 +378,8 @@ fn too_long(is_key: bool, bytes: usize) -> Problem {
     Problem::new(
         code,
         format!(
-            "the {what} is too long: a request has at most {CLIENT_REQUEST_BYTES_MAX} bytes, this one {bytes}"
+            "the {what} is too long: a request may be at most {CLIENT_REQUEST_BYTES_MAX} bytes, but this \
+             one is {bytes}"
         ),
     )
 }
@@ -385,7 +389,7 @@ fn push_problem(error: PushError) -> Problem {
         PushError::Closed => Problem::new(Code::Connection, "the connection was just closed"),
         PushError::Full => Problem::new(
             Code::Overloaded,
-            "too many requests wait to be sent; wait for answers before you send more",
+            "the send queue is full; wait for responses before sending more requests",
         ),
         PushError::TooLong { bytes, .. } => too_long(false, bytes),
     }
@@ -394,5 +398,5 @@ fn push_problem(error: PushError) -> Problem {
 fn link_problem(sender: &LinkSender, error: &LinkError) -> Problem {
     let forbidden = matches!(error, LinkError::ClosedThere { code: CloseCode::FORBIDDEN, .. });
     let code = if forbidden { Code::Forbidden } else { Code::Connection };
-    Problem::new(code, format!("the connection to {} is over: {error}", sender.remote_address()))
+    Problem::new(code, format!("lost the connection to {}: {error}", sender.remote_address()))
 }

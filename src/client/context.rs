@@ -25,7 +25,7 @@ pub struct Context {
 
 /// The bytes were not produced by [`Context::to_bytes`].
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("these bytes are no context that `Context::to_bytes` made: {0}")]
+#[error("invalid context (expected the output of `Context::to_bytes`): {0}")]
 pub struct BadContext(codec::DecodeError);
 
 impl Context {

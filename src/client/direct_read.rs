@@ -109,10 +109,7 @@ impl DirectRequests {
 impl Client {
     /// Performs one direct read from the named nodes, whether or not they are replicas of the key. Returns
     /// `None` unless they agree.
-    #[cfg_attr(
-        not(feature = "cli"),
-        expect(dead_code, reason = "only scenarios in the lab choose the nodes")
-    )]
+    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only lab scenarios choose the nodes"))]
     pub(crate) async fn get_from(
         &self,
         key: &Bytes,

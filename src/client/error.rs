@@ -18,19 +18,19 @@ use crate::transport::BindError;
 #[derive(Debug, Error)]
 pub enum ConnectError {
     /// [`ConnectOptions::seeds`](super::ConnectOptions::seeds) is empty.
-    #[error("no address of a node was given: name at least one (--connect ADDR)")]
+    #[error("no node address was given: specify at least one (--connect ADDR)")]
     NoSeeds,
     /// The client's UDP socket could not be opened.
-    #[error("the client's own socket could not be opened: {0}")]
+    #[error("cannot open the client's socket: {0}")]
     Socket(#[from] BindError),
     /// The operating system could not supply the random numbers that make operation ids unique.
-    #[error("the system gave no random numbers: {0}")]
+    #[error("cannot get random bytes from the operating system: {0}")]
     Randomness(String),
     /// None of the seeds could be used. Holds the error for each.
     #[error("no node could be reached\n{}", SeedErrorList(.0))]
     NoNode(Vec<SeedError>),
     /// The cluster has no node with the name given in [`ConnectOptions::via`](super::ConnectOptions::via).
-    #[error("there is no node {wanted} in the cluster: it has {}", NameList(.known))]
+    #[error("there is no node {wanted} in the cluster; its nodes are {}", NameList(.known))]
     NoSuchNode {
         /// The name in `via`.
         wanted: Name,
@@ -121,7 +121,7 @@ pub enum UpdateError {
     /// siblings, and the next update of the key merges them.
     ///
     /// [`CommittedWithConflict`](super::CommittedWithConflict) is a more explicit name for this variant.
-    #[error("the change is committed, and is not to be repeated; concurrent values remain beside it: {}", .0.reason)]
+    #[error("the change is committed (do not retry it), but concurrent values remain: {}", .0.reason)]
     Unmerged(Box<Unmerged>),
 }
 
@@ -138,7 +138,7 @@ pub struct Unmerged {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum UnmergedReason {
     /// Concurrent writes arrived faster than this update could merge them. The field is the number of rounds.
-    #[error("others kept writing through {0} rounds")]
+    #[error("other clients kept writing during {0} merge rounds")]
     Contention(u32),
     /// Reading the concurrent values failed.
     #[error("they could not be read ({})", .0.problem())]
@@ -152,10 +152,10 @@ pub enum UnmergedReason {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum AskError {
     /// No node responded.
-    #[error("no answer: {0}")]
+    #[error("no response: {0}")]
     Unavailable(Problem),
     /// The node rejected the query.
-    #[error("the question was refused: {0}")]
+    #[error("the request was refused: {0}")]
     Refused(Problem),
     /// The cluster has no node with this name.
     #[error("there is no node {0} in the cluster")]
@@ -169,7 +169,7 @@ pub enum AdminError {
     #[error("nothing was changed: {0}")]
     NotDone(Problem),
     /// The node may or may not have executed the request.
-    #[error("it is not known whether it was done: {0}")]
+    #[error("the request may or may not have taken effect: {0}")]
     Unknown(Problem),
     /// The cluster has no node with this name. Nothing was changed.
     #[error("there is no node {0} in the cluster")]
@@ -207,12 +207,12 @@ impl WriteError {
 impl fmt::Display for UnknownOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.acks.len() {
-            0 => f.write_str("it is not known whether the write took place: ")?,
-            1 => f.write_str("the write is on disk at 1 owner, and not known to be at enough of them: ")?,
-            n => write!(f, "the write is on disk at {n} owners, and not known to be committed: ")?,
+            0 => f.write_str("it is not known whether the write took effect: ")?,
+            1 => f.write_str("the write is on disk on 1 replica, but is not known to be committed: ")?,
+            n => write!(f, "the write is on disk on {n} replicas, but is not known to be committed: ")?,
         }
         if self.attempts > 1 {
-            write!(f, "the last of {} attempts ended with: ", self.attempts)?;
+            write!(f, "the last of {} attempts failed: ", self.attempts)?;
         }
         self.problem.fmt(f)
     }
@@ -247,8 +247,8 @@ impl fmt::Debug for UpdateError {
 /// Says whether the merged value may have been written.
 fn merged_value_state(error: &WriteError) -> &'static str {
     match error {
-        WriteError::NotApplied { .. } => "the value that merges them was not written",
-        WriteError::Unknown(_) => "the value that merges them may be written, now or later, or never",
+        WriteError::NotApplied { .. } => "the merged value was not written",
+        WriteError::Unknown(_) => "the write of the merged value may or may not take effect",
     }
 }
 

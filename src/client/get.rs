@@ -221,7 +221,7 @@ impl Operation for ReadOperation<'_> {
         match answer {
             Answer::Read(answer) if answer.available => Interpretation::Success(answer),
             Answer::Read(answer) => {
-                let no_reason = || Problem::new(Code::Unavailable, "too few owners of the key replied");
+                let no_reason = || Problem::new(Code::Unavailable, "too few of the key's replicas replied");
                 let problem = answer.problem.unwrap_or_else(no_reason);
                 Interpretation::Failure(AttemptOutcome::NotApplied, problem)
             }

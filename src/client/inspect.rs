@@ -63,7 +63,7 @@ impl Client {
 
     /// Fetches the versioned ring from the named node, or from any node. If that node leads ring changes, it
     /// also starts the change that `request` asks for.
-    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only commands change the ring"))]
+    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only the CLI changes the ring"))]
     pub(crate) async fn ring(
         &self,
         node: Option<&Name>,
@@ -83,7 +83,7 @@ impl Client {
     }
 
     /// Fetches the named node's local record of a key, without consulting other replicas. Does not retry.
-    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only the lab shows it"))]
+    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only used by the lab"))]
     pub(crate) async fn local_record(&self, node: &Name, key: &[u8]) -> Result<LocalRecord, AskError> {
         let target = Target::Node(self.node(node).await.ok_or_else(|| AskError::NoSuchNode(node.clone()))?);
         let extract = |answer| match answer {
@@ -123,7 +123,7 @@ impl Client {
     }
 
     /// Fetches the named node's settings.
-    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only commands show them"))]
+    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only used by the CLI"))]
     pub(crate) async fn settings(&self, node: &Name) -> Result<NodeSettings, AskError> {
         let target = Target::Node(self.node(node).await.ok_or_else(|| AskError::NoSuchNode(node.clone()))?);
         let extract = |answer| match answer {

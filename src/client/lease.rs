@@ -77,7 +77,7 @@ pub(super) async fn acquire(
 ) -> Result<Acquired, WriteError> {
     if ttl < TTL_MIN {
         let message =
-            "a lease takes at least 3 s: there has to be time to renew it, and the clocks of nodes differ";
+            "a lease's TTL must be at least 3 s, to allow for renewal and for clock skew between nodes";
         return Err(WriteError::NotApplied { problem: Problem::new(Code::BadRequest, message) });
     }
     let asked = Asked::now(client);

@@ -302,7 +302,7 @@ impl Client {
     /// committed** but the concurrent values could not be merged, because new ones kept arriving or the key
     /// became unavailable. Do not retry such an update, or the change is applied twice; the next update of
     /// the key merges the values. See [`UpdateError`] for the other variants.
-    #[must_use = "an error may say that the change is committed: see `UpdateError::committed`"]
+    #[must_use = "the change may be committed despite an error: see `UpdateError::committed`"]
     pub async fn update<E: Into<Edit>>(
         &self,
         key: impl AsRef<[u8]>,
@@ -343,7 +343,7 @@ impl Client {
     ///
     /// On a key that has had a conditional write, a concurrent change fails the update with
     /// [`NotApplied`](WriteError::NotApplied), because `change` cannot be called again.
-    #[must_use = "an error may say that the change is committed: see `UpdateError::committed`"]
+    #[must_use = "the change may be committed despite an error: see `UpdateError::committed`"]
     pub async fn update_merging<M: Into<Bytes>, E: Into<Edit>>(
         &self,
         key: impl AsRef<[u8]>,
@@ -511,7 +511,7 @@ impl Client {
     /// Dropping the last clone of a client does the same, but does not wait for the nodes to be notified.
     pub async fn close(&self) {
         self.cluster.close();
-        self.cluster.endpoint().close("the client is done").await;
+        self.cluster.endpoint().close("the client is closing").await;
     }
 }
 

@@ -94,7 +94,7 @@ impl<T> Interpretation<T> {
     /// The response has the wrong type for the request. The node is faulty, so the attempt's outcome is
     /// unknown.
     pub(super) fn wrong_kind() -> Interpretation<T> {
-        let text = "the node answered another question than the one that was asked";
+        let text = "the node's response has the wrong type for the request";
         Interpretation::Failure(AttemptOutcome::Unknown, Problem::new(Code::Connection, text))
     }
 }
@@ -138,7 +138,8 @@ pub(super) struct Failure {
 impl Failure {
     /// The failure for an operation that the [throttle](super::throttle) rejected.
     fn throttled() -> Failure {
-        let text = "the cluster is slower than this client's requests come; send fewer at once, or give them a longer deadline";
+        let text = "the cluster cannot keep up with this client; send fewer requests at once, or give them a \
+             longer deadline";
         let problem = Problem::new(Code::Overloaded, text);
         Failure { outcome: OperationOutcome::NotApplied, problem, unknown_because: None, attempts: 0 }
     }
@@ -313,7 +314,7 @@ impl Run<'_> {
             None => {
                 // A topology contains at least the node that sent it, so this happens only if that node is faulty.
                 self.sent.push((NodeId(0), now));
-                attempt.fail(Problem::new(Code::Connection, "no node of the cluster is known"));
+                attempt.fail(Problem::new(Code::Connection, "the client knows of no nodes in the cluster"));
             }
         }
         number
@@ -390,14 +391,14 @@ impl Run<'_> {
             let silent = slow_nodes.iter().chain(self.sent.iter().map(|(node, _)| node));
             let mut nodes: Vec<String> = silent.map(|node| view.name_of(*node)).collect();
             nodes.dedup();
-            let text = format!("no answer within {} ms from {}", deadline.as_millis(), nodes.join(", "));
+            let text = format!("no response within {} ms from {}", deadline.as_millis(), nodes.join(", "));
             Problem::new(Code::Timeout, text)
         };
         let problem = self.problem.unwrap_or_else(no_answer);
         let unanswered = sent.iter().find(|attempt| self.attempts.any_pending_of(&[**attempt]));
         let unknown_because = self.unknown_because.or_else(|| {
             let (node, _) = self.sent[*unanswered? as usize - 1];
-            let text = format!("{} did not answer", self.cluster.view().name_of(node));
+            let text = format!("{} did not respond", self.cluster.view().name_of(node));
             Some(Problem::new(Code::Timeout, text))
         });
         Failure {

@@ -270,8 +270,10 @@ impl Put {
             self;
         let mut reported = ReportedCopies::default();
         if requires_context && context.is_none() {
-            let problem =
-                Problem::new(Code::BadRequest, "nothing was seen of the key, so there is nothing to delete");
+            let problem = Problem::new(
+                Code::BadRequest,
+                "the context is empty (the read found no value), so there is nothing to delete",
+            );
             let outcome = OperationOutcome::NotApplied;
             let failure = Failure { outcome, problem, unknown_because: None, attempts: 0 };
             return Err(FailedWrite { failure, reported, found: None });
@@ -407,7 +409,7 @@ impl Operation for WriteOperation<'_> {
                     Outcome::Unknown => AttemptOutcome::Unknown,
                     Outcome::NotApplied => AttemptOutcome::NotApplied,
                 };
-                let no_reason = || Problem::new(Code::Unavailable, "the node did not say why");
+                let no_reason = || Problem::new(Code::Unavailable, "the node gave no reason");
                 let problem = written.problem.clone().unwrap_or_else(no_reason);
                 if written.found.is_some() {
                     *self.found = Some(written);

@@ -52,7 +52,7 @@ pub struct ReadAnswer {
 
 /// A key has several concurrent values where one was expected. The field is the number of values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("the key has {0} concurrent values; merge them with `update`, or choose with `latest`")]
+#[error("the key has {0} concurrent values; merge them with `update`, or pick one with `latest`")]
 pub struct Conflict(pub usize);
 
 impl Reading {

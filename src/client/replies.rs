@@ -25,7 +25,7 @@ use crate::protocol::wire::client::{Answer, Problem};
 
 /// How an attempt ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "nearly every reply is an answer")]
+#[expect(clippy::large_enum_variant, reason = "nearly every reply is the large `Answer` variant")]
 pub(super) enum Reply {
     /// The node responded.
     Answer(Answer),

@@ -129,7 +129,7 @@ pub(super) async fn run(
             // The key is a register and another writer got there first. Retry against its new value.
             Ok(Decided::NotDone(_)) if change_can_repeat && clock::now() < until => {}
             Ok(Decided::NotDone(_)) => {
-                let message = "somebody else has changed the key since it was read; update it again";
+                let message = "another client changed the key after it was read; retry the update";
                 let problem = Problem::new(Code::BadRequest, message);
                 return Err(FailedStep::Write(WriteError::NotApplied { problem }).into_error(written));
             }
@@ -141,7 +141,7 @@ pub(super) async fn run(
             let reason = UnmergedReason::Contention(ROUNDS_MAX);
             Err(UpdateError::Unmerged(Box::new(Unmerged { receipt, reason })))
         }
-        None => unreachable!("there were writes"),
+        None => unreachable!("the rounds only run out after a write has committed"),
     }
 }
 

@@ -68,7 +68,7 @@ pub struct Cursor(Checkpoint);
 
 /// The text is not a valid [`Cursor`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("the cursor is damaged: pass it on exactly as a watch reported it")]
+#[error("invalid cursor: pass it exactly as the watch reported it")]
 pub struct BadCursor;
 
 impl fmt::Display for Cursor {
@@ -142,7 +142,7 @@ pub struct Changes(stream::Boxed<Result<WatchEvent, ReadError>>);
 impl Changes {
     /// Waits for the next event. Cancel-safe: dropping the future loses no events.
     pub async fn next_event(&mut self) -> Result<WatchEvent, ReadError> {
-        self.0.next().await.expect("the stream has no end")
+        self.0.next().await.expect("the stream never ends")
     }
 }
 
