@@ -104,7 +104,11 @@ impl Caller {
             Some(Some((scheme, token))) if scheme.eq_ignore_ascii_case("bearer") => {
                 Some(token.trim().to_owned())
             }
-            Some(_) => return Err(unauthorized("write the header as `Authorization: Bearer TOKEN`")),
+            Some(_) => {
+                return Err(unauthorized(
+                    "malformed Authorization header: expected `Authorization: Bearer TOKEN`",
+                ));
+            }
             None => query.parsed("access_token", |token| Ok(token.to_owned()))?,
         };
         Ok(Caller { peer: Arc::clone(peer), token })
@@ -121,22 +125,25 @@ impl Caller {
         self.peer.set_authenticated();
         match role {
             role if role >= needed => Ok(()),
-            role => Err(forbidden(format!("your role is {role}, and this needs the role {needed}"))),
+            role => {
+                Err(forbidden(format!("this request requires the {needed} role, but your role is {role}")))
+            }
         }
     }
 
     fn role(&self, config: &Arc<GatewayConfig>) -> Result<Role, &'static str> {
         match (&self.token, &self.peer.certificate) {
             (Some(_), _) if config.http.tokens.is_none() => Err(
-                "the node takes no tokens: give it the file that `starling token add` writes (--tokens FILE)",
+                "this node has no tokens configured: start it with --tokens FILE (see `starling token add`)",
             ),
-            (Some(token), _) => config.tokens.role_of(token).ok_or("the token is unknown to this node"),
+            (Some(token), _) => config.tokens.role_of(token).ok_or("this node does not recognise the token"),
             (None, Some(_)) => self
                 .peer
                 .role(config)
                 .ok_or("the client certificate has expired, is no longer trusted, or has no role: see `starling cert client`"),
             (None, None) => {
-                Err("send `Authorization: Bearer TOKEN` (see `starling token`), or a client certificate")
+                Err("authentication required: send `Authorization: Bearer TOKEN` (see `starling token`) or \
+                     a client certificate")
             }
         }
     }
@@ -157,7 +164,7 @@ pub(super) fn check_origin(
     if config.http.origins.iter().chain(&own).any(|allowed| allowed.eq_ignore_ascii_case(origin)) {
         return Ok(Some(origin.to_owned()));
     }
-    Err(forbidden(format!("pages of {origin} may not use this node: add it to http.origins")))
+    Err(forbidden(format!("the origin {origin} is not allowed: add it to http.origins")))
 }
 
 fn unauthorized(message: &str) -> HttpError {

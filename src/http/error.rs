@@ -28,7 +28,7 @@ impl HttpError {
     pub(super) fn too_many(what: &str, max: usize) -> HttpError {
         Problem::new(
             Code::Overloaded,
-            format!("the node has {max} {what} already; try again, or another node"),
+            format!("the node has reached its limit of {max} {what}; retry later or use another node"),
         )
         .into()
     }

@@ -52,7 +52,8 @@ impl Siblings {
             Siblings::MultipleChoices => json(StatusCode::MULTIPLE_CHOICES, &ReadingJson::of(reading, false)),
             Siblings::Conflict => {
                 let message = format!(
-                    "the key has {} concurrent values: merge them and write the result with their context, or add `latest`",
+                    "the key has {} concurrent values: merge them and write the result with their context, \
+                     or add `latest` to read the newest",
                     reading.values().len()
                 );
                 let found = Found { values: reading.values().to_vec(), version: reading.version() };
@@ -106,7 +107,7 @@ impl KeyRequest<'_> {
             .ok_or_else(|| HttpError::too_many("requests", REQUESTS_MAX))?;
         let deadline = query.parsed("deadline", |text| match units::span(text, Bare::Refused)? {
             span if span.is_zero() || span > DEADLINE_MAX => {
-                Err(format!("write 1ms to {}s", DEADLINE_MAX.as_secs()))
+                Err(format!("must be between 1ms and {}s", DEADLINE_MAX.as_secs()))
             }
             span => Ok(span),
         })?;
@@ -146,7 +147,7 @@ impl KeyRequest<'_> {
         let (is_json, takes_latest) = (self.query.flag("json")?, self.query.flag("latest")?);
         if is_json && takes_latest {
             return Err(HttpError::bad_request(
-                "json shows all values, the latest one last: leave out latest",
+                "`json` and `latest` cannot be combined: `json` returns all values, with the newest last",
             ));
         }
         let reading = self.reading().await?;
@@ -186,7 +187,7 @@ impl KeyRequest<'_> {
         let seen = match self.basis(request)? {
             Basis::Condition(_) | Basis::Present if !is_majority => {
                 return Err(HttpError::bad_request(
-                    "a majority decides a write on a condition: leave out w and sloppy",
+                    "conditional writes always use a majority: omit `w` and `sloppy`",
                 ));
             }
             Basis::Condition(condition) => return self.write_if(Some(condition), value, ttl).await,
@@ -216,8 +217,8 @@ impl KeyRequest<'_> {
         Ok(match put.decide().await? {
             Decided::Done(receipt) => committed(&self.client, &receipt),
             Decided::NotDone(found) => {
-                let message =
-                    "the key is written on conditions, and has a value that this write has not seen";
+                let message = "the key uses conditional writes, and has a value that this write has not \
+                               seen; read it again";
                 not_done(HttpError::new(StatusCode::CONFLICT, "conflict", message), &found)
             }
         })
@@ -249,11 +250,7 @@ impl KeyRequest<'_> {
             next = found.version.map(Condition::Version).filter(|next| condition.is_none() && *next != tried);
         }
         Ok(not_done(
-            HttpError::new(
-                StatusCode::PRECONDITION_FAILED,
-                "condition_failed",
-                "the condition does not hold",
-            ),
+            HttpError::new(StatusCode::PRECONDITION_FAILED, "condition_failed", "the precondition failed"),
             &found,
         ))
     }
@@ -268,18 +265,20 @@ impl KeyRequest<'_> {
                 text::parse_context(text).map(|token| Basis::Context(Some(token)))
             }
             ((Some("*"), None, None), false) => Ok(Basis::Present),
-            ((Some(tag), None, None), false) if tag.starts_with("W/") => Err(
-                "If-Match takes one ETag, and it must be strong. A compressing proxy has probably weakened this one: \
-                 turn its compression off, or remove the W/"
-                    .to_owned(),
-            ),
+            ((Some(tag), None, None), false) if tag.starts_with("W/") => {
+                Err("If-Match requires a single strong ETag, but this one is weak, probably because of a \
+                     compressing proxy: turn off the proxy's compression, or remove the W/"
+                    .to_owned())
+            }
             ((Some(tag), None, None), false) => match tag.trim_matches('"').parse() {
                 Ok(version) => Ok(Basis::Condition(Condition::Version(version))),
-                Err(_) => Err("If-Match takes * or one ETag, as a GET or a PUT returned it".to_owned()),
+                Err(_) => Err("If-Match must be * or a single ETag returned by a GET or PUT".to_owned()),
             },
             ((None, Some("*"), None), false) => Ok(Basis::Condition(Condition::Absent)),
-            ((None, Some(_), None), false) => Err("If-None-Match takes only *".to_owned()),
-            _ => Err("give only one of If-Match, If-None-Match, Starling-Context and blind".to_owned()),
+            ((None, Some(_), None), false) => Err("If-None-Match must be *".to_owned()),
+            _ => {
+                Err("If-Match, If-None-Match, Starling-Context and `blind` are mutually exclusive".to_owned())
+            }
         };
         basis.map_err(HttpError::bad_request)
     }
@@ -287,7 +286,7 @@ impl KeyRequest<'_> {
     pub(super) async fn increment(self, request: &mut Request) -> Result<Response, HttpError> {
         if !matches!(self.basis(request)?, Basis::Current) || request.read_body(0).await.is_err() {
             return Err(HttpError::bad_request(
-                "an addition has no body, condition or context: write ?by=NUMBER",
+                "an increment cannot have a body, condition or context: pass the amount as ?by=NUMBER",
             ));
         }
         let number = self.query.parsed("by", text::parse_number)?.unwrap_or(1);

@@ -43,7 +43,7 @@ impl Request {
         match (values.next().map(HeaderValue::to_str), values.next()) {
             (None, _) => Ok(None),
             (Some(Ok(value)), None) => Ok(Some(value.trim())),
-            _ => Err(HttpError::bad_request(format!("send the header {name} once, in ASCII"))),
+            _ => Err(HttpError::bad_request(format!("the {name} header must be ASCII and appear only once"))),
         }
     }
 
@@ -53,11 +53,13 @@ impl Request {
             self.header("content-encoding")?.is_some_and(|coding| !coding.eq_ignore_ascii_case("identity"));
         if is_encoded || self.header("content-range")?.is_some() {
             return Err(HttpError::bad_request(
-                "a body is stored as it is: send it without Content-Encoding and Content-Range",
+                "Content-Encoding and Content-Range are not supported: the body is stored verbatim",
             ));
         }
-        let too_large =
-            || Problem::new(Code::ValueTooLarge, format!("the body has more than {bytes_max} bytes")).into();
+        let too_large = || {
+            Problem::new(Code::ValueTooLarge, format!("the body exceeds the limit of {bytes_max} bytes"))
+                .into()
+        };
         let announced = self.header("content-length")?.and_then(|length| length.parse::<usize>().ok());
         if announced > Some(bytes_max) {
             return Err(too_large());
@@ -72,7 +74,7 @@ impl Request {
                 body.extend_from_slice(&chunk);
             }
             match announced.filter(|announced| *announced != body.len()) {
-                Some(announced) => Err(incomplete(format!("it has {} of {announced} bytes", body.len()))),
+                Some(announced) => Err(incomplete(format!("received {} of {announced} bytes", body.len()))),
                 None => Ok(body.into()),
             }
         };

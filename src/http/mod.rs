@@ -40,7 +40,7 @@ use crate::transport::Credentials;
 use crate::transport::http3::Http3Connection;
 use crate::transport::latch::Latch;
 
-const OPENING: &str = "the node is opening its data";
+const OPENING: &str = "the node is opening its data directory";
 const STOPPING: &str = "the node is stopping";
 
 /// The gateway's settings and dependencies. They can be replaced while the node runs.
@@ -139,7 +139,7 @@ impl Gateway {
     /// A client whose requests all go to this node.
     async fn client(&self) -> Result<Client, HttpError> {
         let waited = async_std::future::timeout(limits::READ_TIMEOUT, self.client.lock()).await;
-        let mut client = waited.map_err(|_| not_ready("the node does not answer"))?;
+        let mut client = waited.map_err(|_| not_ready("the node is not responding"))?;
         if let Some(client) = &*client {
             return Ok(client.clone());
         }

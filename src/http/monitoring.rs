@@ -17,7 +17,8 @@ pub(super) struct ResponseCounts(IntCounterVec);
 impl ResponseCounts {
     pub(super) fn new() -> ResponseCounts {
         let about = Opts::new("starling_http_responses_total", "Responses to HTTP requests.");
-        let counts = IntCounterVec::new(about, &["protocol", "code"]).expect("the names are valid");
+        let counts =
+            IntCounterVec::new(about, &["protocol", "code"]).expect("the metric and label names are valid");
         // The encoder rejects a metric that has no series.
         counts.with_label_values(&["http/1.1", "200"]).reset();
         ResponseCounts(counts)

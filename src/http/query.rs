@@ -19,11 +19,11 @@ impl Query {
             let Some(name) = known.iter().find(|known| known.eq_ignore_ascii_case(name)) else {
                 let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
                 return Err(HttpError::bad_request(format!(
-                    "{name:?} is no parameter of this request; it takes {known}"
+                    "unknown parameter {name:?}; this request accepts {known}"
                 )));
             };
             if values.insert(*name, percent_decode_str(&value.replace('+', " ")).collect()).is_some() {
-                return Err(HttpError::bad_request(format!("the parameter {name} is given twice")));
+                return Err(HttpError::bad_request(format!("duplicate parameter {name}")));
             }
         }
         Ok(Query(values))
@@ -52,7 +52,7 @@ impl Query {
         let parse = |text: &str| match text.to_ascii_lowercase().as_str() {
             "" | "true" | "1" | "yes" => Ok(true),
             "false" | "0" | "no" => Ok(false),
-            _ => Err(format!("{text:?} is neither true nor false")),
+            _ => Err(format!("expected true or false, got {text:?}")),
         };
         self.parsed(name, parse)
     }

@@ -205,7 +205,7 @@ fn without_route(method: &Method, path: &str) -> Response {
         response
     } else {
         let hint = if path.starts_with("/v1/counter") { "; read a counter at /v1/value?key=KEY" } else { "" };
-        let message = format!("this path takes {methods}{hint}");
+        let message = format!("method not allowed; this path supports {methods}{hint}");
         HttpError::new(StatusCode::METHOD_NOT_ALLOWED, "no_such_method", message).into_response()
     };
     set_header(&mut response, "allow", Some(methods));

@@ -21,7 +21,7 @@ impl Tokens {
         let parsed = std::fs::read_to_string(path)
             .map_err(|error| error.to_string())
             .and_then(|text| Tokens::parse(&text));
-        parsed.map_err(|why| format!("the tokens {} cannot be used: {why}", path.display()))
+        parsed.map_err(|why| format!("cannot load the token file {}: {why}", path.display()))
     }
 
     fn parse(text: &str) -> Result<Tokens, String> {
@@ -38,7 +38,8 @@ impl Tokens {
                 }
                 _ => {
                     return Err(format!(
-                        "line {number} is not NAME ROLE SHA256, as `starling token add` writes it"
+                        "line {number} is malformed: expected NAME ROLE SHA256, as written by \
+                         `starling token add`"
                     ));
                 }
             }

@@ -46,7 +46,7 @@ impl KeyRequest<'_> {
 
     pub(in crate::http) async fn delete_prefix(self, request: &mut Request) -> Result<Response, HttpError> {
         if !matches!(self.basis(request)?, Basis::Current) {
-            return Err(HttpError::bad_request("a prefix deletion takes no condition or context"));
+            return Err(HttpError::bad_request("a prefix deletion cannot have a condition or context"));
         }
         let key = |name| self.query.bytes(name).unwrap_or_default();
         let deletion = self.client.delete_prefix(key("prefix")).after(key("after")).w(self.level("w")?);
@@ -82,7 +82,7 @@ impl KeyRequest<'_> {
     fn limit(&self) -> Result<Option<usize>, HttpError> {
         self.query.parsed("limit", |text| match text.parse() {
             Ok(limit @ 1..=LISTED_KEYS_MAX) => Ok(limit),
-            _ => Err(format!("write a number from 1 to {LISTED_KEYS_MAX}")),
+            _ => Err(format!("must be a number from 1 to {LISTED_KEYS_MAX}")),
         })
     }
 
