@@ -69,7 +69,7 @@ pub enum AuthorityError {
         source: io::Error,
     },
     /// The directory's files do not form a usable CA.
-    #[error("the authority in {} is of no use: {problem}", dir.display())]
+    #[error("cannot use the CA in {}: {problem}", dir.display())]
     Damaged {
         /// The CA's directory.
         dir: PathBuf,
@@ -80,15 +80,13 @@ pub enum AuthorityError {
     #[error(transparent)]
     Name(#[from] IdentityError),
     /// The user has no home directory in which to keep a development CA.
-    #[error(
-        "no home directory is known, so there is no place for a development authority: set {CONFIG_DIR_VARIABLE}"
-    )]
+    #[error("cannot find a home directory in which to store the development CA: set {CONFIG_DIR_VARIABLE}")]
     NoHome,
     /// The certificate could not be generated.
-    #[error("a certificate could not be made: {0}")]
+    #[error("cannot generate a certificate: {0}")]
     Generation(#[from] rcgen::Error),
     /// The operating system could not supply random bytes.
-    #[error("the system gave no random bytes: {0}")]
+    #[error("cannot get random bytes from the operating system: {0}")]
     Randomness(getrandom::Error),
 }
 
@@ -140,19 +138,20 @@ impl Authority {
         let unusable = |problem: String| AuthorityError::Damaged { dir: dir.to_owned(), problem };
         let damaged = |problem: String| {
             unusable(format!(
-                "{problem}; restore its two files ({CERTIFICATE_FILE} and {KEY_FILE}), or remove the directory to \
-                 begin with a new authority, which makes all that it issued worthless"
+                "{problem}; restore {CERTIFICATE_FILE} and {KEY_FILE}, or remove the directory and create a \
+                 new CA, in which case every certificate must be reissued"
             ))
         };
         let read = |file: &str| {
             let path = dir.join(file);
-            let text = fs::read(&path).map_err(|error| io_error("reading the authority's", &path, error))?;
+            let text = fs::read(&path).map_err(|error| io_error("reading the CA file", &path, error))?;
             Pem::read(&text).map_err(|problem| damaged(format!("{file} cannot be used: {problem}")))
         };
         let (certificates, key) = (read(CERTIFICATE_FILE)?, read(KEY_FILE)?);
         let key = key.key().map_err(|problem| damaged(format!("{KEY_FILE} cannot be used: {problem}")))?;
-        let key = KeyPair::try_from(&key)
-            .map_err(|_| damaged(format!("{KEY_FILE} holds a key of a kind that cannot sign here")))?;
+        let key = KeyPair::try_from(&key).map_err(|_| {
+            damaged(format!("{KEY_FILE} contains a key type that is not supported for signing"))
+        })?;
         let certificate = certificates
             .certificates()
             .map_err(|problem| damaged(format!("{CERTIFICATE_FILE} cannot be used: {problem}")))?
@@ -161,9 +160,11 @@ impl Authority {
             .map_err(|error| error.to_string())
             .map(|(_, parsed)| parsed.public_key().subject_public_key.data == key.public_key_raw())
             .and_then(|belongs| Ok((belongs, Validity::of(&certificate)?)))
-            .map_err(|error| damaged(format!("{CERTIFICATE_FILE} holds no certificate ({error})")))?;
+            .map_err(|error| {
+                damaged(format!("{CERTIFICATE_FILE} does not contain a valid certificate ({error})"))
+            })?;
         if !belongs {
-            return Err(damaged(format!("{KEY_FILE} does not belong to {CERTIFICATE_FILE}")));
+            return Err(damaged(format!("{KEY_FILE} does not match {CERTIFICATE_FILE}")));
         }
         if let Err(error) = validity.check(UnixTime::now()) {
             let problem = validity::explain(FileRole::Authority, &error);
@@ -194,7 +195,7 @@ impl Authority {
         let saved = self.write_draft(&draft).and_then(|()| {
             // A rename replaces an empty directory but fails on any other, so only one of several racing
             // processes succeeds.
-            fs::rename(&draft, dir).map_err(|source| io_error("creating the authority", dir, source))?;
+            fs::rename(&draft, dir).map_err(|source| io_error("creating the CA", dir, source))?;
             sync_dir(parent)
         });
         if saved.is_err() {
@@ -230,7 +231,7 @@ impl Authority {
         }
         match Authority::create("Starling development authority")?.save(dir) {
             Ok(()) => {
-                tracing::info!(dir = %dir.display(), "made a development authority");
+                tracing::info!(dir = %dir.display(), "created a development CA");
                 Authority::load(dir)
             }
             // Another process may have created the CA first. If not, report the error from `save`.
@@ -417,7 +418,7 @@ mod tests {
         });
         assert!(made.iter().all(|certificate| *certificate == made[0]));
         let left: Vec<_> = fs::read_dir(home.parent().unwrap()).unwrap().collect();
-        assert_eq!(left.len(), 1, "nothing but the authority stays: {left:?}");
+        assert_eq!(left.len(), 1, "only the CA should remain: {left:?}");
         let mode = fs::metadata(home.join(KEY_FILE)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }
@@ -451,7 +452,7 @@ mod tests {
 
         fs::write(home.join(KEY_FILE), KeyPair::generate().unwrap().serialize_pem()).unwrap();
         let message = Authority::load_or_create(&home).unwrap_err().to_string();
-        assert!(message.contains("does not belong") && message.contains("restore"), "{message}");
+        assert!(message.contains("does not match") && message.contains("restore"), "{message}");
 
         fs::remove_file(home.join(KEY_FILE)).unwrap();
         let message = Authority::load_or_create(&home).unwrap_err().to_string();

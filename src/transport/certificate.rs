@@ -51,7 +51,7 @@ pub enum CredentialsError {
         source: io::Error,
     },
     /// The contents are not a usable certificate or key.
-    #[error("{role} {origin} is of no use: {problem}")]
+    #[error("{role} {origin} cannot be used: {problem}")]
     Unusable {
         /// Which of the three parts.
         role: FileRole,
@@ -62,7 +62,8 @@ pub enum CredentialsError {
     },
     /// The private key does not match the certificate.
     #[error(
-        "the key {key} does not belong to the certificate {chain}: give the two files that were issued together"
+        "the private key {key} does not match the certificate {chain}: use the two files that were issued \
+         together"
     )]
     KeyMismatch {
         /// The certificate file.
@@ -71,7 +72,7 @@ pub enum CredentialsError {
         key: String,
     },
     /// The certificate does not verify against this CA.
-    #[error("the certificate {chain} cannot be trusted under the authority {ca}: {problem}")]
+    #[error("cannot verify the certificate {chain} against the CA {ca}: {problem}")]
     NotTrusted {
         /// The certificate file.
         chain: String,
@@ -81,7 +82,7 @@ pub enum CredentialsError {
         problem: String,
     },
     /// The certificate has no valid Starling identity.
-    #[error("the certificate {chain}: {source}")]
+    #[error("cannot use the certificate {chain}: {source}")]
     Identity {
         /// The certificate file.
         chain: String,
@@ -104,15 +105,15 @@ pub enum FileRole {
 impl fmt::Display for FileRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            FileRole::Authority => "the authority (--ca)",
+            FileRole::Authority => "the CA certificate (--ca)",
             FileRole::Certificate => "the certificate (--cert)",
             FileRole::Key => "the private key (--key)",
         })
     }
 }
 
-const KEY_AS_FILE_NAME: &str = "write the text to a file that only its user can read, and give the name of that file; all \
-    users of this machine can see the arguments of a command";
+const KEY_AS_FILE_NAME: &str = "command-line arguments are visible to all users of this machine, so save the \
+     text in a file that only its owner can read, and pass that file's name";
 
 /// A PEM text and its origin, for error messages.
 struct Source {
@@ -247,7 +248,7 @@ impl Credentials {
                     key: key.origin.clone(),
                 });
             }
-            Err(error) => return Err(key.unusable(format!("the key cannot be used ({error})"))),
+            Err(error) => return Err(key.unusable(format!("the key is invalid or unsupported ({error})"))),
         }
 
         let roots = ca.certificates()?;
@@ -337,10 +338,10 @@ mod tests {
         assert!(Credentials::load(&ca, &cert, &key).is_ok());
         says(&missing, &cert, &key, &["--ca", "missing.pem", "cannot be read"]);
         says(&empty, &cert, &key, &["--ca", "empty.pem", "it is empty"]);
-        says(&ca, &damaged, &key, &["--cert", "damaged.pem", "damaged"]);
+        says(&ca, &damaged, &key, &["--cert", "damaged.pem", "corrupt"]);
         says(&ca, &cert, &ca, &["--key", "ca.pem", "no private key"]);
-        says(&ca, &cert, &other_key, &["n1.pem", "b.key", "does not belong"]);
-        says(&other_ca, &cert, &key, &["n1.pem", "other.pem", "another authority"]);
+        says(&ca, &cert, &other_key, &["n1.pem", "b.key", "does not match"]);
+        says(&other_ca, &cert, &key, &["n1.pem", "other.pem", "untrusted CA"]);
         says(&ca, &ca, &key, &["ca.pem", "no Starling identity"]);
     }
 

@@ -84,7 +84,7 @@ const RESET_INTERVAL_MIN: Duration = Duration::from_millis(1);
 /// The maximum number of established links waiting for [`Endpoint::accept`].
 const BACKLOG_LINKS_MAX: usize = 128;
 
-const NO_PROTOCOL_REASON: &str = "no protocol was agreed on";
+const NO_PROTOCOL_REASON: &str = "no application protocol was negotiated";
 
 /// How long [`Endpoint::close`] waits for the other sides to acknowledge the close.
 const CLOSE_WAIT: Duration = Duration::from_secs(2);
@@ -232,7 +232,7 @@ type Refusal = Arc<OnceLock<String>>;
 impl Drop for Inner {
     fn drop(&mut self) {
         // This also ends the accept loop, which holds its own handle to the quinn endpoint.
-        self.quinn.close(VarInt::from_u32(CloseCode::DONE.0), b"the endpoint is gone");
+        self.quinn.close(VarInt::from_u32(CloseCode::DONE.0), b"the endpoint was dropped");
     }
 }
 
@@ -414,7 +414,7 @@ impl Endpoint {
         }
         self.inner.quinn.close(VarInt::from_u32(CloseCode::DONE.0), reason.as_bytes());
         if within(CLOSE_WAIT, self.inner.quinn.wait_idle()).await.is_none() {
-            tracing::debug!("closed without waiting for every other side");
+            tracing::debug!("closed the endpoint before every peer had acknowledged");
         }
     }
 }

@@ -20,7 +20,8 @@ const CRYPTO_ERRORS: u64 = 0x100;
 pub enum BindError {
     /// The port is already in use.
     #[error(
-        "UDP port {} at {} is in use: stop the process that has it, or listen elsewhere (port 0 lets the system pick)",
+        "UDP port {} at {} is in use: stop the process that is using it, or choose another port (0 picks a \
+         free one)",
         address.port(), address.ip()
     )]
     InUse {
@@ -28,13 +29,17 @@ pub enum BindError {
         address: SocketAddr,
     },
     /// No interface of this machine has the address.
-    #[error("{} is no address of this machine: listen on one that is, or on 0.0.0.0 or [::] for all", address.ip())]
+    #[error(
+        "{} is not an address of this machine: listen on a local address, or on 0.0.0.0 or [::] for all \
+         interfaces",
+        address.ip()
+    )]
     NotHere {
         /// The requested listen address.
         address: SocketAddr,
     },
     /// Accepting connections requires a node certificate.
-    #[error("{identity} cannot accept links: that takes a node's certificate (`starling cert node`)")]
+    #[error("{identity} cannot accept connections: a node certificate is required (`starling cert node`)")]
     NotANode {
         /// The identity in the credentials.
         identity: Identity,
@@ -43,7 +48,7 @@ pub enum BindError {
     #[error("{0}")]
     Tls(String),
     /// Any other failure.
-    #[error("UDP address {address} cannot be opened: {source}")]
+    #[error("cannot open a UDP socket on {address}: {source}")]
     Io {
         /// The requested listen address.
         address: SocketAddr,
@@ -73,7 +78,8 @@ impl From<TlsError> for BindError {
 pub enum ConnectError {
     /// The handshake timed out: there is no node at the address, or the network drops UDP packets.
     #[error(
-        "nobody answers at {address} (waited {:.1} s): is the node running, and is UDP let through?",
+        "no response from {address} after {:.1} s: check that the node is running and that UDP is not \
+         blocked",
         waited.as_secs_f64()
     )]
     NobodyAnswers {
@@ -91,7 +97,7 @@ pub enum ConnectError {
         problem: String,
     },
     /// The node does not accept this side's certificate.
-    #[error("{address} refused this side's certificate: {problem}")]
+    #[error("{address} rejected our certificate: {problem}")]
     OurCertificate {
         /// The dialled address.
         address: SocketAddr,
@@ -99,7 +105,7 @@ pub enum ConnectError {
         problem: String,
     },
     /// The certificates are valid, but the other side refused this link.
-    #[error("{address} refused the link: {reason}")]
+    #[error("{address} refused the connection: {reason}")]
     Refused {
         /// The dialled address.
         address: SocketAddr,
@@ -109,14 +115,14 @@ pub enum ConnectError {
         reason: String,
     },
     /// The other side has reached its limit of links or handshakes.
-    #[error("{address} has as many connections as it allows: try again later or another node")]
+    #[error("{address} has reached its connection limit: retry later or use another node")]
     Busy {
         /// The dialled address.
         address: SocketAddr,
     },
     /// The two sides have no protocol version in common.
     #[error(
-        "{address} does not speak {}: it runs another version of Starling, or another program altogether",
+        "{address} does not speak {}: it runs an incompatible version of Starling, or a different program",
         protocol.name()
     )]
     WrongProtocol {
@@ -126,7 +132,7 @@ pub enum ConnectError {
         protocol: Protocol,
     },
     /// The other side's certificate is trusted, but is not a node certificate.
-    #[error("{address} is no Starling node: {found}")]
+    #[error("{address} is not a Starling node: {found}")]
     NotANode {
         /// The dialled address.
         address: SocketAddr,
@@ -134,7 +140,7 @@ pub enum ConnectError {
         found: String,
     },
     /// The address cannot be dialled from this endpoint.
-    #[error("{address} cannot be dialled from here: {problem}")]
+    #[error("cannot connect to {address} from this socket: {problem}")]
     BadAddress {
         /// The requested address.
         address: SocketAddr,
@@ -145,7 +151,7 @@ pub enum ConnectError {
     #[error("this endpoint is closed")]
     EndpointClosed,
     /// Any other failure.
-    #[error("the link to {address} broke while it was established: {problem}")]
+    #[error("the connection to {address} failed during the handshake: {problem}")]
     Broken {
         /// The dialled address.
         address: SocketAddr,
@@ -210,7 +216,7 @@ impl ConnectError {
             other => match to_link_error(other) {
                 LinkError::ClosedThere { code: CloseCode::BUSY, .. } => ConnectError::Busy { address },
                 LinkError::ClosedThere { code, reason } => ConnectError::Refused { address, code, reason },
-                LinkError::TimedOut => broken("the other side fell silent".to_owned()),
+                LinkError::TimedOut => broken("the peer stopped responding".to_owned()),
                 other => broken(other.to_string()),
             },
         }

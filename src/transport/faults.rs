@@ -31,13 +31,13 @@ pub const DELAY_MILLIS_MAX: u32 = 60_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum FaultError {
     /// A probability above one.
-    #[error("a probability is at most 1000 per mille")]
+    #[error("a probability cannot exceed 1000 per mille")]
     Probability,
     /// A delay beyond [`DELAY_MILLIS_MAX`].
-    #[error("a delay with its jitter is at most {DELAY_MILLIS_MAX} ms")]
+    #[error("delay plus jitter cannot exceed {DELAY_MILLIS_MAX} ms")]
     Delay,
     /// Inbound datagrams can only be dropped, by a cut or by random loss.
-    #[error("inbound datagrams can be cut or lost; delay, duplicate and reorder them where they are sent")]
+    #[error("inbound datagrams can only be dropped; delay, duplicate or reorder them at the sender")]
     InboundOnlyCutOrLoss,
 }
 

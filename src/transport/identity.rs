@@ -85,15 +85,15 @@ pub enum Identity {
 pub enum IdentityError {
     /// A name is invalid. The rules are strict because names appear unescaped in URIs and file names.
     #[error(
-        "{name:?} cannot be a name: use 1 to {NAME_BYTES_MAX} letters, digits, dots, hyphens or underscores, \
-         and a letter or digit first"
+        "{name:?} is not a valid name: use 1 to {NAME_BYTES_MAX} letters, digits, dots, hyphens or \
+         underscores, starting with a letter or digit"
     )]
     BadName {
         /// The rejected name.
         name: String,
     },
     /// The role is not `reader`, `writer` or `admin`.
-    #[error("{role:?} is no role: use reader, writer or admin")]
+    #[error("{role:?} is not a role: use reader, writer or admin")]
     UnknownRole {
         /// The rejected role.
         role: String,
@@ -106,15 +106,17 @@ pub enum IdentityError {
     },
     /// The certificate contains no Starling identity.
     #[error(
-        "the certificate names no Starling identity (a {SCHEME} URI among its alternative names); \
+        "the certificate has no Starling identity (a {SCHEME} URI among its subject alternative names); \
          issue one with `starling cert node` or `starling cert client`"
     )]
     Missing,
     /// The certificate contains more than one identity, which would let its holder choose between them.
-    #[error("the certificate names more than one Starling identity")]
+    #[error("the certificate has more than one Starling identity")]
     Ambiguous,
     /// The URI has the right scheme, but is malformed.
-    #[error("{uri:?} is no identity: expected {SCHEME}node/CLUSTER/NAME or {SCHEME}client/ROLE/NAME")]
+    #[error(
+        "{uri:?} is not a valid identity: expected {SCHEME}node/CLUSTER/NAME or {SCHEME}client/ROLE/NAME"
+    )]
     Malformed {
         /// The URI in the certificate.
         uri: String,

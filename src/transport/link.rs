@@ -66,7 +66,7 @@ impl CloseCode {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum LinkError {
     /// This side closed the link.
-    #[error("this side closed the link: {reason}")]
+    #[error("connection closed locally: {reason}")]
     ClosedHere {
         /// The code that we sent.
         code: CloseCode,
@@ -74,7 +74,7 @@ pub enum LinkError {
         reason: String,
     },
     /// The other side closed the link.
-    #[error("the other side closed the link: {reason}")]
+    #[error("connection closed by peer: {reason}")]
     ClosedThere {
         /// The code that we received.
         code: CloseCode,
@@ -82,19 +82,19 @@ pub enum LinkError {
         reason: String,
     },
     /// The other side has finished sending. Frames may still flow in the other direction.
-    #[error("the other side has sent all it had")]
+    #[error("the peer has finished sending")]
     Finished,
     /// Nothing was received during the idle timeout: the other side or the network is down.
-    #[error("nothing was heard from the other side for too long")]
+    #[error("connection timed out: the peer stopped responding")]
     TimedOut,
     /// The other side sent an over-long frame, so this side closed the link.
     #[error(transparent)]
     FrameTooLong(#[from] FrameTooLong),
     /// A stateless reset: the other side restarted, or it closed the link and the close message was lost.
-    #[error("the link broke: the other side no longer knows it")]
+    #[error("connection reset by peer, which has restarted or already closed it")]
     Forgotten,
     /// Anything else that ends a connection.
-    #[error("the link broke: {0}")]
+    #[error("connection failed: {0}")]
     Broken(String),
 }
 
@@ -205,7 +205,7 @@ impl Link {
         async_std::task::spawn(async move {
             let error = watched.connection.closed().await;
             tracing::debug!(other = %watched.identity, address = %watched.connection.remote_address(), %error,
-                "a link is over");
+                "connection closed");
             watched.outbox.close();
             watched.bulk.close();
             drop(permit);
@@ -381,7 +381,7 @@ impl LinkReceiver {
             let failed = match self.stream.read_chunks(&mut self.chunks).await {
                 Ok(Some(count)) => self.feed(count, out).err(),
                 Ok(None) if self.reader.is_between_frames() => Some(LinkError::Finished),
-                Ok(None) => Some(self.violation("the stream ended within a frame")),
+                Ok(None) => Some(self.violation("the stream ended in the middle of a frame")),
                 Err(ReadError::ConnectionLost(error)) => Some(self.shared.to_link_error(error)),
                 Err(error) => Some(LinkError::Broken(error.to_string())),
             };
@@ -411,7 +411,7 @@ impl LinkReceiver {
 
 impl Drop for LinkReceiver {
     fn drop(&mut self) {
-        self.shared.close(CloseCode::DONE, "nobody reads this link any more");
+        self.shared.close(CloseCode::DONE, "the receiver was dropped");
     }
 }
 
@@ -472,7 +472,7 @@ async fn write_batches(shared: Arc<Shared>, mut stream: SendStream) {
                 let _ = stream.finish();
                 match stream.stopped().await {
                     Ok(None) => shared.outbox.set_finished(),
-                    Ok(Some(_)) => shared.close(CloseCode::VIOLATION, "the other side stopped reading"),
+                    Ok(Some(_)) => shared.close(CloseCode::VIOLATION, "the peer stopped reading"),
                     Err(_) => {}
                 }
                 return;

@@ -18,13 +18,13 @@ const BUFFER_KEPT_BYTES_MAX: usize = 1 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum PushError {
     /// The link is closed, or [finishing](super::link::LinkSender::finish).
-    #[error("the link is closed")]
+    #[error("the connection is closed")]
     Closed,
     /// The queue is full: the other side, or the network, is slower than the senders.
-    #[error("the link's queue is full")]
+    #[error("the connection's send queue is full")]
     Full,
     /// The frame exceeds the other side's limit, which would make it close the link.
-    #[error("a frame of {bytes} bytes is too long, at most {max} are allowed on this link")]
+    #[error("a frame of {bytes} bytes is too long: the limit on this connection is {max}")]
     TooLong {
         /// The length of the payload.
         bytes: usize,

@@ -20,7 +20,7 @@ const LINE_CHARS: usize = 64;
 /// The base64 encoding of [`BEGIN`], without the last characters, which depend on what follows.
 const BEGIN_IN_BASE64: &str = "LS0tLS1CRUdJTi";
 
-const DAMAGED: &str = "its PEM text is damaged; copy the file again from where it was issued";
+const DAMAGED: &str = "its PEM data is corrupt; copy the original file again";
 
 /// The blocks of a PEM text.
 pub(super) struct Pem(Vec<Block>);
@@ -43,9 +43,8 @@ impl Pem {
         let mut rest = text.as_str();
         while let Some((_, after)) = rest.split_once(BEGIN) {
             let (label, after) = after.split_once(DASHES).ok_or(DAMAGED)?;
-            let (body, after) = after
-                .split_once(END)
-                .ok_or("its PEM text is cut off: the line that begins with -----END is missing")?;
+            let (body, after) =
+                after.split_once(END).ok_or("its PEM data is truncated: the -----END line is missing")?;
             let (end, after) = after.split_once(DASHES).ok_or(DAMAGED)?;
             if label != end {
                 return Err(DAMAGED);
@@ -67,8 +66,8 @@ impl Pem {
         let text = self.certificate_text();
         if text.is_empty() {
             return Err(match self.keys().next() {
-                Some(_) => "it holds no certificate but a private key: were two files mixed up?",
-                None => "it holds no certificate (a block that begins with BEGIN CERTIFICATE)",
+                Some(_) => "it contains a private key but no certificate: were two files mixed up?",
+                None => "it contains no certificate (no BEGIN CERTIFICATE block)",
             });
         }
         CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(|_| DAMAGED)
@@ -76,19 +75,16 @@ impl Pem {
 
     /// The first private key.
     pub(super) fn key(&self) -> Result<PrivateKeyDer<'static>, Problem> {
-        let key = self
-            .keys()
-            .next()
-            .ok_or("it holds no private key (a block that begins with BEGIN PRIVATE KEY)")?;
+        let key = self.keys().next().ok_or("it contains no private key (no BEGIN PRIVATE KEY block)")?;
         // Old versions of OpenSSL mark encryption in a header within the block.
         if key.label.starts_with("ENCRYPTED") || key.text.contains(",ENCRYPTED") {
-            return Err("its private key is encrypted, and there is nobody to ask for the password: \
-                        decrypt it with `openssl pkey`");
+            return Err(
+                "its private key is encrypted, which is not supported: decrypt it with `openssl pkey`",
+            );
         }
         if key.label.starts_with("OPENSSH") {
-            return Err(
-                "its private key has the form of OpenSSH: turn a copy of it into PEM with `ssh-keygen -p -m PKCS8 -f COPY`",
-            );
+            return Err("its private key is in OpenSSH format: convert a copy to PEM with \
+                 `ssh-keygen -p -m PKCS8 -f COPY`");
         }
         PrivateKeyDer::from_pem_slice(key.text.as_bytes()).map_err(|_| DAMAGED)
     }
@@ -145,11 +141,11 @@ fn explain_missing_block(bytes: &[u8], text: &str) -> Problem {
     match bytes {
         [] => "it is empty",
         // An ASN.1 SEQUENCE with a long-form length, which is how a DER certificate or key starts.
-        [0x30, 0x81 | 0x82, ..] => "it is in binary form (DER): convert it to PEM with `openssl`",
+        [0x30, 0x81 | 0x82, ..] => "it is in binary (DER) format: convert it to PEM with `openssl`",
         _ if text.trim_start().starts_with(BEGIN_IN_BASE64) => {
-            "it is a PEM text that was encoded once more: decode it with `base64 -d`"
+            "it is base64-encoded PEM: decode it with `base64 -d`"
         }
-        _ => "it is no PEM text (one with lines that begin with -----BEGIN and -----END)",
+        _ => "it is not in PEM format (no -----BEGIN and -----END lines)",
     }
 }
 
@@ -210,12 +206,12 @@ mod tests {
         let der = Pem::read(issued.chain.as_bytes()).unwrap().certificates().unwrap().remove(0);
         for (problem, words) in [
             (key(b""), "empty"),
-            (key(b"hello"), "no PEM text"),
+            (key(b"hello"), "not in PEM format"),
             (key(&der), "DER"),
             (key(b"LS0tLS1CRUdJTiBQUklWQVRF"), "base64 -d"),
-            (key(&issued.key.as_bytes()[..100]), "cut off"),
-            (key(issued.key.replace("END P", "END Q").as_bytes()), "damaged"),
-            (key(issued.key.replace("MIG", "M*G").as_bytes()), "damaged"),
+            (key(&issued.key.as_bytes()[..100]), "truncated"),
+            (key(issued.key.replace("END P", "END Q").as_bytes()), "corrupt"),
+            (key(issued.key.replace("MIG", "M*G").as_bytes()), "corrupt"),
             (key(issued.chain.as_bytes()), "no private key"),
             (key(issued.key.replace("PRIVATE", "ENCRYPTED PRIVATE").as_bytes()), "encrypted"),
             (certificates(issued.key.as_bytes()), "mixed up"),

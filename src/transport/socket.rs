@@ -50,7 +50,7 @@ pub(super) fn open(listen: SocketAddr) -> io::Result<UdpSocket> {
     if listen.is_ipv6() {
         // Some systems have no dual-stack sockets; there the socket serves IPv6 only.
         if let Err(error) = socket.set_only_v6(false) {
-            tracing::debug!(%error, "the socket serves IPv6 only");
+            tracing::debug!(%error, "cannot enable dual-stack mode; the socket is IPv6 only");
         }
     }
     for (name, result) in [
@@ -58,7 +58,7 @@ pub(super) fn open(listen: SocketAddr) -> io::Result<UdpSocket> {
         ("send", socket.set_send_buffer_size(BUFFER_BYTES)),
     ] {
         if let Err(error) = result {
-            tracing::debug!(%error, "the {name} buffer keeps its size");
+            tracing::debug!(%error, "cannot resize the {name} buffer");
         }
     }
     // Linux silently caps the size, and reports twice what it granted.
@@ -206,7 +206,7 @@ impl AsyncUdpSocket for Socket {
                     if errors >= RECEIVE_ERRORS_MAX {
                         return Poll::Ready(Err(error));
                     }
-                    tracing::debug!(%error, "a receive failed");
+                    tracing::debug!(%error, "cannot receive from the socket");
                 }
             }
         }

@@ -71,7 +71,7 @@ impl Protocol {
 
 /// TLS could not be set up with these credentials.
 #[derive(Debug, Error)]
-#[error("TLS cannot be set up: {0}")]
+#[error("cannot set up TLS: {0}")]
 pub struct TlsError(String);
 
 impl TlsError {
@@ -183,14 +183,14 @@ pub(super) fn explain_certificate_error(error: &rustls::Error, usage: &str) -> S
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             format!("its subject alternative names do not include DNS:{NODE_SERVER_NAME}")
         }
-        other => format!("the certificate is not acceptable ({other:?})"),
+        other => format!("the certificate was rejected ({other:?})"),
     }
 }
 
-pub(super) const NO_CERTIFICATE: &str = "no certificate was shown: give --ca, --cert and --key";
+pub(super) const NO_CERTIFICATE: &str = "no certificate was presented: specify --ca, --cert and --key";
 
-const UNKNOWN_AUTHORITY: &str = "the certificate is signed by another authority than the one trusted here: \
-    both sides need certificates of one authority (--ca, --cert, --key)";
+const UNKNOWN_AUTHORITY: &str = "the certificate is signed by an untrusted CA: both sides need certificates \
+     from the same CA (--ca, --cert, --key)";
 
 /// Explains a received TLS alert (RFC 8446, 6.2); `None` if it is not about certificates.
 pub(super) fn explain_alert(alert: u8) -> Option<&'static str> {
@@ -200,7 +200,7 @@ pub(super) fn explain_alert(alert: u8) -> Option<&'static str> {
         AlertDescription::BadCertificate
         | AlertDescription::UnsupportedCertificate
         | AlertDescription::CertificateUnknown
-        | AlertDescription::AccessDenied => Some("the certificate is not acceptable to the other side"),
+        | AlertDescription::AccessDenied => Some("the certificate was rejected"),
         _ => None,
     }
 }

@@ -102,7 +102,7 @@ impl Lifetime {
         }
         let mut times = reason.split(|c: char| !c.is_ascii_digit()).filter_map(|digits| digits.parse().ok());
         let (checked, bound): (i64, i64) = (times.next()?, times.next()?);
-        let what = "its certificate, or its authority,";
+        let what = "its certificate or its CA";
         Some(match checked < bound {
             true => not_valid_yet_message(what, checked, bound),
             false => expired_message(what, checked, bound, NEW_CERTIFICATE),
@@ -113,8 +113,9 @@ impl Lifetime {
     pub(super) fn explain_refused_there(&self) -> String {
         self.problem().unwrap_or_else(|| {
             format!(
-                "by its clock the certificate does not count now. It does from {} until {}, and the clock of this \
-                 machine says {}: compare the clocks of both machines",
+                "according to the peer's clock, the certificate has expired or is not valid yet. It is \
+                 valid from {} until {}, and this machine's clock says {}: compare the clocks of both \
+                 machines",
                 format_utc(self.validity.begin),
                 self.end(),
                 format_utc(now())
@@ -124,12 +125,12 @@ impl Lifetime {
 }
 
 const NEW_CERTIFICATE: &str = "issue a new one with `starling cert`";
-const NEW_AUTHORITY: &str = "make a new authority, and new certificates for all nodes and clients";
+const NEW_AUTHORITY: &str = "create a new CA, and issue new certificates for all nodes and clients";
 
 /// What messages call this part of the credentials, and the fix to suggest when it has expired.
 fn name_and_remedy(role: FileRole) -> (&'static str, &'static str) {
     match role {
-        FileRole::Authority => ("the authority", NEW_AUTHORITY),
+        FileRole::Authority => ("the CA", NEW_AUTHORITY),
         _ => ("the certificate", NEW_CERTIFICATE),
     }
 }
@@ -150,7 +151,8 @@ pub(super) fn explain(role: FileRole, error: &CertificateError) -> Option<String
 
 fn expired_message(what: &str, now: i64, end: i64, remedy: &str) -> String {
     format!(
-        "{what} has expired: it ended at {}, and the clock of this machine says {}. If that clock is right, {remedy}",
+        "{what} has expired: it was valid until {}, and this machine's clock says {}. If the clock is \
+         correct, {remedy}",
         format_utc(end),
         format_utc(now)
     )
@@ -158,8 +160,8 @@ fn expired_message(what: &str, now: i64, end: i64, remedy: &str) -> String {
 
 fn not_valid_yet_message(what: &str, now: i64, begin: i64) -> String {
     format!(
-        "{what} is not valid yet: it begins at {}, and the clock of this machine says {}. Set the clock that is wrong: \
-         this one, or that of the machine that issued it",
+        "{what} is not valid yet: it is valid from {}, and this machine's clock says {}. Check the clocks \
+         of this machine and of the one that issued it",
         format_utc(begin),
         format_utc(now)
     )
@@ -213,11 +215,13 @@ mod tests {
         for (now, expected) in [
             (
                 MIDNIGHT - 60,
-                "is not valid yet: it begins at 2026-12-18 00:00:00 UTC, and the clock of this machine says 2026-12-17 23:59:00 UTC",
+                "is not valid yet: it is valid from 2026-12-18 00:00:00 UTC, and this machine's clock says \
+                 2026-12-17 23:59:00 UTC",
             ),
             (
                 MIDNIGHT + DAY + 60,
-                "has expired: it ended at 2026-12-19 00:00:00 UTC, and the clock of this machine says 2026-12-19 00:01:00 UTC",
+                "has expired: it was valid until 2026-12-19 00:00:00 UTC, and this machine's clock says \
+                 2026-12-19 00:01:00 UTC",
             ),
         ] {
             let error = rustls::Error::InvalidCertificate(validity.check(unix_time(now)).unwrap_err());

@@ -16,7 +16,7 @@ use crate::transport::identity::Identity;
 use crate::transport::link::{CloseCode, Link, LinkParts, LinkSide};
 use crate::transport::tls::{self, Protocol};
 
-const TOO_BUSY_REASON: &str = "too busy to take the link";
+const TOO_BUSY_REASON: &str = "too busy to accept the connection";
 
 /// State shared by the accept loop and the handshakes.
 pub(super) struct Acceptor {
@@ -58,14 +58,14 @@ impl Acceptor {
                 // The source address may be spoofed. Only its real owner receives the Retry token and can
                 // echo it.
                 if let Err(error) = incoming.retry() {
-                    tracing::debug!(%address, %error, "no retry");
+                    tracing::debug!(%address, %error, "cannot send a QUIC Retry packet");
                 }
                 continue;
             }
             let link = Permit::take(&self.links, self.options.links_max);
             let admit = || self.handshakes.admit(address.ip(), self.options.handshakes_max, usize::MAX);
             let Some((link, handshake)) = link.and_then(|link| Some((link, admit()?))) else {
-                tracing::debug!(%address, "refused: too many links or handshakes");
+                tracing::debug!(%address, "refused a connection: too many connections or handshakes");
                 incoming.refuse();
                 continue;
             };
@@ -83,11 +83,11 @@ impl Acceptor {
         let connection = match until(deadline, async { incoming.await }).await {
             Some(Ok(connection)) => connection,
             Some(Err(error)) => {
-                tracing::debug!(%address, %error, "a handshake failed");
+                tracing::debug!(%address, %error, "handshake failed");
                 return;
             }
             None => {
-                tracing::debug!(%address, "a handshake took too long");
+                tracing::debug!(%address, "handshake timed out");
                 return;
             }
         };
@@ -100,7 +100,7 @@ impl Acceptor {
                 .unwrap_or_else(|full| full.into_inner().refuse());
         }
         let refuse = |code, reason: &str| {
-            tracing::info!(%address, reason, "refused a link");
+            tracing::info!(%address, reason, "refused a connection");
             close(&connection, code, reason);
         };
         if tls::peer_certificate(&connection).is_none() {
@@ -122,12 +122,16 @@ impl Acceptor {
             return refuse(CloseCode::BUSY, TOO_BUSY_REASON);
         }
         let Some(greeted) = until(deadline, acceptor_greeting(&connection)).await else {
-            return refuse(CloseCode::TOO_SLOW, "the link was not opened in time");
+            return refuse(CloseCode::TOO_SLOW, "timed out waiting for the greeting");
         };
         let streams = match greeted {
             Ok(streams) => streams,
-            Err(GreetingError::Lost(error)) => return tracing::debug!(%address, %error, "no greeting"),
-            Err(GreetingError::Violation(rule)) => return tracing::info!(%address, rule, "refused a link"),
+            Err(GreetingError::Lost(error)) => {
+                return tracing::debug!(%address, %error, "connection lost before the greeting");
+            }
+            Err(GreetingError::Violation(rule)) => {
+                return tracing::info!(%address, rule, "refused a connection");
+            }
         };
         let link = Link::start(LinkParts {
             connection,
@@ -142,7 +146,7 @@ impl Acceptor {
         match self.backlog.try_send(link) {
             Ok(()) => {}
             Err(TrySendError::Full(link)) => link.close(CloseCode::BUSY, TOO_BUSY_REASON),
-            Err(TrySendError::Closed(link)) => link.close(CloseCode::DONE, "the endpoint is gone"),
+            Err(TrySendError::Closed(link)) => link.close(CloseCode::DONE, "the endpoint was dropped"),
         }
     }
 
@@ -152,12 +156,15 @@ impl Acceptor {
             (_, _, Identity::Node { cluster: own, .. }) if identity.is_node_of_other_cluster(&self.own) => {
                 Err((
                     CloseCode::WRONG_CLUSTER,
-                    format!("the certificate is that of {identity}, and this node belongs to cluster {own}"),
+                    format!("the certificate identifies {identity}, but this node belongs to cluster {own}"),
                 ))
             }
             (Protocol::Peer, Identity::Client { .. }, _) => Err((
                 CloseCode::FORBIDDEN,
-                format!("the certificate is that of {identity}: only nodes speak {}", Protocol::Peer.name()),
+                format!(
+                    "the certificate identifies {identity}, but only nodes may use {}",
+                    Protocol::Peer.name()
+                ),
             )),
             _ => Ok(()),
         }

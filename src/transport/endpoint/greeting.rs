@@ -48,7 +48,7 @@ async fn expect_greeting(connection: &Connection, receive: &mut RecvStream) -> R
     match receive.read_exact(&mut greeting).await {
         Ok(()) if greeting == GREETING => Ok(()),
         Err(ReadExactError::ReadError(ReadError::ConnectionLost(error))) => Err(GreetingError::Lost(error)),
-        _ => Err(violation(connection, "a link begins with an empty frame")),
+        _ => Err(violation(connection, "the stream must begin with an empty frame")),
     }
 }
 

@@ -100,7 +100,7 @@ impl quic::SendStream<Bytes> for SendHalf {
 
     fn send_data<T: Into<WriteBuf<Bytes>>>(&mut self, frame: T) -> Result<(), StreamErrorIncoming> {
         if self.frame.is_some() {
-            return Err(StreamErrorIncoming::Unknown("the frame before is not written yet".into()));
+            return Err(StreamErrorIncoming::Unknown("the previous frame has not been written yet".into()));
         }
         self.frame = Some(frame.into());
         Ok(())
@@ -176,11 +176,11 @@ impl quic::BidiStream<Bytes> for Bidirectional {
 }
 
 pub(super) fn error_code(code: u64) -> VarInt {
-    VarInt::from_u64(code).expect("the codes of HTTP/3 have 62 bits")
+    VarInt::from_u64(code).expect("HTTP/3 error codes fit in 62 bits")
 }
 
 fn stream_id(id: quinn::StreamId) -> StreamId {
-    u64::from(id).try_into().expect("the numbers of streams have 62 bits")
+    u64::from(id).try_into().expect("stream ids fit in 62 bits")
 }
 
 pub(super) fn connection_error(error: ConnectionError) -> ConnectionErrorIncoming {
