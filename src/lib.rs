@@ -71,7 +71,7 @@ pub mod client;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "does real I/O")]
 mod http;
 #[cfg(feature = "cli")]
-#[allow(clippy::disallowed_types, reason = "shows the times of the client library")]
+#[allow(clippy::disallowed_types, reason = "formats the client library's timestamps")]
 mod json;
 #[cfg(feature = "cli")]
 #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "does real I/O")]

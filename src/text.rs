@@ -100,9 +100,7 @@ pub(crate) fn context_text(context: &ContextToken) -> String {
 pub(crate) fn parse_context(text: &str) -> Result<ContextToken, String> {
     match decode(text) {
         Ok(bytes) => Ok(ContextToken::from(Bytes::from(bytes))),
-        Err(error) => {
-            Err(format!("the context is damaged ({error}): pass it on exactly as a get returned it"))
-        }
+        Err(error) => Err(format!("invalid context ({error}): pass it exactly as the get returned it")),
     }
 }
 
@@ -113,9 +111,9 @@ pub(crate) fn parse_level(text: &str) -> Result<Level, String> {
         "majority" => Ok(Level::Majority),
         "all" => Ok(Level::All),
         _ => match text.parse() {
-            Ok(0) | Err(_) => {
-                Err(format!("{text:?} is no number of owners: one, majority, all, or a number from 1"))
-            }
+            Ok(0) | Err(_) => Err(format!(
+                "{text:?} is not a consistency level: use one, majority, all, or a replica count from 1 to 255"
+            )),
             Ok(count) => Ok(Level::Count(count)),
         },
     }
@@ -123,7 +121,7 @@ pub(crate) fn parse_level(text: &str) -> Result<Level, String> {
 
 /// Parses the amount of an increment.
 pub(crate) fn parse_number(text: &str) -> Result<i64, String> {
-    text.trim().parse().map_err(|_| format!("{text:?} is no whole number from -2^63 to 2^63 - 1"))
+    text.trim().parse().map_err(|_| format!("{text:?} is not an integer from -2^63 to 2^63 - 1"))
 }
 
 /// Parses a TTL. The unit is required, because users of other stores would expect a bare number to mean
@@ -131,7 +129,7 @@ pub(crate) fn parse_number(text: &str) -> Result<i64, String> {
 pub(crate) fn parse_ttl(text: &str) -> Result<Duration, String> {
     let ttl = units::span(text, Bare::Refused)?;
     if ttl.is_zero() {
-        Err("a value cannot expire at once: delete the key instead".to_owned())
+        Err("the TTL must be greater than zero; to remove the value now, delete the key".to_owned())
     } else {
         Ok(ttl)
     }
@@ -165,7 +163,7 @@ mod tests {
         assert!(parse_bytes("not base64!", true).unwrap_err().contains("not base64"));
         assert!(parse_bytes(&"!".repeat(1 << 20), true).unwrap_err().len() < 200);
         assert!(serde_json::from_str::<Text>(r#"{"base64":"aw==","x":1}"#).is_err());
-        assert!(parse_context("***").unwrap_err().contains("damaged"));
+        assert!(parse_context("***").unwrap_err().contains("invalid context"));
     }
 
     #[test]

@@ -113,11 +113,14 @@ fn is_bare(text: &str) -> bool {
 /// # Errors
 /// A message that says what is wrong and what to write instead.
 pub fn span(text: &str, bare: Bare) -> Result<Duration, String> {
-    let wrong = || format!("{text:?} is no span of time: write 250ms, 0.5s, 2m or 1h");
+    let wrong =
+        || format!("{text:?} is not a valid duration: expected a value such as 250ms, 0.5s, 2m or 1h");
     let text = text.trim();
     let unit = match bare {
         Bare::Refused if is_bare(text) => {
-            return Err(format!("{text:?} is no span of time without a unit: write {text}s or {text}ms"));
+            return Err(format!(
+                "{text:?} is not a valid duration without a unit: write {text}s or {text}ms"
+            ));
         }
         Bare::Refused | Bare::Millis => "ms",
         Bare::Seconds => "s",
@@ -129,7 +132,7 @@ pub fn span(text: &str, bare: Bare) -> Result<Duration, String> {
         let factor = Kind::Span.factor(unit).ok_or_else(wrong)?;
         nanos += Decimal::of(number).ok_or_else(wrong)?.times(factor);
         if nanos > SPAN_MAX.as_nanos() {
-            return Err(format!("{text:?} is no span of time that fits here: a year is the most"));
+            return Err(format!("{text:?} is not a valid duration: the maximum is one year"));
         }
         rest = behind;
         if rest.is_empty() {
@@ -148,7 +151,7 @@ pub fn assumed(text: &str, bare: Bare) -> Option<String> {
         Bare::Millis => "ms",
         Bare::Seconds => "s",
     };
-    is_bare(text).then(|| format!("{text} without a unit was taken as {text} {unit}"))
+    is_bare(text).then(|| format!("{text} has no unit; assuming {text} {unit}"))
 }
 
 /// Parses a size. A number without a unit is in bytes.
@@ -156,7 +159,7 @@ pub fn assumed(text: &str, bare: Bare) -> Option<String> {
 /// # Errors
 /// A message that says what is wrong and what to write instead.
 pub fn size(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is no size: write 200KiB or 1.5MiB");
+    let wrong = || format!("{text:?} is not a valid size: expected a value such as 200KiB or 1.5MiB");
     let (number, unit, behind) = first_part(text.trim());
     let unit = if unit.is_empty() { "b" } else { unit };
     let factor = Kind::Size.factor(unit).filter(|_| behind.is_empty()).ok_or_else(wrong)?;
@@ -168,13 +171,16 @@ pub fn size(text: &str) -> Result<u64, String> {
 /// # Errors
 /// A message that says what is wrong and what to write instead.
 pub fn per_mille(text: &str) -> Result<u16, String> {
-    let wrong = || format!("{text:?} is no share: write 5% or 0.5%");
+    let wrong =
+        || format!("{text:?} is not a valid percentage: expected a value such as 5% or 0.5%, up to 100%");
     let (number, unit, behind) = first_part(text.trim());
     let unit = if unit.is_empty() { "%" } else { unit };
     Kind::Share.factor(unit).filter(|_| behind.is_empty()).ok_or_else(wrong)?;
     let number = Decimal::of(number).ok_or_else(wrong)?;
     match number.times(10) {
-        0 if number.digits > 0 => Err(format!("{text:?} is no share that can be had: 0.1% is the smallest")),
+        0 if number.digits > 0 => {
+            Err(format!("{text:?} is not a valid percentage: the smallest non-zero value is 0.1%"))
+        }
         share @ 0..=1_000 => u16::try_from(share).map_err(|_| wrong()),
         _ => Err(wrong()),
     }
@@ -186,7 +192,9 @@ pub fn seconds_within(bounds: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u6
         let span = span(text, Bare::Seconds)?;
         let seconds =
             Some(span.as_secs()).filter(|seconds| span.subsec_nanos() == 0 && bounds.contains(seconds));
-        seconds.ok_or_else(|| format!("write whole seconds, from {} to {}", bounds.start(), bounds.end()))
+        seconds.ok_or_else(|| {
+            format!("expected a whole number of seconds from {} to {}", bounds.start(), bounds.end())
+        })
     }
 }
 
@@ -194,7 +202,7 @@ pub fn seconds_within(bounds: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u6
 pub fn size_within(bounds: RangeInclusive<u32>) -> impl Fn(&str) -> Result<u32, String> + Clone {
     move |text| {
         let size = u32::try_from(size(text)?).ok().filter(|size| bounds.contains(size));
-        size.ok_or_else(|| format!("write a size from {} to {} bytes", bounds.start(), bounds.end()))
+        size.ok_or_else(|| format!("expected a size from {} to {} bytes", bounds.start(), bounds.end()))
     }
 }
 
@@ -242,7 +250,7 @@ mod tests {
         assert_eq!(span("30", Bare::Millis), Ok(Duration::from_millis(30)));
         assert_eq!(span("1.5", Bare::Seconds), Ok(Duration::from_millis(1_500)));
         assert!(span("30", Bare::Refused).unwrap_err().contains("write 30s or 30ms"));
-        assert_eq!(assumed("30", Bare::Seconds).unwrap(), "30 without a unit was taken as 30 s");
+        assert_eq!(assumed("30", Bare::Seconds).unwrap(), "30 has no unit; assuming 30 s");
         assert_eq!(assumed("30s", Bare::Millis), None);
     }
 
@@ -263,7 +271,7 @@ mod tests {
             "400d",
         ] {
             let error = span(text, Bare::Millis).unwrap_err();
-            assert!(error.contains("no span of time"), "{text}: {error}");
+            assert!(error.contains("not a valid duration"), "{text}: {error}");
         }
     }
 
@@ -280,7 +288,7 @@ mod tests {
             assert_eq!(size(text), Ok(bytes), "{text}");
         }
         for text in ["", "KiB", "1M", "1KiB 2", "-1KiB", "999999999999999GiB"] {
-            assert!(size(text).unwrap_err().contains("no size"), "{text}");
+            assert!(size(text).unwrap_err().contains("not a valid size"), "{text}");
         }
     }
 
@@ -290,7 +298,7 @@ mod tests {
             assert_eq!(per_mille(text), Ok(share), "{text}");
         }
         for text in ["", "%", "101%", "x", "-1%", "5%%", "0.01%"] {
-            assert!(per_mille(text).unwrap_err().contains("no share"), "{text}");
+            assert!(per_mille(text).unwrap_err().contains("not a valid percentage"), "{text}");
         }
     }
 
