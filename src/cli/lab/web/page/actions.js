@@ -4,7 +4,7 @@ import { runOnCluster } from "./console.js";
 import { byId, html, input, setText, update } from "./dom.js";
 import { change, members, state, subscribe } from "./store.js";
 
-/** Commands with their explanations. */
+/** The commands that apply to the current selection, with their tooltips. */
 function actions() {
   const names = state.selected;
   const [one, other] = names;
@@ -22,24 +22,24 @@ function actions() {
   const link = isLink ? ` ${one} <> ${other}` : "";
   /** @type {[boolean, string, string][]} */
   const all = [
-    [isNone, "heal", "Remove all faults of the network"],
+    [isNone, "heal", "Remove all network faults"],
     [isNone && having("down").length > 0, `restart ${having("down")}`, "Start the nodes that are down"],
     [isNone && having("paused").length > 0, `resume ${having("paused")}`, "SIGCONT"],
-    [isNone, "add", "Start another node, which joins"],
-    [isLink, `cut${link}`, "Drop everything, both ways"],
-    [isLink, `cut ${one} > ${other}`, "Drop everything, one way"],
-    [isLink, `cut ${other} > ${one}`, "Drop everything, one way"],
-    [isNone || isLink, `delay ${input("delay").value || 0}ms${link}`, "Deliver datagrams late"],
-    [isNone || isLink, `loss ${input("loss").value || 0}%${link}`, "Drop a share of the datagrams"],
-    [!isNone && names.length < members().length, `partition ${names}`, "Cut off from all other nodes"],
+    [isNone, "add", "Add a node to the cluster"],
+    [isLink, `cut${link}`, "Drop all traffic, both ways"],
+    [isLink, `cut ${one} > ${other}`, "Drop all traffic, one way"],
+    [isLink, `cut ${other} > ${one}`, "Drop all traffic, one way"],
+    [isNone || isLink, `delay ${input("delay").value || 0}ms${link}`, "Delay datagrams"],
+    [isNone || isLink, `loss ${input("loss").value || 0}%${link}`, "Drop a percentage of datagrams"],
+    [!isNone && names.length < members().length, `partition ${names}`, "Isolate from all other nodes"],
     [allAre("running", "paused"), `kill ${names}`, "SIGKILL"],
     [allAre("running"), `pause ${names}`, "SIGSTOP"],
     [allAre("paused"), `resume ${names}`, "SIGCONT"],
-    [!isNone, `restart ${names}`, "Start again"],
-    [!isNone, `wipe ${names}`, "SIGKILL, and delete the disk"],
-    [allAre("running"), `leave ${names}`, "Hand the data over, and end"],
-    [allAre("down"), `remove ${names}`, "Remove for good"],
-    [names.length === 1 && !allAre("paused"), `replace ${one}`, "A new node takes over its slots"],
+    [!isNone, `restart ${names}`, "Stop if running, then start"],
+    [!isNone, `wipe ${names}`, "SIGKILL, then delete the data"],
+    [allAre("running"), `leave ${names}`, "Hand over the data, then exit"],
+    [allAre("down"), `remove ${names}`, "Remove permanently"],
+    [names.length === 1 && !allAre("paused"), `replace ${one}`, "Move its slots to a new node"],
   ];
   return all.filter(([isOffered]) => isOffered).map(([, command, title]) => ({ command, title }));
 }
@@ -50,14 +50,14 @@ function draw() {
   setText(
     "selection",
     count
-      ? "Click more nodes, or the background for none."
+      ? "Click more nodes, or the background to deselect."
       : "Click nodes or a link, or draw a line through the cluster.",
   );
   update("actions", actions(), () =>
     actions().map(({ command, title }) => {
       /** @param {MouseEvent} event */
       const click = (event) => {
-        // The second half of a double click would hit another button.
+        // The first click replaces the buttons, so the second click of a double click would hit a different one.
         if (event.detail > 1) return;
         change({ selected: [] });
         runOnCluster(command);
@@ -70,5 +70,5 @@ function draw() {
 subscribe(draw);
 byId("amounts").addEventListener("input", draw);
 
-// A key that is held would go on to the button that gets the focus next.
+// Ignore auto-repeat, or holding Enter would also press the button that is focused next.
 byId("actions").addEventListener("keydown", (event) => event.repeat && event.key === "Enter" && event.preventDefault());

@@ -1,4 +1,4 @@
-// Calls the lab. The token is the fragment of the page's address.
+// Calls the lab's API. The access token is the fragment of the page's URL.
 
 /** @param {string} name @param {string | Blob} body @param {AbortSignal} [signal] */
 export async function call(name, body = "", signal = undefined) {
@@ -6,7 +6,7 @@ export async function call(name, body = "", signal = undefined) {
   const response = await fetch(`api/${name}`, { method: "POST", headers, body, signal }).catch((error) => {
     if (signal?.aborted && error.name !== "TimeoutError") throw error;
     throw new Error(
-      "The lab does not answer. If it has ended, `starling lab --web` starts one and prints its address.",
+      "The lab is not responding. If it has exited, run `starling lab --web` and open the URL that it prints.",
     );
   });
   if (!response.ok) throw new Error(await response.text());

@@ -1,9 +1,9 @@
-// Who believes what of whom: a row for each node's view.
+// The membership matrix: one row per node, showing its view ("beliefs") of the other nodes.
 
 import { byId, headRow, html, setText, update } from "./dom.js";
 import { members, subscribe } from "./store.js";
 
-/** With more nodes, cells have signs in place of words. */
+/** Above this many nodes, cells show symbols instead of words. */
 const WORDS_MAX = 6;
 
 /** @type {Record<string, string>} */
@@ -20,11 +20,11 @@ subscribe(() => {
   const distinct = new Set(views.flatMap(({ cells }) => cells?.join() ?? [])).size;
   setText(
     "agreement",
-    [nodes.length ? "no node answers" : "", "all agree"][distinct] ?? `${distinct} different views`,
+    [nodes.length ? "no node responds" : "", "all agree"][distinct] ?? `${distinct} different views`,
     distinct === 1 ? "good" : "bad",
   );
   const signs = Object.entries(SIGNS).map(([word, sign]) => `${sign}\u00a0${word}`);
-  setText("beliefs-legend", `Each row is the view of one node${isCompact ? `: ${signs.join(", ")}` : ""}.`);
+  setText("beliefs-legend", `Each row is one node's view${isCompact ? `: ${signs.join(", ")}` : ""}.`);
   byId("beliefs").classList.toggle("compact", isCompact);
   update("beliefs", views, () => [
     headRow(["", ...nodes.map(({ name }) => (isCompact ? name.replace(/^n(?=\d)/, "") : name))]),
@@ -35,10 +35,10 @@ subscribe(() => {
         html("th", { scope: "row" }, name),
         cells?.map((belief, column) => {
           if (nodes[column].name === name) return html("td", {}, "–");
-          const title = `${name} believes that ${nodes[column].name} is ${belief}`;
+          const title = `${name} sees ${nodes[column].name} as ${belief}`;
           const word = belief === "unreachable" ? "unreach." : belief;
           return html("td", { class: belief, title, "aria-label": belief }, isCompact ? SIGNS[belief] : word);
-        }) ?? html("td", { colspan: nodes.length }, process === "running" ? "does not answer" : `is ${process}`),
+        }) ?? html("td", { colspan: nodes.length }, process === "running" ? "not responding" : `is ${process}`),
       ),
     ),
   ]);

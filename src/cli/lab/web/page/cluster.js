@@ -1,4 +1,4 @@
-// The picture of the cluster: ring, links and nodes. Clicks select, and a line through it makes a partition.
+// The cluster diagram: ring, links and nodes. Clicking selects, and dragging a line through it creates a partition.
 
 import { runOnCluster } from "./console.js";
 import { copies, valuesText } from "./copies.js";
@@ -11,9 +11,9 @@ import { change, hue, members, state, subscribe, watchedKey } from "./store.js";
 const RING_OUTER = 244;
 const RING_INNER = 217;
 const SEGMENTS = 256;
-/** With more nodes, only the links of selected nodes are drawn, and faulty ones within a side of a partition. */
+/** Above this many nodes, only draw the links of selected nodes, and faulty links that do not cross a partition. */
 const ALL_LINKS_MAX = 9;
-/** A shorter drag is a click. */
+/** A drag shorter than this counts as a click. */
 const LINE_MIN = 50;
 
 function layout() {
@@ -41,7 +41,7 @@ function drawRing() {
   });
 }
 
-/** The groups of nodes between which nothing passes. */
+/** The sides of a partition: groups of nodes with no traffic between them in either direction. */
 function sides() {
   const { names } = layout();
   const cuts = new Set(state.snapshot.faults.filter(({ cut }) => cut).map(({ from, to }) => `${from} ${to}`));
@@ -123,7 +123,7 @@ function drawNodes() {
   });
 }
 
-/** The watched key: its place on the ring, its values at the nodes, and where hints are going. */
+/** Draws the watched key: its slot on the ring, its values on each node, and arrows for undelivered hints. */
 function drawKey() {
   const key = watchedKey();
   if (!key) return [];
@@ -166,7 +166,7 @@ subscribe(() => {
   update("nodes", [members().map((node) => [node.name, node.process]), state.selected], drawNodes);
 });
 
-/** A node joins or leaves the selection; a link selects its two ends. @param {EventTarget | null} target */
+/** Clicking a node toggles it; clicking a link selects both ends. @param {EventTarget | null} target */
 function select(target) {
   const names = /** @type {Element} */ (target).closest("[data-select]")?.getAttribute("data-select")?.split(" ") ?? [];
   if (names.length !== 1) return change({ selected: names });
@@ -174,7 +174,7 @@ function select(target) {
   change({ selected: others.length < state.selected.length ? others : [...others, ...names] });
 }
 
-/** The command that cuts along a line; empty if all nodes are on one side. @param {Point} from @param {Point} to */
+/** The `partition` command for a line, or "" if all nodes are on one side. @param {Point} from @param {Point} to */
 function partitionAlong(from, to) {
   const { names, at } = layout();
   const first = names.filter((name) => isLeft(from, to, at(name)) === isLeft(from, to, at(names[0])));

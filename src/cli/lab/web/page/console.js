@@ -1,4 +1,4 @@
-// Runs commands, typed or clicked, and lists them with their replies.
+// The command console: runs typed and clicked commands, and logs them with their replies.
 
 import { messageOf } from "./api.js";
 import { byId, html, input, onSubmit, setText } from "./dom.js";
@@ -13,7 +13,7 @@ let recalled = 0;
 
 const prompt = () => (state.source?.kind === "live" ? "lab>" : "sim>");
 
-/** A reply without the context, which is long and which `context=last` stands for. @param {Reply} reply */
+/** Formats a reply. Omits the context, which is long and can be passed as `context=last`. @param {Reply} reply */
 export function replyText({ out, err }) {
   const text = [out.replace(/ {2}context=[\w-]+$/, ""), err].filter(Boolean).join("\n") || "done";
   return text.length > REPLY_CHARS_MAX ? `${text.slice(0, REPLY_CHARS_MAX)}… (${text.length} characters)` : text;
@@ -39,7 +39,7 @@ export async function run(line) {
   return reply;
 }
 
-/** Runs a command of the cluster's panel, and shows its reply there, too. @param {string} line */
+/** Runs a command from the cluster panel, and also shows the reply in that panel. @param {string} line */
 export async function runOnCluster(line) {
   setText("last-command", `${line} → running…`, "muted");
   const reply = await run(line);

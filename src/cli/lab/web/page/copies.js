@@ -1,4 +1,4 @@
-// The copies of the watched key: which node holds one, in which role, and how they have changed.
+// The copies of the watched key: which nodes hold one, in what role, and how the copies have changed.
 
 import { nextOwners, owners } from "./placement.js";
 import { state, watchedKey } from "./store.js";
@@ -12,7 +12,7 @@ function covers(held, dot) {
   return entry !== undefined && (entry.millis - dot.millis || entry.counter - dot.counter) >= 0;
 }
 
-/** Owners first, then owners to be, then other nodes with a record: they keep it for the owners. */
+/** Lists the current replicas, then the new ones, then other nodes that hold a record as a hint or for handover. */
 export function copies(snapshot = state.snapshot) {
   const key = watchedKey(snapshot);
   if (!key) return [];
@@ -21,7 +21,7 @@ export function copies(snapshot = state.snapshot) {
   return [...new Set([...now, ...next, ...holders])].map((node) => {
     const held = key.held[node];
     const keepsHints = snapshot.nodes.some(({ name, hints }) => name === node && hints > 0);
-    const roles = now.includes(node) ? ["old owner", "owner"] : [keepsHints ? "hint" : "handover", "new owner"];
+    const roles = now.includes(node) ? ["old replica", "replica"] : [keepsHints ? "hint" : "handover", "new replica"];
     const role = roles[Number(next.includes(node))];
     /** @param {string} owner */
     const lacks = (owner) => held?.siblings.some(({ dot }) => !covers(key.held[owner], dot));
@@ -29,7 +29,7 @@ export function copies(snapshot = state.snapshot) {
   });
 }
 
-/** What has happened to the key between two snapshots. @param {Snapshot} before @param {Snapshot} after */
+/** Describes how the key changed between two snapshots. @param {Snapshot} before @param {Snapshot} after */
 export function changes(before, after) {
   const [old, key] = [watchedKey(before), watchedKey(after)];
   if (!old || !key) return [];
@@ -39,10 +39,11 @@ export function changes(before, after) {
     const [was, is] = [old.held[node], key.held[node]];
     if (!was || !is || was.problem || is.problem || JSON.stringify(was.siblings) === JSON.stringify(is.siblings))
       return "";
-    if (!is.siblings.length) return roles.get(node) === "owner" ? "dropped the record" : "handed it over to the owners";
-    if (roles.get(node) === "hint") return `took ${valuesText(is)} as a hint`;
+    if (!is.siblings.length)
+      return roles.get(node) === "replica" ? "dropped the record" : "handed it over to the replicas";
+    if (roles.get(node) === "hint") return `stored ${valuesText(is)} as a hint`;
     if (is.siblings.length > 1) return `merged concurrent writes: ${valuesText(is)}`;
-    return was.siblings.length ? `replaced ${valuesText(was)} by ${valuesText(is)}` : `stored ${valuesText(is)}`;
+    return was.siblings.length ? `replaced ${valuesText(was)} with ${valuesText(is)}` : `stored ${valuesText(is)}`;
   };
   const lines = [...Map.groupBy(roles.keys(), describe)]
     .filter(([what]) => what)

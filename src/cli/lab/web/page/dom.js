@@ -1,4 +1,4 @@
-// Builds elements. Strings become text nodes, so what users write is never parsed as markup.
+// DOM helpers. Strings become text nodes, so user input is never parsed as markup.
 
 /** @typedef {Node | string | false | null | undefined} Child */
 /** @typedef {Record<string, string | number | false | undefined | ((event: any) => void)>} Attributes */

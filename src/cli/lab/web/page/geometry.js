@@ -1,4 +1,4 @@
-// Points on circles around the origin. A turn is 1, from the top, clockwise.
+// Geometry for the cluster diagram. Angles are in turns (1 is a full circle), clockwise from the top.
 
 /** @param {number} turn @param {number} radius @returns {Point} */
 export function polar(turn, radius) {
@@ -14,7 +14,7 @@ export const distance = (from, to) => Math.hypot(to.x - from.x, to.y - from.y);
 /** Whether a point lies left of the line through two others. @param {Point} from @param {Point} to @param {Point} point */
 export const isLeft = (from, to, point) => (to.x - from.x) * (point.y - from.y) > (to.y - from.y) * (point.x - from.x);
 
-/** The point at this share of the way. @param {Point} from @param {Point} to @param {number} share */
+/** Interpolates linearly between two points. @param {Point} from @param {Point} to @param {number} share */
 export const between = (from, to, share) => ({
   x: from.x + (to.x - from.x) * share,
   y: from.y + (to.y - from.y) * share,
@@ -23,7 +23,7 @@ export const between = (from, to, share) => ({
 /** An SVG path through points. @param {Point[]} points */
 export const path = (...points) => `M${points.map(({ x, y }) => `${x.toFixed(1)} ${y.toFixed(1)}`).join("L")}`;
 
-/** An SVG path of an arrowhead on the way between two points. @param {Point} from @param {Point} to */
+/** The SVG path of an arrowhead on the line between two points. @param {Point} from @param {Point} to */
 export function arrowhead(from, to, share = 0.6) {
   const tip = between(from, to, share);
   const back = turnOf({ x: from.x - to.x, y: from.y - to.y });

@@ -1,4 +1,4 @@
-// The panel of the watched key: operations on it, and each node's siblings and version vector.
+// The key inspector: runs operations on the watched key, and shows each node's siblings and version vector.
 
 import { failure, replyText, run } from "./console.js";
 import { changes, copies } from "./copies.js";
@@ -9,7 +9,7 @@ import { members, state, subscribe, watchedKey } from "./store.js";
 const CHANGES_SHOWN = 3;
 const VALUES = ["mango", "peach", "olive", "melon", "guava"];
 
-/** An actor and its hybrid clock, as a time of day in UTC. @param {Dot} dot */
+/** Formats a dot as its actor and its hybrid clock's time of day in UTC. @param {Dot} dot */
 function dotText({ actor, millis, counter }) {
   return `${actor}@${new Date(millis).toISOString().slice(11, 23)}${counter ? `+${counter}` : ""}`;
 }
@@ -17,7 +17,7 @@ function dotText({ actor, millis, counter }) {
 /** @param {Held | undefined} held */
 function siblingsCell(held) {
   if (!held?.siblings.length)
-    return html("span", { class: "muted" }, held ? (held.problem ?? "nothing") : "does not answer");
+    return html("span", { class: "muted" }, held ? (held.problem ?? "no record") : "not responding");
   return held.siblings.map(({ value, dot }) =>
     html(
       "div",
@@ -28,18 +28,18 @@ function siblingsCell(held) {
   );
 }
 
-/** A text and its tone. */
+/** Summarises whether the replicas agree. Returns the text and its CSS class. */
 function verdict() {
   const key = watchedKey();
-  if (!key) return [state.source?.kind === "tour" ? "no step has used it" : "", ""];
-  const owners = copies().filter(({ role }) => role.endsWith("owner"));
+  if (!key) return [state.source?.kind === "tour" ? "not used by any step" : "", ""];
+  const owners = copies().filter(({ role }) => role.endsWith("replica"));
   const known = owners.flatMap(({ held }) => (held && !held.problem ? held : []));
   const siblings = known[0]?.siblings.length;
   const slot = `slot ${key.slot}`;
-  if (new Set(known.map((held) => JSON.stringify(held.siblings))).size > 1) return [`${slot}, owners differ`, "bad"];
-  if (known.length < owners.length) return [`${slot}, ${known.length} of ${owners.length} owners answer`, "warn"];
-  if (siblings > 1) return [`${slot}, owners agree on ${siblings} siblings`, "warn"];
-  return siblings ? [`${slot}, owners agree`, "good"] : [`${slot}, no value`, ""];
+  if (new Set(known.map((held) => JSON.stringify(held.siblings))).size > 1) return [`${slot}, replicas differ`, "bad"];
+  if (known.length < owners.length) return [`${slot}, ${known.length} of ${owners.length} replicas respond`, "warn"];
+  if (siblings > 1) return [`${slot}, replicas agree on ${siblings} siblings`, "warn"];
+  return siblings ? [`${slot}, replicas agree`, "good"] : [`${slot}, no value`, ""];
 }
 
 function latestChanges() {
@@ -61,7 +61,7 @@ subscribe(() => {
   }
   const [names, via] = [members().map((node) => node.name), input("via").value];
   update("via", names, () => [
-    html("option", { value: "" }, "an owner"),
+    html("option", { value: "" }, "a replica"),
     names.map((name) => html("option", { selected: name === via && "" }, name)),
   ]);
   const keys = state.snapshot.keys.map((key) => key.name);
@@ -92,7 +92,7 @@ function watch() {
 
 input("key").addEventListener("change", watch);
 
-// Enter in this field looks at the key, and must not write it.
+// Enter in this field selects the key to watch. It must not submit the form, which would write the key.
 input("key").addEventListener("keydown", (event) => {
   if (event.key !== "Enter") return;
   event.preventDefault();
@@ -113,7 +113,7 @@ async function operate(source, verb) {
 
 let [suggestion, suggested] = ["", 0];
 
-/** Equal values would hide that writes are concurrent, and tours refuse them. */
+/** Suggests a new value for each put. Duplicates would hide concurrent writes, and tours reject them. */
 function suggestValue() {
   suggestion = `${VALUES[suggested % VALUES.length]}${Math.floor(suggested / VALUES.length) || ""}`;
   suggested += 1;

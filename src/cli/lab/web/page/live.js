@@ -1,10 +1,10 @@
-// The live nodes as the page's source. It polls only while they are on the screen.
+// The data source for the live nodes. It polls the lab only while they are being shown.
 
 import { call, messageOf } from "./api.js";
 import { setText } from "./dom.js";
 import { change, state } from "./store.js";
 
-/** The pause between an answer and the next poll. */
+/** The delay between a response and the next poll. */
 const POLL_MS = 400;
 const SILENCE_MAX_MS = 15000;
 const HISTORY_MAX = 20;
@@ -12,17 +12,17 @@ const HISTORY_MAX = 20;
 let key = "cart";
 /** @type {Placement[]} */
 const placements = [];
-/** Snapshots in which the key or the ring had changed. @type {[string, Snapshot][]} */
+/** Recent snapshots in which the key or the ring changed. @type {[string, Snapshot][]} */
 let history = [];
-/** Ends the pause between two polls. */
+/** Skips the rest of the delay before the next poll. */
 let pollNow = () => {};
-/** The keys, as commands write them, of which the lab has shown this page a context. */
+/** The keys for which the lab has returned a context to this page, quoted as in commands. */
 const withContext = new Set();
 
-/** Commands wait for each other here: they would take all connections of the browser, and stop the polls. */
+/** Commands are sent one at a time. Otherwise they could use up the browser's connections and block polling. */
 let latest = Promise.resolve({ out: "", err: "", ok: true });
 
-/** Quotes as a shell does. @param {string} word */
+/** Quotes a word using shell syntax. @param {string} word */
 const quoted = (word) => (/^[\p{L}\p{N}_./:@~-]+$/u.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
 
 /** @type {Source} */

@@ -1,4 +1,4 @@
-// Starts the page. A source (live.js, replay.js) puts snapshots into store.js, and the panels draw them.
+// The entry point. A data source (live.js, replay.js) puts snapshots into store.js, and the panels draw them.
 
 import "./actions.js";
 import "./beliefs.js";
@@ -35,7 +35,7 @@ onSubmit("seed-form", () => {
 
 input("scenario-file").addEventListener("change", () => {
   const file = input("scenario-file").files?.[0];
-  // So that the same file can be opened again after an edit.
+  // Reset the input, so that the same file can be opened again after an edit.
   input("scenario-file").value = "";
   dialog("simulator").close();
   if (file) openTour(file);
@@ -47,7 +47,7 @@ byId("theme").addEventListener("click", () => {
   style.colorScheme = isDark ? "light" : "dark";
 });
 
-// Another token means another lab.
+// A different token means a different lab.
 addEventListener("hashchange", () => location.reload());
 
 showLive();

@@ -1,4 +1,4 @@
-// The table of the members.
+// The members table.
 
 import { grouped, headRow, html, row, update } from "./dom.js";
 import { placements, slotsOwned } from "./placement.js";
@@ -14,8 +14,8 @@ function remarks(node) {
   const offset = node.clock_offset_s;
   return [
     node.note,
-    node.slots_refilling && `refills ${grouped(node.slots_refilling)} slots`,
-    offset && `its clock is ${grouped(Math.abs(offset))} s ${offset > 0 ? "ahead" : "behind"}`,
+    node.slots_refilling && `rebuilding ${grouped(node.slots_refilling)} slots`,
+    offset && `clock ${grouped(Math.abs(offset))} s ${offset > 0 ? "ahead" : "behind"}`,
     ...faults.map(([text, links]) => `${text} > ${links.map((link) => link.to).join(", ")}`),
   ]
     .filter(Boolean)

@@ -1,4 +1,4 @@
-// Which nodes own a slot.
+// Looks up the replicas ("owners") of a slot.
 
 import { state } from "./store.js";
 
@@ -14,7 +14,7 @@ function ownersIn(placement, slot) {
   return characters.map((character) => placement.members[character.charCodeAt(0) - FIRST_MEMBER]);
 }
 
-/** The placement in force, and the one after the change that is under way, which is the same if none is. */
+/** The current placement and the next one. They are the same unless a ring change is in progress. */
 export function placements({ ring } = state.snapshot) {
   return ring ? [state.placements[ring.placement], state.placements[ring.next ?? ring.placement]] : [];
 }
@@ -25,7 +25,7 @@ export const owners = (slot, snapshot = state.snapshot) => ownersIn(placements(s
 /** @param {number} slot */
 export const nextOwners = (slot, snapshot = state.snapshot) => ownersIn(placements(snapshot)[1], slot);
 
-/** A short value that differs between placements: their members, and the owners of their first slots. */
+/** A cheap way to detect a change of placement: the members, and the replicas of the first slots. */
 export const fingerprint = () => placements().map((placement) => [placement.members, placement.owners.slice(0, 512)]);
 
 /** @type {WeakMap<Placement, number[]>} */

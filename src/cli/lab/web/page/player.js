@@ -1,17 +1,17 @@
-// Moves along the time of a simulated run: by steps or events, by the slider, or by itself.
+// The player for simulated runs: moves by step or event, seeks with the slider, or plays automatically.
 
 import { byId, html, input, setText, update } from "./dom.js";
 import { change, state } from "./store.js";
 
 const TICK_MS = 100;
-/** The frames of one step take this many ticks at most. */
+/** The maximum number of ticks in which the frames of one step are played. */
 const STEP_TICKS = 20;
-/** While a tour plays, each step stays this long for reading. */
+/** While a tour plays, it pauses this long after each step so that the caption can be read. */
 const READING_MS = 4000;
 
 /** @type {Run} */
 let run;
-/** The present frame, and a time from its own until that of the next. */
+/** The current frame, and the playback time, which lies between that frame and the next. */
 let [index, now] = [0, 0];
 let [timer, isPlaying] = [0, false];
 
@@ -27,10 +27,10 @@ const frameAfter = (step) =>
     run.frames.findLastIndex((frame) => frame.step <= step),
   );
 
-/** After a step that has failed, the next one is the final check. */
+/** The next step to play. After a failed step, this is the final check. */
 const nextStep = () => run.frames[Math.min(end(), frameAfter(run.frames[index].step) + 1)].step;
 
-/** How many steps of a tour have begun, and the time. During the final checks: the moment before them. */
+/** The number of steps started, and the time. During the final checks, returns the position just before them. */
 export function position() {
   const last = frameAfter(run.tour?.steps.length ?? 0);
   return index > last
@@ -38,7 +38,7 @@ export function position() {
     : { step: run.frames[index].step, ms: now };
 }
 
-/** Makes a run the page's source. @param {Run} next @param {Source} source @param {string} key */
+/** Loads a run and makes it the page's data source. @param {Run} next @param {Source} source @param {string} key */
 export function load(next, source, key) {
   run = next;
   pause();
@@ -134,7 +134,7 @@ function drawCaption(label, sentence, command = "", answer = "") {
   ]);
 }
 
-/** @param {string[][]} items a command and a remark each @param {number} current @param {(item: number) => void} go */
+/** @param {string[][]} items pairs of command and remark @param {number} current @param {(item: number) => void} go */
 function drawList(items, current, go) {
   update("steps", [items, current], () => {
     queueMicrotask(() => {
@@ -163,13 +163,13 @@ function drawTour({ steps, title }, step) {
   const answers = steps.map(({ is_request }, number) => {
     const answer = run.answers[number];
     if (number >= step) return "";
-    // The next step may begin before this one is answered.
+    // The next step may start before this one gets its response.
     if (answer && answer.at_ms > now && index === frameAfter(step)) return `later: ${answer.text}`;
-    return answer && answer.at_ms <= now ? answer.text : is_request ? "under way…" : "";
+    return answer && answer.at_ms <= now ? answer.text : is_request ? "in flight…" : "";
   });
-  if (step === 0) drawCaption("Tour", `${title} At any step you can break something else, or write a key yourself.`);
+  if (step === 0) drawCaption("Tour", `${title} At any step you can inject your own faults or write a key.`);
   else if (step > steps.length)
-    drawCaption("The end", `Everything heals, and every key is read from all owners. ${findings(run)}`);
+    drawCaption("The end", `All faults are healed, and every key is read from all replicas. ${findings(run)}`);
   else
     drawCaption(
       `Step ${step} of ${steps.length}`,

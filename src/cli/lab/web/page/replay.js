@@ -1,4 +1,4 @@
-// Simulated runs as the page's source. A command in a tour makes a branch: the steps so far run again, followed by it.
+// The data source for simulated runs. A command in a tour creates a branch: the steps so far, then that command.
 
 import { call, messageOf } from "./api.js";
 import { byId, html, setText } from "./dom.js";
@@ -39,21 +39,21 @@ function report(error) {
   if (messageOf(error) !== "cancelled") setText("problem", messageOf(error));
 }
 
-/** Quotes as a scenario does, which has no escapes. @param {string} word */
+/** Quotes a word using scenario syntax, which has no escapes. @param {string} word */
 function quoted(word) {
   if (/^[^\s'"#]+$/.test(word)) return word;
   const quote = ["'", '"'].find((quote) => !word.includes(quote));
-  if (!quote) throw new Error("In a tour, a key or a value cannot have both kinds of quotation marks.");
+  if (!quote) throw new Error("In a tour, a key or value cannot contain both single and double quotes.");
   return quote + word + quote;
 }
 
-/** The first steps of a tour as a scenario. Its expectations need not hold any more. @param {Tour} tour */
+/** The first steps of a tour as a scenario, without the expectations, which may no longer hold. @param {Tour} tour */
 function script(tour, steps = tour.steps.length) {
   const lines = tour.steps.slice(0, steps).flatMap((step) => [`# ${step.explanation}`, step.source]);
   return [`# ${tour.title}`, "", ...new Set(["only in sim", ...tour.header]), "", ...lines, ""].join("\n");
 }
 
-/** @param {Tour} tour @param {string} [name] of a tour that comes with the program */
+/** @param {Tour} tour @param {string} [name] the name, if the tour is built in */
 function drawAbout({ title, summary, patterns, only_in_sim }, name) {
   const sources = patterns.map((pattern) =>
     html(
@@ -74,7 +74,7 @@ function drawAbout({ title, summary, patterns, only_in_sim }, name) {
   );
 }
 
-/** @param {string | Blob} text @param {string} [name] of a tour that comes with the program */
+/** @param {string | Blob} text @param {string} [name] the name, if the tour is built in */
 export async function openTour(text, name) {
   const original = await simulate("scenario", text).catch(report);
   if (!original?.tour) return;
@@ -103,7 +103,7 @@ export async function openTour(text, name) {
     const { step, ms } = player.position();
     const run = await simulate("branch", `${script(tour, step)}# Your own step.\nat ${ms + 1}ms ${line}\n`);
     const answer = run.answers[step]?.text ?? "";
-    // A command has an answer only if it has failed.
+    // Unlike a request, a cluster command has a reply only if it failed.
     if (!run.tour || (answer && !run.tour.steps[step].is_request)) throw new Error(answer);
     if (!run.frames.some((frame) => frame.step === step + 1)) throw new Error(player.findings(run));
     tour = run.tour;
@@ -117,14 +117,14 @@ export async function openTour(text, name) {
     return { out: answer, err: "", ok: true };
   };
 
-  /** Commands run in order, each on the branch of the one before. */
+  /** Commands run in order, each extending the branch that the previous one created. */
   let latest = Promise.resolve({ out: "", err: "", ok: true });
 
   /** @type {Source} */
   const source = {
     kind: "tour",
     run(line) {
-      // The user has not seen the script, so a place in it would not help.
+      // Strip line numbers from errors, since the user has not seen the generated script.
       latest = latest
         .then(() => branch(line))
         .catch((error) => ({
@@ -145,19 +145,19 @@ export async function openTour(text, name) {
   showOriginal();
 }
 
-/** @param {string} line a seed, or a command line of the simulator @param {number} [ms] where to begin */
+/** @param {string} line a seed, or a `starling sim` command line @param {number} [ms] the time to show first */
 export async function openSeed(line, ms) {
   const run = await simulate("seed", line).catch(report);
   if (!run) return;
   /** @type {Source} */
   const source = {
     kind: "seed",
-    run: () => Promise.reject(new Error("the seed decides everything in this run")),
+    run: () => Promise.reject(new Error("a run from a seed does not accept commands")),
     watch: (key) => openSeed(`${run.command}\n${key}`, player.position().ms),
     operation: () => [],
   };
   byId("about").replaceChildren(
-    html("h2", {}, "A run of the simulator"),
+    html("h2", {}, "Simulator run"),
     html("p", {}, html("code", {}, run.command)),
     html("p", {}, html("b", { class: run.findings.length ? "bad" : "good" }, player.findings(run))),
   );

@@ -1,4 +1,4 @@
-// The owners of a few neighbouring slots: from that of the watched key on, or from a chosen one.
+// Lists the replicas of a few consecutive slots, starting at the watched key's slot or one that the user chose.
 
 import { byId, headRow, input, row, update } from "./dom.js";
 import { badge } from "./members.js";
@@ -12,7 +12,7 @@ function draw() {
   field.placeholder = String(watchedKey()?.slot ?? 0);
   const first = Math.max(0, Math.min(SLOTS - 1, Math.trunc(Number(field.value || field.placeholder))));
   update("slots", [first, fingerprint()], () => [
-    headRow(["slot", "owners"]),
+    headRow(["slot", "replicas"]),
     Array.from({ length: ROWS }, (_, offset) => {
       const slot = (first + offset) % SLOTS;
       const [now, next] = [owners(slot), nextOwners(slot)];

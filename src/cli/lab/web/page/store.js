@@ -5,17 +5,17 @@ export const state = {
   source: null,
   /** @type {Snapshot} */
   snapshot: { nodes: [], faults: [], ring: null, keys: [] },
-  /** Earlier snapshots and the present one, each with its time as text. @type {[string, Snapshot][]} */
+  /** Earlier snapshots and the current one, each with its formatted time. @type {[string, Snapshot][]} */
   history: [],
-  /** By the numbers that snapshots use. @type {Placement[]} */
+  /** Indexed by the placement numbers in snapshots. @type {Placement[]} */
   placements: [],
-  /** The name of the key that is watched. */
+  /** The watched key, which the key inspector shows. */
   key: "",
   /** The names of the selected nodes. @type {string[]} */
   selected: [],
   /** @type {Traffic[]} */
   traffic: [],
-  /** Of the live nodes only. @type {LoadReport | null} */
+  /** Only set for the live nodes. @type {LoadReport | null} */
   load: null,
 };
 
@@ -39,7 +39,7 @@ export const members = () => state.snapshot.nodes.filter((node) => node.process 
 
 export const watchedKey = (snapshot = state.snapshot) => snapshot.keys.find((key) => key.name === state.key);
 
-/** A node's colour. Steps of the golden angle keep neighbours apart. @param {string} name */
+/** A node's colour. Stepping by the golden angle gives neighbours distinct hues. @param {string} name */
 export function hue(name) {
   const number = Number(
     name.match(/^n(\d+)$/)?.[1] ?? state.snapshot.nodes.findIndex((node) => node.name === name) + 1,

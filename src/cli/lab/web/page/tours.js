@@ -4,7 +4,7 @@ import { call } from "./api.js";
 import { byId, dialog, html, input, update } from "./dom.js";
 import { openTour } from "./replay.js";
 
-/** These come first, in this order. */
+/** The tours listed under "Start here", in order. */
 const INTRODUCTION = ["split_brain", "sloppy_quorum", "read_repair", "lost_disk", "clock_skew", "join"];
 
 /** @type {{ name: string, script: string, tour: Tour }[]} */
@@ -39,7 +39,7 @@ function draw() {
   );
   update("tour-list", words, () => [
     ...[...topics].map(([topic, entries]) => [html("h3", {}, topic), ...entries.map(card)]),
-    topics.size === 0 && html("p", {}, "No tour has these words."),
+    topics.size === 0 && html("p", {}, "No matching tours."),
   ]);
 }
 

@@ -1,4 +1,4 @@
-// Throughput and latency of the last minute, and the switch of the lab's load.
+// The load panel: throughput and latency over the last minute, and the controls of the load generator.
 
 import { run } from "./console.js";
 import { byId, grouped, html, input, onSubmit, setText, svg, update } from "./dom.js";
@@ -7,7 +7,7 @@ import { state, subscribe } from "./store.js";
 const SECONDS = 60;
 const [LEFT, RIGHT, TOP, BOTTOM] = [42, 398, 8, 68];
 
-/** The next 1, 2 or 5 times a power of ten. @param {number} value */
+/** Rounds up to 1, 2 or 5 times a power of ten. @param {number} value */
 function roundUp(value) {
   const power = 10 ** Math.floor(Math.log10(value));
   return power * ([1, 2, 5].find((factor) => factor * power >= value) ?? 10);
@@ -49,12 +49,12 @@ const millis = (micros) => (micros === null ? null : Math.round(micros / 100) / 
 
 /** @param {LoadReport} load */
 function drawWrites({ writes: { acknowledged, checked, lost }, options, traffic }) {
-  if (!acknowledged) return [html("span", { class: "muted" }, "The load reads its writes back, and counts lost ones.")];
+  if (!acknowledged) return [html("span", { class: "muted" }, "Writes are read back to check that none is lost.")];
   const verdict = `${lost ? grouped(lost) : "No"} acknowledged ${lost > 1 ? "writes" : "write"} lost`;
   const isChecking = options && checked && traffic.at(-1)?.done;
   return [
     html("b", { class: lost ? "bad" : isChecking ? "good" : "" }, checked ? verdict : "No write read back yet"),
-    !isChecking && checked > 0 && ", when last read",
+    !isChecking && checked > 0 && ", as of the last read",
     html("br"),
     html("span", { class: "muted" }, `${grouped(acknowledged)} acknowledged, ${grouped(checked)} of them read back`),
   ];
@@ -72,7 +72,7 @@ subscribe(() => {
   update("writes", load, () => (load ? drawWrites(load) : []));
   const seconds = state.traffic.slice(-SECONDS);
   update("charts", seconds, () => [
-    chart("Operations a second", [
+    chart("Operations per second", [
       { name: "done", tone: "accent", values: seconds.map((second) => second.done) },
       { name: "failed", tone: "bad", values: seconds.map((second) => second.failed) },
     ]),

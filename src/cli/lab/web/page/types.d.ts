@@ -1,4 +1,4 @@
-// The JSON that the lab sends. The fields are explained in check/snapshot, sim/replay.rs and ../tour.rs.
+// The JSON that the lab sends. The fields are documented in check/snapshot, sim/replay.rs and ../tour.rs.
 
 interface Snapshot {
   nodes: Member[];
@@ -57,17 +57,17 @@ interface Run {
   findings: string[];
 }
 
-// Types of the page itself.
+// Types used only within the page.
 
 type Point = { x: number; y: number };
 
-/** What the page shows: the live nodes, or a simulated run. */
+/** The page's data source: the live nodes, or a simulated run. */
 interface Source {
   kind: "live" | "tour" | "seed";
   /** Runs a command. */
   run(line: string): Promise<Reply>;
-  /** Shows another key. */
+  /** Changes the watched key. */
   watch(key: string): void;
-  /** The beginning of the command for an operation: all but its quorum and node. */
+  /** The words of the command for an operation, without the consistency level and `via`. */
   operation(verb: string, keyAndValue: string[], isBlind: boolean): string[];
 }
