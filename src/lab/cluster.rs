@@ -90,13 +90,15 @@ impl Lab {
             let (has, wants) = (record.nodes.len(), nodes.map(usize::from));
             if wants.is_some_and(|wants| wants != has) {
                 return Err(LabError::Mismatch(format!(
-                    "the lab in {} has {has} nodes; start it without --nodes, or make another one in a new directory",
+                    "the lab in {} has {has} nodes; start it without --nodes, or create a new lab in another \
+                     directory",
                     dir.display()
                 )));
             }
             if replicas.is_some_and(|replicas| replicas != record.replicas) {
                 return Err(LabError::Mismatch(format!(
-                    "the lab in {} keeps {} replicas; that was fixed when it was founded",
+                    "the lab in {} has {} replicas per key, which cannot be changed; start it without \
+                     --replicas, or create a new lab in another directory",
                     dir.display(),
                     record.replicas
                 )));
@@ -147,7 +149,7 @@ impl Lab {
             if started.is_ok() || !self.has_lost_port() {
                 return started;
             }
-            say("another process has taken a port: all nodes start again");
+            say("another process has taken a port; restarting all nodes");
             self.stop(&self.record.names());
         }
         self.start_all(say)
@@ -165,7 +167,7 @@ impl Lab {
         let without_port: Vec<usize> =
             (0..self.nodes.len()).filter(|index| !is_free(self.record.nodes[*index].address)).collect();
         for (index, fresh) in without_port.iter().zip(free_addresses(without_port.len())?) {
-            say(&format!("{} moves to {fresh}: its old port is taken", self.nodes[*index].name));
+            say(&format!("moving {} to {fresh}: its old port is in use", self.nodes[*index].name));
             self.record.nodes[*index].address = fresh;
         }
         // Save the record before any node starts. Otherwise a later start could find data from an unknown
@@ -189,7 +191,7 @@ impl Lab {
     fn start_and_wait(&mut self, index: usize) -> Result<(), LabError> {
         if self.nodes[index].state(&mut self.supervisor) == State::Left {
             let name = &self.nodes[index].name;
-            let why = format!("{name} has left the cluster: `add {name}` starts a new node of this name");
+            let why = format!("{name} has left the cluster: `add {name}` starts a new node with this name");
             return Err(LabError::Process(why));
         }
         for _ in 0..PORT_ATTEMPTS {
@@ -206,7 +208,7 @@ impl Lab {
                     // Another process took the port meanwhile.
                     _ if !is_free(self.record.nodes[index].address) => break,
                     State::Failed(how) => return Err(self.failed(index, &how)),
-                    _ => return Err(self.failed(index, "it was ended")),
+                    _ => return Err(self.failed(index, "was stopped during startup")),
                 }
                 let name = self.nodes[index].name.clone();
                 if self.status_of(&name).is_ok() {
@@ -214,12 +216,12 @@ impl Lab {
                     return Ok(());
                 }
                 if Instant::now() > deadline || self.is_interrupted() {
-                    return Err(self.failed(index, "it does not answer"));
+                    return Err(self.failed(index, "started, but is not responding"));
                 }
                 std::thread::sleep(POLL);
             }
         }
-        Err(self.failed(index, "no port could be had for it"))
+        Err(self.failed(index, "could not start: no free port was found"))
     }
 
     /// Gives a node a free port.
@@ -261,7 +263,7 @@ impl Lab {
                 return Err(format!("interrupted while {missing}"));
             }
             if Instant::now() > deadline {
-                return Err(format!("after {} s still {missing}", span.as_secs()));
+                return Err(format!("timed out after {} s, still {missing}", span.as_secs()));
             }
             std::thread::sleep(POLL);
         }
@@ -280,7 +282,7 @@ impl Lab {
         for name in &running {
             let topology = match self.topology_of(name) {
                 Ok(topology) => topology,
-                Err(_) => return Err(Incomplete::NotYet(format!("waiting for {name} to answer"))),
+                Err(_) => return Err(Incomplete::NotYet(format!("waiting for {name} to respond"))),
             };
             let sees = |other: &String| {
                 topology.members.iter().any(|member| {
@@ -293,9 +295,11 @@ impl Lab {
             match self.status_of(name) {
                 Ok(Status { waiting_for: None, .. }) => {}
                 Ok(Status { waiting_for: Some(what), .. }) => {
-                    return Err(Incomplete::NotYet(format!("{name} is waiting for {what}")));
+                    return Err(Incomplete::NotYet(format!(
+                        "waiting for {name}, which is waiting for {what}"
+                    )));
                 }
-                Err(_) => return Err(Incomplete::NotYet(format!("waiting for {name} to answer"))),
+                Err(_) => return Err(Incomplete::NotYet(format!("waiting for {name} to respond"))),
             }
         }
         match self.open_change() {
@@ -326,7 +330,7 @@ impl Lab {
     pub fn kill(&mut self, names: &[String]) -> Vec<String> {
         let kill = |lab: &mut Lab, index: usize| match lab.nodes[index].state(&mut lab.supervisor) {
             State::Left => LEFT.to_owned(),
-            State::Down(how) | State::Failed(how) => format!("does not run: {how}"),
+            State::Down(how) | State::Failed(how) => format!("not running: {how}"),
             _ => {
                 lab.nodes[index].kill(&mut lab.supervisor);
                 "killed".to_owned()
@@ -338,12 +342,12 @@ impl Lab {
     /// Kills these nodes and deletes their data. On their next start they rebuild it from the other replicas.
     pub fn wipe(&mut self, names: &[String]) -> Result<Vec<String>, String> {
         self.kill(names);
-        self.each_or_fail(names, NodeProcess::wipe, "has lost its disk")
+        self.each_or_fail(names, NodeProcess::wipe, "data wiped")
     }
 
     /// Takes a point-in-time copy of each node's data directory, replacing any earlier copy.
     pub fn backup(&mut self, names: &[String]) -> Result<Vec<String>, String> {
-        self.each_or_fail(names, NodeProcess::back_up, "is copied")
+        self.each_or_fail(names, NodeProcess::back_up, "backed up")
     }
 
     /// Kills these nodes and restores the last copy of their data directories. On its next start, each node
@@ -351,10 +355,10 @@ impl Lab {
     pub fn restore(&mut self, names: &[String]) -> Result<Vec<String>, String> {
         let has_none = |node: &&NodeProcess| names.contains(&node.name) && !node.has_copy();
         if let Some(node) = self.nodes.iter().find(has_none) {
-            return Err(format!("there is no copy of the disk of {0}: `backup {0}` makes one", node.name));
+            return Err(format!("{0} has no backup; create one with `backup {0}`", node.name));
         }
         self.kill(names);
-        self.each_or_fail(names, NodeProcess::restore, "has an old disk")
+        self.each_or_fail(names, NodeProcess::restore, "restored from its backup")
     }
 
     fn each_or_fail(
@@ -381,8 +385,8 @@ impl Lab {
     pub fn pause(&mut self, names: &[String]) -> Vec<String> {
         self.each(names, |lab, index| match lab.nodes[index].state(&mut lab.supervisor) {
             State::Running { .. } if lab.nodes[index].pause() => "paused".to_owned(),
-            State::Paused { .. } => "is paused already".to_owned(),
-            _ => "does not run".to_owned(),
+            State::Paused { .. } => "already paused".to_owned(),
+            _ => "not running".to_owned(),
         })
     }
 
@@ -427,7 +431,7 @@ impl Lab {
             self.apply_faults(&running)?;
         }
         Ok(self.each(names, |lab, index| match lab.nodes[index].state(&mut lab.supervisor) {
-            State::Running { pid } => format!("runs again, process {pid}"),
+            State::Running { pid } => format!("restarted, process {pid}"),
             State::Left => LEFT.to_owned(),
             other => format!("{other:?}"),
         }))

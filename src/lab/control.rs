@@ -95,7 +95,8 @@ pub fn ask(dir: &Path, request: &ControlRequest) -> Result<ControlReply, LabErro
 fn ask_within(silence_max: Duration, dir: &Path, request: &ControlRequest) -> Result<ControlReply, LabError> {
     let not_running = || {
         LabError::Process(format!(
-            "no lab is running in {dir}; start it with `starling lab --dir {dir}`, or add --detach to leave it running",
+            "no lab is running in {dir}; start one with `starling lab --dir {dir}`, adding --detach to run \
+             it in the background",
             dir = dir.display()
         ))
     };
@@ -105,7 +106,7 @@ fn ask_within(silence_max: Duration, dir: &Path, request: &ControlRequest) -> Re
         LabError::Process(match error.kind() {
             // The error kind for a timeout depends on the platform.
             ErrorKind::WouldBlock | ErrorKind::TimedOut => silent(dir, silence_max),
-            _ => format!("the lab in {} went away: {error}", dir.display()),
+            _ => format!("lost the connection to the lab in {}: {error}", dir.display()),
         })
     };
     stream.set_read_timeout(Some(silence_max)).map_err(broken)?;
@@ -125,14 +126,15 @@ fn ask_within(silence_max: Duration, dir: &Path, request: &ControlRequest) -> Re
 fn silent(dir: &Path, silence: Duration) -> String {
     let dir_shown = dir.display();
     let said = format!(
-        "the lab in {dir_shown} has said nothing for {silence:?}; whether it did anything is unknown"
+        "the lab in {dir_shown} has not responded for {silence:?}; the command may or may not have run"
     );
     match holder(dir) {
         Some(process) => format!(
-            "{said}. Its process {process} is stopped, or the machine is very busy: let it go on with `kill -CONT {process}`, or \
-             end it and its nodes with `kill -KILL {process}` and begin again with `starling lab --dir {dir_shown}`"
+            "{said}. Its process {process} is suspended, or the machine is very busy. Resume it with \
+             `kill -CONT {process}`, or kill it and its nodes with `kill -KILL {process}` and restart it \
+             with `starling lab --dir {dir_shown}`"
         ),
-        None => format!("{said}. Its process is stopped, or the machine is very busy"),
+        None => format!("{said}. Its process is suspended, or the machine is very busy"),
     }
 }
 
@@ -203,11 +205,11 @@ mod tests {
         let request =
             ControlRequest { line: "status".to_owned(), json: false, base64: false, is_for_person: false };
         let error = ask_within(Duration::from_millis(50), dir.path(), &request).unwrap_err().to_string();
-        assert!(error.contains("nothing for 50ms") && error.contains("kill -CONT 4711"), "{error}");
+        assert!(error.contains("not responded for 50ms") && error.contains("kill -CONT 4711"), "{error}");
         // The same if the lab does not even read the request.
         let long = ControlRequest { line: "x".repeat(8 << 20), ..request.clone() };
         let error = ask_within(Duration::from_millis(50), dir.path(), &long).unwrap_err().to_string();
-        assert!(error.contains("nothing for 50ms"), "{error}");
+        assert!(error.contains("not responded for 50ms"), "{error}");
         let lab = std::thread::spawn(move || {
             // Skip the two connections that timed out.
             let (mut stream, _) = listener.incoming().map(|stream| (stream.unwrap(), ())).nth(2).unwrap();

@@ -152,7 +152,7 @@ impl Monitor {
 
 fn node_snapshot(name: &str, state: &State, answers: Option<&Answers>) -> NodeSnapshot {
     let (process, note) = match state {
-        State::Running { .. } => (ProcessState::Running, Some("does not answer".to_owned())),
+        State::Running { .. } => (ProcessState::Running, Some("not responding".to_owned())),
         State::Paused { .. } => (ProcessState::Paused, None),
         State::Down(how) | State::Failed(how) => (ProcessState::Down, Some(how.clone())),
         State::Left => (ProcessState::Left, None),

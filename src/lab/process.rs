@@ -94,7 +94,7 @@ impl NodeProcess {
     /// Deletes a stopped node's data directory. A marker file makes the next start use `--recover`.
     pub fn wipe(&mut self) -> Result<(), LabError> {
         let failed = |error: std::io::Error| {
-            LabError::Process(format!("the disk of {} cannot be wiped: {error}", self.name))
+            LabError::Process(format!("cannot wipe the data of {}: {error}", self.name))
         };
         File::create(self.lost_marker()).map_err(failed)?;
         remove_tree(&self.directory.join("data")).map_err(failed)
@@ -105,7 +105,7 @@ impl NodeProcess {
         self.waits_to_join = !joins;
         self.ended = State::Down("not started".to_owned());
         remove_tree(&self.directory.join("data")).map_err(|error| {
-            LabError::Process(format!("the disk of {} cannot be emptied: {error}", self.name))
+            LabError::Process(format!("cannot delete the old data of {}: {error}", self.name))
         })
     }
 
@@ -124,9 +124,8 @@ impl NodeProcess {
         if is_mine {
             self.resume();
         }
-        copied.map_err(|error| {
-            LabError::Process(format!("the disk of {} cannot be copied: {error}", self.name))
-        })
+        copied
+            .map_err(|error| LabError::Process(format!("cannot back up the data of {}: {error}", self.name)))
     }
 
     /// Whether a copy of the data directory exists.
@@ -142,9 +141,8 @@ impl NodeProcess {
         let restored = File::create(self.lost_marker())
             .and_then(|_| remove_tree(&data))
             .and_then(|()| copy_tree(&self.copy(), &data));
-        restored.map_err(|error| {
-            LabError::Process(format!("the disk of {} cannot be put back: {error}", self.name))
-        })
+        restored
+            .map_err(|error| LabError::Process(format!("cannot restore the data of {}: {error}", self.name)))
     }
 
     fn copy(&self) -> PathBuf {
@@ -174,7 +172,7 @@ impl NodeProcess {
         supervisor: &mut Supervisor,
     ) -> Result<(), LabError> {
         let failed =
-            |error: std::io::Error| LabError::Process(format!("{} cannot be started: {error}", self.name));
+            |error: std::io::Error| LabError::Process(format!("cannot start {}: {error}", self.name));
         let data = self.directory.join("data");
         fs::create_dir_all(&data).map_err(failed)?;
         let log = File::options().create(true).append(true).open(self.log()).map_err(failed)?;
@@ -214,7 +212,10 @@ impl NodeProcess {
             Some(identity) => running.identity = identity,
             None => {
                 let _ = running.child.kill();
-                return Err(LabError::Process(format!("{} vanished as it started", self.name)));
+                return Err(LabError::Process(format!(
+                    "{} disappeared right after it was started",
+                    self.name
+                )));
             }
         }
         let watched = supervisor.watch(running.identity);
@@ -346,8 +347,8 @@ fn copy_tree(from: &Path, to: &Path) -> std::io::Result<()> {
 
 fn end_of(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
-        (Some(code), _) => format!("ended by itself with code {code}"),
-        (_, Some(signal)) => format!("ended by signal {signal}"),
-        _ => "ended".to_owned(),
+        (Some(code), _) => format!("exited unexpectedly with code {code}"),
+        (_, Some(signal)) => format!("was terminated by signal {signal}"),
+        _ => "exited".to_owned(),
     }
 }

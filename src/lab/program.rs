@@ -29,8 +29,8 @@ pub fn command() -> io::Result<Command> {
 pub fn replaced() -> Option<String> {
     let path = std::env::current_exe().ok().filter(|path| !is_running(path))?;
     Some(format!(
-        "{} has changed since the lab was started, which goes on with the program as it was; to run the new one, stop the lab \
-         and start it again",
+        "{} has changed since the lab was started, but the nodes still run the old binary; to use the new \
+         one, stop the lab and start it again",
         named(&path).display()
     ))
 }

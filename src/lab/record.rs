@@ -58,7 +58,7 @@ pub enum LabError {
     #[error("there is no lab in {}; start one with `starling lab --dir {}`", .0.display(), .0.display())]
     NoLab(PathBuf),
     /// `lab.json` cannot be parsed.
-    #[error("{} does not describe a lab: {error}", path.display())]
+    #[error("{} is not a valid lab description: {error}", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -67,8 +67,8 @@ pub enum LabError {
     },
     /// Another process is already running the lab.
     #[error(
-        "a lab is running in {dir} already ({holder}); speak to it with `starling lab --dir {dir} COMMAND`, \
-         or end it with `starling lab --dir {dir} stop`"
+        "a lab is already running in {dir} ({holder}); send it commands with \
+         `starling lab --dir {dir} COMMAND`, or stop it with `starling lab --dir {dir} stop`"
     )]
     Running {
         /// The directory.
@@ -139,7 +139,7 @@ impl LabRecord {
     pub fn new(nodes: u16, replicas: u8) -> Result<LabRecord, LabError> {
         let mut random = [0; 6];
         getrandom::fill(&mut random)
-            .map_err(|error| LabError::Process(format!("the system gives no randomness: {error}")))?;
+            .map_err(|error| LabError::Process(format!("cannot generate a random cluster name: {error}")))?;
         let cluster = random.iter().fold("lab-".to_owned(), |name, byte| format!("{name}{byte:02x}"));
         let authority = development_directory()?;
         // The CA is in a subdirectory of the configuration directory.
@@ -248,7 +248,7 @@ mod tests {
         assert_eq!(LabRecord::load(dir.path()).unwrap(), record);
         fs::write(dir.path().join(FILE), "{").unwrap();
         let error = LabRecord::load(dir.path()).unwrap_err().to_string();
-        assert!(error.contains("lab.json does not describe a lab"), "{error}");
+        assert!(error.contains("lab.json is not a valid lab description"), "{error}");
     }
 
     #[test]

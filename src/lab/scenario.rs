@@ -33,7 +33,7 @@ pub fn run_scenario(
     let (nodes, replicas) = (lab.record().nodes.len(), usize::from(lab.record().replicas));
     if nodes != usize::from(scenario.nodes) || replicas != scenario.replicas.get() {
         return Err(format!(
-            "the scenario wants {} nodes and {} replicas, the lab has {nodes} and {replicas}",
+            "the scenario needs {} nodes and {} replicas, but the lab has {nodes} and {replicas}",
             scenario.nodes, scenario.replicas
         ));
     }
@@ -136,13 +136,15 @@ impl ScenarioTarget for LabTarget<'_> {
                 self.lab.replace(old, new.as_deref())?;
             }
             Command::Wait(span) => self.lab.wait(*span, &mut |_| {})?,
-            Command::Status | Command::Stop => return Err("a script does not do that".to_owned()),
+            Command::Status | Command::Stop => {
+                return Err("this command is not allowed in a scenario".to_owned());
+            }
         }
         Ok(())
     }
 
     fn sim_fault(&mut self, _trouble: &SimFault, _key: &[u8]) -> Result<(), String> {
-        Err("a lab can make no such trouble".to_owned())
+        Err("only the simulator can inject this fault".to_owned())
     }
 
     fn send(&mut self, number: usize, target_request: TargetRequest) {

@@ -1,4 +1,4 @@
-//! The supervisor ("guardian" in messages): a small process that kills the nodes if the lab process is
+//! The supervisor (`lab-guardian`): a small process that kills the nodes if the lab process is
 //! killed.
 //!
 //! A lab that exits normally stops its nodes first, but one that is killed cannot. Nodes exit when their
@@ -73,8 +73,9 @@ pub struct Supervisor {
 impl Supervisor {
     /// Starts a supervisor.
     pub fn start() -> Result<Supervisor, LabError> {
-        let failed =
-            |error: std::io::Error| LabError::Process(format!("the guardian cannot be started: {error}"));
+        let failed = |error: std::io::Error| {
+            LabError::Process(format!("cannot start the lab-guardian process: {error}"))
+        };
         let mut child = program::command()
             .map_err(failed)?
             .arg(COMMAND)
@@ -101,7 +102,9 @@ impl Supervisor {
 
     fn tell(&mut self, sign: char, Identity { pid, started }: Identity) -> Result<(), LabError> {
         let gone = || {
-            LabError::Process("the guardian of the lab is gone; stop the lab and start it again".to_owned())
+            LabError::Process(
+                "the lab-guardian process has exited; stop the lab and start it again".to_owned(),
+            )
         };
         let pipe = self.pipe.as_mut().ok_or_else(gone)?;
         writeln!(pipe, "{sign}{pid} {started}").map_err(|_| gone())

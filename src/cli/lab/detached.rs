@@ -1,6 +1,6 @@
 //! Runs a detached lab in a background process with its own session, until it receives `stop`.
 //!
-//! Messages call this process "the supervisor of the lab". It is distinct from the
+//! Its hidden command and its log file call this process the "supervisor". It is distinct from the
 //! [supervisor](crate::lab::supervisor) that kills the nodes if the lab process is killed.
 
 use std::fs::File;
@@ -70,7 +70,7 @@ pub(super) fn detach(
     let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn();
     let mut child = child.map_err(Failure::failed)?;
     let progress = output::spinner("starting");
-    let mut error = "the supervisor of the lab ended; see supervisor.log in its directory".to_owned();
+    let mut error = "the lab exited during startup; see supervisor.log in its directory".to_owned();
     let (mut ready, mut notes, mut page) = (false, Vec::new(), None);
     if let Some(said) = child.stdout.take() {
         for line in BufReader::new(said).lines().map_while(Result::ok) {
@@ -97,7 +97,7 @@ pub(super) fn detach(
     let record = LabRecord::load(dir).map_err(Failure::failed)?;
     let dir = dir.canonicalize().map_err(Failure::failed)?;
     output::line(&super::greeting(&dir, &record, page.as_deref()));
-    output::line(&format!("end it:        starling lab --dir {} stop", dir.display()));
+    output::line(&format!("to stop:       starling lab --dir {} stop", dir.display()));
     notes.iter().for_each(|note| eprintln!("{note}"));
     Ok(())
 }

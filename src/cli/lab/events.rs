@@ -19,8 +19,10 @@ use super::super::terminal::{CloseTerminalOnDrop, Terminal};
 use super::interpreter::WORDS;
 use crate::lab::control::{self, ControlReply, ControlRequest};
 
-const PROMPT: PromptText =
-    PromptText { prompt: "lab>", how_to_leave: "to end the lab, press Ctrl-C again or Ctrl-D, or type stop" };
+const PROMPT: PromptText = PromptText {
+    prompt: "lab>",
+    how_to_leave: "to stop the lab, press Ctrl-C again or Ctrl-D, or type stop",
+};
 
 /// A [tick](Event::Tick) is generated after this long without any other event.
 const TICK: Duration = Duration::from_millis(500);
@@ -177,7 +179,7 @@ impl Events {
                 }
             }
             if terminal.is_some_and(|terminal| terminal.is_open()) {
-                say("ending the lab");
+                say("stopping the lab");
             }
         });
         Ok(())

@@ -224,7 +224,7 @@ impl Interpreter {
         }
         let words = words::split(line)?;
         let Some(first) = words.first() else {
-            return Err("there is nothing to do; help lists the commands".to_owned());
+            return Err("no command given; `help` lists the commands".to_owned());
         };
         let verb = first.to_lowercase();
         if operation::is_verb(&verb) {
@@ -262,11 +262,11 @@ impl Interpreter {
             }
             ("exit" | "quit", []) => self.command(Command::Stop, "stop", shown),
             ("members" | "ring" | "web" | "http" | "rolling-restart" | "help" | "exit" | "quit", _) => {
-                Err(format!("too many words for {verb}"))
+                Err(format!("invalid arguments for {verb}; `help` shows the usage"))
             }
             _ => {
                 let near = did_you_mean(&verb, WORDS.iter().copied().chain(["exit", "quit"]));
-                Err(format!("{first:?} is no command{near}; help lists them"))
+                Err(format!("unknown command {first:?}{near}; `help` lists the commands"))
             }
         }
     }
@@ -287,7 +287,7 @@ impl Interpreter {
                 self.lab.change_faults(|faults, nodes| faults.change(&links, change, nodes))?
             }
             Command::Heal => said_first(
-                "all faults are removed".to_owned(),
+                "removed all network faults".to_owned(),
                 self.lab.change_faults(|faults, _| faults.heal())?,
             ),
             Command::Kill(names) => self.lab.kill(&names),
@@ -312,7 +312,7 @@ impl Interpreter {
             Command::Replace(old, new) => self.lab.replace(&old, new.as_deref())?,
             Command::Wait(span) => {
                 self.lab.wait(span, &mut |_| {})?;
-                vec!["all nodes that run see each other".to_owned()]
+                vec!["all running nodes can reach each other".to_owned()]
             }
             Command::Stop => {
                 self.stopping = true;
@@ -336,12 +336,13 @@ impl Interpreter {
     }
 
     fn web(&mut self, port: Option<&str>) -> Result<String, String> {
-        let number =
-            |port: &str| port.parse().map_err(|_| format!("{port:?} is no port: write 1 to 65535, or none"));
+        let number = |port: &str| {
+            port.parse().map_err(|_| format!("invalid port {port:?}: use 1 to 65535, or omit it"))
+        };
         let port: u16 = port.map_or(Ok(0), number)?;
         match &self.web_address {
             Some(address) if port == 0 || address.contains(&format!(":{port}/")) => Ok(address.clone()),
-            Some(address) => Err(format!("the page is served on another port already: {address}")),
+            Some(address) => Err(format!("the web page is already served on another port: {address}")),
             None => self.serve_web(web::listen(port)?),
         }
     }
@@ -354,7 +355,7 @@ impl Interpreter {
                 | super::Failure::Usage(why)
                 | super::Failure::Superseded(why) => why,
                 super::Failure::AlreadyReported | super::Failure::NotDone | super::Failure::Command(_) => {
-                    "the lab does not answer".to_owned()
+                    "cannot connect to the lab's nodes".to_owned()
                 }
             })?;
             if let Some(flag) = &self.interrupted {
@@ -362,7 +363,7 @@ impl Interpreter {
             }
             self.session = Some(session);
         }
-        self.session.as_mut().ok_or_else(|| "the lab does not answer".to_owned())
+        self.session.as_mut().ok_or_else(|| "cannot connect to the lab's nodes".to_owned())
     }
 
     fn operate(
@@ -374,8 +375,8 @@ impl Interpreter {
         let operation = match origin {
             Origin::OtherProcess if operation.options.last_context => {
                 return Err(
-                    "context=last is for the lab's own prompt and for starling shell, which know what they \
-                            showed: here the context itself is needed"
+                    "context=last works only at the lab's own prompt and in starling shell, which remember \
+                     the contexts that they printed; pass the context itself"
                         .to_owned(),
                 );
             }

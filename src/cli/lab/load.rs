@@ -12,7 +12,7 @@ const KEYS_MAX: u32 = 1_000_000;
 pub(super) fn parse(words: &[&str]) -> Result<Option<LoadOptions>, String> {
     let number = |text: &str, max: u32, what: &str| {
         let number = text.replace('_', "").parse().ok().filter(|number| (1..=max).contains(number));
-        number.ok_or_else(|| format!("{text:?} is no number of {what} from 1 to {max}; usage: {USAGE}"))
+        number.ok_or_else(|| format!("invalid {what} {text:?}: expected 1 to {max}; usage: {USAGE}"))
     };
     let mut options = DEFAULT;
     for word in words {
@@ -20,8 +20,8 @@ pub(super) fn parse(words: &[&str]) -> Result<Option<LoadOptions>, String> {
             "off" | "0" if words.len() == 1 => return Ok(None),
             "on" => {}
             word => match word.strip_prefix("keys=") {
-                Some(keys) => options.keys = number(keys, KEYS_MAX, "keys")?,
-                None => options.rate = number(word.trim_end_matches("/s"), RATE_MAX, "operations a second")?,
+                Some(keys) => options.keys = number(keys, KEYS_MAX, "number of keys")?,
+                None => options.rate = number(word.trim_end_matches("/s"), RATE_MAX, "rate")?,
             },
         }
     }
@@ -32,7 +32,7 @@ pub(super) fn parse(words: &[&str]) -> Result<Option<LoadOptions>, String> {
 pub(super) fn describe(report: &LoadReport) -> Vec<String> {
     let mut lines = vec![match report.options {
         Some(LoadOptions { rate, keys }) => {
-            format!("the load is on: {rate} operations a second on {keys} keys")
+            format!("the load is on: {rate} operations per second on {keys} keys")
         }
         None => "the load is off".to_owned(),
     }];

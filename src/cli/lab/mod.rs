@@ -168,7 +168,7 @@ fn serve(mut interpreter: Interpreter, events: &mut Events) -> bool {
             }
             Event::Tick => interpreter.tick(),
             Event::EndOfScript if interpreter.serves_web() => {
-                say("the lab goes on for its page, until Ctrl-C or `stop`")
+                say("end of input; the lab keeps serving its web page until Ctrl-C or `stop`")
             }
             Event::EndOfScript => break None,
             Event::End { failed: by_panic } => {
@@ -265,9 +265,9 @@ fn greeting(dir: &std::path::Path, record: &LabRecord, page: Option<&str>) -> St
     let page = page.map_or_else(|| format!("starling lab --dir {dir} web"), str::to_owned);
     format!(
         "{count} nodes are running in {dir}\n{addresses}\n\
-         talk to them:  starling put KEY VALUE --lab {dir}\n\
+         store data:    starling put KEY VALUE --lab {dir}\n\
          \x20              starling get KEY --lab {dir}\n\
-         break them:    starling lab --dir {dir} 'partition n1,n2 | n3'      (help lists all)\n\
+         add faults:    starling lab --dir {dir} 'partition n1,n2 | n3'      (`help` lists more)\n\
          in a browser:  {page}",
         count = record.nodes.len(),
         addresses = addresses.join("\n"),

@@ -12,17 +12,17 @@ const WAIT: (Duration, Duration) = (Duration::from_secs(90), Duration::from_secs
 /// Restarts the nodes one at a time, waiting for the cluster to catch up before each.
 pub(super) fn run(lab: &mut Lab) -> Result<Vec<String>, String> {
     if let Some(name) = absent_member(lab) {
-        return Err(format!("{name} does not run: restart it first, or two nodes would be down at once"));
+        return Err(format!("{name} is not running: restart it first, or two nodes would be down at once"));
     }
     wait(lab, WAIT.0).map_err(|why| format!("no node was restarted: {why}"))?;
     let mut said = Vec::new();
     for name in lab.members() {
         if lab.is_interrupted() {
-            return Err(format!("interrupted before the restart of {name}"));
+            return Err(format!("interrupted before restarting {name}"));
         }
         let began = Instant::now();
         lab.restart(std::slice::from_ref(&name))?;
-        wait(lab, WAIT.1).map_err(|why| format!("stopped after the restart of {name}: {why}"))?;
+        wait(lab, WAIT.1).map_err(|why| format!("aborted after restarting {name}: {why}"))?;
         said.push(format!("{name} restarted; caught up after {:.1} s", began.elapsed().as_secs_f64()));
     }
     Ok(said)

@@ -23,10 +23,10 @@ impl Lab {
             match self.nodes[index].state(&mut self.supervisor) {
                 State::Running { .. } | State::Left => {}
                 State::Paused { .. } => {
-                    later.push(format!("{name}: paused, will be told when it is resumed"))
+                    later.push(format!("{name}: paused; the change applies when it is resumed"))
                 }
                 State::Down(_) | State::Failed(_) => {
-                    later.push(format!("{name}: does not run, will be told when it is restarted"));
+                    later.push(format!("{name}: not running; the change applies when it is restarted"));
                 }
             }
         }
@@ -70,7 +70,7 @@ impl Lab {
         for (name, task) in tasks {
             if let Err(error) = block_on(task) {
                 self.clients.remove(name);
-                failed.push(format!("{name} could not be told its faults: {error}"));
+                failed.push(format!("cannot set the network faults on {name}: {error}"));
             }
         }
         if failed.is_empty() { Ok(()) } else { Err(failed.join("\n")) }

@@ -24,7 +24,7 @@ impl Lab {
     /// Starts a new node that joins the ring. Without a name, it gets the next number.
     pub fn add(&mut self, name: Option<&str>) -> Result<Vec<String>, String> {
         let (name, node) = self.start_new(name, true)?;
-        let said = format!("{name}: runs, and joins; `wait` waits until it owns its share");
+        let said = format!("{name}: started and joining; use `wait` to wait until it has its slots");
         self.begin_change(vec![RingEdit::Add { node }], said)
     }
 
@@ -34,13 +34,13 @@ impl Lab {
         for name in names {
             if !self.state_of(name).is_running() {
                 return Err(format!(
-                    "{name} does not run, so it cannot hand over what it holds: `restart {name}` first, or \
-                     `remove {name}` if it is lost for good"
+                    "{name} is not running, so it cannot hand over its data: `restart {name}` first, or \
+                     `remove {name}` if it is permanently lost"
                 ));
             }
             edits.push(RingEdit::Remove { node: self.status_of(name)?.node, is_lost: false });
         }
-        self.begin_change(edits, format!("{}: leaves; `wait` waits until it has ended", names.join(", ")))
+        self.begin_change(edits, format!("{}: leaving; use `wait` to wait for completion", names.join(", ")))
     }
 
     /// Removes members that are not running.
@@ -62,12 +62,16 @@ impl Lab {
         for name in names {
             if matches!(self.state_of(name), State::Running { .. } | State::Paused { .. }) {
                 return Err(format!(
-                    "{name} runs: `leave {name}` lets it hand over what it holds; `kill {name}` first if it is to be lost"
+                    "{name} is running: `leave {name}` makes it hand over its data; to remove it without a \
+                     handover, `kill {name}` first"
                 ));
             }
             edits.push(edit(self.id_of_member(name)?));
         }
-        self.begin_change(edits, format!("{}: is removed; `wait` waits until that is done", names.join(", ")))
+        self.begin_change(
+            edits,
+            format!("{}: being removed; use `wait` to wait for completion", names.join(", ")),
+        )
     }
 
     /// Starts a new node that takes over the slots of an existing member.
@@ -76,14 +80,15 @@ impl Lab {
             State::Running { .. } => false,
             State::Paused { .. } => {
                 return Err(format!(
-                    "{old} is paused: `resume {old}` lets it hand over what it holds; `kill {old}` first if it is to be lost"
+                    "{old} is paused: `resume {old}` first so that it can hand over its data, or \
+                     `kill {old}` to replace it without a handover"
                 ));
             }
             _ => true,
         };
         let member = self.id_of_member(old)?;
         let (new, node) = self.start_new(new, false)?;
-        let said = format!("{new}: runs, and takes over the slots of {old}; `wait` waits until that is done");
+        let said = format!("{new}: started and replacing {old}; use `wait` to wait for completion");
         self.begin_change(vec![RingEdit::Replace { old: member, new: node, is_lost }], said)
     }
 
@@ -123,7 +128,9 @@ impl Lab {
             if Instant::now() > deadline || self.is_interrupted() {
                 return Ok(vec![
                     said,
-                    "it has not begun yet: it needs a majority of the members, and of the owners of each slot".to_owned(),
+                    "the ring change has not started yet: it needs a majority of the members, and of each \
+                     slot's replicas"
+                        .to_owned(),
                 ]);
             }
             std::thread::sleep(REPEAT_EVERY);
@@ -141,20 +148,20 @@ impl Lab {
         };
         let ring = &answer.ring;
         if *ring.stage() != RingStage::Stable {
-            return Some(format!("the ring changes: it is {}", ring.stage().name()));
+            return Some(format!("waiting for the ring change to finish (stage: {})", ring.stage().name()));
         }
         if !ring.handing_over().is_empty() {
-            return Some("a node hands over what it holds".to_owned());
+            return Some("waiting for a node to hand over its data".to_owned());
         }
         if !self.has_wanted_members(ring) {
-            return Some("the change of the ring has to begin again".to_owned());
+            return Some("waiting for the ring change to start or be retried".to_owned());
         }
         for name in self.running_names() {
             let Ok(Status { node, .. }) = self.status_of(&name) else {
-                return Some(format!("waiting for {name} to answer"));
+                return Some(format!("waiting for {name} to respond"));
             };
             if !ring.members().contains(node) {
-                let what = if ring.is_retired(node) { "end" } else { "join" };
+                let what = if ring.is_retired(node) { "exit" } else { "join" };
                 return Some(format!("waiting for {name} to {what}"));
             }
         }
@@ -169,7 +176,7 @@ impl Lab {
     /// Sends the request to every running node, since only the ring-change leader acts on it. Returns the
     /// reply with the newest ring.
     fn ask_ring(&mut self, request: &RingRequest) -> Result<RingAnswer, String> {
-        let (mut newest, mut failed): (Option<RingAnswer>, _) = (None, "no node runs".to_owned());
+        let (mut newest, mut failed): (Option<RingAnswer>, _) = (None, "no node is running".to_owned());
         for name in self.running_names() {
             let (client, node) = (self.client(&name)?, Name::new(&name)?);
             match block_on(client.ring(Some(&node), request.clone())) {
@@ -188,14 +195,14 @@ impl Lab {
     /// The ID of the ring member with this name, if any.
     fn find_member(&mut self, name: &str) -> Result<Option<NodeId>, String> {
         let ring = self.ask_ring(&RingRequest::QUESTION)?.ring;
-        let other = self.running_names().into_iter().next().ok_or("no node runs")?;
+        let other = self.running_names().into_iter().next().ok_or("no node is running")?;
         let members = self.topology_of(&other)?.members.into_iter().map(|member| member.entry);
         let mut members = members.filter(|entry| entry.name.as_str() == name);
         Ok(members.find(|entry| ring.members().contains(entry.id)).map(|entry| entry.id))
     }
 
     fn id_of_member(&mut self, name: &str) -> Result<NodeId, String> {
-        self.find_member(name)?.ok_or_else(|| format!("{name} is no member"))
+        self.find_member(name)?.ok_or_else(|| format!("{name} is not a member"))
     }
 
     /// Starts a node with an empty data directory. If `joins` is false, it waits to be admitted.
@@ -207,7 +214,7 @@ impl Lab {
         let known = self.nodes.iter().position(|node| node.name.eq_ignore_ascii_case(&name));
         let index = match known {
             Some(index) if self.has_left(index)? => index,
-            Some(_) => return Err(format!("there is a node {name} already")),
+            Some(_) => return Err(format!("a node named {name} already exists")),
             None => {
                 let addresses = free_addresses(1).map_err(|error| error.to_string())?;
                 let record = |address| NodeRecord { name: name.clone(), address, joined: true };

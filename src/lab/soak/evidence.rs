@@ -149,7 +149,7 @@ impl Evidence {
         let mut evidence = Evidence::default();
         for (number, line) in BufReader::new(File::open(dir.join(FILE))?).lines().enumerate() {
             let wrong = |why: String| {
-                let text = format!("line {} of {FILE} is no evidence: {why}", number + 1);
+                let text = format!("line {} of {FILE} is invalid: {why}", number + 1);
                 io::Error::new(io::ErrorKind::InvalidData, text)
             };
             let line: Line = serde_json::from_str(&line?).map_err(|error| wrong(error.to_string()))?;
@@ -159,7 +159,7 @@ impl Evidence {
         if let Some((key, _)) =
             evidence.history.final_reads.iter().find(|(_, final_reads)| final_reads.read >= count)
         {
-            let text = format!("{FILE} lacks the last read of {key:?}");
+            let text = format!("{FILE} is missing the final read of {key:?}");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         Ok(evidence)

@@ -70,7 +70,7 @@ impl FromStr for FaultKind {
         FaultKind::ALL
             .into_iter()
             .find(|kind| kind.name() == text)
-            .ok_or_else(|| format!("there is no fault {text:?}; there are {}", known()))
+            .ok_or_else(|| format!("unknown fault {text:?}; expected one of {}", known()))
     }
 }
 
@@ -262,7 +262,10 @@ mod tests {
             _ => 0,
         };
         let sizes: BTreeSet<usize> = nemesis(3).iter().map(dead).collect();
-        assert!(sizes.contains(&1) && sizes.iter().any(|size| *size >= 3), "majorities die too: {sizes:?}");
+        assert!(
+            sizes.contains(&1) && sizes.iter().any(|size| *size >= 3),
+            "some kills must hit a majority: {sizes:?}"
+        );
         assert!(nemesis(3).iter().any(|scheduled| matches!(scheduled.fault, Fault::Kill(_, Some(_)))));
     }
 

@@ -67,7 +67,7 @@ impl Soak {
     pub fn start(options: SoakOptions, dir: &Path, say: &mut dyn FnMut(&str)) -> Result<Soak, LabError> {
         if LabRecord::exists(dir) {
             // Its keys would hold values that no client in this run wrote.
-            let text = format!("there is a lab in {} already; name a new directory", dir.display());
+            let text = format!("{} already contains a lab; choose a new directory", dir.display());
             return Err(LabError::Mismatch(text));
         }
         // Never set: an interrupted soak still heals the cluster and checks the history, so the lab's waits
@@ -114,9 +114,9 @@ impl Soak {
         while Instant::now() < load_end && !stop.load(Ordering::Relaxed) {
             std::thread::sleep(Duration::from_millis(20));
         }
-        recorder.set_status("the clients finish");
+        recorder.set_status("waiting for the clients to finish");
         load.stop();
-        recorder.set_status("every key is read from all owners");
+        recorder.set_status("reading every key from all replicas");
         let load_ended = recorder.now();
         block_on(final_reads::read_all(
             &recorder,

@@ -123,13 +123,16 @@ impl Nemesis {
         let begun = Instant::now();
         let span = if self.lab.is_changing() { RING_CHANGE_MAX } else { RECOVERY_MAX };
         match self.lab.wait(span, &mut |_| {}) {
-            Ok(()) => self.recorder.event(format!("healed, all see all after {:.1?}", begun.elapsed())),
-            Err(why) => self.violated(Invariant::Liveness, format!("healed, but {why}")),
+            Ok(()) => {
+                self.recorder.event(format!("healed; all nodes reconnected after {:.1?}", begun.elapsed()))
+            }
+            Err(why) => self
+                .violated(Invariant::Liveness, format!("the cluster did not recover after healing: {why}")),
         }
         let begun = Instant::now();
         while let Some(node) = self.refilling() {
             if begun.elapsed() > RECOVERY_MAX {
-                let text = format!("healed, but {node} has not got back what it lost");
+                let text = format!("{node} did not finish rebuilding its data after healing");
                 self.violated(Invariant::Liveness, text);
                 break;
             }
@@ -145,7 +148,7 @@ impl Nemesis {
         let killed = self.lab.shutdown();
         if !killed.is_empty() {
             let text =
-                format!("{} did not stop in good order at the end and had to be killed", killed.join(", "));
+                format!("{} did not shut down in time at the end and had to be killed", killed.join(", "));
             report.remarks.push(text);
         }
         report
@@ -211,10 +214,7 @@ impl Nemesis {
             Fault::Stop(nodes) => {
                 let late = self.lab.stop(nodes);
                 if !late.is_empty() {
-                    let text = format!(
-                        "{} did not stop in good order in time and had to be killed",
-                        late.join(", ")
-                    );
+                    let text = format!("{} did not shut down in time and had to be killed", late.join(", "));
                     self.recorder.event(text.clone());
                     self.report.remarks.push(text);
                 }
@@ -271,11 +271,11 @@ impl Nemesis {
             Fault::Wipe(node) => self.restart(std::slice::from_ref(node)),
             Fault::Pause(nodes) => {
                 if let Err(why) = self.lab.resume(nodes) {
-                    self.recorder.event(format!("not told their faults: {why}"));
+                    self.recorder.event(format!("network faults not updated on resume: {why}"));
                 }
                 self.recorder.event(format!("{} resumed", nodes.join(",")));
             }
-            Fault::Links(..) => self.recorder.event(format!("no more {fault}")),
+            Fault::Links(..) => self.recorder.event(format!("end of {fault}")),
             Fault::Add | Fault::Leave(_) | Fault::Replace(_) => {}
         }
     }
@@ -300,7 +300,7 @@ impl Nemesis {
                 self.recorder.event(said.join("; "));
                 *self.report.faults.by_kind.entry(FaultKind::Members).or_default() += 1;
             }
-            Err(why) => self.recorder.event(format!("the members do not change: {why}")),
+            Err(why) => self.recorder.event(format!("membership change failed: {why}")),
         }
         self.nodes = self.lab.members();
     }
@@ -311,7 +311,7 @@ impl Nemesis {
             return;
         }
         if self.lab.open_change().is_none() {
-            self.recorder.event("the members have changed".to_owned());
+            self.recorder.event("membership change completed".to_owned());
         }
         self.nodes = self.lab.members();
         self.next_look = Instant::now() + RING_CHANGE_POLL;
@@ -329,7 +329,7 @@ impl Nemesis {
         self.restart_failed_nodes();
         self.lab.kill(nodes);
         self.report.faults.killed_while_starting += nodes.len() as u64;
-        self.recorder.event(format!("{} killed {delay:.0?} after the start", nodes.join(",")));
+        self.recorder.event(format!("{} killed {delay:.0?} after starting", nodes.join(",")));
     }
 
     fn restart(&mut self, nodes: &[String]) {
@@ -337,14 +337,14 @@ impl Nemesis {
         for node in nodes.iter().filter(|node| !self.abandoned.contains(*node)).cloned().collect::<Vec<_>>() {
             let begun = Instant::now();
             match self.lab.restart(std::slice::from_ref(&node)) {
-                Ok(_) => self.recorder.event(format!("{node} answers again after {:.1?}", begun.elapsed())),
+                Ok(_) => self.recorder.event(format!("{node} restarted in {:.1?}", begun.elapsed())),
                 Err(why) if !self.down().contains(&node) => {
                     // The node is running, but its link faults could not be applied. The next fault change
                     // applies them.
-                    self.recorder.event(format!("{node} runs again, but {why}"));
+                    self.recorder.event(format!("{node} is running again, but the lab reported: {why}"));
                 }
                 Err(why) => {
-                    self.violated(Invariant::NoMalfunction, format!("{node} does not start again: {why}"));
+                    self.violated(Invariant::NoMalfunction, format!("{node} failed to restart: {why}"));
                     self.abandoned.insert(node);
                 }
             }
@@ -363,7 +363,8 @@ impl Nemesis {
             let Err(why) = result else { return };
             self.restart_failed_nodes();
             if Instant::now() > deadline {
-                return self.violated(Invariant::Liveness, format!("a node does not answer the lab: {why}"));
+                return self
+                    .violated(Invariant::Liveness, format!("a node is not responding to the lab: {why}"));
             }
         }
     }
@@ -397,7 +398,7 @@ impl Nemesis {
     fn show_active_faults(&self) {
         let active_faults: Vec<String> = self.active.iter().map(|active| active.fault.to_string()).collect();
         self.recorder.set_status(&if active_faults.is_empty() {
-            "calm".to_owned()
+            "no faults".to_owned()
         } else {
             active_faults.join("; ")
         });

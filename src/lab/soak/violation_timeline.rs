@@ -71,7 +71,7 @@ impl fmt::Display for ViolationTimeline {
         writeln!(f, "{}", self.violation)?;
         for (number, line) in self.lines.iter().enumerate() {
             if self.left_out > 0 && number == LINES_MAX / 2 {
-                writeln!(f, "  ... {} lines, which are in the evidence ...", self.left_out)?;
+                writeln!(f, "  ... {} lines omitted; see history.jsonl ...", self.left_out)?;
             }
             writeln!(f, "  {line}")?;
         }
@@ -99,10 +99,10 @@ fn asked(action: &Action) -> String {
         Action::Write { id, deletes, basis, w, .. } => {
             let verb = if *deletes { "delete" } else { "put" };
             let basis = match basis {
-                Basis::Shown(shown) if shown.is_empty() => "having seen nothing".to_owned(),
+                Basis::Shown(shown) if shown.is_empty() => "in place of nothing".to_owned(),
                 Basis::Shown(shown) => format!("in place of {}", ids(shown)),
-                Basis::CurrentValues => "of whatever is there".to_owned(),
-                Basis::Nothing => "with a context that is none".to_owned(),
+                Basis::CurrentValues => "in place of the current values".to_owned(),
+                Basis::Nothing => "with an invalid context".to_owned(),
             };
             format!("{verb} {id} {basis}, w={}", level(*w))
         }
@@ -119,7 +119,7 @@ fn ended(operation: &Operation) -> String {
         Ending::Unknown => "unknown".to_owned(),
         Ending::NotApplied => "not applied".to_owned(),
         Ending::Answered(seen) => {
-            let mut text = format!("shown {}", ids(&seen.ids()));
+            let mut text = format!("returned {}", ids(&seen.ids()));
             if seen.deleted {
                 text += ", deleted";
             }

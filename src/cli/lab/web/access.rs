@@ -12,7 +12,7 @@ pub(super) struct Token(String);
 impl Token {
     pub(super) fn random() -> Result<Token, String> {
         let mut random = [0; 16];
-        getrandom::fill(&mut random).map_err(|error| format!("the system gives no randomness: {error}"))?;
+        getrandom::fill(&mut random).map_err(|error| format!("cannot generate a token: {error}"))?;
         Ok(Token(format!("{:032x}", u128::from_le_bytes(random))))
     }
 
@@ -26,7 +26,8 @@ impl Token {
         if given.is_some_and(|given| given.ct_eq(self.0.as_bytes()).into()) {
             return Ok(());
         }
-        let why = "This address lacks the lab's token. Type `web` at the lab's prompt, and open the whole address that it prints.";
+        let why = "The access token in this URL is missing or wrong. Type `web` at the lab's prompt, and \
+                   open the full URL that it prints.";
         Err((StatusCode::FORBIDDEN, why.to_owned()))
     }
 }
@@ -40,10 +41,10 @@ pub(super) fn check_site(headers: &HeaderMap) -> Result<(), Refusal> {
         .filter(|(_, port)| port.parse::<u16>().is_ok())
         .map_or(&*host, |(name, _)| name);
     if !["127.0.0.1", "localhost", "[::1]"].contains(&name) {
-        return Err((StatusCode::FORBIDDEN, "the lab answers only as 127.0.0.1 or localhost".to_owned()));
+        return Err((StatusCode::FORBIDDEN, "the host name must be 127.0.0.1 or localhost".to_owned()));
     }
     if headers.get(ORIGIN).is_some_and(|origin| *origin != format!("http://{host}")) {
-        return Err((StatusCode::FORBIDDEN, "the lab answers only its own page".to_owned()));
+        return Err((StatusCode::FORBIDDEN, "cross-origin requests are not allowed".to_owned()));
     }
     Ok(())
 }

@@ -52,7 +52,7 @@ impl Api {
             "command" => {
                 let commands = self.commands.clone();
                 let mut reply =
-                    spawn_blocking(move || commands.run(text)).await.ok_or("the lab has ended")?;
+                    spawn_blocking(move || commands.run(text)).await.ok_or("the lab has stopped")?;
                 // The reply is coloured if the lab itself runs on a terminal.
                 reply.out = anstream::adapter::strip_str(&reply.out).to_string();
                 Ok(to_line(&reply))
@@ -62,7 +62,7 @@ impl Api {
             "branch" => self.simulator.run(simulation::branch, text).await,
             "seed" => self.simulator.run(simulation::seed, text).await,
             "progress" => Ok(to_line(&self.simulator.simulated_ms())),
-            _ => Err(format!("there is no call {name:?}")),
+            _ => Err(format!("unknown API call {name:?}")),
         }
     }
 }

@@ -56,7 +56,8 @@ struct Server {
 pub(super) fn listen(port: u16) -> Result<TcpListener, String> {
     TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
         format!(
-            "the page cannot be served on port {port}: {error}; name another port, or none for a free one"
+            "cannot serve the web page on port {port}: {error}; choose another port, or omit it to use any \
+             free port"
         )
     })
 }
@@ -68,7 +69,7 @@ pub(super) fn serve(
     load: Load,
     commands: WebCommands,
 ) -> Result<String, String> {
-    let failed = |error: std::io::Error| format!("the page cannot be served: {error}");
+    let failed = |error: std::io::Error| format!("cannot serve the web page: {error}");
     let token = Token::random()?;
     // Browsers never send the URL fragment to a server.
     let address = format!("http://{}/#{}", listener.local_addr().map_err(failed)?, token.as_str());
@@ -144,8 +145,8 @@ async fn read_body(body: Incoming) -> Result<Bytes, Refusal> {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(_)) => Err((
             StatusCode::PAYLOAD_TOO_LARGE,
-            format!("the page takes {} MiB at most", BODY_BYTES_MAX >> 20),
+            format!("requests from the web page are limited to {} MiB", BODY_BYTES_MAX >> 20),
         )),
-        Err(_) => Err((StatusCode::REQUEST_TIMEOUT, "the request did not arrive in time".to_owned())),
+        Err(_) => Err((StatusCode::REQUEST_TIMEOUT, "timed out reading the request".to_owned())),
     }
 }

@@ -97,7 +97,7 @@ fn play(text: &str, pause: Duration, progress: Arc<Progress>) -> Result<Run, Str
 /// the key to watch.
 pub(super) fn seed(text: &str, progress: Arc<Progress>) -> Result<Run, String> {
     let (line, key) = text.split_once('\n').unwrap_or((text, ""));
-    let mut words = shell_words::split(line).map_err(|_| "a quote is not closed")?;
+    let mut words = shell_words::split(line).map_err(|_| "unterminated quote")?;
     words.drain(..words.iter().position(|word| word == "sim").map_or(0, |at| at + 1));
     if words.first().is_some_and(|word| !word.starts_with('-')) {
         words.insert(0, "--seed".to_owned());
@@ -127,7 +127,9 @@ pub(super) fn seed(text: &str, progress: Arc<Progress>) -> Result<Run, String> {
 
 fn check_limit(count: usize, max: usize, what: &str) -> Result<(), String> {
     if count > max {
-        return Err(format!("the page takes {max} {what} at most, not {count}; `starling sim` takes more"));
+        return Err(format!(
+            "the web page is limited to {max} {what}, but this run has {count}; use `starling sim` instead"
+        ));
     }
     Ok(())
 }
@@ -145,7 +147,7 @@ mod tests {
         for (line, why) in [
             ("seven", "invalid value 'seven'"),
             ("7 --count 2", "one seed"),
-            ("7 --nodes 200", "30 nodes at most"),
+            ("7 --nodes 200", "limited to 30 nodes"),
             ("7 --minutes 99999999999", "10 minutes"),
         ] {
             let error = seed(line, Arc::default()).err().unwrap();

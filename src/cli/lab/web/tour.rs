@@ -112,11 +112,11 @@ mod tests {
         let tours = built_in();
         assert!(tours.len() > 60 && tours.len() == SCENARIOS.len());
         for BuiltIn { name, tour, .. } in tours {
-            assert!(!tour.summary.is_empty() && tour.topic.is_some(), "{name} lacks a summary or a topic");
+            assert!(!tour.summary.is_empty() && tour.topic.is_some(), "{name} has no summary or no topic");
             // Sources other than the book are given in parentheses.
             assert!(
                 tour.patterns.iter().any(|pattern| !pattern.name.contains('(')),
-                "{name} names no pattern of the book"
+                "{name} names no pattern from the book"
             );
             for Pattern { file, .. } in &tour.patterns {
                 assert!(
