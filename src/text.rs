@@ -112,7 +112,7 @@ pub(crate) fn parse_level(text: &str) -> Result<Level, String> {
         "all" => Ok(Level::All),
         _ => match text.parse() {
             Ok(0) | Err(_) => Err(format!(
-                "{text:?} is not a consistency level: use one, majority, all, or a replica count from 1 to 255"
+                "{text:?} is not a consistency level: use one, majority, all, or a number from 1 to 255"
             )),
             Ok(count) => Ok(Level::Count(count)),
         },
