@@ -129,7 +129,7 @@ export async function openTour(text, name) {
         .then(() => branch(line))
         .catch((error) => ({
           out: "",
-          err: messageOf(error).replace(/^line \d+, column \d+: | in line \d+/g, ""),
+          err: messageOf(error).replace(/^line \d+, column \d+: | on line \d+/g, ""),
           ok: false,
         }));
       return latest;
