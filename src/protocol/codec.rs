@@ -15,7 +15,7 @@ use thiserror::Error;
 
 /// The input is malformed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("the bytes do not decode: {0}")]
+#[error("decoding failed: {0}")]
 pub struct DecodeError(String);
 
 impl DecodeError {
@@ -39,14 +39,14 @@ fn options() -> impl Options {
 pub fn encode_into<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {
     let begin = out.len();
     encode_to(value, &mut *out);
-    assert!((out.len() - begin) as u64 <= DECODED_BYTES_MAX, "the value is within the limits");
+    assert!((out.len() - begin) as u64 <= DECODED_BYTES_MAX, "the encoded value exceeds the size limit");
 }
 
 /// Encodes `value` into a growable buffer. The caller guarantees that the value is within the size limits.
 pub(super) fn encode_to<T: Serialize + ?Sized>(value: &T, buffer: impl std::io::Write) {
     // No size limit is set here: bincode would traverse the value an extra time to count its bytes.
-    #[expect(clippy::expect_used, reason = "serializing into memory without a limit does not fail")]
-    options().serialize_into(buffer, value).expect("there is room for the value");
+    #[expect(clippy::expect_used, reason = "serialising into memory without a limit cannot fail")]
+    options().serialize_into(buffer, value).expect("serialising into memory cannot fail");
 }
 
 /// Encodes `value`. Panics under the same conditions as [`encode_into`].
@@ -66,8 +66,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
 ///
 /// Panics if MessagePack cannot represent the type, for example a sequence of unknown length.
 pub fn encode_named_into<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {
-    #[expect(clippy::expect_used, reason = "writing into memory does not fail")]
-    rmp_serde::encode::write_named(out, value).expect("MessagePack has a form for the value");
+    #[expect(clippy::expect_used, reason = "writing into memory cannot fail")]
+    rmp_serde::encode::write_named(out, value).expect("the value must be representable in MessagePack");
 }
 
 /// Decodes the output of [`encode_named_into`]. Unknown fields are skipped, and missing fields take their

@@ -249,27 +249,28 @@ impl Limits {
     /// can carry.
     pub fn check(&self) -> Result<(), String> {
         if self.key_bytes_max == 0 || self.siblings_max == 0 {
-            return Err("key_bytes_max and siblings_max are at least 1".to_owned());
+            return Err("key_bytes_max and siblings_max must be at least 1".to_owned());
         }
         if self.context_entries_max < Limits::CONTEXT_ENTRIES_MAX_FLOOR {
             return Err(format!(
-                "context_entries_max is at least {}: every start of a node that writes a key adds an entry to its context",
+                "context_entries_max must be at least {}: a key's context gains an entry each time a node \
+                 restarts and writes that key",
                 Limits::CONTEXT_ENTRIES_MAX_FLOOR
             ));
         }
         let least = self.record_bytes_max_floor();
         if self.record_bytes_max < least {
             return Err(format!(
-                "record_bytes_max is {} and has to be at least {least}: one value of value_bytes_max = {} has to fit beside \
-                 the marks of {OPERATIONS_MAX} operations and context_entries_max = {} actors, or a single value may be \
-                 beyond it; raise it, or lower one of those",
+                "record_bytes_max is {} but must be at least {least}: a record must have room for one value \
+                 of value_bytes_max = {}, {OPERATIONS_MAX} operation ids and context_entries_max = {} \
+                 context entries; raise it, or lower one of those limits",
                 self.record_bytes_max, self.value_bytes_max, self.context_entries_max
             ));
         }
         if self.record_bytes_max > Limits::RECORD_BYTES_MAX_CEILING {
             return Err(format!(
-                "record_bytes_max is {} and can be {} at most: up to {} owners may each add as much to a record, which has \
-                 to fit into one message",
+                "record_bytes_max is {} but must be at most {}: up to {} replicas can each add that much to \
+                 a record, and the merged record must fit in one message",
                 self.record_bytes_max,
                 Limits::RECORD_BYTES_MAX_CEILING,
                 Replicas::MAX
@@ -277,8 +278,8 @@ impl Limits {
         }
         if self.key_bytes_max.saturating_add(self.value_bytes_max) > PUT_BYTES_MAX {
             return Err(format!(
-                "key_bytes_max is {} and value_bytes_max is {}; together they can be {PUT_BYTES_MAX} at most, or no \
-                 request can carry them",
+                "key_bytes_max is {} and value_bytes_max is {}, but their sum must be at most \
+                 {PUT_BYTES_MAX} to fit in one request",
                 self.key_bytes_max, self.value_bytes_max
             ));
         }

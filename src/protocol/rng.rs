@@ -30,7 +30,7 @@ impl Rng {
 
     /// A number in `0..bound`. The bias is below 2^-32 for bounds below 2^32. Panics if `bound` is zero.
     pub fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "a number below zero does not exist");
+        assert!(bound > 0, "the bound must be greater than zero");
         ((u128::from(self.bits()) * u128::from(bound)) >> 64) as u64
     }
 

@@ -406,6 +406,6 @@ mod tests {
         // A write's majority may have been the lost replica plus any one of the others.
         assert!(!is_enough(&[1], &[2]) && is_enough(&[1], &[2, 3]));
         assert!(!is_enough(&[1, 2], &[]) && is_enough(&[1, 2], &[3]));
-        assert!(is_enough(&[1, 2, 3], &[]), "nothing is left to be copied");
+        assert!(is_enough(&[1, 2, 3], &[]), "nothing is left to copy");
     }
 }

@@ -73,7 +73,10 @@ impl RefillSenders {
     }
 
     /// Starts listing the records of a slot that the requester is missing.
-    #[expect(clippy::too_many_arguments, reason = "the parts of one message, and who sent it")]
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "the arguments are the fields of one message and its sender"
+    )]
     pub(super) fn pull(
         &mut self,
         to: NodeId,

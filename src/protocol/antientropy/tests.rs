@@ -363,7 +363,7 @@ impl World {
                     self.hosts[host].exchanges.tick(self.now, &peers, &mut effects);
                     self.carry_out(host, effects);
                     let next = self.hosts[host].exchanges.next_deadline();
-                    assert!(next > self.now, "host {host} asks to be woken without end");
+                    assert!(next > self.now, "host {host} keeps asking to be woken immediately");
                 }
             }
         }

@@ -188,7 +188,7 @@ mod tests {
             (empty.get(slot(4)), untrusted.get(slot(3))),
             (Some(SlotSum::default()), Some(SlotSum::default()))
         );
-        assert_eq!(untrusted.get(slot(9)), None, "not asked for");
+        assert_eq!(untrusted.get(slot(9)), None, "not requested");
         assert_eq!(SlotSums::default().get(slot(0)), None);
     }
 

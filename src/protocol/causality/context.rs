@@ -102,7 +102,8 @@ pub enum ContextError {
     AnotherKey,
     /// The context was not issued by this cluster, has been modified, or was signed with a retired secret.
     #[error(
-        "the context is damaged, forged or from another cluster, or its secret was replaced; read the key again for a fresh one"
+        "the context is corrupt, forged or from another cluster, or its signing secret was replaced; read \
+         the key again to get a new context"
     )]
     Damaged,
 }

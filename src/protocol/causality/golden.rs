@@ -33,7 +33,7 @@ fn golden(name: &str, comment: &str, bytes: &[u8]) -> Vec<u8> {
         std::fs::write(&path, &text).unwrap();
     }
     let pinned = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    assert_eq!(text, pinned, "the format of {name} is no longer the pinned one");
+    assert_eq!(text, pinned, "the format of {name} differs from its golden file");
     let digits: String = pinned.lines().filter(|line| !line.starts_with('#')).collect();
     (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap()).collect()
 }

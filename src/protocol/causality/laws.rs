@@ -22,7 +22,7 @@ use crate::protocol::codec;
 fn assert_is_canonical(record: &Record) {
     let bytes = codec::encode(record);
     assert_eq!(record.encoded_len(), bytes.len() as u64, "the predicted size");
-    assert_eq!(&codec::decode::<Record>(&bytes).unwrap(), record, "there and back");
+    assert_eq!(&codec::decode::<Record>(&bytes).unwrap(), record, "round trip");
     assert!(record.includes(record), "idempotence");
     assert!(!record.clone().merge(record), "idempotence");
     assert!(record.includes(&Record::default()), "the empty record is the bottom");
@@ -38,20 +38,20 @@ fn assert_pair_laws(a: &Record, b: &Record, issued: &BTreeSet<Dot>) {
 
     let join = a.merged(b);
     assert_eq!(join, b.merged(a), "commutativity");
-    assert_eq!(a.clone().merge(b), join != *a, "merging says whether it changed anything");
-    assert_eq!(a.includes(b), join == *a, "to include is to be unchanged by");
+    assert_eq!(a.clone().merge(b), join != *a, "merge reports whether it changed anything");
+    assert_eq!(a.includes(b), join == *a, "a includes b exactly if merging b leaves a unchanged");
     assert!(join.includes(a) && join.includes(b), "absorption");
-    assert_eq!(b.merged(&join), join, "absorption: an exchange both ways ends equal");
+    assert_eq!(b.merged(&join), join, "absorption: merging in both directions converges");
 
     assert!(join.context().dominates(a.context()) && join.context().dominates(b.context()), "monotony");
     assert!(join.context().iter().all(|dot| a.context().covers(dot) || b.context().covers(dot)));
     for &dot in issued {
         let dead_before = a.is_dead(dot) || b.is_dead(dot);
-        assert!(!dead_before || join.is_dead(dot), "what died stays dead");
+        assert!(!dead_before || join.is_dead(dot), "a dead dot stays dead");
         if join.is_dead(dot) && !dead_before {
             // A merge may kill a dot only if another attempt of its operation was already dead on one side.
             let of = |dot| a.operations().of(dot).or(b.operations().of(dot));
-            let operation = of(dot).expect("a dot that died of a merge belongs to an operation");
+            let operation = of(dot).expect("a dot killed by a merge belongs to an operation");
             let other_died =
                 |&other: &Dot| of(other) == Some(operation) && (a.is_dead(other) || b.is_dead(other));
             assert!(issued.iter().any(other_died), "{dot} died for no reason");
@@ -93,7 +93,7 @@ fn assert_nearly_associative(a: &Record, b: &Record, c: &Record) {
     assert_eq!(left.merged(&right), right.merged(&left));
     let plainly_dead = |dot| [a, b, c].iter().any(|record| record.is_dead(dot));
     for sibling in left.siblings().iter().chain(right.siblings()) {
-        assert!(!plainly_dead(sibling.dot), "what died stays dead in every order");
+        assert!(!plainly_dead(sibling.dot), "a dead dot stays dead in every merge order");
     }
 }
 

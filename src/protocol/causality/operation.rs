@@ -242,7 +242,7 @@ mod tests {
         let decodes = |marks: &[OperationMark]| codec::decode::<Operations>(&codec::encode(marks)).is_ok();
         assert!(decodes(&[]) && decodes(&[mark(1_000, 1), mark(1_000, 2), mark(61_000, 1)]));
         assert!(!decodes(&[mark(1_000, 2), mark(1_000, 1)]), "unsorted");
-        assert!(!decodes(&[mark(1_000, 1), mark(1_000, 1)]), "twice the same");
+        assert!(!decodes(&[mark(1_000, 1), mark(1_000, 1)]), "a duplicate mark");
         assert!(!decodes(&[mark(1_000, 1), mark(61_001, 1)]), "beyond the lifetime");
         let many: Vec<_> = (0..=OPERATIONS_MAX as u64).map(|started| mark(started, 1)).collect();
         assert!(decodes(&many[1..]) && !decodes(&many), "one operation too many");

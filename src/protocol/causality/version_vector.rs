@@ -185,7 +185,7 @@ mod tests {
             |entries: &[(u64, u64)]| codec::decode::<VersionVector>(&codec::encode(entries)).is_ok();
         assert!(decodes(&[]) && decodes(&[(1, 1), (2, 1)]));
         assert!(!decodes(&[(2, 1), (1, 1)]), "unsorted");
-        assert!(!decodes(&[(1, 1), (1, 2)]), "an actor twice");
+        assert!(!decodes(&[(1, 1), (1, 2)]), "a duplicate actor");
         assert!(!decodes(&[(1, 0)]), "an empty entry");
     }
 }

@@ -60,7 +60,7 @@ impl<V: Clone> Proposer<V> {
         ballots: &mut BallotIssuer,
         out: &mut Vec<(NodeId, Request<V>)>,
     ) -> Proposer<V> {
-        assert!(!voters.is_empty(), "somebody has to vote");
+        assert!(!voters.is_empty(), "a proposal needs at least one voter");
         let mut proposer = Proposer {
             voters,
             needed,

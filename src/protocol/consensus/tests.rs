@@ -215,7 +215,7 @@ fn run(seed: u64, bug: Option<Bug>) -> BTreeSet<Value> {
     }
     chosen.extend(decision.chosen());
     let has_ended = decision.proposers.iter().all(|process| process.proposer.chosen().is_some());
-    assert!(has_ended || bug.is_some(), "seed {seed}: the network is calm, and a proposer does not end");
+    assert!(has_ended || bug.is_some(), "seed {seed}: a proposer did not finish on a fault-free network");
     chosen
 }
 
@@ -229,7 +229,7 @@ fn one_value_is_chosen_in_every_schedule() {
 #[test]
 fn each_planted_bug_makes_two_values_chosen() {
     for bug in [Bug::PromiseNotDurable, Bug::AcceptedValueDropped, Bug::BallotsReused] {
-        assert!((0..2_000).any(|seed| run(seed, Some(bug)).len() > 1), "{bug:?} is not found");
+        assert!((0..2_000).any(|seed| run(seed, Some(bug)).len() > 1), "{bug:?} was not detected");
     }
 }
 

@@ -245,7 +245,7 @@ mod tests {
         assert_eq!(third.0.last, second.0.last);
         let mut records = BootRecords::new(third.clone(), BTreeMap::new());
         assert_eq!(records.entry_with_vote(), with_vote(&third).entry());
-        assert!(!records.claim().votes, "not before that is durable");
+        assert!(!records.claim().votes, "not before it is durable");
         records.grant_vote();
         records.on_own_write(Lsn(80));
         records.on_log_durable(Lsn(90));
@@ -255,7 +255,10 @@ mod tests {
         // Older copies of the directory, taken before and after the run was confirmed.
         for copied in [third.clone(), with_vote(&third)] {
             let copy = OwnBootRecord::next(Some(&copied), Incarnation(4), Lsn(60), 45);
-            assert!(!copy.0.comes_after(&records.claim().now), "at 60 at most, and 80 was heard");
+            assert!(
+                !copy.0.comes_after(&records.claim().now),
+                "the copy ends at 60, but position 80 was seen"
+            );
         }
     }
 
@@ -292,7 +295,7 @@ mod tests {
         assert_eq!(records.on_claim(MEMBER, &copy.0), None);
         assert!(
             records.on_progress(MEMBER, LogProgress { nonce: 22, position: Lsn(70) }),
-            "the original goes on"
+            "the original keeps running"
         );
         assert_eq!(records.on_claim(MEMBER, &original.0), None);
         // By the time the copy is confirmed, the original is known to have moved on.
@@ -326,7 +329,7 @@ mod tests {
         let second = with_vote(&OwnBootRecord::next(Some(&first), Incarnation(2), Lsn(5), 22)).0;
         assert!(!records.on_progress(MEMBER, said(22, 6)));
         assert_eq!(records.on_claim(MEMBER, &second), None);
-        assert!(!records.on_progress(MEMBER, said(11, 5)), "of the life before");
+        assert!(!records.on_progress(MEMBER, said(11, 5)), "progress from the previous boot");
         let copy = OwnBootRecord::next(Some(&first), Incarnation(2), Lsn(5), 23).0;
         assert_eq!(records.on_claim(MEMBER, &copy), Some(second.now));
         assert_eq!(records.remove(MEMBER), Some((MetaKey::BootRecord(MEMBER), None)));

@@ -193,7 +193,7 @@ mod tests {
 
     /// Runs a comparison from `a` to `b`. Returns the number of messages after the digest.
     fn compare(a: &mut MemberTable, b: &mut MemberTable, rng: &mut Rng) -> usize {
-        let Body::Digest { hash } = digest(a) else { panic!("a comparison begins with a digest") };
+        let Body::Digest { hash } = digest(a) else { panic!("a comparison starts with a digest") };
         let mut to_a = on_digest(b, hash, rng);
         let mut count = to_a.len();
         let mut to_b = Vec::new();
@@ -222,7 +222,7 @@ mod tests {
                     .collect();
                 items(newer)
             }
-            other => panic!("no part of a comparison: {other:?}"),
+            other => panic!("unexpected message in a comparison: {other:?}"),
         }
     }
 

@@ -364,7 +364,10 @@ impl Founding {
     }
 
     fn save_vote(&mut self, vote: FoundingVote, actions: &mut Vec<FoundingAction>) {
-        assert!(self.vote_in_flight.is_none() && !self.is_creating_cluster, "one promise at a time");
+        assert!(
+            self.vote_in_flight.is_none() && !self.is_creating_cluster,
+            "a vote or the cluster record is already being saved"
+        );
         self.vote_in_flight = Some(vote.clone());
         actions.push(FoundingAction::SaveVote(vote));
     }

@@ -64,7 +64,7 @@ impl Founding {
         match &self.diagnosis.waits {
             Some((same, since)) if *same == waits => {
                 if self.has_lasted(now, *since) && self.diagnosis.reported != waits {
-                    actions.push(FoundingAction::Warn(format!("waiting for {waits}")));
+                    actions.push(FoundingAction::Warn(format!("not serving yet: {waits}")));
                     self.diagnosis.reported = waits;
                 }
             }

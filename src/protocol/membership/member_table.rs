@@ -112,7 +112,7 @@ impl MemberTable {
 
     /// Replaces this node's entry and sets its health to *alive*.
     pub(super) fn write_own(&mut self, mut entry: Entry) {
-        assert_eq!(entry.id, self.own, "only the own entry is written");
+        assert_eq!(entry.id, self.own, "a node can only write its own entry");
         if let Some(founders) = &self.founders {
             founders.pin(&mut entry);
         }
@@ -341,14 +341,14 @@ mod tests {
         let mut table = table();
         table.merge(update(2, Health::Alive));
         assert!(table.worsen_health(NodeId(2), Health::Suspect));
-        assert!(!table.merge(update(2, Health::Alive)).changed, "an old word does not whitewash");
+        assert!(!table.merge(update(2, Health::Alive)).changed, "a stale update does not clear a suspicion");
         assert_eq!(table.health(NodeId(2)), Some(Health::Suspect));
         let mut refutation = update(2, Health::Alive);
         refutation.entry.version += 1;
         assert!(table.merge(refutation).health_changed);
         assert_eq!(table.health(NodeId(2)), Some(Health::Alive));
         let late = table.merge(update(2, Health::Down));
-        assert!(!late.changed && late.was_newer_here, "a late accusation of the old age is void");
+        assert!(!late.changed && late.was_newer_here, "a late report about an older entry is ignored");
     }
 
     #[test]
@@ -403,7 +403,7 @@ mod tests {
         });
         let left: Vec<u64> = table.iter().map(|update| update.entry.id.0).collect();
         assert_eq!(left, [1, 2, 16, 17, 18, 19]);
-        assert!(!table.merge(update(3, Health::Down)).changed, "what was dropped is not taken in again");
+        assert!(!table.merge(update(3, Health::Down)).changed, "an evicted entry is not added again");
         let removed = table.take_unsaved(usize::MAX);
         assert!(removed.contains(&(NodeId(3), None)));
     }

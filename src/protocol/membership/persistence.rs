@@ -447,7 +447,7 @@ mod tests {
         assert_eq!((facts[0].1.incarnation, facts[0].1.amnesia), (Incarnation(9), 1), "on the disk");
         member.persisted(NOW, amnesia[0].0, &mut Vec::new());
         let before = own(&member);
-        assert_eq!((before.0, before.1), (2, 1), "the incarnation is not shown yet");
+        assert_eq!((before.0, before.1), (2, 1), "the incarnation is not announced yet");
         member.persisted(NOW, outbid[0].0, &mut Vec::new());
         assert_eq!(own(&member), (9, 1, before.2));
     }

@@ -245,7 +245,7 @@ mod tests {
     fn only_an_answer_to_an_own_ping_makes_a_member_reachable() {
         let mut links = links();
         links.on_message(at(0), PEER);
-        assert!(!links.is_reachable(PEER), "being heard proves one direction only");
+        assert!(!links.is_reachable(PEER), "receiving a message proves only one direction");
         let number = links.record_ping(at(0), PEER, false);
         assert_eq!(links.on_ack(at(10), PEER, number + 1), None);
         assert!(!links.is_reachable(PEER));

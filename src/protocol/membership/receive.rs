@@ -245,7 +245,8 @@ impl Membership {
         }
         if result.has_conflict {
             let text = format!(
-                "two processes run as {}; stop one of them, and give a copied data directory back to its node",
+                "two processes are running as {}; stop one of them, and check whether its data directory is \
+                 a copy of the other's",
                 self.name(id).map_or_else(|| id.to_string(), ToString::to_string)
             );
             self.warn(text, out);
@@ -344,7 +345,8 @@ impl Membership {
         }
         if self.identity_conflicts.len() >= IDENTITY_CONFLICTS_MAX {
             let text = format!(
-                "another process runs as {} ({}); stop one of them, and give a copied data directory back to its node",
+                "another process is running as {} ({}); stop one of the two, and check whether its data \
+                 directory is a copy of the other's",
                 self.table.own().name,
                 self.id
             );

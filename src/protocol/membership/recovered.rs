@@ -42,7 +42,7 @@ pub struct Recovered {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum RecoverError {
     /// An entry has an unknown format version, presumably from a later release.
-    #[error("the durable {what} is of format {found}, this version reads {VERSION}")]
+    #[error("the stored {what} has format version {found}, but this release reads version {VERSION}")]
     Version {
         /// Which part of the state.
         what: &'static str,
@@ -50,7 +50,7 @@ pub enum RecoverError {
         found: u8,
     },
     /// An entry is corrupt.
-    #[error("the durable {what} is damaged: {error}")]
+    #[error("the stored {what} is corrupt: {error}")]
     Damaged {
         /// Which part of the state.
         what: &'static str,
@@ -58,7 +58,7 @@ pub enum RecoverError {
         error: DecodeError,
     },
     /// An entry is empty.
-    #[error("the durable {what} is empty")]
+    #[error("the stored {what} is empty")]
     Empty {
         /// Which part of the state.
         what: &'static str,
@@ -72,12 +72,14 @@ impl Recovered {
         for (key, bytes) in meta {
             match key {
                 MetaKey::Cluster => recovered.cluster = Some(read("cluster", bytes)?),
-                MetaKey::Founding => recovered.founding_vote = read("promise of the founding", bytes)?,
+                MetaKey::Founding => recovered.founding_vote = read("bootstrap vote", bytes)?,
                 MetaKey::Member(_) => recovered.members.push(read("address book", bytes)?),
                 MetaKey::Seed(address) => recovered.seeds.push(*address),
-                MetaKey::OwnBootRecord => recovered.own_boot_record = Some(read("life of this node", bytes)?),
+                MetaKey::OwnBootRecord => {
+                    recovered.own_boot_record = Some(read("boot record of this node", bytes)?)
+                }
                 MetaKey::BootRecord(member) => {
-                    recovered.boot_records.insert(*member, read("lives of other members", bytes)?);
+                    recovered.boot_records.insert(*member, read("boot record of another member", bytes)?);
                 }
                 MetaKey::Identity
                 | MetaKey::Start

@@ -209,9 +209,10 @@ impl Node {
                     None => Answer::Direct(None),
                 }
             }
-            Request::Admin(_) | Request::Programs | Request::Settings => {
-                Answer::Refused(Problem::new(Code::BadRequest, "this node cannot be administrated this way"))
-            }
+            Request::Admin(_) | Request::Programs | Request::Settings => Answer::Refused(Problem::new(
+                Code::BadRequest,
+                "this node does not support administrative requests",
+            )),
             Request::Write(_)
             | Request::Insert(_)
             | Request::Read(_)

@@ -324,7 +324,7 @@ impl Node {
             self.next_wait_notice = if is_wanted { Moment::NEVER } else { now.monotonic + WAIT_NOTICE_EVERY };
             let name =
                 |node| self.membership.name(node).map_or_else(|| node.to_string(), ToString::to_string);
-            let text = format!("this node serves requests, and owns no slots yet: {}", reason.text(name));
+            let text = format!("this node serves requests, but stores no slots yet: {}", reason.text(name));
             out.push(Output::Notice(Notice::Trouble(text)));
         }
     }
@@ -344,13 +344,17 @@ impl Node {
         let leader = ChangeLeader::of(&ring, self.id(), |node| membership.is_gone(node));
         if leader == Some(self.id()) && !request.is_question() {
             if request.edits.len() > EDITS_MAX {
-                return refuse(Code::BadRequest, format!("a request has at most {EDITS_MAX} changes"));
+                return refuse(
+                    Code::BadRequest,
+                    format!("a request can contain at most {EDITS_MAX} ring changes"),
+                );
             }
             let mut given_up = request.edits.iter().filter_map(RingEdit::given_up);
             if let Some(node) = given_up.find(|node| membership.is_reachable(*node)) {
                 let name = membership.name(node).map_or_else(|| node.to_string(), ToString::to_string);
-                let message =
-                    format!("{name} runs, so it cannot be given up: `starling members leave {name}`");
+                let message = format!(
+                    "{name} is running, so it cannot be removed as lost; use `starling members leave {name}`"
+                );
                 return refuse(Code::BadRequest, message);
             }
             match edit::apply(&ring, &request.edits, |node| newcomer(membership, &ring, node)) {

@@ -64,7 +64,8 @@ pub struct Start {
 pub enum StartError {
     /// The data belongs to a node with a different name.
     #[error(
-        "the data belongs to node {found}, not to {wanted}: start it as {found}, or give {wanted} a directory of its own"
+        "the data belongs to node {found}, not to {wanted}: start it as {found}, or give {wanted} its own \
+         data directory"
     )]
     AnotherName {
         /// The name in the data.
@@ -73,7 +74,9 @@ pub enum StartError {
         wanted: String,
     },
     /// The durable state cannot be read.
-    #[error("the durable state of the node cannot be read ({0}): the data is damaged or of another version")]
+    #[error(
+        "cannot read the node's metadata ({0}): it is corrupt, or was written by an incompatible release"
+    )]
     Unreadable(String),
 }
 
@@ -308,8 +311,8 @@ fn own_entry(
     if let Some(previous) = previous {
         if (&previous.zone, previous.weight) != (&own.zone, own.weight) {
             let message = format!(
-                "zone {} and weight {} are configured, but the node is a member with zone {} and weight {}: `starling members \
-                 set` changes them",
+                "the configuration sets zone {} and weight {}, but the node remains a member with zone {} \
+                 and weight {}; use `starling members set` to change them",
                 own.zone, own.weight, previous.zone, previous.weight
             );
             out.push(Output::Notice(Notice::Trouble(message)));

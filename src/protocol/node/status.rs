@@ -49,8 +49,8 @@ impl Node {
             RunState::Starting => "the node is starting".to_owned(),
             RunState::Stopping | RunState::Stopped => "the node is stopping; use another one".to_owned(),
             RunState::Running => match self.membership.waiting_for() {
-                Some(waiting) => format!("the node does not serve yet: {waiting}"),
-                None => "the node does not serve yet: it knows no ring".to_owned(),
+                Some(waiting) => format!("the node is not serving yet: {waiting}"),
+                None => "the node is not serving yet: it has not learned the ring".to_owned(),
             },
         }
     }
@@ -64,12 +64,18 @@ impl Node {
         let members = view.ring().members().len();
         let reached = members - self.unreachable_members().len();
         if 2 * reached <= members {
-            return Some(format!("the node reaches {reached} of {members} members, which is no majority"));
+            return Some(format!(
+                "the node can reach only {reached} of {members} members, which is not a majority"
+            ));
         }
         let without_vote = self.recovery.slots().without_vote();
         let slots = without_vote.iter().filter(|slot| view.slot(*slot).is_owner(self.id())).count();
-        (slots > 0)
-            .then(|| format!("the other owners have yet to confirm or refill {slots} slots of the node"))
+        (slots > 0).then(|| {
+            format!(
+                "{slots} of the node's slots have yet to be confirmed by, or rebuilt from, the other \
+                 replicas"
+            )
+        })
     }
 
     /// The number of slots for which this node cannot reach a majority of the replicas.

@@ -61,7 +61,7 @@ impl Harness {
             harness.now.monotonic = due;
             harness.handle(Input::Deadline);
         }
-        panic!("it never serves: {:?}", harness.node.why_not_ready());
+        panic!("the node never started serving: {:?}", harness.node.why_not_ready());
     }
 
     /// Queues the disk requests from the outputs and returns the rest.
@@ -173,7 +173,7 @@ fn put(nonce: u64) -> Request {
 fn outcome(out: &[Output]) -> Outcome {
     match out {
         [.., Output::Respond { answer: Answer::Written(written), .. }] => written.outcome,
-        other => panic!("this does not end with an answer to a write: {other:?}"),
+        other => panic!("the last output is not a write response: {other:?}"),
     }
 }
 
@@ -406,7 +406,11 @@ fn damaged_slot_is_closed_then_announced_then_mended() {
     };
     assert_eq!(keys(&harness.disk), [MetaKey::Start, MetaKey::SlotTable]);
     harness.execute();
-    assert_eq!(harness.node.membership().own().amnesia, 0, "it is not durable yet, and not told to anybody");
+    assert_eq!(
+        harness.node.membership().own().amnesia,
+        0,
+        "the new generation is not announced before it is durable"
+    );
     assert!(!harness.disk.iter().any(|(_, request)| matches!(request, DiskRequest::Mend { .. })));
     harness.sync();
     assert_eq!(harness.node.membership().own().amnesia, 1);
@@ -439,7 +443,7 @@ fn reap_states_of_others_are_adopted_for_slots_without_vote_only() {
     assert_eq!(
         harness.node.reap_table.durable(lost),
         ReapState::default(),
-        "and not told before it is durable"
+        "it is not reported before it is durable"
     );
     // For a readable slot, only the rounds that this node agreed to count, since it may be missing records
     // that the others had.
@@ -519,7 +523,11 @@ fn recovered_node_keeps_its_id_and_votes_for_no_slot() {
     assert_eq!(node.id(), known.id);
     assert!(node.incarnation() > known.incarnation && node.membership().own().amnesia > known.amnesia);
     assert_eq!(node.slots().incomplete().len(), usize::from(crate::protocol::ring::slot::SLOTS));
-    assert_eq!((node.hello(), node.is_serving()), (None, false), "nothing leaves before that is durable");
+    assert_eq!(
+        (node.hello(), node.is_serving()),
+        (None, false),
+        "nothing is sent before the recovery is durable"
+    );
     let [Output::Disk { request: DiskRequest::Meta { entries }, .. }] = &out[..] else { panic!("{out:?}") };
     let meta = entries.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?))).collect();
     let (again, _) = Harness::start(meta, 5);

@@ -109,7 +109,7 @@ mod tests {
         let (mut seen, mut lives) = (BTreeSet::new(), 0);
         while seen.len() < usize::from(STEPS_PER_PASS) {
             lives += 1;
-            assert!(lives < 400, "so many lives of half a minute are not enough");
+            assert!(lives < 400, "400 runs of half a minute did not cover every step");
             let mut sweep = Sweep::new(HOUR, rng.bits());
             sweep.begin(Moment(0));
             while sweep.due() <= Moment(0) + Duration::from_secs(30) {

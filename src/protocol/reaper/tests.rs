@@ -438,7 +438,7 @@ fn proposal_is_sent_once_durable_and_answers_to_older_ones_do_not_count() {
         let old = Reap::Agreed { slot, epoch: *epoch, proposal: proposal ^ 1, equal: vec![true], writing };
         owners.with(driver, |reaper, env| reaper.handle(NodeId(at as u64 + 1), old, env));
     }
-    assert!(owners.network.is_empty(), "those were asked something else");
+    assert!(owners.network.is_empty(), "those replies belong to another request");
     owners.network.extend(sent);
     owners.settle(|_, _, _| true);
     assert_eq!(owners.held(&key()), [None, None, None]);

@@ -139,7 +139,7 @@ mod tests {
         let mut additions = since(start);
         additions.add(operation(1), execution(1), start);
         assert_eq!(additions.find(operation(1), start), execution(1));
-        assert_eq!(additions.find(operation(2), start), Memory::Forgotten, "perhaps before the start");
+        assert_eq!(additions.find(operation(2), start), Memory::Forgotten, "it may predate this run");
         let later = start + REMEMBERED_FOR + Duration::from_millis(1);
         additions.add(operation(3), execution(3), later);
         assert_eq!(additions.find(operation(1), later), Memory::Nothing);

@@ -195,16 +195,17 @@ impl ConditionalPut {
         let record = replies.record.unwrap_or_default();
         let shown = record.shown_at(env.node.node_time());
         if !record.is_register() && self.write.condition.is_none() {
-            let problem = Problem::new(Code::NotReady, "the key takes plain writes again; try again");
+            let problem = Problem::new(Code::NotReady, "the key is no longer a CAS register; try again");
             return self.finish(uncommitted(Outcome::NotApplied, problem), env);
         }
         let unfit = match shown.distinct_values().len() {
             _ if record.is_counter() && !record.is_register() => {
-                Some("the key is a counter: add to it, or delete it first")
+                Some("the key is a counter: increment it, or delete it first")
             }
             // A register has concurrent values if a plain write raced with its first ballot.
             2.. if self.write.condition.is_some() => Some(
-                "the key has concurrent values: read it, and write back one value with the context of that read",
+                "the key has concurrent values: read it, and write back one value with the context from \
+                 that read",
             ),
             _ => None,
         };
@@ -222,8 +223,8 @@ impl ConditionalPut {
             // A refusal reports the current value, so that value must be on a majority first, or a later read
             // could miss it. If another proposal is in progress, let it finish; our ballot would pre-empt it.
             if !record.is_register() && self.rereads == REPAIRS_MAX {
-                let message =
-                    "an owner does not take over the value of the key; try again through another node";
+                let message = "could not repair a replica that is missing the key's current value; try \
+                               again through another node";
                 let problem = Problem::new(Code::NotReady, message);
                 return self.finish(uncommitted(Outcome::NotApplied, problem), env);
             }
@@ -279,13 +280,14 @@ impl ConditionalPut {
             }
             Step::Chosen(record, Some(Decision::Refused)) => self.refuse(Outcome::NotApplied, record, env),
             Step::Chosen(_, Some(Decision::Forgotten)) if !self.change.is_retry && !self.may_be_done() => {
-                let message = "the key has changed so often meanwhile that nobody could tell a retry from a new write: begin anew";
+                let message = "retries cannot be deduplicated, because the key has changed too many times \
+                               since the operation started; start a new operation";
                 let problem = Problem::new(Code::OperationExpired, message);
                 self.finish(uncommitted(Outcome::NotApplied, problem), env)
             }
             Step::Chosen(_, Some(Decision::Forgotten) | None) => {
-                let message = "the key has changed so often since that nobody remembers the earlier attempts; read it to \
-                               see whether the write was done";
+                let message = "the key has changed too many times to tell whether an earlier attempt was \
+                               applied; read the key to find out";
                 let problem = Problem::new(Code::OperationExpired, message);
                 self.finish(uncommitted(Outcome::Unknown, problem), env)
             }
@@ -298,7 +300,7 @@ impl ConditionalPut {
         self.leave(record);
         let problem = match self.change.guard {
             Guard::Unchanged(_) => {
-                let message = "somebody else has changed the key since it was read; read it again";
+                let message = "another client has changed the key since it was read; read it again";
                 Problem::new(Code::OperationExpired, message)
             }
             _ if self.write.condition.is_none() => {
@@ -335,8 +337,8 @@ impl ConditionalPut {
             if owners.iter().filter(|owner| env.node.can_reach(**owner)).count() < needed {
                 let reachable = env.describe_reachable(owners, needed);
                 problem.message = format!(
-                    "a majority has to decide: {reachable}; try again when the network heals, or through a node on the other \
-                     side"
+                    "conditional writes need a majority: {reachable}; try again when the network heals, or \
+                     through a node on the other side of the partition"
                 );
             }
         }
@@ -346,7 +348,7 @@ impl ConditionalPut {
 
     fn on_ring_change(&mut self, fresh: RequestId, env: &mut ReplicationEnv<'_>) -> Progress {
         if !env.node.slots.of_key(&self.write.key).is_owner(env.node.id) {
-            let message = "the owners of the key changed while the write was under way";
+            let message = "the key's replicas changed while the write was in flight";
             return self.give_up(Problem::new(Code::RingChanged, message), env);
         }
         self.request = fresh;
@@ -369,9 +371,9 @@ impl Operation for ConditionalPut {
             (_, Event::RingChanged { fresh }) => self.on_ring_change(fresh, env),
             (_, Event::Deadline) if is_late => {
                 let message = match self.state {
-                    State::Queued => "other writes of the key came first, and took too long",
-                    State::Looking(_) => "the disk did not answer in time",
-                    _ => "too few owners of the key have agreed in time",
+                    State::Queued => "timed out waiting for earlier writes to the same key",
+                    State::Looking(_) => "timed out waiting for the coordinator's disk",
+                    _ => "timed out waiting for a majority of the key's replicas to agree",
                 };
                 self.give_up(Problem::new(Code::Timeout, message), env)
             }

@@ -227,7 +227,7 @@ impl Coordinator {
         env: &mut ReplicationEnv<'_>,
     ) {
         let Some(key) = key_of(&operation) else {
-            let message = "only reads, writes and explanations of a key can be passed on";
+            let message = "only read, write and explain requests for a single key can be forwarded";
             return env.answer(origin, refusal(&operation, Problem::new(Code::BadRequest, message)));
         };
         if let (Origin::Peer { node, request }, Request::Write(write)) = (origin, &operation)
@@ -256,8 +256,10 @@ impl Coordinator {
         let is_owner = view.is_owner(env.node.id);
         let is_local = matches!(operation, Request::ReadLocal(_));
         if (is_owner || is_local) && env.node.is_disk_behind() {
-            let message =
-                format!("{} requests wait for the disk already; try again in a moment", env.node.disk.len());
+            let message = format!(
+                "{} requests are already waiting for the disk; try again in a moment",
+                env.node.disk.len()
+            );
             return env.answer(origin, refusal(&operation, Problem::new(Code::Overloaded, message)));
         }
         let deadline = env.node.now.monotonic + timeout.min(TIMEOUT_MAX);
@@ -272,7 +274,7 @@ impl Coordinator {
         let is_closed = is_owner && (is_new || env.node.slots.status_of(key) == SlotStatus::Closed);
         let is_from_client = matches!(origin, Origin::Client { .. });
         if is_closed && !is_from_client && !matches!(operation, Request::Explain { .. }) {
-            let message = "the node has no copy of the key yet, or has lost it; another owner can serve it";
+            let message = "the node has not copied the key's slot yet, or has lost it; try another replica";
             return env.answer(origin, refusal(&operation, Problem::new(Code::NotReady, message)));
         }
         #[cfg(test)]
@@ -314,7 +316,8 @@ impl Coordinator {
         } else if is_from_client {
             boxed(Forward::start(request, origin, operation, deadline, env))
         } else {
-            let message = "the node that was asked does not own the key; the ring has changed, try again";
+            let message = "the request was forwarded to a node that is not a replica of the key, because \
+                           the ring has changed; try again";
             return env.answer(origin, refusal(&operation, Problem::new(Code::RingChanged, message)));
         };
         self.run(request, operation, Some(slot), turn, work, env);
@@ -350,7 +353,7 @@ impl Coordinator {
         {
             return Ok(());
         }
-        let message = format!("{} requests are under way already; try again in a moment", self.running.len());
+        let message = format!("{} requests are already in flight; try again in a moment", self.running.len());
         Err(Problem::new(Code::Overloaded, message))
     }
 

@@ -137,10 +137,10 @@ impl ReplicationEnv<'_> {
     pub fn unavailable(&self, owners: &[NodeId], need: usize) -> Problem {
         let has_owner = owners.iter().any(|owner| self.node.can_reach(*owner));
         let message = format!(
-            "{}; try again when the network heals{} through a node on the other side{}",
+            "{}; try again when the network heals{} through a node on the other side of the partition{}",
             self.describe_reachable(owners, need),
             if has_owner { "," } else { " or" },
-            if has_owner { ", or with a lower level" } else { "" },
+            if has_owner { ", or at a lower consistency level" } else { "" },
         );
         Problem::new(Code::Unavailable, message)
     }
@@ -156,7 +156,8 @@ impl ReplicationEnv<'_> {
             nodes => nodes.iter().map(name).collect::<Vec<_>>().join(", "),
         };
         format!(
-            "{need} of the key's {} owners are needed and {} can be reached from {} ({}; not: {})",
+            "need {need} of the key's {} replicas, and {} can be reached from {} (reachable: {}; \
+             unreachable: {})",
             owners.len(),
             reachable.len(),
             name(&self.node.id),

@@ -107,7 +107,10 @@ impl Explain {
         let name = |node: NodeId| env.node.peers.name(node);
         let reaping = self.reap_driver.map(|driver| {
             let silent = || {
-                Err(timeout(format!("{}, which drives the rounds of this slot, did not say", name(driver))))
+                Err(timeout(format!(
+                    "{}, which runs tombstone GC for this slot, did not reply",
+                    name(driver)
+                )))
             };
             Reaping { driver, wait: self.reap_wait.take().unwrap_or_else(silent) }
         });
@@ -115,7 +118,7 @@ impl Explain {
             let shown = |record: &Record| record.shown_at(env.node.node_time());
             let reply = self.replies.iter().find(|(known, _)| known == owner);
             let reply = reply.map(|(_, reply)| reply.clone().map(|record| record.as_ref().map(shown)));
-            let silent = || Err(timeout(format!("{} did not answer", name(*owner))));
+            let silent = || Err(timeout(format!("{} did not reply", name(*owner))));
             ReplicaView {
                 node: *owner,
                 reachable: env.node.can_reach(*owner),
@@ -137,14 +140,14 @@ impl Operation for Explain {
             Event::Refused { from, reason } => {
                 let problem = match reason {
                     PeerRefusal::OtherRing(_) => {
-                        Problem::new(Code::RingChanged, "it believes in another ring")
+                        Problem::new(Code::RingChanged, "it has a different view of the ring")
                     }
                     PeerRefusal::NotReady => Problem::new(Code::NotReady, "it is not serving"),
                     PeerRefusal::Overloaded => Problem::new(Code::Overloaded, "it is overloaded"),
                     PeerRefusal::DiskFull => Problem::new(Code::DiskFull, "its disk is nearly full"),
                     PeerRefusal::Refilling => refilling(),
                     PeerRefusal::Lost | PeerRefusal::Reaped => {
-                        Problem::new(Code::RecordLost, "its record is damaged")
+                        Problem::new(Code::RecordLost, "its record is corrupt")
                     }
                 };
                 self.on_reply(from, Err(problem), env)
@@ -175,7 +178,8 @@ fn limit_record_bytes(replicas: &mut [ReplicaView]) {
         }
         let size = record.encoded_len();
         if bytes + size > RECORDS_BYTES_MAX {
-            let message = format!("its record of {size} bytes differs and does not fit into this answer");
+            let message =
+                format!("its record differs, and at {size} bytes is too large to include in this response");
             replica.record = Err(Problem::new(Code::RecordTooLarge, message));
             continue;
         }
@@ -185,5 +189,8 @@ fn limit_record_bytes(replicas: &mut [ReplicaView]) {
 }
 
 fn refilling() -> Problem {
-    Problem::new(Code::RecordLost, "it has lost some of this slot and is getting it back from the others")
+    Problem::new(
+        Code::RecordLost,
+        "it has lost data in this slot and is rebuilding it from the other replicas",
+    )
 }

@@ -162,7 +162,7 @@ impl Forward {
     fn on_deadline(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
         let now = env.node.now.monotonic;
         if now >= self.deadline {
-            let message = "the owner that ran the operation did not answer in time";
+            let message = "timed out waiting for the replica that the request was forwarded to";
             return self.give_up(Problem::new(Code::Timeout, message), env);
         }
         if now >= self.next_send_at {
@@ -199,7 +199,7 @@ impl Operation for Forward {
         match event {
             Event::Forwarded { from, answer } => self.on_answer(from, answer, env),
             Event::Refused { from, .. } => {
-                let message = "no owner of the key is ready to serve; try again in a moment";
+                let message = "none of the key's replicas is ready to serve; try again in a moment";
                 let answer = refusal(&self.operation, Problem::new(Code::NotReady, message));
                 self.on_answer(from, answer, env)
             }

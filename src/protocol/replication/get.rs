@@ -229,8 +229,7 @@ impl Get {
         if quorum.status() != QuorumStatus::Impossible {
             return Progress::Pending;
         }
-        let message =
-            "too few owners can take over what was read, so it may not be shown as atomic; try again";
+        let message = "the atomic read could not write its result back to enough replicas; try again";
         self.fail(Problem::new(Code::Unavailable, message), env)
     }
 
@@ -275,7 +274,7 @@ impl Get {
     fn on_ring_change(&mut self, fresh: RequestId, env: &mut ReplicationEnv<'_>) -> Progress {
         let slot = env.node.slots.of_key(&self.read.key);
         if !slot.is_owner(env.node.id) {
-            let message = "the owners of the key changed while it was read; try again";
+            let message = "the key's replicas changed during the read; try again";
             return self.fail(Problem::new(Code::RingChanged, message), env);
         }
         self.request = fresh;
@@ -301,7 +300,8 @@ impl Get {
     fn on_deadline(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
         let now = env.node.now.monotonic;
         if now >= self.deadline {
-            let message = "the owners of the key did not answer in time; try again, with a longer deadline or a lower level";
+            let message = "timed out reading from the key's replicas; try again with a longer deadline or a \
+                           lower consistency level";
             return self.fail(Problem::new(Code::Timeout, message), env);
         }
         match &mut self.state {
@@ -500,7 +500,7 @@ pub(super) fn unavailable(problem: Problem) -> ReadAnswer {
 /// Checks the length of a key.
 pub(super) fn check_key(key: &Bytes, bytes_max: usize) -> Result<(), Problem> {
     match key.len() {
-        0 => Err(Problem::new(Code::BadKey, "the key is empty; a key has at least one byte")),
+        0 => Err(Problem::new(Code::BadKey, "the key is empty; keys must be at least one byte long")),
         len if len > bytes_max => Err(Problem::new(
             Code::BadKey,
             format!("the key has {len} bytes; at most {bytes_max} are allowed"),

@@ -424,7 +424,7 @@ impl Harness {
             out.extend(self.with_env(|coordinator, env| coordinator.tick(env)));
             assert!(
                 self.coordinator.next_deadline() > self.now.monotonic,
-                "after its deadline an operation is due again at once"
+                "an operation is still due after its deadline was handled"
             );
         }
         self.advance_clock(end.since(self.now.monotonic));

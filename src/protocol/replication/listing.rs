@@ -104,8 +104,8 @@ impl Listing {
             let silent: Vec<String> =
                 self.quorum.unanswered().map(|node| env.node.peers.name(node)).collect();
             let message = format!(
-                "{} did not list their keys in time: they are starting, refill lost data, or run a version of Starling that \
-                 cannot list keys",
+                "timed out listing keys on {}; a node cannot list keys while it is starting or rebuilding \
+                 lost data, or if it runs a version of Starling without listings",
                 silent.join(", ")
             );
             Problem::new(Code::Timeout, message)
@@ -127,8 +127,8 @@ impl Listing {
         let missing = self.quorum.unanswered().filter(|owner| !env.node.can_reach(*owner));
         let missing: Vec<String> = missing.map(|owner| env.node.peers.name(owner)).collect();
         let message = format!(
-            "a listing needs a majority of the owners of every slot, and {} cannot be reached from {}; try again when the \
-             network heals, or through a node that reaches more of them",
+            "a listing needs a majority of every slot's replicas, and {} cannot be reached from {}; try \
+             again when the network heals, or through a node that can reach more of them",
             missing.join(", "),
             env.node.peers.name(env.node.id),
         );

@@ -38,7 +38,7 @@ impl Operation for LocalRead {
             Event::Fetched { reply, .. } => {
                 match reply.record.map(|record| record.shown_at(env.node.node_time())) {
                     Some(record) if record.encoded_len() > RECORDS_BYTES_MAX => {
-                        refused(Code::RecordTooLarge, "its record does not fit into an answer")
+                        refused(Code::RecordTooLarge, "its record is too large for a response")
                     }
                     record => Answer::LocalRecord(LocalRecord {
                         actor: env.dots.actor(),
@@ -46,10 +46,10 @@ impl Operation for LocalRead {
                     }),
                 }
             }
-            Event::Refused { .. } => refused(Code::RecordLost, "its record is damaged"),
+            Event::Refused { .. } => refused(Code::RecordLost, "its record is corrupt"),
             Event::RingChanged { .. } => refused(Code::RingChanged, "the ring has changed"),
             Event::Deadline if env.node.now.monotonic >= self.deadline => {
-                refused(Code::Timeout, "its disk did not answer in time")
+                refused(Code::Timeout, "timed out waiting for its disk")
             }
             _ => return Progress::Pending,
         };

@@ -309,7 +309,7 @@ impl Put {
     fn on_ring_change(&mut self, fresh: RequestId, env: &mut ReplicationEnv<'_>) -> Progress {
         let slot = env.node.slots.of_key(&self.write.key);
         if !slot.is_owner(env.node.id) {
-            let message = "the owners of the key changed while the write was under way";
+            let message = "the key's replicas changed while the write was in flight";
             return self.give_up(Problem::new(Code::RingChanged, message), env);
         }
         if self.is_answered {
@@ -355,8 +355,8 @@ impl Put {
                 return Progress::Done;
             }
             let message = match self.state {
-                State::Reading { .. } => "the owners of the key did not tell in time what they hold",
-                _ => "too few owners of the key acknowledged the write in time",
+                State::Reading { .. } => "timed out reading from the key's replicas before the write",
+                _ => "timed out waiting for enough replicas to acknowledge the write",
             };
             return self.give_up(Problem::new(Code::Timeout, message), env);
         }
@@ -507,7 +507,7 @@ impl Operation for Put {
                     let names: Vec<String> =
                         quorum.declined().iter().map(|owner| env.node.peers.name(*owner)).collect();
                     let message = format!(
-                        "{} cannot store the key: the disk is nearly full, or the copy there is damaged",
+                        "{} cannot store the key: the disk is nearly full, or the stored record is corrupt",
                         names.join(", ")
                     );
                     return self.give_up(Problem::new(Code::Unavailable, message), env);
@@ -560,7 +560,8 @@ pub(super) fn issue(
 ) -> Result<Dot, (Outcome, Problem)> {
     check_operation_is_remembered(write, env)?;
     let Some(dot) = env.dots.issue(env.node.now.wall) else {
-        let message = "the node is taking a new actor and issues no writes for the moment; try again";
+        let message =
+            "the node is switching to a new actor id and cannot coordinate writes for a moment; try again";
         return Err((Outcome::NotApplied, Problem::new(Code::NotReady, message)));
     };
     env.node.out.push(Output::Notice(Notice::Issued(dot)));

@@ -344,7 +344,8 @@ impl QuorumRead {
 fn copies_lost(quorum: &Quorum, env: &ReplicationEnv<'_>) -> Problem {
     let names: Vec<String> = quorum.declined().iter().map(|owner| env.node.peers.name(*owner)).collect();
     let message = format!(
-        "{} of the key's owners have to reply, and the copy of {} is damaged or being refilled; a lost copy is no answer",
+        "need replies from {} of the key's replicas, but the copy on {} is corrupt or being rebuilt, and \
+         does not count",
         quorum.required(),
         names.join(", ")
     );

@@ -24,8 +24,8 @@ pub(super) fn check_start(operation: OperationId, node_time: WallTime) -> Result
     if operation.started <= node_time.plus(STARTED_AHEAD_MAX) {
         return Ok(());
     }
-    let message =
-        "the operation is said to start in the future; operation ids carry the time that nodes tell";
+    let message = "the operation id has a start time in the future; operation ids must use the time \
+                   reported by the nodes";
     Err(Problem::new(Code::BadRequest, message))
 }
 

@@ -353,7 +353,8 @@ impl RegisterProposer {
         let names: Vec<String> =
             self.quorum.declined().iter().map(|owner| env.node.peers.name(*owner)).collect();
         let message = format!(
-            "{} of the key's owners have to agree, and {} cannot: a copy is damaged or being refilled, or a disk is full",
+            "need {} of the key's replicas to agree, but {} cannot take part: a copy is corrupt or being \
+             rebuilt, or a disk is full",
             self.quorum.required(),
             names.join(", ")
         );

@@ -87,10 +87,10 @@ impl RingEdit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum BadEdit {
     /// The node is unknown, or may not join.
-    #[error("node {0} cannot join: the cluster does not know it, or a member has its name")]
+    #[error("node {0} cannot join: it is unknown to the cluster, or a member already has its name")]
     CannotJoin(NodeId),
     /// The node is not a ring member.
-    #[error("node {0} is no member of the ring")]
+    #[error("node {0} is not a member of the ring")]
     NoMember(NodeId),
     /// The resulting ring change is invalid.
     #[error(transparent)]

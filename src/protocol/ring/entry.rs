@@ -21,7 +21,7 @@ impl Name {
         if (1..=64).contains(&name.len()) && name.chars().all(fits) {
             Ok(Name(name))
         } else {
-            Err(format!("{name:?} is no name for a node: use 1 to 64 letters, digits, '-', '_' or '.'"))
+            Err(format!("{name:?} is not a valid node name: use 1 to 64 letters, digits, '-', '_' or '.'"))
         }
     }
 
@@ -130,7 +130,7 @@ impl Entry {
     /// Merges in the newer parts of `other` and returns whether anything changed. Panics if the entries
     /// belong to different members.
     pub fn merge(&mut self, other: &Entry) -> bool {
-        assert_eq!(self.id, other.id, "entries of two members do not merge");
+        assert_eq!(self.id, other.id, "cannot merge the entries of different members");
         let phase = self.phase.max(other.phase);
         let newer = other.age() > self.age();
         let changed = newer || phase != self.phase;

@@ -53,8 +53,8 @@ impl HashRange {
         };
         let slot = |range: u32| {
             // Without the leading one, 14 bits are left.
-            #[expect(clippy::expect_used, reason = "14 bits name a slot")]
-            Slot::new((range ^ 1 << SLOT_BITS) as u16).expect("14 bits name a slot")
+            #[expect(clippy::expect_used, reason = "any 14-bit number is a valid slot")]
+            Slot::new((range ^ 1 << SLOT_BITS) as u16).expect("any 14-bit number is a valid slot")
         };
         (slot(first), slot(last))
     }

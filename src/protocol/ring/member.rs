@@ -101,10 +101,10 @@ impl std::str::FromStr for Zone {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum BadZone {
     /// The name is empty or too long.
-    #[error("a zone's name has 1 to 64 bytes, not {0}")]
+    #[error("a zone name must be 1 to 64 bytes long, not {0}")]
     Length(usize),
     /// The name contains invisible characters, or starts or ends with a space.
-    #[error("a zone's name is made of letters, digits, punctuation and inner spaces")]
+    #[error("a zone name can contain only letters, digits, punctuation and inner spaces")]
     Unprintable,
 }
 
@@ -164,7 +164,7 @@ impl TryFrom<u16> for Weight {
 
 /// A weight outside the valid range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("a weight of {0} is not possible: choose 1 to 1024")]
+#[error("invalid weight {0}: choose 1 to 1024")]
 pub struct BadWeight(pub u16);
 
 #[cfg(test)]

@@ -66,7 +66,7 @@ impl TryFrom<u8> for Replicas {
 
 /// A replication factor outside the valid range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("{0} replicas are not possible: choose 1 to 7")]
+#[error("invalid number of replicas {0}: choose 1 to 7")]
 pub struct BadReplicas(pub u8);
 
 #[cfg(test)]

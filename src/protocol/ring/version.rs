@@ -158,22 +158,22 @@ pub struct VersionedRing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum BadRingChange {
     /// No member would be left.
-    #[error("a ring has at least one member")]
+    #[error("the ring must have at least one member")]
     Empty,
     /// Two members would share an id or a place.
-    #[error("a node or a place is listed twice")]
+    #[error("a node id or a placement id is listed twice")]
     Twice,
     /// Another change is in progress.
-    #[error("another change of the ring is under way")]
+    #[error("another ring change is in progress")]
     UnderWay,
     /// The members would be the same.
-    #[error("the ring has these members already")]
+    #[error("the ring already has these members")]
     NoChange,
     /// The node is a former member.
     #[error("node {0} has left the ring, and cannot return under its old id")]
     Retired(NodeId),
     /// A node was declared lost, but the change does not remove it from the ring.
-    #[error("node {0} does not leave the ring with this change")]
+    #[error("node {0} is declared lost, but this change does not remove it from the ring")]
     DoesNotLeave(NodeId),
 }
 
@@ -455,7 +455,7 @@ mod tests {
             assert!(before.can_precede(after) && !after.can_precede(before));
             assert!(!before.can_precede(before));
         }
-        assert!(!founded.can_precede(&joint), "no step is left out");
+        assert!(!founded.can_precede(&joint), "a stage cannot be skipped");
         for changing in [&preparing, &joint] {
             let cancelled = changing.cancel().unwrap();
             assert!(changing.can_precede(&cancelled));

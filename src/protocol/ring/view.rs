@@ -504,8 +504,11 @@ mod tests {
             assert!(views[at + 1..].iter().all(|other| *other != views[at]), "{at}");
         }
         let again = changed(|entry| (entry.incarnation, entry.version) = (Incarnation(2), 9));
-        assert!(build(7, Replicas::THREE, &again) == views[0], "that is for requests of no concern");
-        assert!(Arc::ptr_eq(&views[0].0.ring, &views[4].0.ring), "nobody owns anything else");
+        assert!(
+            build(7, Replicas::THREE, &again) == views[0],
+            "incarnation and version do not affect the view"
+        );
+        assert!(Arc::ptr_eq(&views[0].0.ring, &views[4].0.ring), "the views share one ring");
     }
 
     #[test]
@@ -526,7 +529,7 @@ mod tests {
         }
         let again = build(7, Replicas::THREE, &entries);
         assert!(Arc::ptr_eq(&view.shared_slots(NodeId(1))[0].1, &again.shared_slots(NodeId(1))[0].1));
-        assert!(view.shared_slots(NodeId(9)).is_empty(), "who is not in the ring owns nothing");
+        assert!(view.shared_slots(NodeId(9)).is_empty(), "a non-member shares no slots");
         let mut raised = entries.clone();
         raised[4].amnesia = 1;
         let other = build(7, Replicas::THREE, &raised);
@@ -535,7 +538,7 @@ mod tests {
                 |(node, common): &(NodeId, Arc<SharedSlots>)| (*node == NodeId(of)).then(|| common.digest());
             view.shared_slots(NodeId(1)).iter().find_map(of_pair).unwrap()
         };
-        assert_ne!(digest(&view, 5), digest(&other, 5), "both have to know of a loss");
+        assert_ne!(digest(&view, 5), digest(&other, 5), "a data loss changes the digest");
     }
 
     fn versioned(ids: impl IntoIterator<Item = u64>) -> RingMembers {

@@ -262,7 +262,8 @@ fn run(seed: u64) -> Result<usize, String> {
     match cluster.violation {
         Some(violation) => Err(violation),
         None if cluster.agrees() => Ok(cluster.chosen.len()),
-        None => Err("on a calm network some node misses the newest version, or proposes for ever".to_owned()),
+        None => Err("on a fault-free network, a node is missing the newest version or never stops proposing"
+            .to_owned()),
     }
 }
 
@@ -282,7 +283,7 @@ fn each_planted_bug_is_found() {
         Planted::RingUsedBeforeDurable,
     ] {
         let _planted = planted::plant(Some(bug));
-        assert!((0..500).any(|seed| run(seed).is_err()), "{bug:?} is not found");
+        assert!((0..500).any(|seed| run(seed).is_err()), "{bug:?} was not detected");
     }
 }
 

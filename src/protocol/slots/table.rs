@@ -174,10 +174,10 @@ struct StoredTable {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum SlotTableError {
     /// It has an unknown format version, or is empty.
-    #[error("it is of format {0:?}, this version reads {VERSION}")]
+    #[error("the slot table has format version {0:?}, but this release reads version {VERSION}")]
     Version(Option<u8>),
     /// It is corrupt.
-    #[error("it is damaged: {0}")]
+    #[error("the slot table is corrupt: {0}")]
     Damaged(DecodeError),
 }
 

@@ -407,7 +407,7 @@ impl<S: Store> Engine<S> {
     /// Reports that the group in flight has been synced.
     pub fn synced(&mut self, through: Lsn, replies: &mut Vec<DiskReply>) {
         let written = self.in_flight.take().map(|(through, _)| through);
-        assert_eq!(written, Some(through), "a group was synced that was not under way");
+        assert_eq!(written, Some(through), "the synced group is not the one in flight");
         assert!(through > self.synced);
         self.synced = through;
         self.count_others_as_fed();
@@ -437,7 +437,7 @@ impl<S: Store> Engine<S> {
 
     /// Reports that the batch in flight has been written to the store.
     pub fn fed(&mut self, feed: Feed) {
-        assert!(self.is_feeding, "a feed was done that was not under way");
+        assert!(self.is_feeding, "a flush completed, but none was in flight");
         self.is_feeding = false;
         self.fed = feed.through;
         self.memtable.remove_fed(&feed, |slot, records| self.cache.insert_all(slot, records));
@@ -449,7 +449,7 @@ impl<S: Store> Engine<S> {
     /// store. Returns the entry's LSN. Once that is synced, segments that end at or before `low_water` can be
     /// freed.
     pub fn checkpoint(&mut self, low_water: Lsn) -> Lsn {
-        assert!(low_water <= self.fed, "the store was not fed that far");
+        assert!(low_water <= self.fed, "the checkpoint is ahead of the last flush");
         let checkpoint = Checkpoint {
             low_water,
             meta: self.meta.iter().map(|(key, value)| (key.clone(), value.clone())).collect(),
@@ -494,7 +494,7 @@ impl<S: Store> Engine<S> {
 
     /// Swaps in a store with the same contents and returns the old one.
     pub fn change_store(&mut self, store: S) -> S {
-        assert!(!self.is_feeding, "the store is changed while no feed is under way");
+        assert!(!self.is_feeding, "cannot swap the store during a flush");
         std::mem::replace(&mut self.store, store)
     }
 

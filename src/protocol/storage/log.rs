@@ -214,7 +214,8 @@ impl Group {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Untrusted {
     /// A bad group is followed by a valid one, so it is not a torn write: synced data is corrupt.
-    #[error("segment {generation} of the log is damaged at byte {offset}, behind entry {after}, and goes on after that",
+    #[error("the log is corrupt in segment {generation} at byte {offset}, after entry {after}; valid \
+             entries follow, so this is not a torn write",
         after = after.0)]
     Damaged {
         generation: u64,
@@ -224,7 +225,7 @@ pub enum Untrusted {
         after: Lsn,
     },
     /// Entries are missing or duplicated.
-    #[error("the log holds entry {found} in segment {generation} where entry {expected} belongs",
+    #[error("the log is out of sequence in segment {generation}: expected entry {expected}, found {found}",
         found = found.0, expected = expected.0)]
     Hole {
         /// The segment in which the gap was found.
@@ -233,14 +234,15 @@ pub enum Untrusted {
         found: Lsn,
     },
     /// A group has a valid checksum but malformed contents, or an unknown version.
-    #[error("segment {generation} of the log holds something at byte {offset} that this program cannot read")]
+    #[error("the log has data in an unknown format in segment {generation} at byte {offset}")]
     Unreadable {
         generation: u64,
         /// The byte offset in the segment.
         offset: u64,
     },
     /// The store contains entries from beyond the end of the log.
-    #[error("the log ends at entry {end}, but the store was fed up to entry {fed} of it", end = end.0, fed = fed.0)]
+    #[error("the log ends at entry {end}, but the store has been flushed up to entry {fed}",
+        end = end.0, fed = fed.0)]
     LogBehindStore {
         /// The last entry of the log.
         end: Lsn,
@@ -248,7 +250,8 @@ pub enum Untrusted {
         fed: Lsn,
     },
     /// The store is missing entries that a checkpoint recorded as durable in it.
-    #[error("the store was fed up to entry {fed} only, but a checkpoint found it fed up to entry {low_water}",
+    #[error("the store has been flushed only up to entry {fed}, but a checkpoint recorded a flush up to \
+             entry {low_water}",
         fed = fed.0, low_water = low_water.0)]
     StoreBehindCheckpoint {
         /// How far the store has been flushed.

@@ -31,7 +31,7 @@ pub struct StoredValue(Bytes);
 
 /// A stored value is corrupt. The record is *lost*: it must be neither served nor reported as absent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("the stored value is damaged")]
+#[error("the stored value is corrupt")]
 pub struct Damaged;
 
 impl StoredValue {

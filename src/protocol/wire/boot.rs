@@ -145,7 +145,7 @@ mod tests {
         let reborn = BootRecord { directory, incarnation: directory, nonce: 5, position: Lsn(2) };
         let claim = BootClaim { now: reborn, began: Lsn(0), last: None, votes: true };
         assert!(claim.comes_after(&boot(7, 77, 5_000)));
-        assert!(!self::claim().comes_after(&reborn), "what was put aside does not come back");
+        assert!(!self::claim().comes_after(&reborn), "a superseded boot does not come back");
         let another = BootRecord { nonce: 6, ..reborn };
         assert!(!claim.comes_after(&another));
     }

@@ -207,7 +207,7 @@ impl Extensible for AnswerFrame {
 /// The error returned for an unknown request.
 #[must_use]
 pub fn unsupported() -> Problem {
-    let message = "the node runs a version of Starling that does not know this request yet: upgrade the node";
+    let message = "the node runs a version of Starling that does not support this request: upgrade the node";
     Problem::new(Code::BadRequest, message)
 }
 

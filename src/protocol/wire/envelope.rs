@@ -110,7 +110,7 @@ impl<'a> Frame<'a> {
         if version == ProtocolVersion::V1 {
             return Ok(Frame::Version1(frame));
         }
-        let cut_off = || DecodeError::new("the envelope is cut off");
+        let cut_off = || DecodeError::new("the envelope is truncated");
         let (kind, rest) = frame.split_first_chunk().ok_or_else(cut_off)?;
         let kind = Kind(u16::from_le_bytes(*kind));
         if kind == Kind::VERSION_1 {
@@ -141,9 +141,7 @@ pub fn decode_version_1<T: DeserializeOwned>(
 ) -> Result<T, DecodeError> {
     match Frame::open(version, frame)? {
         Frame::Version1(message) => codec::decode(message),
-        Frame::Added { kind, .. } => {
-            Err(DecodeError::new(format!("a message of kind {} is not expected", kind.0)))
-        }
+        Frame::Added { kind, .. } => Err(DecodeError::new(format!("unexpected message kind {}", kind.0))),
     }
 }
 
@@ -234,7 +232,7 @@ mod tests {
         for length in 0..whole.len() {
             let is_whole = match Frame::open(ProtocolVersion::V2, &whole[..length]) {
                 Ok(Frame::Added { body, .. }) => codec::decode_named::<Old>(body).is_ok(),
-                Ok(Frame::Version1(_)) => panic!("the kind is another one"),
+                Ok(Frame::Version1(_)) => panic!("decoded as the wrong kind"),
                 Err(_) => false,
             };
             assert!(!is_whole, "{length}");

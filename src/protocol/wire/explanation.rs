@@ -69,9 +69,12 @@ impl TryFrom<Packed> for Explanation {
     fn try_from(packed: Packed) -> Result<Explanation, &'static str> {
         let held = |number: u8| match usize::from(number).checked_sub(1) {
             None => Ok(None),
-            Some(at) => {
-                packed.records.get(at).cloned().map(Some).ok_or("an owner holds a record that is not there")
-            }
+            Some(at) => packed
+                .records
+                .get(at)
+                .cloned()
+                .map(Some)
+                .ok_or("a replica refers to a record that is missing from the message"),
         };
         let unpack = |(node, reachable, record): &(NodeId, bool, Result<u8, Problem>)| {
             let record = match record {

@@ -37,7 +37,7 @@ const TRUSTED_BYTES: usize = 64 << 10;
 /// A frame's length prefix exceeds the reader's limit. The rest of the stream is unusable, since the next
 /// frame can only be found by reading past this one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("a frame of {bytes} bytes arrived, at most {max} are allowed here")]
+#[error("received a frame of {bytes} bytes; at most {max} are allowed here")]
 pub struct FrameTooLong {
     /// The announced payload length.
     pub bytes: usize,
@@ -53,7 +53,7 @@ pub fn append(out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) -> usize {
     out.extend_from_slice(&[0; HEADER_BYTES]);
     let start = out.len();
     encode(out);
-    assert!(out.len() >= start, "an encoder appends, it does not shorten the buffer");
+    assert!(out.len() >= start, "an encoder must not shorten the buffer");
     let payload_bytes = out.len() - start;
     #[expect(clippy::expect_used, reason = "every caller's limit is far below 4 GiB, see above")]
     let length = u32::try_from(payload_bytes).expect("a frame is shorter than 4 GiB");

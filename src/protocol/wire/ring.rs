@@ -147,27 +147,33 @@ impl RingWait {
     #[must_use]
     pub fn text(&self, name: impl Fn(NodeId) -> String) -> String {
         match self {
-            RingWait::FurtherNewcomers => "further nodes may join with the same change".to_owned(),
+            RingWait::FurtherNewcomers => {
+                "allowing a few seconds for more nodes to join in the same change".to_owned()
+            }
             RingWait::SecondNewcomer => {
-                "two new nodes have to join together, since of two members both would have to be up for every write; \
-                 `starling members add` admits one alone"
+                "two new nodes have to join together, because a two-member cluster needs both members for \
+                 every write; run `starling members add` to admit just one"
                     .to_owned()
             }
-            RingWait::Command => "`starling members add` admits it".to_owned(),
-            RingWait::OnHold => "its admission was cancelled: `starling members add` admits it".to_owned(),
+            RingWait::Command => "run `starling members add` to admit it".to_owned(),
+            RingWait::OnHold => {
+                "its admission was cancelled; run `starling members add` to admit it".to_owned()
+            }
             RingWait::Pause { seconds } => {
-                format!("the last change of the ring had to go back; the next one begins in {seconds} s")
+                format!("the last ring change was rolled back; the next one starts in {seconds} s")
             }
             RingWait::Silent(node) => format!(
-                "{} does not answer questions about the ring: if it runs an earlier version of Starling, upgrade it",
+                "{} does not reply to ring messages; if it runs an older version of Starling, upgrade it",
                 name(*node)
             ),
             RingWait::Unreachable(node) => format!("{} cannot be reached", name(*node)),
-            RingWait::Copying(node) => format!("{} copies records that it lacks", name(*node)),
+            RingWait::Copying(node) => format!("{} is copying records for its new slots", name(*node)),
             RingWait::MissingOwner { node, slots } => {
-                format!("{}, an owner of {slots} slots that others copy, cannot be reached", name(*node))
+                format!("{}, a replica of {slots} slots that must be copied, cannot be reached", name(*node))
             }
-            RingWait::HandingOver(node) => format!("{} has left, and hands over what it holds", name(*node)),
+            RingWait::HandingOver(node) => {
+                format!("{} has left, and is handing over its records", name(*node))
+            }
         }
     }
 }

@@ -108,12 +108,12 @@ fn equal_replicas_exchange_one_hash_per_cycle() {
     }
     world.run(Duration::from_secs(3));
     let (before, rounds) = (world.bytes, rounds(&world));
-    assert!(rounds.0 >= 3, "everybody was compared at the start");
+    assert!(rounds.0 >= 3, "every pair was compared at startup");
     world.run(Duration::from_secs(60));
     let (after, rounds_after) = (world.bytes, self::rounds(&world));
     let done = rounds_after.0 - rounds.0;
-    assert!((6..=8).contains(&done), "{done} exchanges of three pairs in two cycles");
-    assert_eq!(rounds_after.1 - rounds.1, done, "all of them were equal");
+    assert!((6..=8).contains(&done), "{done} sessions among three pairs in two cycles");
+    assert_eq!(rounds_after.1 - rounds.1, done, "every session found the replicas equal");
     // One request with an eight-byte hash, its digest, salt and id, and an empty reply.
     assert_eq!(after - before, done * (52 + 32));
     assert_eq!(world.moved(), 0);

@@ -15,9 +15,9 @@ fn returned_node_receives_each_missed_record_once() {
     world.run(Duration::from_secs(5));
     let moved = world.moved();
     // Both other replicas may offer everything at about the same time.
-    assert!((300..=330).contains(&moved), "{moved} records were sent to make up for 300");
+    assert!((300..=330).contains(&moved), "{moved} records were sent to repair 300");
     world.run(Duration::from_secs(120));
-    assert_eq!(world.moved(), moved, "a further exchange moves nothing");
+    assert_eq!(world.moved(), moved, "a further session transfers nothing");
     assert!(world.hosts.iter().all(|host| host.exchanges.slots_differing() == 0));
 }
 
@@ -43,7 +43,7 @@ fn owners_that_share_only_some_slots_converge() {
     world.run_until_equal(Duration::from_secs(60));
     let after: BTreeMap<Bytes, Record> =
         (0..2_000).filter_map(|number| merged(&mut world, &key(number))).collect();
-    assert_eq!(before, after, "what there was is what there is, merged, and nothing else");
+    assert_eq!(before, after, "repair must not change the merged state");
     for host in &mut world.hosts {
         for (key, record) in &after {
             if view.slot(Slot::of_key(key)).is_owner(host.id) {
@@ -88,8 +88,8 @@ fn writes_in_flight_are_not_sent_by_exchanges() {
     }
     let counts = world.hosts[0].exchanges.counts();
     assert!(counts.rounds > 15 && counts.rounds_equal < counts.rounds, "{counts:?}: differences were seen");
-    assert!(counts.slots_compared > 30, "{counts:?}: and looked at a second time");
-    assert!(world.moved() <= 3, "{} records were sent without need", world.moved());
+    assert!(counts.slots_compared > 30, "{counts:?}: and compared again");
+    assert!(world.moved() <= 3, "{} records were sent needlessly", world.moved());
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn undelivered_write_starts_an_exchange_before_the_next_cycle() {
         world.put(&[writer], &key(1), &record(1, 1, 50));
         let (slot, missing) = (Slot::of_key(&key(1)), world.hosts[other].id);
         world.run(Duration::from_secs(5));
-        assert!(!world.are_equal(), "nobody knows");
+        assert!(!world.are_equal(), "the difference has not been detected yet");
         let dirty = |world: &World| -> BTreeSet<Slot> {
             world.hosts.iter().flat_map(|host| host.exchanges.dirty()).collect()
         };

@@ -59,7 +59,7 @@ fn replicas_converge_despite_lost_repeated_and_reordered_messages() {
         world.run(Duration::from_secs(5));
         let moved = world.moved();
         world.run(Duration::from_secs(70));
-        assert_eq!(world.moved(), moved, "seed {seed}: a further exchange moves nothing");
+        assert_eq!(world.moved(), moved, "seed {seed}: a further session transfers nothing");
     }
 }
 
@@ -76,8 +76,16 @@ fn untrusted_slot_is_neither_sent_nor_repaired() {
     let elsewhere = (500..).map(key).find(|key| Slot::of_key(key) != slot).unwrap();
     world.put(&[0], &elsewhere, &record(2, 9, 20));
     world.run(Duration::from_secs(100));
-    assert_eq!(world.hosts[2].holds(&fresh), Stored::Present(record(2, 9, 20)), "the sound owners are equal");
-    assert_eq!(world.hosts[1].holds(&fresh), Stored::Absent, "an untrusted slot is refilled by other means");
+    assert_eq!(
+        world.hosts[2].holds(&fresh),
+        Stored::Present(record(2, 9, 20)),
+        "the healthy replicas converge"
+    );
+    assert_eq!(
+        world.hosts[1].holds(&fresh),
+        Stored::Absent,
+        "an untrusted slot is rebuilt, not repaired by anti-entropy"
+    );
     assert_eq!(world.hosts[1].holds(&elsewhere), Stored::Present(record(2, 9, 20)));
     for host in [0, 2] {
         assert_eq!(world.hosts[host].holds(&key(7)), Stored::Present(record(1, 7, 20)));
@@ -116,7 +124,7 @@ fn peer_with_another_ring_is_refused() {
     world.run(Duration::from_secs(20));
     assert_eq!(world.moved(), 0);
     assert_eq!(world.hosts[1].holds(&key(1)), Stored::Absent);
-    assert!(world.bytes > 0, "it was tried");
+    assert!(world.bytes > 0, "a session was attempted");
     world.change_ring(1);
     world.run_until_equal(Duration::from_secs(40));
 }

@@ -30,7 +30,7 @@ impl World {
         let begun = self.now;
         while self.hosts[host].exchanges.refilling().0 > 0 {
             let left = self.hosts[host].exchanges.refilling();
-            assert!(self.now.since(begun) < limit, "not whole after {limit:?}: {left:?}");
+            assert!(self.now.since(begun) < limit, "not rebuilt after {limit:?}: {left:?}");
             self.run(Duration::from_millis(20));
         }
         self.now.since(begun)
@@ -82,7 +82,11 @@ fn refill_needs_both_other_owners_and_ignores_an_unfenced_one() {
     world.run(Duration::from_secs(30));
     let host = &world.hosts[0];
     assert_eq!((host.refilled.len(), host.fenced.len()), (0, 0));
-    assert_eq!(world.hosts[0].holds(&key(1)), Stored::Present(record(1, 1, 20)), "what there was came");
+    assert_eq!(
+        world.hosts[0].holds(&key(1)),
+        Stored::Present(record(1, 1, 20)),
+        "the available records were copied"
+    );
     world.change_ring(1);
     let took = world.run_until_refilled(0, Duration::from_secs(10));
     assert_eq!(world.hosts[0].refilled.len(), usize::from(SLOTS));
@@ -147,7 +151,7 @@ fn refill_pulls_large_slot_in_pages_and_skips_records_still_held() {
         assert_eq!(world.hosts[0].holds(key), Stored::Present(record(1, number as u64, 200)));
     }
     let (_, records) = world.hosts[0].exchanges.refilling();
-    assert_eq!(records, 350, "each of those that were lacking came once");
+    assert_eq!(records, 350, "each missing record was copied once");
 }
 
 #[test]
@@ -194,6 +198,9 @@ fn node_stops_to_pull_once_it_has_what_it_needs() {
         for number in (0..100).filter(|number| to_gain.contains(Slot::of_key(&key(*number)))) {
             assert_eq!(world.hosts[3].holds(&key(number)), world.hosts[0].holds(&key(number)), "seed {seed}");
         }
-        assert!(!world.hosts[3].exchanges.refill.is_pulling(), "seed {seed}: no exchange could begin");
+        assert!(
+            !world.hosts[3].exchanges.refill.is_pulling(),
+            "seed {seed}: the pull would block anti-entropy sessions"
+        );
     }
 }

@@ -170,7 +170,7 @@ impl<'de> Visitor<'de> for ElementVisitor {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<Element, A::Error> {
-        let cut_off = || A::Error::custom("a sibling is cut off");
+        let cut_off = || A::Error::custom("a sibling is truncated");
         let dot: Dot = fields.next_element()?.ok_or_else(cut_off)?;
         let kind: u8 = fields.next_element()?.ok_or_else(cut_off)?;
         if kind == REGISTER {
@@ -184,11 +184,11 @@ impl<'de> Visitor<'de> for ElementVisitor {
         let value: Option<Bytes> = match kind {
             0 => None,
             1 | EXPIRING | SUBTOTAL => Some(fields.next_element()?.ok_or_else(cut_off)?),
-            _ => return Err(A::Error::custom("a sibling is of an unknown kind")),
+            _ => return Err(A::Error::custom("a sibling has an unknown kind")),
         };
         let is_subtotal = kind == SUBTOTAL;
         if is_subtotal && value.as_ref().map(Bytes::len) != Some(SUBTOTAL_BYTES) {
-            return Err(A::Error::custom("a subtotal has another length"));
+            return Err(A::Error::custom("a partial sum has the wrong length"));
         }
         Ok(Element::Sibling(DecodedSibling { sibling: Sibling { dot, value }, expires, is_subtotal }))
     }

@@ -8,20 +8,23 @@ use thiserror::Error;
 pub enum Refusal {
     /// The key has too many concurrent values.
     #[error(
-        "the key has {0} concurrent values already; read it and write back one value with the context of that read"
+        "the key already has {0} concurrent values; read it, and write back one value with the context from \
+         that read"
     )]
     TooManySiblings(u32),
     /// The record would become too large.
     #[error(
-        "the record of the key would take {0} bytes; read it and write back one value with the context of that read"
+        "the key's record would grow to {0} bytes, which exceeds record_bytes_max; read it, and write back \
+         one value with the context from that read"
     )]
     RecordTooLarge(u64),
     /// The context would become too long.
-    #[error("the context of the key would have {0} entries")]
+    #[error("the key's context would grow to {0} entries, which exceeds context_entries_max")]
     ContextTooLong(u32),
     /// The disk is nearly full.
     #[error(
-        "its disk has {} MiB free, and below {} MiB (free_space_floor_bytes) it refuses writes; delete keys or free some space",
+        "its disk has {} MiB free, below the minimum of {} MiB (free_space_floor_bytes); delete keys or \
+         free some space",
         free_bytes >> 20,
         floor_bytes >> 20
     )]
@@ -32,43 +35,46 @@ pub enum Refusal {
         floor_bytes: u64,
     },
     /// The file system has almost no inodes left.
-    #[error("its file system has only {0} free inodes, so it refuses writes; delete some files there")]
+    #[error("its file system has only {0} free inodes; delete some files from it")]
     OutOfInodes(u64),
     /// The store has fallen too far behind the log.
     #[error("the node has too many writes waiting for its disk; try again in a moment")]
     Overloaded,
     /// The stored record is corrupt and has not been rebuilt yet.
-    #[error("the coordinator's copy of the key is damaged; try again through another node")]
+    #[error("the coordinator's copy of the key is corrupt; try again through another node")]
     Lost,
     /// The coordinator has lost some of its own writes: another replica has seen writes by its actor that it
     /// does not have, or this put's dot has already been used. Writing again as that actor would supersede
     /// the lost writes on other replicas, so the node takes a new actor first.
-    #[error("the coordinator has forgotten writes of its own and goes on under a new identity; try again")]
+    #[error("the coordinator has lost some of its own writes and is switching to a new actor id; try again")]
     Amnesia,
     /// The context covers writes that this replica has not merged. It knows neither their values nor their
     /// operations, so it must read from a majority first.
-    #[error("the coordinator has not seen all that the client was shown; try again")]
+    #[error("the coordinator is missing writes that the context covers; try again")]
     Behind,
     /// The record was read before a GC round that this replica has since completed. It may contain a value
     /// whose tombstone has been garbage-collected, so it must be read again.
-    #[error("the record was read before the key was reaped; read it again")]
+    #[error("the record was read before the last round of tombstone GC; read it again")]
     Reaped,
     /// An increment of a value that is not an integer.
-    #[error("the key has a value that is no whole number, so nothing can be added to it")]
+    #[error("cannot increment the key: its value is not an integer")]
     NotANumber,
     /// An increment of a value that expires.
-    #[error("the value of the key expires, and a counter cannot: write it without an expiry first")]
+    #[error(
+        "cannot increment the key: its value expires, and counters cannot expire; write it without a TTL \
+         first"
+    )]
     ExpiringNumber,
     /// An increment that would overflow an `i64`.
-    #[error("the sum would leave the range from -2^63 to 2^63 - 1")]
+    #[error("the counter would overflow: its range is -2^63 to 2^63 - 1")]
     CounterOverflow,
     /// A put or delete of a counter whose context does not cover all the partial sums.
-    #[error("the key is a counter: add to it, or read it and write with the context of that read")]
+    #[error("the key is a counter: increment it, or read it and write with the context from that read")]
     UnseenCounter,
     /// A plain write to a register.
     #[error(
-        "the key is written on conditions: put it with if-absent, if-value or if-version, or with the context of a read; \
-         nothing can be added to it"
+        "the key is a CAS register, so it accepts neither plain puts nor increments: use if-absent, \
+         if-value or if-version, or pass the context from a read"
     )]
     Register,
 }

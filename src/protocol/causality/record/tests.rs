@@ -228,7 +228,7 @@ fn keys_stay_writable_under_the_lowest_allowed_limits() {
     };
     let record = write_often(tightest).unwrap();
     assert_eq!((record.operations().len(), record.context().len()), (OPERATIONS_MAX, actors));
-    assert_eq!(record.encoded_len(), tightest.record_bytes_max, "there is nothing to spare");
+    assert_eq!(record.encoded_len(), tightest.record_bytes_max, "the record is exactly at the limit");
     // A client with an up-to-date context can write even if the limit is too small for a single value.
     assert!(write_often(Limits { record_bytes_max: 2_000, ..tightest }).is_ok());
 }
@@ -271,7 +271,7 @@ fn a_record_with_unknown_writes_of_the_own_actor_proves_amnesia() {
         }
     };
     assert!(detects_amnesia(&lost, Actor(1)), "Ann has forgotten her second write");
-    assert!(!detects_amnesia(&lost, Actor(2)), "for Bob the same record is news");
+    assert!(!detects_amnesia(&lost, Actor(2)), "Bob can merge the same record normally");
     let change = Change::Merge { record: before.clone(), own: Actor(1), age: RecordAge::default() };
     assert_eq!(Record::apply(&change, Some(&lost)), Applied::Unchanged { record: lost });
 }
@@ -364,9 +364,9 @@ fn non_canonical_bytes_do_not_decode() {
     };
     assert!(decodes(|_| ()));
     assert!(!decodes(|parts| parts.siblings.reverse()), "unsorted siblings");
-    assert!(!decodes(|parts| parts.siblings[0] = parts.siblings[1].clone()), "a dot twice");
-    assert!(!decodes(|parts| parts.context = seen(&[dot_a(1)])), "a sibling or a mark that was not seen");
-    assert!(!decodes(|parts| parts.siblings[0].dot.at = Timestamp(0)), "a dot before every write");
+    assert!(!decodes(|parts| parts.siblings[0] = parts.siblings[1].clone()), "a duplicate dot");
+    assert!(!decodes(|parts| parts.context = seen(&[dot_a(1)])), "a sibling or mark outside the context");
+    assert!(!decodes(|parts| parts.siblings[0].dot.at = Timestamp(0)), "a dot with timestamp zero");
 }
 
 fn expiring(context: &[Dot], dot: Dot, value: &str, at: u64) -> Put {

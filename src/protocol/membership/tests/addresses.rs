@@ -51,7 +51,7 @@ fn all_members_learn_a_changed_address() {
         assert_eq!(network.at(id).addresses(moved), [address(&network, moved)]);
     }
     tell_names(&mut network, moved);
-    assert_eq!(network.at(moved).own().version, version, "the same again is no news");
+    assert_eq!(network.at(moved).own().version, version, "the same addresses do not change the entry");
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_node_with_unresolved_seeds_founds_no_cluster() {
     assert!(network.at(late).cluster().is_none());
     assert_eq!(
         network.at(late).waiting_for().as_deref(),
-        Some("a cluster: the names of its seeds have no address yet")
+        Some("no cluster to join: the seed host names have not resolved yet")
     );
     tell_names(&mut network, late);
     network.run_until(30, |network| network.at(late).cluster().is_some() && network.all_agree());

@@ -144,10 +144,10 @@ fn a_node_with_one_broken_direction_is_declared_down_once() {
             network.hosts[&at].notices.iter().filter(|(_, notice)| is_about(notice)).count()
         };
         assert_eq!(network.at(at).health(odd[0]), Some(Health::Down), "deaf: {is_deaf}");
-        assert!(changes(odd[0]) <= 4, "{} changes of the odd one", changes(odd[0]));
+        assert!(changes(odd[0]) <= 4, "{} health changes of the faulty node", changes(odd[0]));
         for &other in others.iter().filter(|&&other| other != at) {
             assert_eq!(network.at(at).health(other), Some(Health::Alive));
-            assert!(changes(other) <= 2, "{} changes of a healthy one", changes(other));
+            assert!(changes(other) <= 2, "{} health changes of a healthy node", changes(other));
         }
         network.cuts.clear();
         network.run_until(10, Network::all_agree);

@@ -33,7 +33,7 @@ fn any_number_of_nodes_found_a_cluster() {
     for size in [1, 2, 5, 7, 20, 50] {
         let mut network = candidates(size, u64::from(size), 2);
         let founded = network.run_until(20, Network::all_serve);
-        println!("{size} nodes founded a cluster in {founded} ms");
+        println!("{size} nodes bootstrapped a cluster in {founded} ms");
         network.run_until(10, Network::all_agree);
         assert_eq!(clusters(&network).len(), 1);
     }
@@ -65,7 +65,7 @@ fn a_crash_at_any_step_only_delays_the_founding() {
         network.run_until(60, |network| {
             network.crashed.is_some() || (network.all_serve() && network.all_agree())
         });
-        let crashed = network.crashed.expect("every step comes before the end");
+        let crashed = network.crashed.expect("the crash happens before bootstrap completes");
         network.run_for(Duration::from_millis(down_for));
         network.start(crashed);
         network.run_until(30, |network| network.all_serve() && network.all_agree());
@@ -116,7 +116,7 @@ fn rival_proposers_yield() {
         network.run_until(60, |network| !clusters(network).is_empty());
         network.run_for(Duration::from_secs(30));
         let all = clusters(&network);
-        assert_eq!(all.len(), 1, "five nodes cannot found two clusters of three (seed {seed})");
+        assert_eq!(all.len(), 1, "five nodes cannot bootstrap two clusters of three (seed {seed})");
         let members = network.running().filter(|(_, node)| node.cluster().is_some()).count();
         assert_eq!(members, 3, "seed {seed}: {}", network.describe());
         for (id, node) in network.running() {
@@ -196,9 +196,9 @@ fn all_candidates_report_a_disconnected_pair() {
         let pair = format!("n{a} (at 127.0.0.{a}:7000) and n{b} (at 127.0.0.{b}:7000)");
         for id in ids(1..=3) {
             let waits = network.at(id).waiting_for().unwrap();
-            assert!(waits.contains(&format!("do not hear each other: {pair}. Let UDP")), "{waits}");
+            assert!(waits.contains(&format!("cannot reach each other: {pair}; allow UDP")), "{waits}");
             let told: Vec<_> = network.troubles(id).into_iter().filter(|text| text.contains(&pair)).collect();
-            assert_eq!(told.len(), 1, "once, not again and again: {told:?}");
+            assert_eq!(told.len(), 1, "the warning must not be repeated: {told:?}");
         }
         network.cuts.clear();
         network.run_until(30, Network::all_serve);
@@ -220,7 +220,7 @@ fn waiting_for_names_the_present_candidates() {
     let mut network = candidates(3, 2, 9);
     network.run_for(Duration::from_secs(3));
     let waits = network.at(Network::id(1)).waiting_for();
-    assert_eq!(waits.as_deref(), Some("founding: 2 of 3 nodes are here (n1, n2)"));
+    assert_eq!(waits.as_deref(), Some("bootstrap: 2 of 3 nodes are present (n1, n2)"));
 }
 
 /// A node that has lost its disk starts as a new node, whether or not an initial cluster size is configured.

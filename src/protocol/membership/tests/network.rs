@@ -243,7 +243,7 @@ impl Network {
                 }
                 Effect::Founded => {
                     let host = self.hosts.get_mut(&id).unwrap();
-                    assert!(!host.is_serving, "founded twice");
+                    assert!(!host.is_serving, "bootstrapped twice");
                     host.is_serving = true;
                     let membership = host.membership.as_ref().unwrap();
                     let cluster = membership.cluster().unwrap();
@@ -366,7 +366,7 @@ impl Network {
     }
 
     pub(super) fn at(&self, id: NodeId) -> &Membership {
-        self.hosts[&id].membership.as_ref().expect("the node runs")
+        self.hosts[&id].membership.as_ref().expect("the node is running")
     }
 
     pub(super) fn all_serve(&self) -> bool {

@@ -149,7 +149,7 @@ fn a_ping_with_an_old_entry_or_a_suspicion_is_answered_with_the_current_entry() 
     assert!(
         matches!(&said(&effects)[1], (PEER, Body::Items { updates }) if updates[0].entry == *member.own())
     );
-    assert_eq!(member.own().version, version, "a belief of an old age needs no refutation");
+    assert_eq!(member.own().version, version, "a report about an older entry needs no refutation");
 
     let suspicion = Body::Ping { number: 10, incarnation, version, health: Health::Suspect };
     let effects = tell(&mut member, suspicion);
@@ -196,7 +196,7 @@ fn a_message_from_another_cluster_is_ignored_with_a_warning() {
     assert!(has_trouble(&effects, &ClusterId(78).to_string()) && has_trouble(&effects, "000000000000004d"));
     assert!(member.entry(NodeId(9)).is_none());
     let again = say(&mut member, NodeId(9), Some(ClusterId(78)), foreign);
-    assert!(!has_trouble(&again, "cluster"), "once a minute is enough");
+    assert!(!has_trouble(&again, "cluster"), "the warning is limited to once a minute");
 }
 
 #[test]
@@ -308,7 +308,7 @@ fn a_second_process_of_this_identity_causes_a_warning() {
         other.entry.addresses = vec![address_of(NodeId(9))];
         seen |= has_trouble(
             &tell(&mut member, Body::Items { updates: vec![other] }),
-            "another process runs as n1",
+            "another process is running as n1",
         );
     }
     assert!(seen);
@@ -469,7 +469,7 @@ fn a_claim_that_does_not_follow_the_remembered_boot_record_is_contradicted() {
     assert_eq!(
         answer_to(&mut member, first.claim()),
         None,
-        "who asks may be a copy that others know better of"
+        "the sender may be a copy that other members can detect"
     );
     let second = BootClaim { votes: true, ..asks.claim().clone() };
     assert_eq!(answer_to(&mut member, &second), None);
@@ -498,14 +498,14 @@ fn log_progress_in_acknowledgements_is_remembered_without_a_write() {
     };
     let unknown = [(PEER, Body::Unknown { nonce: 21 })];
     assert_eq!(said(&acknowledge(&mut member, progress(21, 7))), unknown);
-    assert_eq!(acknowledge(&mut member, progress(21, 8)), [], "a burst of them asks once");
+    assert_eq!(acknowledge(&mut member, progress(21, 8)), [], "a burst causes only one request");
     let first = OwnBootRecord::first(Incarnation(1), 21);
     assert_eq!(answer_to(&mut member, first.claim()), None);
     member.tick(now(60_000), &mut Vec::new());
 
     // From here on only acknowledgements carry the log position.
     for position in 41..=50 {
-        assert_eq!(acknowledge(&mut member, progress(21, position)), [], "neither a word nor a write");
+        assert_eq!(acknowledge(&mut member, progress(21, position)), [], "no message and no disk write");
     }
     let far = BootRecord { position: Lsn(50), ..first.claim().now };
     assert_eq!(member.boot_record_of(PEER), Some(&far));
@@ -521,7 +521,7 @@ fn a_start_is_denied_if_a_member_remembers_a_later_boot_record() {
     let claim = member.claim().clone();
     let effects = tell(&mut member, Body::Unknown { nonce: NONCE });
     assert_eq!(said(&effects), [(PEER, Body::BootClaim(claim.clone()))]);
-    assert_eq!(tell(&mut member, Body::Unknown { nonce: 1 }), [], "of an earlier life");
+    assert_eq!(tell(&mut member, Body::Unknown { nonce: 1 }), [], "the nonce of an earlier boot");
     let believed = Effect::ClaimConfirmed(PEER);
     assert_eq!(
         tell(&mut member, Body::Known { nonce: NONCE, boot_record: None }),
@@ -546,7 +546,7 @@ fn updates_about_this_node_are_not_answered_while_a_higher_incarnation_is_writte
     let kept = persists(&effects);
     let [(token, _)] = &kept[..] else { panic!("{effects:?}") };
     assert_eq!(said(&effects), []);
-    assert_eq!(tell(&mut member, items(&foreign)), [], "nor when it is told once more");
+    assert_eq!(tell(&mut member, items(&foreign)), [], "a repeated message changes nothing either");
     member.persisted(now(20), *token, &mut Vec::new());
     assert!(member.own().age() > foreign.age());
     let answer = said(&tell(&mut member, items(&foreign)));

@@ -18,7 +18,7 @@ fn idle_traffic_per_node_does_not_grow_with_the_cluster() {
         let per_node_second = size * 100;
         let bytes = (network.bytes - bytes) / per_node_second;
         let messages = (network.messages - messages) / (per_node_second / 10);
-        println!("{size} nodes: {bytes} bytes and {messages}/10 messages a second and node");
+        println!("{size} nodes: {bytes} bytes and {messages}/10 messages per second per node");
         assert!(bytes <= bytes_max, "{bytes} bytes");
         let after: u64 = network.hosts.values().map(|host| host.persists).sum();
         assert_eq!(after, persists, "an idle cluster writes nothing");

@@ -153,17 +153,17 @@ fn slots_open_when_all_members_have_confirmed_the_directory() {
     assert_eq!(harness.status(), SlotStatus::Closed);
     assert_eq!(harness.refusal_of_hint(), Some(PeerRefusal::NotReady));
     harness.answer(PEER, None);
-    assert_eq!(harness.status(), SlotStatus::Closed, "the other one may know better");
+    assert_eq!(harness.status(), SlotStatus::Closed, "the other peer may have a newer boot record");
     harness.answer(THIRD, None);
     assert_eq!(harness.status(), SlotStatus::Votes);
     assert!(matches!(harness.refusal_of_hint(), Some(PeerRefusal::OtherRing(_))));
-    assert_eq!(harness.pass_time(Duration::from_secs(10)), [], "it asks no more");
+    assert_eq!(harness.pass_time(Duration::from_secs(10)), [], "it stops asking");
 
     let asked = harness.node.membership().claim().now;
     let (again, _) = Harness::start(harness.meta, 2);
     let claim = again.node.membership().claim();
     assert_eq!(claim.last.map(|last| last.nonce), Some(asked.nonce));
-    assert!(!claim.votes, "not this one yet");
+    assert!(!claim.votes, "not yet for this boot");
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn members_that_do_not_own_the_slot_are_waited_for() {
     assert_eq!(
         harness.node.slots().status(slot),
         SlotStatus::Closed,
-        "one is silent, and not known to be gone"
+        "one member has not replied, and is not known to be down"
     );
     harness.answer(strangers[1], None);
     assert_eq!(harness.node.slots().status(slot), SlotStatus::Votes);
@@ -336,7 +336,7 @@ fn acknowledgement_carries_log_position_of_the_record() {
 fn start_without_any_answer_opens_no_slot_and_records_no_vote() {
     let mut harness = Harness::checking();
     let asked = harness.pass_time(silence_max() * 10);
-    assert!(asked.iter().filter(|id| **id == PEER).count() > 10, "it asks again and again: {asked:?}");
+    assert!(asked.iter().filter(|id| **id == PEER).count() > 10, "it keeps asking: {asked:?}");
     assert_eq!(harness.status(), SlotStatus::Closed);
     assert_eq!(harness.refusal_of_hint(), Some(PeerRefusal::NotReady));
     let before = harness.node.membership().claim().clone();
@@ -346,7 +346,7 @@ fn start_without_any_answer_opens_no_slot_and_records_no_vote() {
     assert_ne!(claim.now.nonce, before.now.nonce);
 
     harness.answer(PEER, None);
-    assert_eq!(harness.status(), SlotStatus::Votes, "it has been patient enough");
+    assert_eq!(harness.status(), SlotStatus::Votes, "it has waited long enough");
 }
 
 #[test]

@@ -53,7 +53,7 @@ fn proposed(harness: &mut Harness, request: Request) -> Record {
 fn put_is_done_when_a_majority_has_accepted_it() {
     let mut harness = Harness::new();
     let state = proposed(&mut harness, put_if(Condition::Absent, 1));
-    assert!(run_disk(&mut harness).is_empty(), "one owner is no majority");
+    assert!(run_disk(&mut harness).is_empty(), "one replica is not a majority");
     let out = harness.fetched_from(C, Some(&state));
     let written = written_answer(&out);
     assert_eq!((written.outcome, written.found), (Outcome::Committed, None));
@@ -64,7 +64,10 @@ fn put_is_done_when_a_majority_has_accepted_it() {
 #[test]
 fn slow_disk_of_the_coordinator_does_not_hold_up_the_others() {
     let mut harness = Harness::new();
-    assert!(harness.send_request(put_if(Condition::Absent, 1)).is_empty(), "it looks at its own copy first");
+    assert!(
+        harness.send_request(put_if(Condition::Absent, 1)).is_empty(),
+        "it reads the local replica first"
+    );
     let out = harness.wait_for(Duration::from_secs(1));
     let asks = |output: &Output| matches!(output, Output::Send { message: PeerMessage::Fetch { .. }, .. });
     assert!(out.iter().any(asks), "{out:?}");
@@ -108,7 +111,7 @@ fn writes_of_one_key_take_turns_and_tell_the_next_one_what_they_have_left() {
     run_disk(&mut harness);
     harness.receive(B, fetched(first, None));
     let out = run_disk(&mut harness);
-    assert!(out.is_empty(), "only the first write has asked the disk: {out:?}");
+    assert!(out.is_empty(), "only the first write has gone to the disk: {out:?}");
     let promise = harness.stored();
     harness.now.monotonic = harness.now.monotonic + Duration::from_millis(1);
     let state = sent_to(C, &harness.receive(B, fetched(first, Some(&promise)))).remove(0);
@@ -141,7 +144,7 @@ fn vote_of_an_owner_that_has_promised_a_higher_ballot_does_not_count() {
     assert!(harness.fetched_from(C, Some(&theirs)).is_empty());
     let out = harness.wait_for(Duration::from_millis(20));
     let next = sent_to(B, &out).remove(0);
-    assert!(next.promised() > Some(higher), "it begins a ballot above that");
+    assert!(next.promised() > Some(higher), "it starts a higher ballot");
 }
 
 #[test]
@@ -154,7 +157,10 @@ fn nothing_is_proposed_under_an_old_ballot() {
     run_disk(&mut harness);
     harness.now.wall = harness.now.wall.plus(Duration::from_secs(21));
     let next = sent_to(B, &harness.fetched_from(B, Some(&promise))).remove(0);
-    assert!(next.accepted().is_none() && next.promised() > promise.promised(), "it begins anew: {next:?}");
+    assert!(
+        next.accepted().is_none() && next.promised() > promise.promised(),
+        "it starts a new ballot: {next:?}"
+    );
 }
 
 #[test]

@@ -166,7 +166,11 @@ fn explain_asks_the_reap_driver_why_a_tombstone_is_kept() {
         out.extend(harness.fetched_from(B, None));
         out.extend(harness.fetched_from(C, Some(&written(5, None))));
         if driver == OWN {
-            assert_eq!(told(&out).unwrap().wait.unwrap().cause, ReapCause::Young, "as its own rounds say");
+            assert_eq!(
+                told(&out).unwrap().wait.unwrap().cause,
+                ReapCause::Young,
+                "the reason comes from the local GC state"
+            );
             continue;
         }
         let request = harness.last_request();

@@ -138,7 +138,7 @@ fn reply_older_than_a_completed_reap_round_is_requested_once_more() {
     harness.send_request(Request::Read(get()));
     harness.run_disk();
     let fetch = harness.fetch(B);
-    assert_eq!(harness.fetched_from(B, Some(&old)), [fetch], "B had not joined the reap round yet");
+    assert_eq!(harness.fetched_from(B, Some(&old)), [fetch], "B had not joined the GC round yet");
     // A second outdated reply means that B has lost the epoch it had agreed to, so another replica is asked.
     let fetch = harness.fetch(C);
     assert_eq!(harness.fetched_from(B, Some(&old)), [fetch]);
@@ -378,7 +378,7 @@ fn read_repair_beyond_the_budget_is_left_to_an_exchange() {
         harness.run_disk();
         let out = harness.fetched_from(B, Some(theirs));
         assert_eq!(out, [harness.respond(shown(&harness, &newer, &[OWN, B]))]);
-        assert!(harness.disk_requests.is_empty(), "the own replica is not repaired either");
+        assert!(harness.disk_requests.is_empty(), "the local replica is not repaired either");
         assert_eq!(harness.missed_writes, [(B, slot)]);
         assert_eq!(
             (harness.repair_budget.read_repairs().done, harness.repair_budget.read_repairs().left),
@@ -433,7 +433,7 @@ fn get_of_an_owner_without_a_vote_needs_a_quorum_of_the_others() {
     harness.lose_vote(false);
     let out = harness.send_request(Request::Read(get()));
     assert_eq!(out, [harness.fetch(B), harness.fetch(C)]);
-    assert!(harness.disk_requests.is_empty(), "the own copy is not read");
+    assert!(harness.disk_requests.is_empty(), "the local replica is not read");
     assert_eq!(harness.fetched_from(B, None), []);
     let answer = read_answer(&harness.refused_by(C, PeerRefusal::Refilling));
     assert_eq!((answer.available, answer.problem.map(|p| p.code)), (false, Some(Code::RecordLost)));

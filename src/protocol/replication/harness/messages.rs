@@ -29,7 +29,7 @@ impl Harness {
 
     /// The request id of the only running operation.
     pub(crate) fn request(&self) -> RequestId {
-        assert_eq!(self.coordinator.len(), 1, "not exactly one operation is running");
+        assert_eq!(self.coordinator.len(), 1, "expected exactly one running operation");
         self.last_request()
     }
 
@@ -230,7 +230,7 @@ pub(crate) fn written_answer(out: &[Output]) -> Written {
             assert!(!why.contains("nothing was") && !why.contains(" may "), "{why}");
             written.clone()
         }
-        other => panic!("this is not one answer to a write: {other:?}"),
+        other => panic!("expected exactly one write response: {other:?}"),
     }
 }
 
@@ -238,7 +238,7 @@ pub(crate) fn written_answer(out: &[Output]) -> Written {
 pub(crate) fn read_answer(out: &[Output]) -> ReadAnswer {
     match out {
         [.., Output::Respond { answer: Answer::Read(read), .. }] => read.clone(),
-        other => panic!("this does not end with an answer to a read: {other:?}"),
+        other => panic!("the last output is not a read response: {other:?}"),
     }
 }
 

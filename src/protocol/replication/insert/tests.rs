@@ -66,13 +66,13 @@ fn only_keys_that_no_replying_owner_has_are_written_and_each_needs_its_own_quoru
     let mut harness = Harness::new();
     harness.records.insert("here".into(), written(5, None));
     assert_eq!(start(&mut harness, &["a", "here", "", "there", "b"], Level::Majority).len(), 2);
-    assert_eq!(harness.records.len(), 1, "its own copy alone is no majority");
+    assert_eq!(harness.records.len(), 1, "the local replica alone is not a majority");
     let out = reply(&mut harness, B, InsertReply::Absent(vec![true, true, false, true]));
     assert_eq!(replicated(&out), [(B, 2), (C, 2)]);
     assert_eq!(
         reply(&mut harness, C, InsertReply::Absent(vec![true; 4])),
         [],
-        "a late probe is no acknowledgement"
+        "a late probe is not an acknowledgement"
     );
     assert_eq!(stored(&mut harness, B, &["a", "refused"]), []);
     assert_eq!(harness.sync_disk(), []);

@@ -34,7 +34,7 @@ fn pages_are_merged_up_to_the_end_of_the_shortest() {
     assert_eq!(
         merged(9),
         listed(&["a", "b", "c", "e"], &[2, 3], Some("e")),
-        "only one has all keys behind e"
+        "only one replica has listed all keys after e"
     );
     assert_eq!(merged(3), listed(&["a", "b", "c"], &[2], Some("c")));
     assert_eq!(merge(vec![other()], 9), listed(&["b", "f"], &[], None));
@@ -100,7 +100,7 @@ fn own_page_counts_once_it_is_durable() {
     let request = asked(&start(&mut harness))[0].1;
     assert_eq!(reply(&mut harness, B, request, &[("a", Values)]), []);
     assert_eq!(answers(harness.run_disk()), [Answer::Keys(listed(&["a"], &[], None))]);
-    assert_eq!(reply(&mut harness, C, request, &[]), [], "it is over");
+    assert_eq!(reply(&mut harness, C, request, &[]), [], "the listing has finished");
 }
 
 #[test]

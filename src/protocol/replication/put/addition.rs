@@ -67,8 +67,9 @@ fn includes(record: &Record, increment: Dot) -> bool {
 
 /// The *unknown* outcome for a retry that cannot be proven safe from counting twice.
 pub(in crate::protocol::replication) fn forgotten() -> (Outcome, Problem) {
-    let message = "the node that was asked cannot tell whether an earlier attempt was made: it has passed that on to an owner \
-                   which does not answer, or has restarted since, or the owners of the key have changed";
+    let message = "the node cannot tell whether an earlier attempt was applied: it forwarded that attempt \
+                   to a replica that is not replying, it has restarted since, or the key's replicas have \
+                   changed";
     (Outcome::Unknown, Problem::new(Code::OperationExpired, message))
 }
 
@@ -121,7 +122,10 @@ impl Put {
             // The register's first state may or may not include this write. A retry will find out.
             let problem = match self.write.adds {
                 Some(_) => Problem::new(Code::BadRequest, Refusal::Register.to_string()),
-                None => Problem::new(Code::NotReady, "somebody writes the key on a condition; try again"),
+                None => Problem::new(
+                    Code::NotReady,
+                    "the write raced with a conditional write to the same key; try again",
+                ),
             };
             return self.give_up(problem, env);
         }
@@ -162,7 +166,7 @@ impl Put {
             return Progress::Pending;
         }
         env.additions.remove(self.write.operation);
-        let message = "the counter was deleted or replaced at the same time; try again";
+        let message = "the counter was concurrently deleted or replaced; try again";
         self.refuse(Problem::new(Code::NotReady, message), env)
     }
 }

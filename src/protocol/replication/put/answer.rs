@@ -67,7 +67,7 @@ pub(super) fn problem_of(refusal: Refusal, node: &LocalNode<'_>) -> Problem {
         Refusal::RecordTooLarge(_) => Code::RecordTooLarge,
         Refusal::ContextTooLong(_) => Code::ContextTooLong,
         Refusal::DiskFull { .. } | Refusal::OutOfInodes(_) => {
-            let message = format!("{} takes no writes: {refusal}", node.peers.name(node.id));
+            let message = format!("{} is refusing writes: {refusal}", node.peers.name(node.id));
             return Problem::new(Code::DiskFull, message);
         }
         Refusal::Overloaded => Code::Overloaded,

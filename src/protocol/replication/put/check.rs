@@ -21,11 +21,11 @@ pub(in crate::protocol::replication) fn check(
     let refused = |problem| (Outcome::NotApplied, problem);
     check_size(write, env).map_err(refused)?;
     if write.adds.is_some() && (write.value.is_some() || write.context.is_some() || write.ttl.is_some()) {
-        let message = "an addition has no value and no context, and a counter cannot expire";
+        let message = "an increment cannot have a value, a context or a TTL";
         return Err(refused(Problem::new(Code::BadRequest, message)));
     }
     if write.condition.is_some() && (write.context.is_some() || write.adds.is_some()) {
-        let message = "a write on a condition needs no context";
+        let message = "a conditional write cannot have a context or be an increment";
         return Err(refused(Problem::new(Code::BadRequest, message)));
     }
     let context = match &write.context {
@@ -101,8 +101,8 @@ pub(super) fn check_operation_is_remembered(
     let is_expired = env.node.node_time() > started.plus(OPERATION_LIFETIME);
     let is_reaped = started < env.node.slots.reap_epochs.newest(Slot::of_key(&write.key)).forgotten;
     if write.attempt > 1 && (is_expired || is_reaped) {
-        let message = "the operation started more than 60 s ago, so nobody remembers its earlier attempts; read the key to \
-                       see whether it was done";
+        let message = "the operation started more than 60 s ago, so its retries can no longer be \
+                       deduplicated; read the key to find out whether it was applied";
         return Err((Outcome::Unknown, Problem::new(Code::OperationExpired, message)));
     }
     Ok(())

@@ -196,7 +196,7 @@ fn put_is_not_applied_when_no_quorum_is_reachable() {
     let out = harness.send_request(Request::Write(put("v1")));
     assert_eq!(outcome(&out), (Outcome::NotApplied, Some(Code::Unavailable)));
     let message = written_answer(&out).problem.unwrap().message;
-    assert!(message.contains("from n1 (n1; not: n2, n3)"), "{message}");
+    assert!(message.contains("from n1 (reachable: n1; unreachable: n2, n3)"), "{message}");
     assert!(harness.disk_requests.is_empty());
 }
 
@@ -221,7 +221,7 @@ fn put_fails_250_ms_after_its_quorum_became_unreachable() {
     assert_eq!(harness.lose_connections_to(&[B, C]), []);
     let written = written_answer(&harness.wait_for(soon));
     assert_eq!(written.outcome, Outcome::Unknown);
-    assert!(written.problem.unwrap().message.ends_with("from n1 (n1; not: n2, n3)"));
+    assert!(written.problem.unwrap().message.ends_with("from n1 (reachable: n1; unreachable: n2, n3)"));
 
     let mut harness = Harness::new();
     harness.send_request(Request::Write(Write { attempt: 2, ..put("v1") }));
@@ -465,7 +465,7 @@ fn coordinator_behind_the_clients_context_reads_a_majority_first() {
     let context = Some(harness.context(&seen));
     harness.send_request(Request::Write(Write { context: context.clone(), ..put("v2") }));
     let out = harness.run_disk();
-    assert_eq!(out, [harness.fetch(B)], "the own disk is read again, too");
+    assert_eq!(out, [harness.fetch(B)], "the local disk is read again too");
     harness.run_disk();
     assert_eq!(harness.fetched_from(B, Some(&seen)), []);
     harness.run_disk();

@@ -26,12 +26,12 @@ fn holder_is_removed_when_it_keeps_no_hints_unless_it_was_sent_one_since_the_que
     harness.send_request(Request::Write(Write { operation: operation(2), ..put("v2") }));
     harness.run_disk();
     harness.receive(first, no_hints(&old[0]));
-    assert_eq!(harness.hint_holders.len(), 1, "it was sent another hint since the question");
+    assert_eq!(harness.hint_holders.len(), 1, "it was sent another hint after the query");
 
     let new = harness.wait_for_questions();
     assert_eq!(new, [(first, RequestId(2), vec![slot])]);
     harness.receive(first, no_hints(&old[0]));
-    assert_eq!(harness.hint_holders.len(), 1, "the answer to the old question is older than the last hint");
+    assert_eq!(harness.hint_holders.len(), 1, "the reply to the old query predates the last hint");
     harness.receive(first, no_hints(&new[0]));
     harness.run_disk();
     assert!(harness.hint_holders.is_empty());
@@ -61,7 +61,7 @@ fn answer_to_an_older_question_or_an_earlier_run_does_not_remove_a_holder() {
     assert_eq!(new, [(first, RequestId(1_001), vec![slot])]);
     for number in [old[0].1.0, 1_000, 1_002, u64::MAX >> 2] {
         harness.receive(first, no_hints(&(first, RequestId(number), vec![slot])));
-        assert_eq!(harness.hint_holders.len(), 1, "{number} is no question of this run");
+        assert_eq!(harness.hint_holders.len(), 1, "{number} is not a query from this run");
     }
     harness.receive(first, no_hints(&new[0]));
     assert!(harness.hint_holders.is_empty());
@@ -163,6 +163,6 @@ fn hint_of_a_removed_holder_does_not_count() {
     harness.receive(first, no_hints(&questions[0]));
     harness.run_disk();
     assert!(harness.hint_holders.is_empty());
-    assert_eq!(hinted_by(&mut harness, first), [], "reaping would not know of this hint");
+    assert_eq!(hinted_by(&mut harness, first), [], "tombstone GC would not know about this hint");
     assert_eq!(harness.coordinator.len(), 1);
 }

@@ -81,14 +81,14 @@ fn sloppy_write_needs_one_fallback_node_per_missing_owner() {
     assert_eq!(
         outcome(&harness.send_request(Request::Write(put("v1")))).0,
         Outcome::NotApplied,
-        "a strict one is refused"
+        "a strict write is refused"
     );
     let all = Write { sloppy: true, w: Level::All, operation: operation(2), ..put("v2") };
     harness.send_request(Request::Write(all));
     harness.run_disk();
     let out = harness.sync_disk();
     let targets = [hint_to(&out, first).unwrap().0, hint_to(&out, second).unwrap().0];
-    assert_eq!(sorted(targets.to_vec()), [B, C], "one fallback node for each owner");
+    assert_eq!(sorted(targets.to_vec()), [B, C], "one fallback node for each replica");
     assert_eq!(hinted_by(&mut harness, first), []);
     assert_eq!(written_answer(&hinted_by(&mut harness, second)).outcome, Outcome::Committed);
 

@@ -105,7 +105,7 @@ fn record_stays_and_is_offered_again_if_an_owner_cannot_say_or_says_nothing() {
         assert!(harness.records.len() == 1 && !harness.hints.has_none());
         let slots = vec![Slot::of_key(&key())];
         let ask = PeerMessage::AskHints { request: RequestId(1), slots };
-        assert_eq!(harness.receive(B, ask), [], "it does not say that it keeps nothing of the slot");
+        assert_eq!(harness.receive(B, ask), [], "it must not report that it has no hints for the slot");
         harness.tick_hints(Duration::from_secs(1));
         let again = offers(&mut harness);
         assert_eq!(again.len(), OWNERS.len());

@@ -78,8 +78,8 @@ impl Poll {
             .as_ref()
             .is_some_and(|cursor| cursor.cluster == view.cluster() && cursor.ring > view.version())
         {
-            let message =
-                "the cursor is of a later ring than this node knows; try again, or through another node";
+            let message = "the cursor is from a newer ring version than this node knows; try again, or use \
+                           another node";
             env.answer(origin, Answer::Refused(Problem::new(Code::RingChanged, message)));
             return None;
         }
@@ -265,8 +265,8 @@ impl Poll {
         let missing: Vec<String> =
             self.quorum.unanswered().filter(is_missing).map(|member| env.node.peers.name(member)).collect();
         let message = format!(
-            "a watch needs a majority of the owners of every slot, and {} gets no answer from {}: they cannot be reached, \
-             or run a version of Starling without watches",
+            "a watch needs a majority of every slot's replicas, and {} got no reply from {} (unreachable, \
+             or running a version of Starling without watches)",
             env.node.peers.name(env.node.id),
             missing.join(", "),
         );

@@ -55,7 +55,7 @@ fn logs_are_merged_in_causal_order_and_repairs_are_no_news() {
     let two = &put(one, 2);
     assert_eq!(report(&[none; 3], &[(OWN, two), (B, one), (B, two), (C, one)]), "5 2");
     assert_eq!(report(&[two, two, none], &[(C, one), (C, two)]), "");
-    assert_eq!(report(&[two, none], &[(B, one)]), "2", "never older than what an owner had");
+    assert_eq!(report(&[two, none], &[(B, one)]), "2", "never older than what a replica had");
     assert_eq!(report(&[one, one, none], &[(C, rival)]), "5+7");
     assert_eq!(report(&[none], &[(OWN, one)]), "?", "one owner does not know what was reported");
     assert_eq!(report(&[none; 3], &[(NodeId(99), one)]), "?", "a hint may predate a reaped delete");

@@ -43,7 +43,7 @@ pub(super) fn select(ranking: &Ranking, targets: &PlacementTargets, caps: &[u32]
         while let Some(member) = choice.least_loaded(&bids, &selection.loads) {
             choice.take(member);
         }
-        assert_eq!(choice.members.len(), count, "the quotas add up to the number of owners");
+        assert_eq!(choice.members.len(), count, "the quotas must add up to the number of replicas");
         for member in &choice.members {
             selection.loads[*member] += 1;
         }

@@ -111,7 +111,7 @@ impl<S: Store> Engine<S> {
     /// A crash may keep the removals but lose the entry with the new sum. The old sum still counts the
     /// dropped records, so the slot fails verification again: a half-repaired slot never looks intact.
     pub(super) fn mend(&mut self, slot: Slot) -> Result<(Lsn, u64), StoreError> {
-        assert!(!self.is_feeding, "a slot is mended while no feed is under way");
+        assert!(!self.is_feeding, "cannot drop corrupt records during a flush");
         // The new sum counts what is in the store, and the cache may hold records that the store has lost.
         self.clear_cache();
         self.key_filter.forget_slot(slot);

@@ -67,7 +67,7 @@ fn update_is_applied_at_once_and_durable_with_its_group() {
     assert_eq!(first, Lsn(1));
     let group = engine.take_group().unwrap();
     let (second, _) = update(&mut engine, b"k", put(2, Some(b"w")));
-    assert!(engine.take_group().is_none(), "one group is under way");
+    assert!(engine.take_group().is_none(), "a group is already in flight");
     let mut replies = Vec::new();
     engine.synced(group.through(), &mut replies);
     assert_eq!(replies, [DiskReply::Durable { through: first }]);
@@ -111,7 +111,7 @@ fn comparison_confirms_only_the_newest_readable_record_wherever_it_lies() {
     assert_eq!(compare(&mut engine, &other), unequal);
     engine.clear_cache();
     assert!(engine.store_mut().damage(slot, &key));
-    assert_eq!(compare(&mut engine, &held), unequal, "a damaged record still claims its hash");
+    assert_eq!(compare(&mut engine, &held), unequal, "a corrupt record must not match its stored hash");
 }
 
 #[test]
@@ -267,7 +267,7 @@ fn mending_drops_unreadable_records_only() {
     assert_eq!(read(&mut engine, b"b").1, Stored::Lost);
     assert!(!is_right(&engine));
     assert_eq!(mend(&mut engine), (Lsn(4), 1));
-    assert!(is_right(&engine), "the sum is true at once, and not only when the store is fed");
+    assert!(is_right(&engine), "the sum is correct immediately, without waiting for a flush");
     assert_eq!(read(&mut engine, b"b").1, Stored::Absent);
     assert_eq!(read(&mut engine, b"a").1, Stored::Present(whole.clone()));
     let left = SlotSum::default().with(whole.hash(b"a"));
@@ -374,7 +374,7 @@ fn cache_answers_for_the_store_until_the_slot_is_mended() {
     engine.store_mut().replace(&[lost], Lsn(1)).unwrap();
     assert!(matches!(read(&mut engine, b"k").1, Stored::Present(_)));
     engine.mend(slot(1)).unwrap();
-    assert_eq!(read(&mut engine, b"k").1, Stored::Absent, "a refill must find the record missing");
+    assert_eq!(read(&mut engine, b"k").1, Stored::Absent, "a rebuild must find the record missing");
 }
 
 #[test]

@@ -151,7 +151,11 @@ fn seal_reveals_damage_in_last_group() {
     assert_eq!(scan(&[(1, &bytes)]).unwrap().end, Lsn(0), "this might be a torn write");
     let hole = Untrusted::Hole { generation: 2, expected: Lsn(3), found: Lsn(6) };
     let (two, six) = (written(1, 1, &[2]), written(2, 6, &[0]));
-    assert_eq!(scan(&[(1, &two), (2, &six)]), Err(hole), "the seal says that there were five entries");
+    assert_eq!(
+        scan(&[(1, &two), (2, &six)]),
+        Err(hole),
+        "the group header says that five entries were synced"
+    );
     bytes.extend(written(1, 3, &[0]));
     assert!(matches!(scan(&[(1, &bytes)]), Err(Untrusted::Damaged { after: Lsn(0), .. })));
 }

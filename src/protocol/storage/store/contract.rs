@@ -81,7 +81,7 @@ fn keys_are_indexed_over_all_slots(mut store: impl Store) {
         .index(&[entry(b"a", values), entry(b"b", gone), entry(b"c", values), entry(b"\xff", values)])
         .unwrap();
     let first = [(b"a".to_vec(), values), (b"b".to_vec(), gone), (b"c".to_vec(), values)];
-    assert_eq!(listed(&store, b""), first, "a page ends when it was enough");
+    assert_eq!(listed(&store, b""), first, "a page ends at the limit");
     assert_eq!(listed(&store, b"b\0"), [(b"c".to_vec(), values), (b"\xff".to_vec(), values)]);
     // `replace` touches the index only for removals.
     store.replace(&[lacks(9, b"a"), holds(4, b"b", 5), lacks(0, b"\xff")], Lsn(7)).unwrap();
@@ -128,7 +128,7 @@ fn slots_do_not_run_into_each_other(mut store: impl Store) {
         false
     };
     store.page(slot(0), None, &mut once).unwrap();
-    assert_eq!(seen, 1, "a page ends when it was enough");
+    assert_eq!(seen, 1, "a page ends at the limit");
 }
 
 fn paged(store: &impl Store, number: u16, after: Option<&[u8]>) -> Vec<Vec<u8>> {
@@ -149,7 +149,7 @@ fn through_only_rises(mut store: impl Store) {
     store.replace(&[holds(1, b"a", 1)], Lsn(9)).unwrap();
     store.checkpoint().unwrap();
     assert_eq!(store.through().unwrap(), Lsn(9));
-    assert_eq!(listing(&store, 0, 16_383).len(), 1, "the position does not show among the keys");
+    assert_eq!(listing(&store, 0, 16_383).len(), 1, "the applied position must not appear among the keys");
 }
 
 fn large_values_and_strange_keys_are_kept(mut store: impl Store) {

@@ -95,7 +95,7 @@ fn the_bytes_match_the_pinned_format() {
         std::fs::write(&path, &text).unwrap();
     }
     let pinned = std::fs::read_to_string(&path).unwrap();
-    assert_eq!(text, pinned, "the bytes of exchanges are no longer the pinned ones");
+    assert_eq!(text, pinned, "the anti-entropy messages differ from their golden file");
     let lines = pinned.lines().filter(|line| !line.starts_with('#'));
     for (line, message) in lines.zip(one_of_each()) {
         let bytes: Vec<u8> =

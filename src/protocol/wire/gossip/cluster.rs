@@ -44,7 +44,8 @@ struct Packed {
 /// The list of initial members does not fit in one message. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error(
-    "so many founders with so many different zones do not fit in one message: found the cluster with fewer nodes, the others join it later"
+    "the initial members and their zones do not fit in one message; bootstrap the cluster with fewer nodes, \
+     and add the others later"
 )]
 pub struct TooManyFounders;
 
@@ -128,7 +129,7 @@ impl TryFrom<Packed> for Founders {
     fn try_from(packed: Packed) -> Result<Founders, String> {
         let rising = packed.members.windows(2).all(|pair| pair[0].0 < pair[1].0);
         let named = packed.members.iter().all(|&(_, _, zone)| usize::from(zone) < packed.zones.len());
-        if rising && named { Ok(Founders(packed)) } else { Err("these are no founders".to_owned()) }
+        if rising && named { Ok(Founders(packed)) } else { Err("invalid list of initial members".to_owned()) }
     }
 }
 

@@ -27,10 +27,10 @@ fn additions_of_all_owners_add_up() {
     assert_eq!((shown(&a), shown(&b)), (vec!["3".into()], vec!["10".into()]));
     let both = a.merged(&b);
     assert_eq!(shown(&both), ["13"]);
-    assert_eq!(shown(&both.merged(&a).merged(&b)), ["13"], "nothing counts twice");
+    assert_eq!(shown(&both.merged(&a).merged(&b)), ["13"], "no increment counts twice");
     let later = after(&both, addition(dot_a(3), 100));
     assert_eq!((shown(&later), later.siblings().len()), (vec!["113".into()], 2));
-    assert_eq!(both.merged(&later), later, "of two versions of a subtotal the later one stays");
+    assert_eq!(both.merged(&later), later, "the newer version of a partial sum wins");
     assert_eq!(later.merged(&both), later);
 }
 
@@ -46,7 +46,7 @@ fn number_that_was_put_counts_and_a_text_refuses() {
     assert_eq!(refusal(&expiring, addition(dot_a(1), 2)), Refusal::ExpiringNumber);
     let late = OperationId { started: WallTime(900), nonce: 0 };
     let later = after(&expiring, Put { operation: late, ..addition(dot_a(1), 2) });
-    assert_eq!(shown(&later), ["2"], "what has expired counts no more");
+    assert_eq!(shown(&later), ["2"], "an expired value does not count");
 }
 
 #[test]
@@ -64,7 +64,11 @@ fn whoever_has_read_a_counter_may_replace_or_delete_it() {
     assert_eq!(refusal(&counter, put(&[], dot_b(1), "0")), Refusal::UnseenCounter);
     let replaced = after(&counter, put(&[dot_a(2)], dot_b(1), "0"));
     assert_eq!(shown(&replaced), ["0"]);
-    assert_eq!(shown(&after(&replaced, addition(dot_a(3), 7))), ["7"], "counting begins anew");
+    assert_eq!(
+        shown(&after(&replaced, addition(dot_a(3), 7))),
+        ["7"],
+        "counting restarts from the new value"
+    );
     let deleted = after(&counter, delete(&[dot_a(2)], dot_b(1)));
     assert!(deleted.is_tombstone());
     let again = after(&deleted, addition(dot_a(3), 7));

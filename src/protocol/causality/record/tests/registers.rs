@@ -36,7 +36,7 @@ fn plain_value_is_the_first_state_and_later_plain_values_are_dropped() {
     let (register, decision) = decide(&plain, 7, &write(Condition::Value("old".into()), "new", 1));
     assert!(is_done(decision) && register.is_settled());
     assert_eq!(register.values(), ["new"]);
-    assert_eq!(register.shown_at(NOW).format(), 1, "clients of the first release are shown it");
+    assert_eq!(register.shown_at(NOW).format(), 1, "0.1.0 clients can decode it");
     let late = after(&plain, put(&[], dot_b(9), "late"));
     assert_eq!(register.merged(&late), register);
     assert_eq!(late.merged(&register), register);
@@ -199,7 +199,7 @@ fn merges_of_registers_are_joins() {
             for b in records.iter().step_by(3) {
                 let join = a.merged(b);
                 assert_eq!(join, b.merged(a), "commutativity");
-                assert_eq!(a.clone().merge(b), join != *a, "merging says whether it changed anything");
+                assert_eq!(a.clone().merge(b), join != *a, "merge reports whether it changed anything");
                 assert_eq!(a.includes(b), join == *a);
                 assert_eq!(join.merged(b), join, "absorption");
                 assert!(join.promised() >= a.promised() && join.accepted() >= a.accepted());

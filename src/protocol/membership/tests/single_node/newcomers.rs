@@ -53,6 +53,6 @@ fn a_candidate_left_out_of_the_cluster_is_warned() {
         Membership::new(&config(Some(3)), entry(9), boot_record(), Recovered::default(), Rng::from_number(1));
     surplus.start(now(0), &mut Vec::new());
     let effects = say_founded_and_names(&mut surplus);
-    assert!(has_trouble(&effects, "founded without this node; start it without --found"));
+    assert!(has_trouble(&effects, "bootstrapped without this node; restart it without --found"));
     assert!(persists(&effects).is_empty());
 }

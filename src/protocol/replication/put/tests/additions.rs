@@ -21,7 +21,7 @@ fn repeated_addition_is_made_once_and_answered_again() {
     harness.sync_disk();
     let written = written_answer(&harness.stored_by(B, dot.at));
     assert_eq!((written.outcome, written.dot), (Outcome::Committed, Some(dot)));
-    assert_eq!((written.siblings, written.context), (1, None), "whoever adds does not learn the sum");
+    assert_eq!((written.siblings, written.context), (1, None), "an increment does not return the sum");
 }
 
 #[test]
