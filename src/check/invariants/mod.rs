@@ -183,38 +183,38 @@ impl Invariant {
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Invariant::NoMalfunction => "a node neither panics nor spins and starts from its own disk",
+            Invariant::NoMalfunction => "no node panics, spins or rejects its own disk",
             Invariant::NoLostWrite => "no acknowledged write is lost",
-            Invariant::ExactSiblings => "exact siblings",
-            Invariant::HonestContexts => "a context covers only what was merged or seen superseded",
-            Invariant::Canonical => "equal records have equal bytes",
-            Invariant::HintsDrain => "hints drain",
-            Invariant::RepairOnlyAdds => "repair only adds",
-            Invariant::ViewsAgree => "views agree",
-            Invariant::DurableReads => "what was read is durable",
-            Invariant::Bounds => "everything stays under its cap",
-            Invariant::OneDotOneValue => "one dot names one value",
-            Invariant::Convergence => "owners converge",
-            Invariant::NoResurrection => "what was superseded stays superseded",
-            Invariant::RegularReads => "strict quorums are regular",
-            Invariant::AtomicReads => "after an atomic read nobody sees less",
-            Invariant::Outcomes => "what was not applied is nowhere",
-            Invariant::Incarnations => "incarnations rise before the first dot or message",
-            Invariant::Liveness => "a healthy cluster serves",
-            Invariant::Determinism => "a seed has one trace",
-            Invariant::DeletionsForgotten => "what was deleted is forgotten",
-            Invariant::RequestsEnd => "every request ends",
-            Invariant::HintsKnown => "a node knows its hints",
-            Invariant::HonestAnswers => "whoever an answer names has the write on disk",
-            Invariant::ZonesSpread => "replicas are spread over the zones",
-            Invariant::CommonTime => "no single clock decides what time it is",
-            Invariant::OneProcess => "a process ends when its node was recovered elsewhere",
-            Invariant::ListedKeys => "a listing has every key once",
-            Invariant::Expiry => "a value is there until it expires",
-            Invariant::Counters => "an addition counts once",
+            Invariant::ExactSiblings => "siblings are exactly the writes not superseded",
+            Invariant::HonestContexts => "a context covers only merged or superseded writes",
+            Invariant::Canonical => "equal records have identical encodings",
+            Invariant::HintsDrain => "hints are delivered",
+            Invariant::RepairOnlyAdds => "repair only adds information",
+            Invariant::ViewsAgree => "membership views and rings agree",
+            Invariant::DurableReads => "a value that has been read is durable",
+            Invariant::Bounds => "every limit holds",
+            Invariant::OneDotOneValue => "a dot identifies one value",
+            Invariant::Convergence => "replicas converge",
+            Invariant::NoResurrection => "deleted and overwritten values never come back",
+            Invariant::RegularReads => "majority reads are regular",
+            Invariant::AtomicReads => "no read after an atomic read returns older data",
+            Invariant::Outcomes => "a write reported as not applied never appears",
+            Invariant::Incarnations => "a node raises its incarnation before its first dot or message",
+            Invariant::Liveness => "a healthy cluster serves requests",
+            Invariant::Determinism => "a seed always produces the same trace",
+            Invariant::DeletionsForgotten => "tombstones are garbage-collected",
+            Invariant::RequestsEnd => "every request completes",
+            Invariant::HintsKnown => "a node knows about every hint on its disk",
+            Invariant::HonestAnswers => "every node named in a write response has the write on disk",
+            Invariant::ZonesSpread => "replicas are spread across zones",
+            Invariant::CommonTime => "no single clock determines node time",
+            Invariant::OneProcess => "a process exits when its node has been recovered elsewhere",
+            Invariant::ListedKeys => "a listing includes every key exactly once",
+            Invariant::Expiry => "a value is visible until it expires",
+            Invariant::Counters => "an increment counts exactly once",
             Invariant::Registers => "registers are linearizable",
             Invariant::Watches => "a watch misses no change",
-            Invariant::Inserts => "an insert writes new keys only",
+            Invariant::Inserts => "a bulk insert writes only new keys",
             Invariant::SharedKeys => "features that share a key keep their guarantees",
         }
     }
@@ -251,7 +251,7 @@ impl Violation {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "invariant {} ({}) is broken", self.invariant.number(), self.invariant.name())?;
+        write!(f, "invariant {} ({}) is violated", self.invariant.number(), self.invariant.name())?;
         if let Some(key) = &self.key {
             write!(f, " on key {}", String::from_utf8_lossy(key))?;
         }
