@@ -295,14 +295,14 @@ impl fmt::Display for Action {
                 match basis {
                     Basis::Shown(shown) if shown.is_empty() => write!(f, "blind)"),
                     Basis::Shown(shown) => write!(f, "after {shown:?})"),
-                    Basis::CurrentValues => write!(f, "of whatever is there)"),
-                    Basis::Nothing => write!(f, "with a context that must be refused)"),
+                    Basis::CurrentValues => write!(f, "without a context)"),
+                    Basis::Nothing => write!(f, "with an invalid context)"),
                 }
             }
             Action::Read { r, atomic } => {
                 write!(f, "the {}read (r={r:?})", if *atomic { "atomic " } else { "" })
             }
-            Action::Compare => write!(f, "the comparison of all owners"),
+            Action::Compare => write!(f, "the comparison of all replicas"),
         }
     }
 }

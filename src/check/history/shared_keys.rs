@@ -16,7 +16,7 @@ pub const SHARED_OPERATIONS_MAX: usize = 26;
 
 /// A shared key and the operations of all clients on it, in the order in which they started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the names say it all")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub struct SharedKey {
     pub key: Bytes,
     pub operations: Vec<SharedOperation>,

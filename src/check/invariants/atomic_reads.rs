@@ -39,15 +39,15 @@ pub fn check(history: &History) -> Vec<Violation> {
         let (early, late) = (stale.early, stale.late);
         let (Some(before), Some((_, after))) = (early.as_atomic(), late.as_answered()) else { continue };
         let fault = match stale.kind {
-            Kind::Missing => "nobody who had been shown it wrote anything that led there",
+            Kind::Missing => "is missing from the second read, and no value returned supersedes it",
             Kind::Reappeared => {
-                "a majority had held it before the first of the two, which no longer showed it"
+                "came back, although it was on a majority and the atomic read no longer returned it"
             }
-            Kind::Superseded => "the first of the two showed what had taken its place",
+            Kind::Superseded => "came back, although the atomic read returned a value that supersedes it",
         };
         let evidence = format!(
-            "the atomic read of c{} showed {:?} between {} and {}; c{} read between {} and {} and was shown {:?}; as \
-             for {}, {fault}",
+            "an atomic read by c{} returned {:?} between {} and {}; then a read by c{} between {} and {} \
+             returned {:?}; {} {fault}",
             early.client,
             before.ids(),
             seconds(early.invoked),
@@ -258,8 +258,12 @@ mod tests {
         builder.unknown_put(1, &[], 0..100).atomic_read(&[1], 10..20).read(&[], 30..40);
         let violations = check(&builder.history);
         assert_eq!(violations.len(), 1);
-        assert!(violations[0].evidence.contains("as for v1"), "{}", violations[0]);
-        assert_eq!(regular_reads::check(&builder.history), [], "a regular read owes nothing to another read");
+        assert!(violations[0].evidence.contains("; v1 is missing"), "{}", violations[0]);
+        assert_eq!(
+            regular_reads::check(&builder.history),
+            [],
+            "a regular read does not constrain later reads"
+        );
         let mut builder = HistoryBuilder::new(3);
         builder.unknown_put(1, &[], 0..100).atomic_read(&[1], 10..20).read(&[1], 30..40);
         assert_eq!(check(&builder.history), []);
@@ -280,7 +284,11 @@ mod tests {
         assert_eq!(check(&builder.history).len(), 1);
         let mut builder = HistoryBuilder::new(3);
         builder.unknown_put(1, &[], 0..100).atomic_read(&[1], 10..20).atomic_read_of(Level::One, &[], 30..40);
-        assert_eq!(check(&builder.history), [], "but it may itself miss what a majority holds");
+        assert_eq!(
+            check(&builder.history),
+            [],
+            "the atomic read itself may miss a value that a majority holds"
+        );
     }
 
     #[test]
@@ -290,7 +298,7 @@ mod tests {
         assert_eq!(check(&builder.history), []);
         let mut builder = HistoryBuilder::new(2);
         builder.put(1, &[], 0..10).delete(2, &[1], 12..100).atomic_read_of(Level::One, &[], 20..30);
-        assert_eq!(check(&builder.read(&[1], 40..50).history).len(), 1, "but what both have");
+        assert_eq!(check(&builder.read(&[1], 40..50).history).len(), 1, "both replicas have the value");
     }
 
     #[test]
@@ -312,7 +320,7 @@ mod tests {
             .atomic_read(&[1], 10..20)
             .unknown_put(2, &[1], 60..100)
             .read(&[2], 40..50);
-        assert_eq!(check(&builder.history).len(), 1, "v2 had not begun when the read was over");
+        assert_eq!(check(&builder.history).len(), 1, "v2 had not started when the read ended");
     }
 
     #[test]
@@ -349,7 +357,11 @@ mod tests {
             .atomic_read(&[1], 12..15)
             .put_of(Level::One, 2, &[1], 20..30)
             .read(&[], 40..50);
-        assert_eq!(check(&builder.history).len(), 1, "a single owner has it, so nobody else asks for it");
+        assert_eq!(
+            check(&builder.history).len(),
+            1,
+            "only one replica has it, so other reads need not return it"
+        );
     }
 
     #[test]
@@ -363,7 +375,7 @@ mod tests {
         assert_eq!(builder(&[], &[1]), (1, 0));
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).atomic_read_of(Level::One, &[], 30..40).read(&[1], 50..60);
-        assert_eq!(check(&builder.history), [], "a single owner need not know of it");
+        assert_eq!(check(&builder.history), [], "a single replica may not have it");
         // No violation if the first read started before the value was on a majority, or if the value comes
         // from another attempt of the write.
         let mut builder = HistoryBuilder::new(3);

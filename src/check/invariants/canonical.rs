@@ -21,8 +21,10 @@ pub fn check(history: &History) -> Vec<Violation> {
         });
         if let Some(other) = differing {
             let read = &history.operations[final_reads.read];
-            let evidence =
-                format!("records and their bytes do not agree about being equal: {first:?} and {other:?}");
+            let evidence = format!(
+                "records must have the same encoding and hash if and only if they are equal: {first:?} and \
+                 {other:?}"
+            );
             violations.push(Violation::of_key(
                 Invariant::Canonical,
                 key,

@@ -22,13 +22,14 @@ pub fn check(history: &History) -> Vec<Violation> {
             records.find(|(_, other)| *other != held).map(|(node, other)| (first, held, node, other))
         });
         let evidence = if let Some((node, _)) = silent {
-            format!("node {node} does not tell what it holds")
+            format!("node {node} did not return its record")
         } else if final_reads.owners.len() != history.owners {
-            format!("the key has {} owners instead of {}", final_reads.owners.len(), history.owners)
+            format!("the key has {} replicas instead of {}", final_reads.owners.len(), history.owners)
         } else if let Some((first, held, node, other)) = differing {
             let bytes = |record: &Option<_>| record.as_ref().map_or(0, |r: &Record| r.siblings().len());
             format!(
-                "nodes {first} and {node} hold different records, of {} and {} siblings: {held:?} and {other:?}",
+                "nodes {first} and {node} hold different records, with {} and {} siblings: {held:?} and \
+                 {other:?}",
                 bytes(held),
                 bytes(other),
             )

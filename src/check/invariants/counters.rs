@@ -26,11 +26,11 @@ fn problem(counter: &Counter, sum: &Sum) -> Option<String> {
     let number = match &sum.values[..] {
         [] => 0,
         [value] if let Some(number) = number_in(value) => number,
-        values => return Some(format!("was shown {values:?}, which is not one number")),
+        values => return Some(format!("returned {values:?}, which is not a single number")),
     };
     let (digits, rest) = Counter::counts(number, ADDITIONS_MAX);
     if rest != 0 {
-        return Some(format!("was shown {number}, which is no sum of the increments"));
+        return Some(format!("returned {number}, which is not a sum of the increments"));
     }
     let none = Addition { outcome: Outcome::NotApplied, ..Addition::default() };
     let additions = counter.additions.iter().chain(std::iter::repeat(&none));
@@ -52,7 +52,8 @@ fn problem(counter: &Counter, sum: &Sum) -> Option<String> {
         let (least, most) = (i64::from(is_due), i64::from(may_count && !is_deleted));
         (times < least || times > most).then(|| {
             format!(
-                "counted addition {place} {times} times, which began at {} and ended at {} as {:?}",
+                "counted increment {place} {times} times; that increment started at {} and ended at {} as \
+                 {:?}",
                 seconds(addition.started),
                 seconds(addition.ended),
                 addition.outcome

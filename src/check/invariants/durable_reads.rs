@@ -88,8 +88,8 @@ fn check_key(history: &History, key: &bytes::Bytes, operations: &[usize]) -> Opt
         if let Some((id, &first)) = lost {
             let first = &history.operations[first];
             let evidence = format!(
-                "c{} was shown {id} at {}; between {} and {} c{} read from all owners and was shown {visible:?}, and nobody \
-                 who had been shown {id} wrote anything that led there",
+                "c{} read {id} at {}; between {} and {}, c{} read from all replicas and got {visible:?}, \
+                 which includes neither {id} nor a successor",
                 first.client,
                 seconds(first.ended),
                 seconds(read.invoked),
@@ -116,7 +116,7 @@ mod tests {
         builder.unknown_put(1, &[], 0..10).read_of(Level::One, &[1], 20..30).final_reads(&[]);
         let violations = check(&builder.history);
         assert_eq!(violations.len(), 1);
-        assert!(violations[0].evidence.contains("shown v1"), "{}", violations[0]);
+        assert!(violations[0].evidence.contains("read v1 at"), "{}", violations[0]);
         let mut builder = HistoryBuilder::new(3);
         builder.unknown_put(1, &[], 0..10).read_of(Level::One, &[1], 20..30).final_reads(&[1]);
         assert_eq!(check(&builder.history), []);
@@ -138,7 +138,7 @@ mod tests {
             .put(2, &[1], 40..50)
             .read(&[2], 60..70)
             .final_reads(&[]);
-        assert_eq!(check(&builder.history).len(), 1, "v2 was shown, took the place of v1, and is gone");
+        assert_eq!(check(&builder.history).len(), 1, "v2 was read, superseded v1, and is gone");
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).read(&[1], 20..30).delete(2, &[1], 40..50).final_reads(&[]);
         assert_eq!(check(&builder.history), []);
@@ -176,7 +176,7 @@ mod tests {
         let mut builder = HistoryBuilder::new(3);
         builder.unknown_put(1, &[], 0..10).read_of(Level::One, &[1], 20..30);
         builder.read_of(Level::All, &[], 40..50);
-        assert_eq!(check(&builder.history).len(), 1, "the owners stay");
+        assert_eq!(check(&builder.history).len(), 1, "the replicas do not change");
         builder.history.owners_change = true;
         assert_eq!(check(&builder.history), []);
         builder.final_reads(&[]);

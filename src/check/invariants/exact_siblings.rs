@@ -72,13 +72,13 @@ fn wrong_with(
 ) -> Option<(WriteId, String)> {
     let visible: BTreeSet<WriteId> = record.map(ids).into_iter().flatten().collect();
     if let Some(twice) = record.and_then(unrelated_siblings_of_one_write) {
-        let why = format!("{twice} is there twice, and no mark says that both are attempts of one operation");
+        let why = format!("{twice} appears twice, with different operation IDs");
         return Some((twice, why));
     }
     let mut remembered = visible.iter().filter(|id| writes.is_remembered(**id, Moment::NEVER));
     let false_sibling = remembered.find_map(|id| Some((*id, *superseded.get(id)?)));
     if let Some((id, by)) = false_sibling.filter(|_| history.retries_are_exact) {
-        return Some((id, format!("but {by} happened, whose client had been shown {id}: a false sibling")));
+        return Some((id, format!("but {by} took effect, and its client had read {id}: a false sibling")));
     }
     writes.iter().filter(|write| write.is_committed()).find_map(|write| {
         let is_there = write.deletes || writes.is_explained(write.id, &visible, Moment::NEVER);
@@ -90,8 +90,8 @@ fn wrong_with(
         };
         let why = match (is_there, is_covered) {
             (true, true) => return None,
-            (false, _) => "nobody who had been shown it wrote anything that led there: a false overwrite",
-            (true, false) => "the record has never seen its dot",
+            (false, _) => "no value that remains supersedes it: a false overwrite",
+            (true, false) => "the record's context does not cover its dot",
         };
         let (id, client, ended) = (write.id, write.operation.client, seconds(write.operation.ended));
         Some((id, format!("but {id} of c{client} was committed at {ended}, and {why}")))
@@ -143,7 +143,7 @@ mod tests {
         builder.held(&[&[1, 2], &[1, 2], &[1, 2]]);
         assert_eq!(violation_text(&builder), "");
         builder.held(&[&[2, 3], &[2, 3], &[2, 3]]);
-        assert_eq!(violation_text(&builder), "", "the unknown write may have come through");
+        assert_eq!(violation_text(&builder), "", "the write with the unknown outcome may have taken effect");
     }
 
     #[test]
@@ -154,8 +154,8 @@ mod tests {
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).unknown_put(2, &[1], 20..30).final_reads(&[1]).held(&[&[1, 2]]);
         assert!(
-            violation_text(&builder).contains("v2 happened"),
-            "it is held, so it happened: {}",
+            violation_text(&builder).contains("v2 took effect"),
+            "a replica holds it, so it took effect: {}",
             violation_text(&builder)
         );
         builder.history.retries_are_exact = false;
@@ -197,7 +197,7 @@ mod tests {
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).put(5, &[1], 20..30).unknown_put(4, &[5], 40..50).final_reads(&[4]);
         builder.held(&[&[4]]);
-        assert!(violation_text(&builder).contains("never seen its dot"), "{}", violation_text(&builder));
+        assert!(violation_text(&builder).contains("does not cover its dot"), "{}", violation_text(&builder));
     }
 
     #[test]
@@ -210,7 +210,7 @@ mod tests {
             }
             violation_text(&builder)
         };
-        assert!(hold(record(&[(1, 1), (2, 1)])).contains("v1 is there twice"));
+        assert!(hold(record(&[(1, 1), (2, 1)])).contains("v1 appears twice"));
         assert_eq!(hold(record_of(&[(1, 1, 7)]).merged(&record_of(&[(102, 1, 7)]))), "");
     }
 }

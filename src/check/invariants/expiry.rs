@@ -26,11 +26,11 @@ fn first_wrong_read(value: &ExpiringValue) -> Option<Violation> {
     };
     let (invoked, ended, is_found) = value.reads.iter().find(is_wrong)?;
     let evidence = format!(
-        "it expires at {}, and a read between {} and {} {}",
+        "the value expires at {}, but a read between {} and {} {}",
         seconds(expires),
         seconds(*invoked),
         seconds(*ended),
-        if *is_found { "was shown its value" } else { "found nothing" }
+        if *is_found { "returned it" } else { "found nothing" }
     );
     Some(Violation::of_key(Invariant::Expiry, &value.key, (value.started, *ended), evidence))
 }

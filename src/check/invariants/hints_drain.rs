@@ -10,11 +10,11 @@ use super::{Invariant, Violation};
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     let left = history.hints.iter().filter(|(_, count)| *count > 0);
-    let left: Vec<String> = left.map(|(node, count)| format!("{node} keeps {count}")).collect();
+    let left: Vec<String> = left.map(|(node, count)| format!("{node} holds {count}")).collect();
     if left.is_empty() {
         return Vec::new();
     }
-    let evidence = format!("hints are left long after everything healed: {}", left.join(", "));
+    let evidence = format!("hints are still undelivered long after all faults healed: {}", left.join(", "));
     vec![Violation::general(Invariant::HintsDrain, evidence)]
 }
 
@@ -29,7 +29,7 @@ mod tests {
         assert_eq!(check(&history), []);
         history.hints[1].1 = 3;
         let violations = check(&history);
-        assert!(violations[0].evidence.contains("n2 keeps 3"), "{violations:?}");
+        assert!(violations[0].evidence.contains("n2 holds 3"), "{violations:?}");
         assert_eq!(violations.len(), 1);
     }
 }

@@ -23,7 +23,7 @@ pub fn check(history: &History) -> Vec<Violation> {
         }
         let (earlier, insert) = (first.operation, late.operation);
         let evidence = format!(
-            "{} was committed at {}, and an insert of {} that began at {} took the key for new",
+            "{} was committed at {}, but a bulk insert of {} that started at {} treated the key as new",
             earlier.action,
             seconds(earlier.ended),
             late.id,
@@ -67,7 +67,11 @@ mod tests {
         };
         assert_eq!(violations(write(0, Level::Majority, false)), 1);
         assert_eq!(violations(write(8, Level::Majority, false)), 0, "concurrent");
-        assert_eq!(violations(write(0, Level::One, false)), 0, "a majority may lack it");
-        assert_eq!(violations(write(0, Level::Majority, true)), 0, "it may be reaped");
+        assert_eq!(violations(write(0, Level::One, false)), 0, "the key may not be on a majority");
+        assert_eq!(
+            violations(write(0, Level::Majority, true)),
+            0,
+            "the tombstone may have been garbage-collected"
+        );
     }
 }

@@ -30,7 +30,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     }
     for listing in &history.listings {
         if !listing.keys.is_sorted_by(|one, other| one < other) {
-            let evidence = format!("a page is not in order: {:?}", listing.keys);
+            let evidence = format!("a listing page is not sorted: {:?}", listing.keys);
             violations.push(Violation::general(Invariant::ListedKeys, evidence));
         }
     }
@@ -42,7 +42,8 @@ pub fn check(history: &History) -> Vec<Violation> {
         violations
             .extend(listed.filter(|listing| is_deleted(history, &writes, listing)).take(1).map(|listing| {
             let evidence = format!(
-                "c{} was told between {} and {} that the key exists, when all of its values had been deleted",
+                "a listing by c{} between {} and {} includes the key, although all of its values had been \
+                 deleted",
                 listing.client,
                 seconds(listing.invoked),
                 seconds(listing.ended)
@@ -81,7 +82,10 @@ fn missing_keys(history: &History) -> Vec<Violation> {
     found
         .map(|violation| Violation {
             invariant: Invariant::ListedKeys,
-            evidence: format!("a listing lacks the key, as if it had been read: {}", violation.evidence),
+            evidence: format!(
+                "a listing omits the key; treating the listing as a read: {}",
+                violation.evidence
+            ),
             ..violation
         })
         .collect()
@@ -137,7 +141,10 @@ fn as_reads(history: &History) -> Vec<Violation> {
     }
     let blame_listing = |violation: Violation| Violation {
         invariant: Invariant::ListedKeys,
-        evidence: format!("a listing is wrong about the key, taken as a read: {}", violation.evidence),
+        evidence: format!(
+            "a listing is wrong about the key; treating the listing as a read: {}",
+            violation.evidence
+        ),
         ..violation
     };
     expiry::check(&listed).into_iter().chain(counters::check(&listed)).map(blame_listing).collect()
@@ -150,7 +157,7 @@ fn register_problem(history: &History, register: &Register) -> Option<Violation>
         "a listing between {} and {} {} the register, which no recent or concurrent write explains",
         seconds(listing.invoked),
         seconds(listing.ended),
-        if exists { "has" } else { "lacks" }
+        if exists { "includes" } else { "omits" }
     );
     Some(Violation::of_key(Invariant::ListedKeys, &register.key, (listing.invoked, listing.ended), evidence))
 }
@@ -203,7 +210,7 @@ mod tests {
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10);
         assert_eq!(violations(&builder.history, (20, 30)), (0, 1));
-        assert_eq!(violations(&builder.history, (5, 30)), (0, 0), "the put was under way");
+        assert_eq!(violations(&builder.history, (5, 30)), (0, 0), "the put was in flight");
     }
 
     #[test]

@@ -19,7 +19,7 @@ pub fn check(history: &History) -> Vec<Violation> {
             continue;
         }
         let evidence = format!(
-            "{} of c{}, begun at {}, was owed success by {}, and ended as {:?} after {} attempts",
+            "{} of c{} started at {} and had to succeed by {}, but ended as {:?} after {} attempts",
             operation.action,
             operation.client,
             seconds(operation.invoked),

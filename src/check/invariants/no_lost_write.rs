@@ -26,8 +26,8 @@ pub fn check(history: &History) -> Vec<Violation> {
         if let Some(write) = lost {
             let (invoked, ended) = (write.operation.invoked, write.operation.ended);
             let evidence = format!(
-                "{} of c{} was committed at {} with w={:?}; at the end all owners together hold {:?}, and nobody who \
-                 had been shown {} wrote anything that led there",
+                "{} of c{} was committed at {} with w={:?}; the final read from all replicas returned {:?}, \
+                 which includes neither {} nor a successor",
                 write.id,
                 write.operation.client,
                 seconds(ended),
@@ -80,7 +80,7 @@ mod tests {
         assert_eq!(check(&builder.history), []);
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).unknown_put(2, &[1], 20..30).put(3, &[], 40..50).final_reads(&[3]);
-        assert_eq!(check(&builder.history).len(), 1, "v2 never happened, so what took the place of v1?");
+        assert_eq!(check(&builder.history).len(), 1, "v2 never took effect, so nothing superseded v1");
     }
 
     #[test]
@@ -103,7 +103,7 @@ mod tests {
         assert_eq!(check(&builder.history), []);
         let mut builder = HistoryBuilder::new(3);
         builder.blind_delete(2, 20..30).put(1, &[], 40..50).final_reads(&[]);
-        assert_eq!(check(&builder.history).len(), 1, "the delete was over when the value was written");
+        assert_eq!(check(&builder.history).len(), 1, "the delete had ended before the value was written");
         // A second attempt may arrive so late that 64 newer operations have pushed the first out of the
         // record.
         builder.history.operations[0].attempts = 2;

@@ -51,7 +51,7 @@ pub fn check(history: &History) -> Vec<Violation> {
         });
         if let Some((read, id, (since, by))) = back {
             let evidence = format!(
-                "c{} was shown {id} between {} and {}, but {by}, whose client had been shown {id}, was committed at {}",
+                "c{} read {id} between {} and {}, although {by}, which supersedes {id}, was committed at {}",
                 read.client,
                 seconds(read.invoked),
                 seconds(read.ended),
@@ -77,7 +77,7 @@ mod tests {
         builder.read_of(Level::All, &[1], 60..70);
         let violations = check(&builder.history);
         assert_eq!(violations.len(), 1);
-        assert!(violations[0].evidence.contains("shown v1"), "{}", violations[0]);
+        assert!(violations[0].evidence.contains("read v1 between"), "{}", violations[0]);
     }
 
     #[test]

@@ -27,12 +27,15 @@ pub fn check(history: &History) -> Vec<Violation> {
             {
                 let (id, named) = *names.entry(*dot).or_insert((write.id, key));
                 return (id != write.id || named != key).then(|| {
-                    (operation, format!("{dot} names {id} of {named:?} and {} of {key:?}", write.id))
+                    (
+                        operation,
+                        format!("dot {dot} identifies both {id} of {named:?} and {} of {key:?}", write.id),
+                    )
                 });
             }
             let (_, seen) = operation.as_answered()?;
             if let Some(foreign) = seen.foreign.first() {
-                return Some((operation, format!("the value {foreign:?} was read, but nobody wrote it")));
+                return Some((operation, format!("the value {foreign:?} was read, but no client wrote it")));
             }
             for (id, dot) in &seen.values {
                 let invoked = written.get(id).map(|&index| history.operations[index].invoked);
@@ -40,12 +43,15 @@ pub fn check(history: &History) -> Vec<Violation> {
                     let when = seconds(operation.ended);
                     return Some((
                         operation,
-                        format!("{id} was read at {when}, before anybody wrote it to this key"),
+                        format!("{id} was read at {when}, before any client wrote it to this key"),
                     ));
                 }
                 let (named, of) = *names.entry(*dot).or_insert((*id, key));
                 if named != *id || of != key {
-                    return Some((operation, format!("{dot} names {named} of {of:?} and {id} of {key:?}")));
+                    return Some((
+                        operation,
+                        format!("dot {dot} identifies both {named} of {of:?} and {id} of {key:?}"),
+                    ));
                 }
             }
             None

@@ -29,7 +29,7 @@ pub fn check(history: &History) -> Vec<Violation> {
             let read = &history.operations[index];
             let (_, seen) = read.as_answered()?;
             let write = seen.ids().into_iter().find_map(is_failed)?;
-            Some((write, format!("c{} was shown it at {}", read.client, seconds(read.ended)), read.ended))
+            Some((write, format!("c{} read it at {}", read.client, seconds(read.ended)), read.ended))
         });
         let held = || {
             let owners = &history.final_reads.get(key)?.owners;
@@ -41,8 +41,8 @@ pub fn check(history: &History) -> Vec<Violation> {
         };
         if let Some((write, where_to, until)) = accepted.or(shown).or_else(held) {
             let why = match write.basis {
-                Basis::Nothing => "sent a context that is no context of this key",
-                _ => "was answered not applied",
+                Basis::Nothing => "was sent with an invalid context",
+                _ => "was reported as not applied",
             };
             let evidence = format!(
                 "{} of c{} {why} (it ended at {} as {:?}), but {where_to}",
@@ -71,7 +71,7 @@ mod tests {
         assert_eq!(check(&builder.history).len(), 1);
         let mut builder = HistoryBuilder::new(3);
         builder.read(&[1], 5..8).failed_put(1, &[], 0..10);
-        assert_eq!(check(&builder.history).len(), 1, "ever means ever");
+        assert_eq!(check(&builder.history).len(), 1, "the value must never appear, however late");
         let mut builder = HistoryBuilder::new(3);
         builder.failed_put(1, &[], 0..10).final_reads(&[]).held(&[&[], &[1], &[]]);
         assert_eq!(check(&builder.history).len(), 1);
@@ -84,7 +84,7 @@ mod tests {
             .wrong_put(1, 0..10, Ending::NotApplied)
             .wrong_put(2, 0..10, Ending::Unknown)
             .read(&[], 20..30);
-        assert_eq!(check(&builder.history), [], "its client need not hear the refusal");
+        assert_eq!(check(&builder.history), [], "the client may never receive the rejection");
         builder.wrong_put(3, 40..50, Ending::Committed(None));
         assert_eq!(check(&builder.history).len(), 1);
         let mut builder = HistoryBuilder::new(3);

@@ -32,7 +32,7 @@ fn problem(register: &Register) -> Option<Violation> {
     let evidence = match version_that_fell(operations) {
         Some(evidence) => evidence,
         None if has_order(operations) => return None,
-        None => format!("no order of these operations explains their answers: {}", story(operations)),
+        None => format!("these operations are not linearizable: {}", story(operations)),
     };
     let span = (operations.first()?.started, operations.iter().map(|operation| operation.started).max()?);
     Some(Violation::of_key(Invariant::Registers, &register.key, span, evidence))
@@ -51,7 +51,7 @@ fn version_that_fell(operations: &[RegisterOperation]) -> Option<String> {
             .iter()
             .find(|earlier| earlier.ended < later.started && known(earlier) >= Some(version))?;
         Some(format!(
-            "a write that began at {} got version {version}, although {:?} was known at {}",
+            "a write that started at {} got version {version}, although version {:?} was already known at {}",
             seconds(later.started),
             known(earlier),
             seconds(earlier.ended)

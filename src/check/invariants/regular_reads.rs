@@ -40,7 +40,7 @@ pub fn check(history: &History) -> Vec<Violation> {
             let (write, reader) = (&history.operations[write], &history.operations[read]);
             let Some((r, seen)) = reader.as_answered() else { continue };
             let evidence = format!(
-                "{} of c{} ended at {} ({}); c{} read from {:?} between {} and {} and was shown {:?}, {}",
+                "{} of c{} ended at {} ({}); a read by c{} (r={:?}) between {} and {} returned {:?}, {}",
                 write.action,
                 write.client,
                 seconds(write.ended),
@@ -51,9 +51,8 @@ pub fn check(history: &History) -> Vec<Violation> {
                 seconds(reader.ended),
                 seen.ids(),
                 match fault {
-                    Fault::Missing =>
-                        "and nobody who had been shown that write wrote anything that led there",
-                    Fault::Reappeared => "but something that came of it had taken its place",
+                    Fault::Missing => "which includes neither that write nor a successor",
+                    Fault::Reappeared => "although that write had been superseded",
                 },
             );
             let span = (write.invoked, reader.ended);
@@ -164,7 +163,7 @@ mod tests {
         assert_eq!(check(&builder.history).len(), 1);
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).put(2, &[1], 40..50).read(&[2], 20..30);
-        assert_eq!(check(&builder.history).len(), 1, "v2 had not begun when the read was over");
+        assert_eq!(check(&builder.history).len(), 1, "v2 had not started when the read ended");
     }
 
     #[test]
@@ -174,7 +173,7 @@ mod tests {
         assert_eq!(check(&builder.history).len(), 1, "v2 is missing");
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..50).put(2, &[1], 12..15).read(&[2], 60..70);
-        assert_eq!(check(&builder.history), [], "v2 saw v1 before v1 was answered");
+        assert_eq!(check(&builder.history), [], "v2's client read v1 before v1 was acknowledged");
     }
 
     #[test]

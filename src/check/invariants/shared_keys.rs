@@ -36,7 +36,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     let violation = |key: &SharedKey| {
         let problem = Checker::new(key).and_then(|checker| checker.check(&history.listings)).err()?;
         let span = (key.operations.first()?.started, problem.at);
-        let evidence = format!("{}; the operations: {}", problem.evidence, describe(key));
+        let evidence = format!("{}; operations on the key: {}", problem.evidence, describe(key));
         Some(Violation::of_key(Invariant::SharedKeys, &key.key, span, evidence))
     };
     history
@@ -127,7 +127,7 @@ impl<'a> Checker<'a> {
             match listing.states(&self.key.key) {
                 Some(false) => self.check_state(observation, &nothing)?,
                 Some(true) if !may_exist() => {
-                    return Err(observation.problem("saw a key without values".into()));
+                    return Err(observation.problem("included a key without values".into()));
                 }
                 Some(true) | None => {}
             }

@@ -20,7 +20,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     if !watch.is_complete {
         return vec![Violation::general(
             Invariant::Watches,
-            "the healed cluster did not tell its changes in time",
+            "the watch did not catch up in time after the cluster healed",
         )];
     }
     let missed = history.operations.iter().enumerate().find_map(|(index, operation)| {
@@ -30,7 +30,7 @@ pub fn check(history: &History) -> Vec<Violation> {
         let is_covered = watch.keys.get(key).is_some_and(|watched| watched.covered.covers(dot));
         (is_owed && !is_covered && !history.may_be_reaped(key, dot)).then(|| {
             let evidence =
-                format!("the watch, begun at {}, has not reported {}", seconds(watch.since), write.id);
+                format!("the watch started at {} but never reported {}", seconds(watch.since), write.id);
             Violation::of_key(Invariant::Watches, key, (operation.invoked, operation.ended), evidence)
         })
     });
@@ -46,7 +46,7 @@ pub fn check(history: &History) -> Vec<Violation> {
             && last.context != read.context
             && last.context.dominates(&read.context);
         (last.values != read.values && !is_expiring && !may_be_lost).then(|| {
-            let evidence = format!("the watch ended with {last:?}, and a read returns {read:?}");
+            let evidence = format!("the watch last reported {last:?}, but a read returns {read:?}");
             Violation::of_key(Invariant::Watches, key, (watch.since, Moment::NEVER), evidence)
         })
     });
@@ -106,7 +106,7 @@ fn order_problem<'a>(
     let mut returned = new.values.iter().zip(&new.dots).filter(|(value, _)| !old.values.contains(value));
     returned
         .find_map(|(value, dot)| superseded_in(history, earlier, value, *dot))
-        .map(|before| (before, "a superseded value returned"))
+        .map(|before| (before, "a superseded value came back"))
 }
 
 /// Finds an earlier report in which a committed write had superseded this value.
@@ -145,7 +145,7 @@ fn register_problem<'a>(
     if new < old {
         return Some((before, "a lower version"));
     }
-    (new == old && last.state.values.is_empty()).then_some((last, "a deleted or expired value returned"))
+    (new == old && last.state.values.is_empty()).then_some((last, "a deleted or expired value came back"))
 }
 
 /// A watch reports only decided states of a register: a proposal that a minority accepted may still be discarded.
