@@ -497,7 +497,7 @@ fn key_owned_by(key_name: &str, owners: &[String], target: &mut dyn ScenarioTarg
             return Ok(Bytes::from(candidate));
         }
     }
-    Err(format!("no key like {key_name} is owned by {}, in this order", owners.join(", ")))
+    Err(format!("cannot find a key for {key_name} whose replicas are {}, in this order", owners.join(", ")))
 }
 
 fn name_of(problem: &Problem) -> &'static str {

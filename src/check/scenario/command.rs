@@ -93,35 +93,31 @@ pub enum FaultChange {
 
 /// Every verb of [`Command`] with its usage and meaning, for help and completion.
 pub const VERBS: &[(&str, &str, &str)] = &[
-    ("status", "status", "processes, health and faults"),
-    ("partition", "partition n1,n2 | n3,n4,n5", "cut both ways between groups"),
-    ("cut", "cut n1 > n2", "lose what goes from n1 to n2 (<> both ways)"),
-    ("delay", "delay 50ms [10ms] [n1 > n2]", "deliver late, give or take; all links if none is named"),
-    ("loss", "loss 5% [n1 > n2]", "lose datagrams; 0% ends it"),
-    ("duplicate", "duplicate 5% [n1 > n2]", "send datagrams twice"),
-    ("reorder", "reorder 5% [n1 > n2]", "let datagrams be overtaken"),
-    ("heal", "heal", "remove all faults"),
-    ("kill", "kill n2", "SIGKILL"),
-    ("wipe", "wipe n2", "SIGKILL, and the loss of its disk; restart then recovers it"),
-    ("backup", "backup n2", "copy its disk"),
-    (
-        "restore",
-        "restore n2",
-        "SIGKILL, and its disk is the copy again; restart finds that out and recovers it",
-    ),
-    ("restart", "restart n2", "start again, after a stop in good order if it runs"),
-    ("pause", "pause n2", "SIGSTOP"),
-    ("resume", "resume n2", "SIGCONT"),
-    ("add", "add [n6]", "start another node, which joins"),
-    ("leave", "leave n2", "it hands over what it holds, and ends"),
+    ("status", "status", "show processes, health and faults"),
+    ("partition", "partition n1,n2 | n3,n4,n5", "drop all traffic between the groups"),
+    ("cut", "cut n1 > n2", "drop traffic from n1 to n2 (<> for both directions)"),
+    ("delay", "delay 50ms [10ms] [n1 > n2]", "add latency and jitter; on all links unless one is named"),
+    ("loss", "loss 5% [n1 > n2]", "drop this share of datagrams; 0% turns it off"),
+    ("duplicate", "duplicate 5% [n1 > n2]", "send this share of datagrams twice"),
+    ("reorder", "reorder 5% [n1 > n2]", "deliver this share of datagrams out of order"),
+    ("heal", "heal", "remove all network faults"),
+    ("kill", "kill n2", "send SIGKILL"),
+    ("wipe", "wipe n2", "kill the node and delete its data; restart rebuilds it"),
+    ("backup", "backup n2", "copy the node's data directory"),
+    ("restore", "restore n2", "kill the node and put the copy back; restart detects that and recovers it"),
+    ("restart", "restart n2", "start the node, stopping it gracefully first if it is running"),
+    ("pause", "pause n2", "send SIGSTOP"),
+    ("resume", "resume n2", "send SIGCONT"),
+    ("add", "add [n6]", "start a new node, which joins the cluster"),
+    ("leave", "leave n2", "make the node hand over its data and exit"),
     (
         "remove",
         "remove n3 [--data-lost]",
-        "for good; it must not run. --data-lost if too few others are left that have its data",
+        "remove a stopped node permanently; --data-lost if too few replicas remain",
     ),
-    ("replace", "replace n3 [n6]", "a new node takes over the slots of n3"),
-    ("wait", "wait [30s]", "until all nodes that run see each other, and members have joined and left"),
-    ("stop", "stop", "end the nodes and the lab"),
+    ("replace", "replace n3 [n6]", "start a new node that takes over the slots of n3"),
+    ("wait", "wait [30s]", "wait until all running nodes see each other and membership changes are done"),
+    ("stop", "stop", "stop the nodes and exit the lab"),
 ];
 
 /// The default timeout of `wait`.
@@ -171,7 +167,7 @@ impl Parser<'_> {
     fn command(&mut self, verb: &str, rest: &[String]) -> Result<Command, String> {
         let alone = |command: Command| match rest {
             [] => Ok(command),
-            [word, ..] => Err(format!("{word:?} is too much")),
+            [word, ..] => Err(format!("unexpected argument {word:?}")),
         };
         Ok(match verb {
             "status" => return alone(Command::Status),
@@ -180,7 +176,7 @@ impl Parser<'_> {
             "partition" => Command::Partition(self.groups(rest)?),
             "cut" if rest.iter().any(|word| word.contains('|')) => Command::Partition(self.groups(rest)?),
             "cut" => match self.links(rest)? {
-                Links::All => return Err("say which link to cut".to_owned()),
+                Links::All => return Err("missing the link to cut".to_owned()),
                 links => Command::Fault(links, FaultChange::Cut),
             },
             "delay" => {
@@ -194,7 +190,7 @@ impl Parser<'_> {
                 Command::Fault(self.links(rest)?, FaultChange::Delay { mean_ms, jitter_ms })
             }
             "loss" | "duplicate" | "reorder" => {
-                let (share, rest) = units::take(Kind::Share, rest).ok_or("say how many of a hundred")?;
+                let (share, rest) = units::take(Kind::Share, rest).ok_or("missing a percentage")?;
                 let share = units::per_mille(&share)?;
                 let change = match verb {
                     "loss" => FaultChange::Loss(share),
@@ -213,7 +209,7 @@ impl Parser<'_> {
             "add" => match rest {
                 [] => Command::Add(None),
                 [name] => Command::Add(Some(name.clone())),
-                [_, word, ..] => return Err(format!("{word:?} is too much")),
+                [_, word, ..] => return Err(format!("unexpected argument {word:?}")),
             },
             "leave" => Command::Leave(self.names(&rest.join(" "))?),
             "remove" => {
@@ -223,24 +219,24 @@ impl Parser<'_> {
                 match flags[..] {
                     [] => Command::Remove(names),
                     [flag] if flag.eq_ignore_ascii_case("--data-lost") => Command::GiveUp(names),
-                    [flag, ..] => return Err(format!("{flag:?} is not understood")),
+                    [flag, ..] => return Err(format!("unknown option {flag:?}")),
                 }
             }
             "replace" => {
                 let pair = rest.join(" ").replace('=', " ");
                 match pair.split_whitespace().collect::<Vec<_>>()[..] {
-                    [] => return Err("say which node is replaced".to_owned()),
+                    [] => return Err("missing the node to replace".to_owned()),
                     [old] => Command::Replace(node(old, self.nodes)?, None),
                     [old, new] => Command::Replace(node(old, self.nodes)?, Some(new.to_owned())),
-                    [_, _, word, ..] => return Err(format!("{word:?} is too much")),
+                    [_, _, word, ..] => return Err(format!("unexpected argument {word:?}")),
                 }
             }
             "wait" => match units::take(Kind::Span, rest) {
                 None => Command::Wait(WAIT_DEFAULT),
                 Some((span, [])) => Command::Wait(self.span(&span, bare_unit_of_wait(&span))?),
-                Some((_, [word, ..])) => return Err(format!("{word:?} is too much")),
+                Some((_, [word, ..])) => return Err(format!("unexpected argument {word:?}")),
             },
-            _ => return Err(format!("{} is not understood", self.usage)),
+            _ => return Err(format!("unsupported command: {}", self.usage)),
         })
     }
 
@@ -252,10 +248,10 @@ impl Parser<'_> {
 
     /// Parses a delay in milliseconds and returns it with the remaining words.
     fn millis<'w>(&mut self, words: &'w [String]) -> Result<(u32, &'w [String]), String> {
-        let (text, rest) = units::take(Kind::Span, words).ok_or("say how long")?;
+        let (text, rest) = units::take(Kind::Span, words).ok_or("missing a duration")?;
         let delay = self.span(&text, Bare::Millis)?;
         let millis = u32::try_from(delay.as_millis()).ok().filter(|_| delay <= DELAY_MAX);
-        let millis = millis.ok_or_else(|| format!("{text:?} is too long for a delay: 1h is the most"))?;
+        let millis = millis.ok_or_else(|| format!("{text:?} is too long for a delay: the maximum is 1h"))?;
         Ok((millis, rest))
     }
 
@@ -274,7 +270,9 @@ impl Parser<'_> {
         if let [group] = groups.as_slice() {
             let rest: Vec<_> = self.nodes.iter().filter(|name| !group.contains(name)).cloned().collect();
             if rest.is_empty() {
-                return Err("nobody is left to be cut off from".to_owned());
+                return Err(
+                    "the group contains every node, so there is nothing to partition it from".to_owned()
+                );
             }
             groups.push(rest);
         }
@@ -291,7 +289,7 @@ impl Parser<'_> {
         } else if let Some((from, to)) = text.split_once('>') {
             (from, to, false)
         } else {
-            return Err(format!("{text:?} names no link: write n1 > n2 or n1 <> n2"));
+            return Err(format!("{text:?} is not a link: write n1 > n2 or n1 <> n2"));
         };
         let (from, to) = (self.names(from)?, self.names(to)?);
         match from.iter().find(|name| to.contains(name)) {
@@ -333,7 +331,7 @@ fn bare_unit_of_wait(number: &str) -> Bare {
 /// There is no such node. The message lists the valid names.
 pub fn node(name: &str, nodes: &[String]) -> Result<String, String> {
     let found = nodes.iter().find(|node| node.eq_ignore_ascii_case(name)).cloned();
-    found.ok_or_else(|| format!("there is no node {name:?}, there are {}", nodes.join(", ")))
+    found.ok_or_else(|| format!("there is no node {name:?}; the nodes are {}", nodes.join(", ")))
 }
 
 #[cfg(test)]
@@ -343,7 +341,7 @@ mod tests {
     fn parse(line: &str) -> Result<Command, String> {
         let nodes: Vec<_> = (1..=5).map(|n| format!("n{n}")).collect();
         let words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-        Command::parse(&words, &nodes).expect("a verb of the lab")
+        Command::parse(&words, &nodes).expect("the line starts with a lab command")
     }
 
     fn names(text: &str) -> Vec<String> {
@@ -422,21 +420,21 @@ mod tests {
     fn refuses_invalid_commands_with_an_explanation() {
         for (line, reason) in [
             ("kill", "name at least one node"),
-            ("kill n9", "there is no node \"n9\", there are n1"),
-            ("heal n1", "\"n1\" is too much"),
+            ("kill n9", "there is no node \"n9\"; the nodes are n1"),
+            ("heal n1", "unexpected argument \"n1\""),
             ("partition n1 | n1,n2", "n1 cannot be in two groups"),
             ("partition n1 |", "name at least one node"),
-            ("partition n1,n2,n3,n4,n5", "nobody is left"),
-            ("cut", "which link"),
-            ("cut n1 n2", "names no link"),
+            ("partition n1,n2,n3,n4,n5", "contains every node"),
+            ("cut", "missing the link"),
+            ("cut n1 n2", "is not a link"),
             ("cut n1 > n1", "no link to itself"),
-            ("delay", "how long"),
+            ("delay", "missing a duration"),
             ("delay soon", "no span of time"),
-            ("delay 2h", "1h is the most"),
-            ("delay 9999999s", "1h is the most"),
+            ("delay 2h", "the maximum is 1h"),
+            ("delay 9999999s", "the maximum is 1h"),
             ("loss 101%", "no share"),
             ("loss x", "no share"),
-            ("wait 1s 2s", "too much"),
+            ("wait 1s 2s", "unexpected argument"),
         ] {
             let error = parse(line).unwrap_err();
             assert!(error.contains(reason) && error.contains("usage: "), "{line}: {error}");

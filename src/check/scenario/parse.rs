@@ -97,7 +97,7 @@ pub(super) fn scenario(text: &str) -> Parsed<Scenario> {
         }
     }
     if scenario.steps.is_empty() {
-        let message = "nothing is done: write steps such as `at 1s put cart apple`".to_owned();
+        let message = "the scenario has no steps: add one such as `at 1s put cart apple`".to_owned();
         return Err(ScenarioError { line: text.lines().count().max(1), column: 1, message });
     }
     Ok(scenario)
@@ -106,7 +106,7 @@ pub(super) fn scenario(text: &str) -> Parsed<Scenario> {
 fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &str) -> Parsed<()> {
     let is_heading = !matches!(first.text.as_str(), "at" | "then" | "expect");
     if is_heading && !scenario.steps.is_empty() {
-        let what = "is unknown here: behind the first step a line begins with at, then or expect";
+        let what = "is not allowed here: after the first step, a line must start with at, then or expect";
         return Err(words.wrong(first, what));
     }
     match first.text.as_str() {
@@ -116,21 +116,22 @@ fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &st
             scenario.only_in_sim = Some(words.line);
         }
         "nodes" => {
-            let word = words.word("how many nodes there are")?;
+            let word = words.word("the number of nodes")?;
             let count = word.text.parse().ok().filter(|count| (1..=50).contains(count));
-            scenario.nodes = count.ok_or_else(|| words.wrong(&word, "is no number of nodes: 1 to 50"))?;
+            scenario.nodes =
+                count.ok_or_else(|| words.wrong(&word, "is not a valid number of nodes: use 1 to 50"))?;
             if let Some(key) = scenario.keys.first() {
-                let message = format!("stands behind the owners of {}: say it before", key.key);
+                let message = format!("must come before the line `key {} owned by ...`", key.key);
                 return Err(words.wrong(first, &message));
             }
         }
         "replicas" => {
-            let word = words.word("how many replicas there are")?;
+            let word = words.word("the number of replicas")?;
             let count = word.text.parse().ok().and_then(|count| Replicas::new(count).ok());
             scenario.replicas =
-                count.ok_or_else(|| words.wrong(&word, "is no number of replicas: 1 to 7"))?;
+                count.ok_or_else(|| words.wrong(&word, "is not a valid number of replicas: use 1 to 7"))?;
             if let Some(key) = scenario.keys.first() {
-                let message = format!("stands behind the owners of {}: say it before", key.key);
+                let message = format!("must come before the line `key {} owned by ...`", key.key);
                 return Err(words.wrong(first, &message));
             }
         }
@@ -141,7 +142,8 @@ fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &st
             let (owners, at) = words.node_list(&scenario.names())?;
             let count = scenario.owners();
             if owners.len() != count {
-                let message = format!("has {} owners, but keys have {count} here", owners.len());
+                let message =
+                    format!("is given {} replicas, but keys in this scenario have {count}", owners.len());
                 return Err(words.error(at, &format!("{key} {message}")));
             }
             scenario.keys.push(KeyOwners { key, owners });
@@ -154,7 +156,9 @@ fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &st
                 StepStart::Then => None,
             });
             if last.is_some_and(|last| at < last) {
-                return Err(words.wrong(&word, "is before the step above: steps stand in their order"));
+                return Err(
+                    words.wrong(&word, "is earlier than a previous step: steps must be in time order")
+                );
             }
             step(scenario, StepStart::At(at), words, line)?;
         }
@@ -163,14 +167,15 @@ fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &st
             let names = scenario.names();
             words.lowercase_among_values(&scenario.steps);
             let Some(step) = scenario.steps.last_mut() else {
-                return Err(words.wrong(first, "stands behind no step"));
+                return Err(words.wrong(first, "must follow a step"));
             };
             let verb = verb_of(&step.action);
             let expectation = expectations::expectation(words, &names, first.column, line, verb)?;
             step.expectations.push(expectation);
         }
         _ => {
-            let what = "is unknown: a line begins with only, nodes, replicas, key, at, then or expect";
+            let what =
+                "is not a keyword: a line must start with only, nodes, replicas, key, at, then or expect";
             return Err(words.wrong(first, what));
         }
     }
@@ -178,7 +183,7 @@ fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &st
 }
 
 fn step(scenario: &mut Scenario, start: StepStart, words: &mut Words, line: &str) -> Parsed<()> {
-    let verb = words.word("what is done")?.lowercase();
+    let verb = words.word("a command")?.lowercase();
     let names = scenario.names();
     let action = match verb.text.as_str() {
         "put" | "get" | "delete" | "increment" | "explain" | "members" | "list" | "watch" => {
@@ -186,7 +191,7 @@ fn step(scenario: &mut Scenario, start: StepStart, words: &mut Words, line: &str
         }
         known if sim_faults::VERBS.contains(&known) => {
             if scenario.only_in_sim.is_none() {
-                let what = "is for the simulator only: say `only in sim` at the top";
+                let what = "works only in the simulator: add `only in sim` at the top";
                 return Err(words.wrong(&verb, what));
             }
             StepAction::SimFault(sim_faults::sim_fault(&verb, words, &names)?)
@@ -196,7 +201,7 @@ fn step(scenario: &mut Scenario, start: StepStart, words: &mut Words, line: &str
             let all: Vec<String> = std::iter::once(verb.text.clone()).chain(rest).collect();
             match Command::parse(&all, &names) {
                 Some(Ok(Command::Status | Command::Stop)) => {
-                    return Err(words.wrong(&verb, "is for people at the prompt of a lab, not for a script"));
+                    return Err(words.wrong(&verb, "works only at the lab's prompt, not in a scenario"));
                 }
                 Some(Ok(command)) => {
                     let command = with_named_node(command, scenario);
@@ -211,7 +216,7 @@ fn step(scenario: &mut Scenario, start: StepStart, words: &mut Words, line: &str
                             .chain(sim_faults::VERBS)
                             .chain(known.filter(|verb| !matches!(*verb, "status" | "stop")))
                             .collect();
-                    let what = format!("is nothing that can be done; there are {}", known.join(", "));
+                    let what = format!("is not a command; the commands are {}", known.join(", "));
                     return Err(words.wrong(&verb, &what));
                 }
             }
@@ -223,8 +228,8 @@ fn step(scenario: &mut Scenario, start: StepStart, words: &mut Words, line: &str
         let is_again = |step: &Step| matches!(&step.action, StepAction::Request(ClientRequest { operation: ClientOperation::Put { key: k, value: v, .. }, .. }) if k == key && v == value);
         if let Some(twice) = scenario.steps.iter().find(|step| is_again(step)) {
             let message = format!(
-                "{value:?} is put to {key} in line {} already; every put needs a value of its own, by which \
-                 reads tell what they saw",
+                "{value:?} was already written to {key} on line {}; each put needs a distinct value, so that \
+                 the checkers can tell which write a read returned",
                 twice.line
             );
             return Err(words.error(verb.column, &message));
@@ -258,7 +263,7 @@ fn with_named_node(command: Command, scenario: &mut Scenario) -> Result<Command,
             let has_left = scenario.steps.iter().any(has_left);
             named
                 .filter(|_| has_left)
-                .ok_or_else(|| format!("the next new node is called {next}, not {name}"))?
+                .ok_or_else(|| format!("the next new node must be named {next}, not {name}"))?
         }
         _ => {
             scenario.added += 1;
@@ -293,7 +298,7 @@ fn span(text: &str) -> Result<Duration, String> {
     let span = units::span(text, Bare::Refused)?;
     // Scenarios with longer spans would take too long in the simulator.
     if span > SPAN_MAX {
-        return Err(format!("{text:?} is too long for a scenario: 35d is the most"));
+        return Err(format!("{text:?} is too long for a scenario: the maximum is 35d"));
     }
     Ok(Duration::from_millis(u64::try_from(span.as_millis()).unwrap_or(u64::MAX)))
 }
@@ -337,7 +342,7 @@ impl Words {
                         Some((_, next)) if next == c => break,
                         Some((_, next)) => word.text.push(next),
                         None => {
-                            let message = "a quote is not closed".to_owned();
+                            let message = "unclosed quote".to_owned();
                             return Err(ScenarioError { line, column: at + 1, message });
                         }
                     }
@@ -389,7 +394,7 @@ impl Words {
 
     fn word(&mut self, what: &str) -> Parsed<Word> {
         let end = self.end;
-        self.next().ok_or_else(|| self.error(end, &format!("here {what} is missing")))
+        self.next().ok_or_else(|| self.error(end, &format!("expected {what}")))
     }
 
     /// A quantity, whose unit may be a separate word.
@@ -422,7 +427,7 @@ impl Words {
     /// Parses node names separated by commas, spaces or both, and stops at the first word that is not a node.
     /// Also returns the column of the first name.
     fn node_list(&mut self, names: &[String]) -> Parsed<(Vec<String>, usize)> {
-        let first = self.word("the name of a node")?;
+        let first = self.word("a node name")?;
         let at = first.column;
         let mut nodes: Vec<String> = Vec::new();
         let mut word = first;
@@ -441,18 +446,18 @@ impl Words {
             if !goes_on {
                 return Ok((nodes, at));
             }
-            word = self.word("the name of a node")?;
+            word = self.word("a node name")?;
         }
     }
 
     fn node(&self, word: &Word, names: &[String]) -> Parsed<String> {
         command::node(&word.text, names)
-            .map_err(|_| self.wrong(word, &format!("is no node; there are {}", names.join(", "))))
+            .map_err(|_| self.wrong(word, &format!("is not a node; the nodes are {}", names.join(", "))))
     }
 
     fn nothing_more(&mut self) -> Parsed<()> {
         match self.next() {
-            Some(word) => Err(self.wrong(&word, "is too much")),
+            Some(word) => Err(self.wrong(&word, "is unexpected: the line should end here")),
             None => Ok(()),
         }
     }

@@ -67,7 +67,7 @@ pub(super) fn answer(found: &StepResult, took: Duration) -> String {
     } else if !found.contents.is_empty() {
         let show = |(name, held): &(String, Option<ReplicaContent>)| match held {
             Some(held) => format!("{name} {}", content(held)),
-            None => format!("{name} does not say"),
+            None => format!("{name} did not reply"),
         };
         let mut contents = found.contents.iter().map(show).collect::<Vec<_>>().join(" | ");
         if found.actors > LONG_CONTEXT {

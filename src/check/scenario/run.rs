@@ -204,8 +204,7 @@ impl ScenarioRun<'_> {
                 report.lines.push(report_text::detail("ok", &expectation.text));
             } else {
                 report.lines.push(report_text::detail("FAILED", &expectation.text));
-                let failure =
-                    format!("line {}: {}, but it was: {answer}", expectation.line, expectation.text);
+                let failure = format!("line {}: {}, but got: {answer}", expectation.line, expectation.text);
                 self.outcome.failures.push(failure);
             }
         }
@@ -247,10 +246,10 @@ impl ScenarioRun<'_> {
         self.receive_replies(Some(settled));
         self.report_disk_changes();
         self.target.before_step(steps, self.clients.keys());
-        self.write_line("the end   everything heals, every key is read from all of its owners");
+        self.write_line("the end   heal all faults, then read every key from all of its replicas");
         if let Err(why) = self.target.recover() {
             self.write_line(&report_text::detail("FAILED", &why));
-            self.outcome.failures.push(format!("the cluster does not recover: {why}"));
+            self.outcome.failures.push(format!("the cluster did not recover: {why}"));
         } else {
             for (key_name, key) in self.clients.keys() {
                 self.await_equal_replicas(&key_name, &key);
@@ -267,10 +266,10 @@ impl ScenarioRun<'_> {
         let (held, failed) = (self.outcome.held, self.outcome.failures.len());
         let failed = if failed == 0 { String::new() } else { format!(", {failed} FAILED") };
         let violations = match self.outcome.violations.len() {
-            0 => "the judges found nothing".to_owned(),
-            count => format!("{count} invariants are BROKEN"),
+            0 => "no invariant violations".to_owned(),
+            count => format!("invariant VIOLATIONS: {count}"),
         };
-        self.write_line(&format!("{held} expectations held{failed}; {violations}"));
+        self.write_line(&format!("expectations: {held} met{failed}; {violations}"));
     }
 
     /// Reads a key from all replicas until they have converged.
@@ -299,13 +298,13 @@ impl ScenarioRun<'_> {
                 let held = super::clients::content_of(record.as_ref());
                 return self.write_line(&report_text::detail(
                     key_name,
-                    &format!("all owners: {}", report_text::content(&held)),
+                    &format!("all replicas: {}", report_text::content(&held)),
                 ));
             }
             if self.target.now() > deadline {
                 // The liveness and convergence checkers report it.
                 self.clients.mark_owed(index, deadline);
-                return self.write_line(&report_text::detail(key_name, "the owners do not agree"));
+                return self.write_line(&report_text::detail(key_name, "the replicas did not converge"));
             }
         }
     }

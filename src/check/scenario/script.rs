@@ -193,8 +193,8 @@ impl Scenario {
     pub fn check_for_lab(&self) -> Result<(), String> {
         self.only_in_sim.map_or(Ok(()), |line| {
             Err(format!(
-                "this scenario is only for the simulator, as its line {line} says: it has troubles that a \
-                 lab cannot make; run it with: starling sim --scenario FILE"
+                "this scenario is only for the simulator (line {line}), because it uses faults that the lab \
+                 cannot inject; run it with: starling sim --scenario FILE"
             ))
         })
     }

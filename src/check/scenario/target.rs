@@ -84,7 +84,7 @@ pub enum TargetOperation {
 #[must_use]
 pub fn direct_answer(agreed: Option<ReadAnswer>) -> Answer {
     let problem =
-        || Problem::new(Code::Unavailable, "these nodes are no majority of owners with the same record");
+        || Problem::new(Code::Unavailable, "these nodes are not a majority of replicas with the same record");
     agreed.map_or_else(|| Answer::Refused(problem()), Answer::Read)
 }
 

@@ -11,7 +11,9 @@ pub(super) fn level(text: &str) -> Result<Level, String> {
         "all" => Ok(Level::All),
         _ => match text.parse() {
             Ok(count @ 1..) => Ok(Level::Count(count)),
-            _ => Err(format!("{text:?} is no number of owners: one, majority, all, or a number from 1")),
+            _ => Err(format!(
+                "{text:?} is not a consistency level: use one, majority, all, or a positive number"
+            )),
         },
     }
 }
@@ -20,5 +22,5 @@ pub(super) fn level(text: &str) -> Result<Level, String> {
 pub(super) fn bytes(text: &str) -> Result<usize, String> {
     // This limit is more than any node accepts.
     let size = usize::try_from(units::size(text)?).ok().filter(|size| *size <= 16 << 20);
-    size.ok_or_else(|| format!("{text:?} is too large for a value: 16MiB is the most"))
+    size.ok_or_else(|| format!("{text:?} is too large for a value: the maximum is 16MiB"))
 }

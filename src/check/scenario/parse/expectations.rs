@@ -8,8 +8,9 @@ use super::{Parsed, Word, Words, ordered_words_until_or, verb_start, without_com
 use crate::protocol::wire::client::{Health, Outcome};
 
 /// The valid conditions, for error messages.
-const KNOWN: &str = "committed, unknown, not applied, unavailable, values, latest, siblings, deleted, absent, acks, hinted, \
-                     replies, replicas equal, replicas differ, keys, changes, at most 11 actors, or what a node holds or is (n1 holds apple, n2 down)";
+const KNOWN: &str = "committed, unknown, not applied, unavailable, values, latest, siblings, deleted, \
+                     absent, acks, hinted, replies, replicas equal, replicas differ, keys, changes, at most \
+                     11 actors, or a node's content or state (n1 holds apple, n2 down)";
 
 /// Parses the words after `expect`.
 pub(super) fn expectation(
@@ -25,15 +26,15 @@ pub(super) fn expectation(
         only_on = Some(match word.text.as_str() {
             "sim" => TargetKind::Sim,
             "lab" => TargetKind::Lab,
-            _ => return Err(words.wrong(&word, "is no world: in sim or in lab")),
+            _ => return Err(words.wrong(&word, "is not a target: write `in sim` or `in lab`")),
         });
     }
     let mut any_of = Vec::new();
     loop {
-        let word = words.word(&format!("what is expected ({KNOWN})"))?.lowercase();
+        let word = words.word(&format!("a condition: {KNOWN}"))?.lowercase();
         let condition = condition(&word, words, names)?;
         if !condition.verbs().contains(&verb) {
-            let what = format!("cannot be expected of {verb}, only of {}", condition.verbs().join(", "));
+            let what = format!("does not apply to {verb}, only to {}", condition.verbs().join(", "));
             return Err(words.wrong(&word, &what));
         }
         any_of.push(condition);
@@ -58,7 +59,9 @@ fn condition(word: &Word, words: &mut Words, names: &[String]) -> Parsed<Conditi
         "values" | "value" => {
             let values = words_until_or(words);
             if values.is_empty() {
-                return Err(words.wrong(word, "names no value; that there is none is `absent` or `deleted`"));
+                return Err(
+                    words.wrong(word, "needs at least one value; to expect none, use `absent` or `deleted`")
+                );
             }
             Condition::Values(values)
         }
@@ -74,8 +77,8 @@ fn condition(word: &Word, words: &mut Words, names: &[String]) -> Parsed<Conditi
         }
         "latest" => Condition::Latest(words.word("a value")?.text),
         "siblings" => {
-            let word = words.word("how many")?;
-            let count = word.text.parse().map_err(|_| words.wrong(&word, "is no number"))?;
+            let word = words.word("a number")?;
+            let count = word.text.parse().map_err(|_| words.wrong(&word, "is not a number"))?;
             Condition::Siblings(count)
         }
         "deleted" => Condition::Deleted,
@@ -85,8 +88,8 @@ fn condition(word: &Word, words: &mut Words, names: &[String]) -> Parsed<Conditi
         "replies" => Condition::Replies(set(words, names)?),
         "at" => {
             words.literal("most")?;
-            let word = words.word("how many")?;
-            let most = word.text.parse().map_err(|_| words.wrong(&word, "is no number"))?;
+            let word = words.word("a number")?;
+            let most = word.text.parse().map_err(|_| words.wrong(&word, "is not a number"))?;
             words.literal("actors")?;
             Condition::ActorsAtMost(most)
         }
@@ -95,22 +98,22 @@ fn condition(word: &Word, words: &mut Words, names: &[String]) -> Parsed<Conditi
             match word.text.as_str() {
                 "equal" => Condition::ReplicasEqual(true),
                 "differ" => Condition::ReplicasEqual(false),
-                _ => return Err(words.wrong(&word, "cannot be said of replicas: equal or differ")),
+                _ => return Err(words.wrong(&word, "should be equal or differ")),
             }
         }
         name if names.iter().any(|node| node == name) => of_node(name, words)?,
-        _ => return Err(words.wrong(word, &format!("cannot be expected; what can is {KNOWN}"))),
+        _ => return Err(words.wrong(word, &format!("is not a condition; the conditions are {KNOWN}"))),
     })
 }
 
 fn of_node(name: &str, words: &mut Words) -> Parsed<Condition> {
-    let word = words.word("what is expected of the node")?.lowercase();
+    let word = words.word("a condition on the node, such as holds or down")?.lowercase();
     let member_state = match word.text.as_str() {
         "holds" => {
             let held = words_until_or(words);
             let first = held.first().map(String::as_str);
             let held = match first {
-                None => return Err(words.wrong(&word, "names no value: write values, nothing, or deletion")),
+                None => return Err(words.wrong(&word, "needs one or more values, `nothing` or `deletion`")),
                 Some("nothing") if held.len() == 1 => ReplicaContent::Nothing,
                 Some("deletion") if held.len() == 1 => ReplicaContent::Deletion,
                 Some(_) => ReplicaContent::Values(held.into_iter().collect()),
@@ -124,8 +127,8 @@ fn of_node(name: &str, words: &mut Words) -> Parsed<Condition> {
         "reachable" => MemberState::Reachable(true),
         "unreachable" => MemberState::Reachable(false),
         _ => {
-            let what =
-                "cannot be said of a node: holds, alive, suspect, down, stopped, reachable, unreachable";
+            let what = "is not a condition on a node: use holds, alive, suspect, down, stopped, reachable \
+                        or unreachable";
             return Err(words.wrong(&word, what));
         }
     };

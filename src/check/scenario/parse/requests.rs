@@ -17,7 +17,7 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
     let mut request =
         ClientRequest { client: None, via: None, deadline: DEADLINE, operation: ClientOperation::Members };
     if verb.text == "members" {
-        let node = words.word("the node that is asked")?;
+        let node = words.word("the node to query")?;
         request.via = Some(words.node(&node, names)?);
         return Ok(request);
     }
@@ -28,7 +28,7 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
         Some(word) if !matches!(word.text.to_lowercase().as_str(), "via" | "as") => {
             words.next();
             let number = word.text.parse();
-            number.map_err(|_| words.wrong(&word, "is no whole number from -2^63 to 2^63 - 1"))?
+            number.map_err(|_| words.wrong(&word, "is not an integer from -2^63 to 2^63 - 1"))?
         }
         _ => 1,
     };
@@ -62,7 +62,7 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
             None => (word.text.to_lowercase(), None),
         };
         if !known.contains(&name.as_str()) {
-            let what = format!("is unknown to {}: it knows {}", verb.text, known.join(", "));
+            let what = format!("is not an option of {}; its options are {}", verb.text, known.join(", "));
             return Err(words.wrong(&word, &what));
         }
         let mut column = word.column;
@@ -71,7 +71,9 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
             ("blind" | "atomic" | "with" | "sloppy" | "if-absent" | "bulk", Some(_)) => {
                 return Err(words.wrong(&word, "takes no value"));
             }
-            ("from", Some(_)) => return Err(words.wrong(&word, "is written with a space: from n1,n2")),
+            ("from", Some(_)) => {
+                return Err(words.wrong(&word, "needs a space instead of =, as in: from n1,n2"));
+            }
             ("deadline" | "ttl", Some(value)) => words.with_unit(Kind::Span, value),
             ("size", Some(value)) => words.with_unit(Kind::Size, value),
             (_, Some(value)) => value,
@@ -101,9 +103,9 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
             "bulk" => (is_bulk, context) = (true, ContextSource::Blind),
             "blind" => context = ContextSource::Blind,
             _ => {
-                let whose = words.word("whose context, such as alice's")?;
+                let whose = words.word("the client whose context to use, such as alice's")?;
                 let Some(name) = whose.text.strip_suffix("'s") else {
-                    return Err(words.wrong(&whose, "is nobody's: write with alice's context"));
+                    return Err(words.wrong(&whose, "must end in 's, as in: with alice's context"));
                 };
                 words.literal("context")?;
                 context = match words.next_is("of") {
@@ -113,11 +115,18 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
             }
         }
         if is_bulk && (sloppy || ttl.is_some() || condition.is_some() || context != ContextSource::Blind) {
-            return Err(words.wrong(&word, "is too much: a bulk put has no context, condition, ttl or hints"));
+            return Err(words.wrong(
+                &word,
+                "conflicts with another option: a bulk put has no context, condition or ttl, and cannot be \
+                 sloppy",
+            ));
         }
         if !from.is_empty() && (is_atomic || request.via.is_some() || level != Level::Majority) {
-            return Err(words
-                .wrong(&word, "is too much: a direct read has no coordinator, no level, and is not atomic"));
+            return Err(words.wrong(
+                &word,
+                "conflicts with another option: a direct read has no coordinator or consistency level, \
+                 and cannot be atomic",
+            ));
         }
     }
     request.operation = match verb.text.as_str() {

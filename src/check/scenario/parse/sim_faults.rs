@@ -11,7 +11,7 @@ pub(super) fn sim_fault(verb: &Word, words: &mut Words, names: &[String]) -> Par
     match verb.text.as_str() {
         "clock" => {
             let nodes = words.node_list(names)?.0;
-            let word = words.word("by how much, such as +1h or -300ms")?;
+            let word = words.word("an offset such as +1h or -300ms")?;
             let (sign, rest) = match word.text.split_at_checked(1) {
                 Some(("+", rest)) => (1, rest),
                 Some(("-", rest)) => (-1, rest),
@@ -28,14 +28,16 @@ pub(super) fn sim_fault(verb: &Word, words: &mut Words, names: &[String]) -> Par
                 "lagging" => DiskState::Lagging,
                 "well" => DiskState::Well,
                 "damaged" => DiskState::Damaged,
-                _ => return Err(words.wrong(&word, "is no state of a disk: slow, lagging, well or damaged")),
+                _ => {
+                    return Err(words.wrong(&word, "is not a disk state: use slow, lagging, well or damaged"));
+                }
             };
             Ok(SimFault::Disk(nodes, state))
         }
         "rot" => Ok(SimFault::Rot(words.node_list(names)?.0, words.word("a key")?.text)),
         "lose" => Ok(SimFault::Lose(words.node_list(names)?.0, words.word("a key")?.text)),
         _ => {
-            let word = words.quantity(Kind::Span, "how much later, such as 90s")?;
+            let word = words.quantity(Kind::Span, "a delay such as 90s")?;
             let after = span(&word.text).map_err(|message| words.error(word.column, &message))?;
             let from = words.node_list(names)?.0;
             words.literal(">")?;

@@ -13,7 +13,7 @@ fn parse(text: &str) -> Scenario {
 }
 
 fn fails(text: &str) -> String {
-    Scenario::parse(text).expect_err("the script is wrong").to_string()
+    Scenario::parse(text).expect_err("the scenario is invalid").to_string()
 }
 
 const WHOLE: &str = "\
@@ -152,49 +152,49 @@ fn cut_between_groups_is_a_partition() {
 #[test]
 fn errors_name_position_and_correction() {
     for (text, reason) in [
-        ("", "line 1, column 1: nothing is done"),
-        ("at 1s fly n1", "line 1, column 7: \"fly\" is nothing that can be done; there are put, get"),
+        ("", "line 1, column 1: the scenario has no steps"),
+        ("at 1s fly n1", "line 1, column 7: \"fly\" is not a command; the commands are put, get"),
         ("at soon heal", "line 1, column 4: \"soon\" is no span of time"),
-        ("at 2s heal\nat 1s heal", "line 2, column 4: \"1s\" is before the step above"),
-        ("at 1s heal now", "line 1, column 7: \"now\" is too much"),
+        ("at 2s heal\nat 1s heal", "line 2, column 4: \"1s\" is earlier than a previous step"),
+        ("at 1s heal now", "line 1, column 7: unexpected argument \"now\""),
         ("at 1s kill n6", "there is no node \"n6\""),
-        ("at 1s put k v via n6", "line 1, column 19: \"n6\" is no node; there are n1, n2"),
-        ("at 1s put k", "line 1, column 13: here a value is missing"),
-        ("at 1s get k w=one", "line 1, column 13: \"w=one\" is unknown to get: it knows via, as, r"),
-        ("at 1s get k r=most", "\"most\" is no number of owners"),
+        ("at 1s put k v via n6", "line 1, column 19: \"n6\" is not a node; the nodes are n1, n2"),
+        ("at 1s put k", "line 1, column 13: expected a value"),
+        (
+            "at 1s get k w=one",
+            "line 1, column 13: \"w=one\" is not an option of get; its options are via, as, r",
+        ),
+        ("at 1s get k r=most", "\"most\" is not a consistency level"),
         ("at 1s get k r", "\"r\" needs a value: r=..."),
-        ("at 1s put k 'open", "line 1, column 13: a quote is not closed"),
-        ("at 1s put k v with alice context", "\"alice\" is nobody's"),
-        ("at 1s put k v\nthen put k v", "line 2, column 6: \"v\" is put to k in line 1 already"),
-        ("at 1s clock n1 +1h", "say `only in sim` at the top"),
+        ("at 1s put k 'open", "line 1, column 13: unclosed quote"),
+        ("at 1s put k v with alice context", "\"alice\" must end in 's"),
+        ("at 1s put k v\nthen put k v", "line 2, column 6: \"v\" was already written to k on line 1"),
+        ("at 1s clock n1 +1h", "add `only in sim` at the top"),
         ("only in sim\nat 1s clock n1 1h", "\"1h\" has no sign"),
         ("only in sim\nat 1s echo soon n1 > n2", "\"soon\" is no span of time"),
-        ("only in sim\nat 1s echo 5s n1 n2", "here the word > is missing"),
-        ("only in sim\nat 1s rot n1", "here a key is missing"),
-        ("only in sim\nat 1s disk n1 full", "\"full\" is no state of a disk"),
+        ("only in sim\nat 1s echo 5s n1 n2", "expected the word >"),
+        ("only in sim\nat 1s rot n1", "expected a key"),
+        ("only in sim\nat 1s disk n1 full", "\"full\" is not a disk state"),
         ("only in lab\nat 1s heal", "line 1, column 9: \"lab\" should be sim"),
-        ("expect committed", "stands behind no step"),
-        ("at 1s heal\nexpect committed", "cannot be expected of a fault, only of put, delete"),
-        (
-            "at 1s put k v\nexpect values v",
-            "line 2, column 8: \"values\" cannot be expected of put, only of get",
-        ),
-        ("at 1s put k v\nexpect success", "\"success\" cannot be expected; what can is committed"),
-        ("at 1s put k v\nexpect", "here what is expected (committed"),
-        ("at 1s get k\nexpect values", "names no value"),
-        ("at 1s get k\nexpect absent indeed", "\"indeed\" is too much"),
+        ("expect committed", "must follow a step"),
+        ("at 1s heal\nexpect committed", "does not apply to a fault, only to put, delete"),
+        ("at 1s put k v\nexpect values v", "line 2, column 8: \"values\" does not apply to put, only to get"),
+        ("at 1s put k v\nexpect success", "\"success\" is not a condition; the conditions are committed"),
+        ("at 1s put k v\nexpect", "expected a condition: committed"),
+        ("at 1s get k\nexpect values", "needs at least one value"),
+        ("at 1s get k\nexpect absent indeed", "\"indeed\" is unexpected"),
         ("at 1s put k v size=big", "\"big\" is no size: write 200KiB or 1.5MiB"),
-        ("at 1s put k v size=17MiB", "16MiB is the most"),
+        ("at 1s put k v size=17MiB", "the maximum is 16MiB"),
         ("at 5 put k v", "line 1, column 4: \"5\" is no span of time without a unit: write 5s or 5ms"),
-        ("at 1s get k size=1MiB", "\"size=1MiB\" is unknown to get"),
-        ("at 1s explain k\nexpect at most few actors", "\"few\" is no number"),
-        ("at 1s explain k\nexpect n1 has v", "\"has\" cannot be said of a node"),
-        ("key k owned by n1,n2\nat 1s get k", "k has 2 owners, but keys have 3 here"),
-        ("key k owned by n1,n2,n3\nnodes 7\nat 1s get k", "stands behind the owners of k"),
-        ("at 1s heal\nnodes 5", "behind the first step a line begins with at, then or expect"),
-        ("nodes many\nat 1s heal", "\"many\" is no number of nodes"),
-        ("at 1s stop", "is for people at the prompt of a lab"),
-        ("begin", "\"begin\" is unknown: a line begins with only, nodes"),
+        ("at 1s get k size=1MiB", "\"size=1MiB\" is not an option of get"),
+        ("at 1s explain k\nexpect at most few actors", "\"few\" is not a number"),
+        ("at 1s explain k\nexpect n1 has v", "\"has\" is not a condition on a node"),
+        ("key k owned by n1,n2\nat 1s get k", "k is given 2 replicas, but keys in this scenario have 3"),
+        ("key k owned by n1,n2,n3\nnodes 7\nat 1s get k", "must come before the line `key k owned by"),
+        ("at 1s heal\nnodes 5", "after the first step, a line must start with at, then or expect"),
+        ("nodes many\nat 1s heal", "\"many\" is not a valid number of nodes"),
+        ("at 1s stop", "works only at the lab's prompt"),
+        ("begin", "\"begin\" is not a keyword: a line must start with only, nodes"),
     ] {
         let error = fails(text);
         assert!(error.contains(reason), "{text}: {error}");
@@ -223,11 +223,11 @@ fn new_nodes_have_the_next_numbers_or_the_name_of_one_that_has_left() {
     );
     assert_eq!((scenario.nodes, scenario.added, scenario.names().len()), (3, 2, 5));
     let wrong = [
-        ("at 1s add n7", "the next new node is called n6, not n7"),
-        ("at 1s add n3", "the next new node is called n6, not n3"),
+        ("at 1s add n7", "the next new node must be named n6, not n7"),
+        ("at 1s add n3", "the next new node must be named n6, not n3"),
         ("at 1s remove n6", "there is no node \"n6\""),
-        ("at 1s replace", "say which node is replaced"),
-        ("at 1s add n6 n7", "\"n7\" is too much"),
+        ("at 1s replace", "missing the node to replace"),
+        ("at 1s add n6 n7", "unexpected argument \"n7\""),
     ];
     for (text, message) in wrong {
         assert!(fails(text).contains(message), "{text}: {}", fails(text));
