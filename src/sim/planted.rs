@@ -1,14 +1,14 @@
-//! Planted bugs, which prove that the checkers work: a checker that finds nothing in a correct store proves little.
+//! Planted bugs, which test the checkers. A checker that finds nothing in a correct store proves little.
 //!
 //! ```text
-//! catalog ── entry ──▶ profile ──▶ nodes, faults and clients that favour the bug   ┐
-//!   │                    └───────▶ extra fault that a correct store survives       ├─▶ run ──▶ checkers ──▶ found?
-//!   └── bug ──▶ BugInjector (changes disks, messages, answers, starts)             │
-//!         └───▶ protocol::planted (bugs inside of a node)                          ┘
+//! catalogue entry ─┬─▶ profile ─┬─▶ nodes, faults and clients that expose the bug           ┐
+//!                  │            └─▶ an extra fault that a correct store survives            ├─▶ checkers
+//!                  └─▶ bug ─────┬─▶ BugInjector: alters disks, messages, responses, starts  │
+//!                               └─▶ protocol::planted: bugs inside the node                 ┘
 //! ```
 //!
-//! Each bug is one that some store shipped, or that our own model of the protocol showed. They exist in tests only.
-//! Without the bug, the same profile and extra fault must cause no violation; that is the control.
+//! Each bug either shipped in another store or came up while modelling this protocol. They exist only in test
+//! builds. As a control, the same profile and extra fault must cause no violation without the bug.
 
 mod catalog;
 mod profiles;
@@ -46,23 +46,23 @@ use crate::protocol::wire::gossip::{Body, Gossip};
 use crate::protocol::wire::peer::PeerMessage;
 use crate::protocol::wire::ring::RingMessage;
 
-/// What is planted in a run, and under which profile.
+/// Which bug a run plants, and under which profile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PlantMode {
-    /// The bug, under its own profile and with its own checkers.
+    /// The bug, with its own profile and checkers.
     Favoured(Planted),
     /// The same profile and checkers without the bug.
     Control(Planted),
-    /// The bug in whatever the seed draws, with all checkers.
+    /// The bug in an ordinary run, with parameters derived from the seed and all checkers.
     Alone(Planted),
 }
 
-/// The number of a bug in `docs/planted-bugs.md`.
+/// The bug's number in `docs/planted-bugs.md`.
 pub(super) fn number_of(bug: Planted) -> &'static str {
     catalog::entry(bug).number
 }
 
-/// Implements the planted bug of a run. Without one it changes nothing.
+/// Injects a run's planted bug from outside the node. Does nothing in a run without one.
 pub(super) struct BugInjector {
     entry: Option<&'static Entry>,
     bug: Option<Planted>,
@@ -72,9 +72,9 @@ pub(super) struct BugInjector {
     puts: BTreeMap<Dot, Put>,
     backup: Option<Disk>,
     incarnation: Incarnation,
-    /// Nodes that answer instead of an owner: (host that asks, request, node that answers) to the owner.
+    /// Maps (requesting host, request, substitute) to the replica that the substitute replies for.
     substitutes: BTreeMap<(usize, RequestId, NodeId), NodeId>,
-    /// How far the clocks that each host hears are ahead of its own, in milliseconds.
+    /// For each host, how far each peer's clock is ahead of its own, in milliseconds.
     clocks: BTreeMap<usize, BTreeMap<NodeId, i64>>,
     /// All nodes that have sent a message.
     nodes: BTreeSet<NodeId>,
@@ -83,11 +83,11 @@ pub(super) struct BugInjector {
 
 /// What happens to a message when it arrives.
 pub(super) enum DeliveryFate {
-    /// It arrives as this message of this sender.
+    /// It is delivered as this message from this sender.
     As(NodeId, PeerMessage),
-    /// It is lost.
+    /// It is dropped.
     Nowhere,
-    /// The receiver does not see it, and the sender gets this answer.
+    /// The receiver never sees it, and the sender gets this reply.
     Answered(PeerMessage),
 }
 
@@ -102,7 +102,7 @@ impl BugInjector {
         BugInjector {
             entry,
             bug,
-            // The random numbers of the simulation do not depend on the bug.
+            // A separate generator, so that the bug does not affect the simulation's random numbers.
             rng: Rng::from_number(seed ^ 0x0b5e_55ed),
             rngs: BTreeMap::new(),
             starts: BTreeMap::new(),
@@ -120,8 +120,8 @@ impl BugInjector {
         self.bug == Some(bug)
     }
 
-    /// Whether nodes are not told what others remember of them. That is a bug of its own, and this check would
-    /// otherwise hide some other bugs.
+    /// Whether to hide from a node what the other members remember about its last start. That is a bug in
+    /// itself, and several others need it: the check for stale data directories would otherwise mask them.
     fn drops_boot_records(&self) -> bool {
         matches!(
             self.bug,
@@ -134,7 +134,7 @@ impl BugInjector {
         )
     }
 
-    /// Whether old copies of a directory are restored without the simulation knowing of it.
+    /// Whether the injector restores stale backups without the simulated world knowing.
     pub(super) fn restores_backups(&self) -> bool {
         self.has(ExtraFault::RestoredBackup)
     }
@@ -143,30 +143,31 @@ impl BugInjector {
         self.entry.is_some_and(|entry| entry.profile.extra_fault == Some(extra_fault))
     }
 
-    /// Before a node gets its configuration.
+    /// Called before a node receives its configuration.
     pub(super) fn alter_config(&self, config: &mut NodeConfig) {
         if self.is(Planted::ZonesUntold) {
             config.zone = Zone::default();
         }
     }
 
-    /// Applies the faults of the bug's profile.
+    /// Applies the fault settings of the bug's profile.
     pub(super) fn tune_faults(&self, swarm: &mut Swarm) {
         if let Some(entry) = self.entry {
             (entry.profile.faults)(swarm);
         }
     }
 
-    /// Applies the clients of the bug's profile.
+    /// Applies the client settings of the bug's profile.
     pub(super) fn tune_clients(&self, clients: &mut Clients) {
         if let Some(entry) = self.entry {
-            // Only the profiles that need these clients pay for them.
+            // The shared-key clients are expensive, so they run only if the profile enables them.
             clients.sharers = None;
             (entry.profile.clients)(clients);
         }
     }
 
-    /// Keeps only the violations that count for the bug: others would end a run too early.
+    /// Discards violations that the bug's entry does not expect, since they would end the run too early.
+    /// Malfunctions always count.
     pub(super) fn keep_counted(&self, violations: &mut Vec<Violation>) {
         if let Some(entry) = self.entry {
             violations
@@ -174,11 +175,11 @@ impl BugInjector {
         }
     }
 
-    /// Before a node starts.
+    /// Called before a node starts.
     pub(super) fn alter_start(&mut self, host: usize, meta: &mut BTreeMap<MetaKey, Bytes>, rng: &mut Rng) {
         let has_run = meta.contains_key(&MetaKey::Identity);
         match self.bug {
-            // All later starts draw the same random numbers, and so the same actor.
+            // Every restart draws the same random numbers, and therefore the same actor.
             Some(Planted::ActorSurvives | Planted::ActorInTheBackup) if has_run => {
                 *rng = self.rngs.entry(host).or_insert_with(|| rng.clone()).clone();
             }
@@ -189,7 +190,7 @@ impl BugInjector {
             }
             _ => {}
         }
-        // A node on a restored backup learns from the others that its incarnation is outdated.
+        // A node restored from a backup would learn from its peers that its incarnation is stale.
         if self.has(ExtraFault::RestoredBackup)
             && host == 0
             && let Some(start) = meta.get(&MetaKey::Start)
@@ -201,7 +202,7 @@ impl BugInjector {
         }
     }
 
-    /// After a crash.
+    /// Called after a crash.
     pub(super) fn crashed(&self, disk: &mut Disk, rng: &mut Rng) {
         if self.is(Planted::LostAsAbsent) {
             disk.forget(rng);
@@ -211,7 +212,8 @@ impl BugInjector {
         }
     }
 
-    /// After a stop in good order: copies the disk of the first node, and restores the copy after later stops.
+    /// Called after a clean shutdown. Backs up the first node's disk once, and restores that backup after
+    /// half of its later shutdowns.
     pub(super) fn stopped(&mut self, host: usize, disk: &mut Disk) {
         if !self.has(ExtraFault::RestoredBackup) || host != 0 {
             return;
@@ -223,7 +225,7 @@ impl BugInjector {
         }
     }
 
-    /// Before a request leaves the client.
+    /// Called before a client sends a request.
     pub(super) fn alter_request(&mut self, mut request: Request) -> Request {
         match &mut request {
             Request::Write(write) if self.is(Planted::RetryIsANewPut) && write.attempt > 1 => {
@@ -236,7 +238,7 @@ impl BugInjector {
         request
     }
 
-    /// Before an answer leaves the node.
+    /// Called before a node sends a response to a client.
     pub(super) fn alter_answer(&self, mut answer: Answer) -> Answer {
         if let Answer::Written(written) = &mut answer
             && self.is(Planted::UnknownAsNotApplied)
@@ -253,7 +255,7 @@ impl BugInjector {
         answer
     }
 
-    /// After a node sent a request to its disk.
+    /// Called after a node has submitted a disk request.
     pub(super) fn saw_disk_request(&mut self, request: &DiskRequest) {
         if let DiskRequest::Update { change: Change::Put(put), .. } = request
             && self.is(Planted::BareWrite)
@@ -262,7 +264,7 @@ impl BugInjector {
         }
     }
 
-    /// Before a node gets a disk reply.
+    /// Called before a node receives a disk reply.
     pub(super) fn alter_disk_reply(&self, mut reply: DiskReply) -> DiskReply {
         assert!(
             !(self.is(Planted::Panics) && matches!(reply, DiskReply::Applied { .. })),
@@ -282,7 +284,7 @@ impl BugInjector {
         self.is(Planted::RepliesDropped) && matches!(reply, DiskReply::Read { .. }) && self.rng.chance(10)
     }
 
-    /// Before a message leaves; `None` drops it.
+    /// Called before a node sends a message. Returns `None` to drop it.
     pub(super) fn alter_message(
         &mut self,
         sender: &Node,
@@ -321,7 +323,7 @@ impl BugInjector {
             PeerMessage::Forward { request, deadline_ms, ask: Request::Write(mut write) }
                 if self.is(Planted::PutCoordinatedTwice) =>
             {
-                // The next coordinator takes it for a new put.
+                // The next coordinator treats it as a new put.
                 write.operation = OperationId { nonce: self.rng.bits(), ..write.operation };
                 Some(PeerMessage::Forward { request, deadline_ms, ask: Request::Write(write) })
             }
@@ -329,7 +331,7 @@ impl BugInjector {
                 let members = sender.membership();
                 let is_forgotten = match to {
                     Destination::Node { id, .. } => members.health(*id) == Some(Health::Down),
-                    // Nodes without a cluster need the seeds.
+                    // Nodes that have not joined a cluster yet must still reach the seed nodes.
                     Destination::Address(_) => sender.is_serving(),
                 };
                 (!is_forgotten).then_some(PeerMessage::Gossip(gossip))
@@ -338,7 +340,8 @@ impl BugInjector {
         }
     }
 
-    /// The node that gets a message instead of an owner that does not listen, if other nodes answer for it.
+    /// Picks a non-replica to receive a message meant for a replica that is not running. Its reply is later
+    /// attributed to that replica.
     pub(super) fn substitute(
         &mut self,
         from: usize,
@@ -350,13 +353,13 @@ impl BugInjector {
             PeerMessage::Replicate { request, .. } | PeerMessage::Fetch { request, .. } => *request,
             _ => return None,
         };
-        // Repairs expect no acknowledgement.
+        // Read repair expects no acknowledgement.
         let stranger = *strangers.first().filter(|_| request != RequestId::default())?;
         self.substitutes.insert((from, request, stranger), owner);
         Some(stranger)
     }
 
-    /// When a message arrives on a host whose wall clock shows `wall`.
+    /// Called when a message arrives at a host whose wall clock shows `wall`.
     pub(super) fn alter_arrival(
         &mut self,
         to: usize,
@@ -373,7 +376,7 @@ impl BugInjector {
                 let body = Body::Known { nonce: *nonce, boot_record: None };
                 DeliveryFate::As(from, PeerMessage::Gossip(Gossip { cluster: *cluster, body }))
             }
-            // Every clock that the node hears shows the mean of all clocks, and so does their median.
+            // Make every peer appear to report the mean of all clocks, so that the median equals the mean.
             PeerMessage::Gossip(Gossip { cluster, body: Body::Ack { number, wall: theirs, progress } })
                 if self.is(Planted::ClocksAveraged) =>
             {
@@ -384,7 +387,7 @@ impl BugInjector {
                 let body = Body::Ack { number: *number, wall, progress: *progress };
                 DeliveryFate::As(from, PeerMessage::Gossip(Gossip { cluster: *cluster, body }))
             }
-            // The sender seems to have a vote, so its claim is remembered.
+            // Make the sender appear readable, so that its claim is remembered.
             PeerMessage::Gossip(Gossip { cluster, body: Body::BootClaim(claim) })
                 if self.is(Planted::AskersRemembered) =>
             {
@@ -430,7 +433,7 @@ impl BugInjector {
     }
 }
 
-/// The message without the log progress of its sender.
+/// Clears the sender's log progress from a message.
 fn without_progress(mut message: PeerMessage) -> PeerMessage {
     match &mut message {
         PeerMessage::Stored { progress, .. }

@@ -1,6 +1,6 @@
-//! The catalog of planted bugs with the checkers that find them.
+//! The catalogue of planted bugs, with the checkers that find them.
 //!
-//! The searches use this table, and a test compares `docs/planted-bugs.md` with it.
+//! It drives the searches, and a test compares it with `docs/planted-bugs.md`.
 
 mod features;
 mod ring_changes;
@@ -13,19 +13,18 @@ use super::Planted;
 use super::profiles::{self, Profile};
 use crate::check::invariants::Invariant;
 
-/// One planted bug.
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) bug: Planted,
-    /// Its number in `docs/planted-bugs.md`; "own" and a number for bugs from our own model.
+    /// Its number in `docs/planted-bugs.md`. Most bugs from our own model have the prefix "own".
     pub(super) number: &'static str,
     pub(super) name: &'static str,
-    /// The store that shipped it, or our own model.
+    /// The store that shipped it, or another source.
     pub(super) seen_in: &'static str,
     pub(super) profile: Profile,
-    /// The checkers that may find it; others are ignored.
+    /// The checkers that may find it. Violations from other checkers are ignored.
     pub(super) checkers: &'static [Invariant],
-    /// The most seeds that the search may take, whatever the first one.
+    /// The maximum number of seeds that a search may take, from any starting seed.
     pub(super) budget: u64,
 }
 
@@ -38,12 +37,12 @@ use Invariant::{
 
 const OWN: &str = "our own model";
 
-/// All planted bugs but those of ring changes, listings and expiry.
+/// The bugs of the core protocol. The submodules list the others.
 const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::ActorSurvives,
         number: "1",
-        name: "the actor survives a restart",
+        name: "a node reuses its actor after a restart",
         seen_in: "Riak kv#679",
         profile: profiles::CRASHES,
         checkers: &[NoLostWrite, RegularReads, OneDotOneValue],
@@ -52,7 +51,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::ActorInTheBackup,
         number: "1b",
-        name: "the actor survives in a clean backup",
+        name: "a node reuses its actor after a clean backup is restored",
         seen_in: "Riak kv#679",
         profile: profiles::BACKUPS,
         checkers: &[NoLostWrite, OneDotOneValue],
@@ -61,7 +60,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::BareWrite,
         number: "3",
-        name: "the bare write is shipped instead of the merged record",
+        name: "the coordinator replicates only the new write, not the merged record",
         seen_in: "dotted version vector theory",
         profile: profiles::SWARM,
         checkers: &[NoLostWrite, RegularReads, NoResurrection],
@@ -70,7 +69,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::DurableBeforeTheSync,
         number: "4",
-        name: "acknowledged before the flush",
+        name: "a write is acknowledged before the log is synced",
         seen_in: "sled's default of 500 ms",
         profile: profiles::CRASHES,
         checkers: &[NoLostWrite, RegularReads, OneDotOneValue, Incarnations],
@@ -79,7 +78,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::ReadBeforeDurable,
         number: "5",
-        name: "a read answers from what is applied but not durable",
+        name: "a read returns data that is applied but not yet durable",
         seen_in: "scylladb#6299",
         profile: profiles::READ_AND_CRASH,
         checkers: &[DurableReads, RegularReads, NoLostWrite],
@@ -88,7 +87,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::HintForStrict,
         number: "6",
-        name: "a hint counts towards a strict W",
+        name: "a hint counts towards a strict write quorum",
         seen_in: "Dynamo's sloppy quorum",
         profile: profiles::HINTS,
         checkers: &[RegularReads],
@@ -97,7 +96,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::HintTriedOnce,
         number: "7",
-        name: "a hint is dropped after one replay",
+        name: "a hint is dropped after one delivery attempt",
         seen_in: "scylladb#7976",
         profile: profiles::HINTS,
         checkers: &[HintsDrain],
@@ -106,7 +105,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::PutCoordinatedTwice,
         number: "11",
-        name: "a put that is passed on is coordinated twice",
+        name: "a forwarded put is coordinated twice",
         seen_in: "Riak kv#1046",
         profile: profiles::RETRIES,
         checkers: &[NoResurrection, ExactSiblings],
@@ -115,7 +114,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::RetryIsANewPut,
         number: "12",
-        name: "a retry makes a second sibling",
+        name: "a retry creates a second sibling",
         seen_in: "Cassandra's counters",
         profile: profiles::RETRIES,
         checkers: &[NoResurrection, ExactSiblings],
@@ -124,7 +123,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::UnknownAsNotApplied,
         number: "13",
-        name: "an unknown outcome is answered as not applied",
+        name: "an unknown outcome is reported as not applied",
         seen_in: "scylladb#7258",
         profile: profiles::TIMEOUTS,
         checkers: &[Outcomes],
@@ -133,7 +132,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::SumsOutliveACrash,
         number: "14",
-        name: "the hash tree is not updated with the record across a crash",
+        name: "the hash tree does not match the records after a crash",
         seen_in: "Riak AAE",
         profile: profiles::CRASHES_AMONG_MANY,
         checkers: &[Convergence],
@@ -142,7 +141,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::LimitOnRepairs,
         number: "15",
-        name: "the limit of siblings holds for repairs too",
+        name: "the sibling limit also applies to repairs",
         seen_in: "Riak kv#1156",
         profile: profiles::SIBLINGS,
         checkers: &[Convergence, Liveness],
@@ -151,7 +150,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::FutureRefused,
         number: "16",
-        name: "a record ahead of the local clock is refused",
+        name: "a record with a timestamp ahead of the local clock is rejected",
         seen_in: OWN,
         profile: profiles::SKEW,
         checkers: &[Convergence, Liveness],
@@ -160,7 +159,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::OneDotForTwoPuts,
         number: "17",
-        name: "two puts of one millisecond get one dot",
+        name: "two puts in the same millisecond get the same dot",
         seen_in: "Riak 7954772f",
         profile: profiles::BUSY,
         checkers: &[OneDotOneValue],
@@ -169,7 +168,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::EqualDotsDropped,
         number: "17b",
-        name: "of equal dots with different bytes either is dropped, and nobody looks at dots",
+        name: "of two values with the same dot, one is silently dropped (dot checker disabled)",
         seen_in: "Riak 7954772f",
         profile: profiles::BUSY,
         checkers: &[NoLostWrite, RegularReads],
@@ -178,7 +177,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::DeadForgotten,
         number: "18",
-        name: "the dead are forgotten, so that halves never merge",
+        name: "nodes stop gossiping to members that are down, so a partition never heals",
         seen_in: "memberlist#222",
         profile: profiles::LONG_PARTITIONS,
         checkers: &[Liveness],
@@ -187,7 +186,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::IncarnationStays,
         number: "19",
-        name: "the incarnation is not raised at a restart",
+        name: "the incarnation is not raised on restart",
         seen_in: "scylladb#3331",
         profile: profiles::CRASHES,
         checkers: &[Incarnations],
@@ -196,7 +195,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::HearsayRoutes,
         number: "21",
-        name: "indirect liveness is taken for reachability",
+        name: "a node that gossip reports as alive is assumed to be reachable",
         seen_in: "scylladb#8488",
         profile: profiles::HURRY_BEHIND_CUTS,
         checkers: &[Liveness],
@@ -205,7 +204,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::LaterClockWins,
         number: "25",
-        name: "a merge keeps what has the later wall clock",
+        name: "a merge keeps only the value with the later wall-clock time",
         seen_in: "aphyr on last-writer-wins",
         profile: profiles::CONFLICTS,
         checkers: &[NoLostWrite, RegularReads],
@@ -214,7 +213,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::ContextOfSiblings,
         number: "26",
-        name: "a put answers with the record's context although siblings remain",
+        name: "a put returns the record's whole context although siblings remain",
         seen_in: OWN,
         profile: profiles::CONFLICTS,
         checkers: &[NoLostWrite, RegularReads],
@@ -223,7 +222,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::ContextOfAnotherKey,
         number: "27",
-        name: "the context of another key is accepted",
+        name: "another key's context is accepted",
         seen_in: OWN,
         profile: profiles::WRONG_CONTEXTS,
         checkers: &[NoLostWrite, RegularReads, Outcomes, ExactSiblings],
@@ -241,7 +240,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::LastAttemptDecides,
         number: "31",
-        name: "the outcome of an operation is that of its last attempt",
+        name: "an operation reports the outcome of its last attempt only",
         seen_in: OWN,
         profile: profiles::TIMEOUTS,
         checkers: &[Outcomes],
@@ -250,7 +249,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::LostAsAbsent,
         number: "32",
-        name: "a lost record is answered as absent",
+        name: "a lost record is reported as absent",
         seen_in: OWN,
         profile: profiles::CRASHES,
         checkers: &[NoLostWrite, RegularReads],
@@ -259,7 +258,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::ClockFollowsTheWall,
         number: "own 1",
-        name: "an actor's clock follows the wall when that goes back",
+        name: "an actor's clock follows the wall clock backwards",
         seen_in: OWN,
         profile: profiles::JUMPS,
         checkers: &[OneDotOneValue],
@@ -268,7 +267,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::AckUnchecked,
         number: "own 2",
-        name: "the entry in an acknowledgement is not checked",
+        name: "the context entry in an acknowledgement is not checked",
         seen_in: OWN,
         profile: profiles::UNMERGED_ACKS,
         checkers: &[NoLostWrite, RegularReads],
@@ -277,7 +276,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::ForwardedAgain,
         number: "own 3",
-        name: "what was passed on is passed on again, in a circle",
+        name: "a forwarded request is forwarded again, in a cycle",
         seen_in: OWN,
         profile: profiles::SKEW,
         checkers: &[NoMalfunction, Liveness],
@@ -286,7 +285,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::StrangersAnswer,
         number: "own 4",
-        name: "a node answers for a slot that it does not own",
+        name: "a node replies for a slot that it is not a replica of",
         seen_in: OWN,
         profile: profiles::ABSENCES,
         checkers: &[NoLostWrite, RegularReads],
@@ -295,7 +294,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::LoggedAsNotApplied,
         number: "own 5",
-        name: "a coordinator that has logged answers not applied",
+        name: "a coordinator reports not applied after it has logged the write",
         seen_in: OWN,
         profile: profiles::TIMEOUTS,
         checkers: &[Outcomes],
@@ -304,7 +303,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::AtomicInNameOnly,
         number: "own 6",
-        name: "an atomic read is answered before its write-back",
+        name: "an atomic read returns before its write-back",
         seen_in: "Attiya, Bar-Noy and Dolev, 1995",
         profile: profiles::ATOMIC,
         checkers: &[AtomicReads],
@@ -313,7 +312,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::ReapWithoutAll,
         number: "8",
-        name: "a tombstone is reaped with one owner down",
+        name: "a tombstone is garbage-collected while a replica is down",
         seen_in: "Cassandra's gc_grace",
         profile: profiles::REAPS,
         checkers: &[NoResurrection, RegularReads, Convergence, Liveness, ExactSiblings],
@@ -322,7 +321,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::HintsAreNoObstacle,
         number: "9",
-        name: "a tombstone is reaped while a hint holds an older dot",
+        name: "a tombstone is garbage-collected while a hint holds an older dot",
         seen_in: "scylladb#23712",
         profile: profiles::REAPED_HINTS,
         checkers: &[NoResurrection, RegularReads, Convergence, ExactSiblings, HonestContexts],
@@ -331,7 +330,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::LateMeetsRecreated,
         number: "10",
-        name: "a late fallback record meets a re-created key",
+        name: "a delayed record from before tombstone GC is merged into the recreated key",
         seen_in: "Riak kv#1094",
         profile: profiles::ECHOES,
         checkers: &[NoResurrection, RegularReads, Convergence, ExactSiblings, HonestContexts],
@@ -340,7 +339,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::LateAccepted,
         number: "28",
-        name: "a late repair is accepted after a reap",
+        name: "a delayed repair is accepted after tombstone GC",
         seen_in: OWN,
         profile: profiles::ECHOES,
         checkers: &[NoResurrection, RegularReads, Convergence, ExactSiblings, HonestContexts],
@@ -349,7 +348,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::FeedMerges,
         number: "29",
-        name: "replay or feeding merges instead of replacing",
+        name: "log replay or a memtable flush merges records instead of replacing them",
         seen_in: OWN,
         profile: profiles::LAGGING_REAPS,
         checkers: &[NoResurrection, RegularReads, Convergence, ExactSiblings, HonestContexts],
@@ -358,7 +357,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::LogCutInTheMiddle,
         number: "30",
-        name: "the log is cut at a bad entry in the middle",
+        name: "the log is truncated at a corrupt entry in the middle",
         seen_in: OWN,
         profile: profiles::DAMAGED_LOGS,
         checkers: &[NoLostWrite, RegularReads, DurableReads, HonestContexts, Incarnations],
@@ -367,7 +366,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::ActorKept,
         number: "2",
-        name: "the actor is kept after what it wrote was lost",
+        name: "a node keeps its actor after losing that actor's writes",
         seen_in: "Riak kv#1643",
         profile: profiles::ROT,
         checkers: &[NoLostWrite, RegularReads, HonestContexts],
@@ -376,7 +375,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::VotelessAnswers,
         number: "32b",
-        name: "a node without a vote answers that what it lost is absent",
+        name: "a replica that is not readable reports lost keys as absent",
         seen_in: OWN,
         profile: profiles::LOST_DISKS,
         checkers: &[RegularReads, AtomicReads, DurableReads],
@@ -385,7 +384,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::VoteBeforeTheRefill,
         number: "own 7",
-        name: "a node votes as soon as the others know of its loss",
+        name: "a replica becomes readable as soon as the others know of its data loss, before the rebuild",
         seen_in: OWN,
         profile: profiles::LOST_DISKS,
         checkers: &[RegularReads, AtomicReads, DurableReads],
@@ -394,7 +393,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::BackupsUnnoticed,
         number: "own 8",
-        name: "nobody remembers how far a node had got",
+        name: "members do not remember a node's log position, so a stale backup goes undetected",
         seen_in: OWN,
         profile: profiles::OLD_COPIES,
         checkers: &[NoMalfunction],
@@ -403,7 +402,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::SilentAcks,
         number: "own 9",
-        name: "an acknowledgement does not say how far its node has got",
+        name: "an acknowledgement omits the sender's log position",
         seen_in: OWN,
         profile: profiles::OLD_COPIES,
         checkers: &[NoMalfunction],
@@ -412,7 +411,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::AskersRemembered,
         number: "own 10",
-        name: "a clone that asks is remembered, and its original taken for the older one",
+        name: "a clone's boot claim is recorded, so the original is mistaken for the stale copy",
         seen_in: OWN,
         profile: profiles::CLONES,
         checkers: &[NoMalfunction],
@@ -421,7 +420,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::AttemptsAfterTheReap,
         number: "own 11",
-        name: "an attempt is executed when what the first one did is forgotten",
+        name: "a retry is executed after tombstone GC has removed all trace of the first attempt",
         seen_in: OWN,
         profile: profiles::LATE_ATTEMPTS,
         checkers: &[NoResurrection, ExactSiblings],
@@ -430,7 +429,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::ContextsKept,
         number: "own 12",
-        name: "contexts keep the actors that write no more",
+        name: "contexts keep actors that no longer write",
         seen_in: OWN,
         profile: profiles::SHORT_CONTEXTS,
         checkers: &[Liveness],
@@ -439,7 +438,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::RecordsUnbounded,
         number: "own 13",
-        name: "values are bounded, and the record that they make is not",
+        name: "the size of a value is limited, but the size of the record is not",
         seen_in: OWN,
         profile: profiles::SMALL_RECORDS,
         checkers: &[Bounds],
@@ -448,7 +447,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::HintsBeforeTheScan,
         number: "own 14",
-        name: "a node keeps new hints before it has found those of its former life",
+        name: "a restarted node accepts new hints before it has scanned its existing ones",
         seen_in: OWN,
         profile: profiles::FEW_HINTS,
         checkers: &[Bounds],
@@ -457,7 +456,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::RefillOfOnePage,
         number: "own 15",
-        name: "a refill ends with the first page of a slot",
+        name: "a rebuild stops after the first page of a slot",
         seen_in: OWN,
         profile: profiles::CROWDED_LOSSES,
         checkers: &[NoLostWrite, RegularReads, DurableReads],
@@ -466,7 +465,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::ExchangeOfOnePage,
         number: "own 16",
-        name: "an exchange compares the first page of a slot only",
+        name: "anti-entropy compares only the first page of a slot",
         seen_in: OWN,
         profile: profiles::CROWDED_ABSENCES,
         checkers: &[Convergence],
@@ -475,7 +474,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::HintScanOfOnePage,
         number: "own 17",
-        name: "a node finds the first page of its hints again, and no more",
+        name: "the hint scan after a restart stops after the first page",
         seen_in: OWN,
         profile: profiles::CROWDED_HINTS,
         checkers: &[HintsKnown],
@@ -484,7 +483,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::HoldersKept,
         number: "own 18",
-        name: "who has kept a hint is never struck off the register",
+        name: "nodes are never removed from the hint-holder list",
         seen_in: OWN,
         profile: profiles::REAPS_IN_THE_END,
         checkers: &[DeletionsForgotten],
@@ -493,7 +492,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::RepliesDropped,
         number: "own 19",
-        name: "the disk executes a read and does not reply",
+        name: "the disk executes a read but never replies",
         seen_in: OWN,
         profile: profiles::CONFLICTS,
         checkers: &[RequestsEnd],
@@ -502,7 +501,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::AcksNameEverybody,
         number: "own 20",
-        name: "an answer names all owners, whoever has acknowledged",
+        name: "a write response lists nodes that have not acknowledged the write",
         seen_in: OWN,
         profile: profiles::BUSY,
         checkers: &[HonestAnswers],
@@ -511,7 +510,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::HintedWhenAsked,
         number: "own 21",
-        name: "an answer names who was asked to keep a hint and has not said that it does",
+        name: "a write response lists a hint holder that has not acknowledged the hint",
         seen_in: OWN,
         profile: profiles::HINTS,
         checkers: &[HonestAnswers],
@@ -520,7 +519,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::VotelessCounted,
         number: "own 22",
-        name: "a slot is refilled from owners that have lost it, too",
+        name: "a slot is rebuilt from replicas that have also lost it",
         seen_in: OWN,
         profile: profiles::OVERLAPPING_LOSSES,
         checkers: &[NoLostWrite, RegularReads, DurableReads],
@@ -529,7 +528,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::ZonesUntold,
         number: "own 23",
-        name: "nodes are placed as if all of them stood in one zone",
+        name: "placement ignores zones",
         seen_in: OWN,
         profile: profiles::SWARM,
         checkers: &[ZonesSpread],
@@ -538,7 +537,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::ClocksAveraged,
         number: "own 24",
-        name: "a node's time is the mean of all clocks",
+        name: "node time is the mean of all clocks, not the median",
         seen_in: OWN,
         profile: profiles::SKEW,
         checkers: &[CommonTime],
@@ -547,7 +546,7 @@ const CATALOG: &[Entry] = &[
     Entry {
         bug: Planted::FencedLivesOn,
         number: "own 25",
-        name: "a process lives on although it hears that its node was recovered elsewhere",
+        name: "a process keeps running after it learns that its node was recovered elsewhere",
         seen_in: OWN,
         profile: profiles::ZOMBIES,
         checkers: &[OneProcess],
@@ -555,12 +554,10 @@ const CATALOG: &[Entry] = &[
     },
 ];
 
-/// All planted bugs.
 pub(super) fn all() -> impl Iterator<Item = &'static Entry> {
     CATALOG.iter().chain(RING_CHANGES).chain(FEATURES).chain(SHARED_KEYS)
 }
 
-/// The entry of a planted bug.
 pub(super) fn entry(bug: Planted) -> &'static Entry {
-    all().find(|entry| entry.bug == bug).expect("every bug is in the catalog")
+    all().find(|entry| entry.bug == bug).expect("every bug is in the catalogue")
 }

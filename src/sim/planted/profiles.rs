@@ -1,7 +1,8 @@
-//! The profiles of planted bugs: nodes, faults and clients under which a bug is found early. The kinds of faults
-//! are those of the swarm, but some are more severe, and some clients are busier or more impatient than any drawn
-//! ones, so a search takes tens of seeds instead of thousands. The control keeps this fair: without the bug the
-//! same seed has no violation.
+//! Profiles for planted bugs: the nodes, faults and clients that expose a bug quickly.
+//!
+//! The fault kinds are those of ordinary runs, but some faults are more severe, and some clients are busier
+//! or less patient, so a search takes tens of seeds instead of thousands. The control run keeps this fair:
+//! the same seed must pass without the bug.
 
 mod crowded;
 mod features;
@@ -19,7 +20,7 @@ use super::super::network::NetworkConditions;
 use super::super::workload::Profile as Clients;
 use crate::protocol::config::{HintConfig, Limits};
 
-/// The conditions of a search. `None` means drawn from the seed.
+/// The parameters of a search. A field that is `None` is derived from the seed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Profile {
     /// The description in `docs/planted-bugs.md`.
@@ -27,30 +28,29 @@ pub(super) struct Profile {
     pub(super) nodes: Option<u16>,
     pub(super) replicas: u8,
     pub(super) keys: Option<u32>,
-    /// How long the faults go on, in seconds.
+    /// How long faults are injected, in seconds.
     pub(super) seconds: u64,
-    /// The number of clients.
     pub(super) client_count: Option<u32>,
-    /// A further fault that a correct store survives, as far as the checkers of the bug see.
+    /// An additional fault that a correct store survives, as far as the bug's checkers can tell.
     pub(super) extra_fault: Option<ExtraFault>,
     pub(super) faults: fn(&mut Swarm),
     pub(super) clients: fn(&mut Clients),
 }
 
-/// A fault that the simulation does not have otherwise.
+/// A fault that ordinary runs do not have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExtraFault {
-    /// The directory of one node is copied after a stop in good order and restored after later ones.
+    /// One node's data directory is backed up after a clean shutdown, and restored after later ones.
     RestoredBackup,
-    /// Now and then a replica loses a record on its way to the disk and acknowledges it with its old state.
+    /// A replica occasionally drops a record before it reaches the disk, but still acknowledges it.
     UnmergedAcks,
-    /// Hints are delivered with an epoch that no round has reached, so that they never count as late.
+    /// Hints are delivered under a GC epoch that no round has reached, so they are never rejected as stale.
     AgelessHints,
 }
 
-/// Whatever the seed draws.
+/// The base profile, in which the seed determines the faults and the workload.
 pub(super) const SWARM: Profile = Profile {
-    description: "whatever the seed draws",
+    description: "faults and workload derived from the seed",
     nodes: None,
     replicas: 3,
     keys: None,
@@ -61,9 +61,10 @@ pub(super) const SWARM: Profile = Profile {
     clients: |_| {},
 };
 
-/// Frequent crashes, three in ten with the loss of the disk, and a slow network.
+/// Frequent crashes, 30% of which lose the disk, on a slow network.
 pub(super) const LOST_DISKS: Profile = Profile {
-    description: "3 nodes, 20 keys, every third write blind; a slow network; crashes, three in ten of which cost the disk",
+    description: "3 nodes, 20 keys, a third of the writes blind; a slow network; crashes, 30% of which \
+                  lose the disk",
     nodes: Some(3),
     keys: Some(20),
     seconds: 30,
@@ -82,9 +83,10 @@ pub(super) const LOST_DISKS: Profile = Profile {
     ..SWARM
 };
 
-/// With five replicas, of which two may be lost at a time.
+/// Five replicas, two of which may lose their disks at the same time.
 pub(super) const OVERLAPPING_LOSSES: Profile = Profile {
-    description: "5 nodes and replicas, 20 keys, every third write blind; a slow network that loses every fourth message; crashes, six in ten of which cost the disk",
+    description: "5 nodes, 5 replicas, 20 keys, a third of the writes blind; a slow network with 25% message \
+                  loss; crashes, 60% of which lose the disk",
     nodes: Some(5),
     replicas: 5,
     faults: |swarm| {
@@ -95,9 +97,10 @@ pub(super) const OVERLAPPING_LOSSES: Profile = Profile {
     ..LOST_DISKS
 };
 
-/// Frequent crashes, some followed by an older copy of the disk, and a slow network.
+/// Frequent crashes, some followed by a restore from a stale backup, on a slow network.
 pub(super) const OLD_COPIES: Profile = Profile {
-    description: "3 nodes, 20 keys, every third write blind; a slow network; crashes, after some of which an old copy of the disk is back",
+    description: "3 nodes, 20 keys, a third of the writes blind; a slow network; crashes, some followed by a \
+                  restore from a stale backup",
     faults: |swarm| {
         *swarm = single_faults(&[FaultKind::Crash], 700, 1_500);
         swarm.conditions.delay_spread = Duration::from_millis(100);
@@ -107,9 +110,10 @@ pub(super) const OLD_COPIES: Profile = Profile {
     ..LOST_DISKS
 };
 
-/// Second processes from copies of directories in use, and a slow network.
+/// A second process starts from a copy of a live data directory, on a slow network.
 pub(super) const CLONES: Profile = Profile {
-    description: "5 nodes, 20 keys, every third write blind; a slow network; clones beside their originals",
+    description: "5 nodes, 20 keys, a third of the writes blind; a slow network; clones that run alongside \
+                  their originals",
     nodes: Some(5),
     faults: |swarm| {
         *swarm = single_faults(&[FaultKind::Clone], 700, 1_500);
@@ -118,9 +122,10 @@ pub(super) const CLONES: Profile = Profile {
     ..LOST_DISKS
 };
 
-/// Running machines that are declared lost and recovered elsewhere.
+/// Machines keep running after they are declared lost and their nodes are recovered elsewhere.
 pub(super) const ZOMBIES: Profile = Profile {
-    description: "3 nodes, 20 keys, every third write blind; a slow network; machines that run on when their node is recovered elsewhere",
+    description: "3 nodes, 20 keys, a third of the writes blind; a slow network; machines that keep running \
+                  after their node is recovered elsewhere",
     faults: |swarm| {
         *swarm = single_faults(&[], 700, 1_500);
         swarm.conditions.delay_spread = Duration::from_millis(100);
@@ -131,7 +136,7 @@ pub(super) const ZOMBIES: Profile = Profile {
 
 /// No faults; few keys with many conflicts.
 pub(super) const CONFLICTS: Profile = Profile {
-    description: "no faults; 3 keys, every third write blind",
+    description: "no faults; 3 keys, a third of the writes blind",
     keys: Some(3),
     seconds: 5,
     faults: |swarm| *swarm = Swarm::calm(),
@@ -144,7 +149,7 @@ pub(super) const CONFLICTS: Profile = Profile {
 
 /// Crashes right after a disk has applied a write, and slow syncs.
 pub(super) const CRASHES: Profile = Profile {
-    description: "crashes, many right after *applied*; slow syncs",
+    description: "crashes, many right after a write is applied; slow syncs",
     keys: Some(6),
     faults: |swarm| {
         *swarm = single_faults(&[FaultKind::Crash], 1_000, 3_000);
@@ -158,9 +163,10 @@ pub(super) const CRASHES: Profile = Profile {
     ..SWARM
 };
 
-/// The same with many keys that are hardly ever read, so that what a crash lost is still missing at the end.
+/// Like `CRASHES`, but with many keys that are rarely read, so that read repair does not restore what a crash
+/// has lost.
 pub(super) const CRASHES_AMONG_MANY: Profile = Profile {
-    description: "crashes, many right after *applied*; slow syncs; blind puts to 400 keys",
+    description: "crashes, many right after a write is applied; slow syncs; blind puts to 400 keys",
     keys: Some(400),
     clients: |clients| {
         calm(clients);
@@ -169,9 +175,9 @@ pub(super) const CRASHES_AMONG_MANY: Profile = Profile {
     ..CRASHES
 };
 
-/// One node is stopped repeatedly, and old copies of its directory are restored.
+/// Nodes are shut down repeatedly, and one of them is restored from a stale backup.
 pub(super) const BACKUPS: Profile = Profile {
-    description: "stops in good order; a copy of one node's directory is put back now and then",
+    description: "clean shutdowns; one node is occasionally restored from a backup",
     nodes: Some(3),
     keys: Some(3),
     seconds: 30,
@@ -184,9 +190,9 @@ pub(super) const BACKUPS: Profile = Profile {
     ..SWARM
 };
 
-/// Clients and nodes that retry, in a network with loss and delay.
+/// Clients and nodes retry on a slow, lossy network.
 pub(super) const RETRIES: Profile = Profile {
-    description: "answers and messages lost or late; up to 4 attempts; overwrites and deletes; 2 keys",
+    description: "responses and messages lost or delayed; up to 4 attempts; overwrites and deletes; 2 keys",
     nodes: Some(5),
     keys: Some(2),
     seconds: 20,
@@ -206,9 +212,9 @@ pub(super) const RETRIES: Profile = Profile {
     ..SWARM
 };
 
-/// The same with impatient clients.
+/// Impatient clients time out during partitions and pauses.
 pub(super) const TIMEOUTS: Profile = Profile {
-    description: "partitions and pauses; clients that wait for less than a second",
+    description: "partitions and pauses; clients that time out in under a second",
     keys: Some(6),
     seconds: 15,
     faults: |swarm| {
@@ -223,8 +229,8 @@ pub(super) const TIMEOUTS: Profile = Profile {
     ..SWARM
 };
 
-/// Separated coordinators that each fill keys with siblings. More keys than the healed core writes, since a write
-/// there resolves the siblings.
+/// Partitioned coordinators each fill keys with siblings. There are more keys than the healed majority writes
+/// in the liveness phase, because such a write resolves the siblings.
 pub(super) const SIBLINGS: Profile = Profile {
     description: "partitions; blind puts to 24 keys; at most 3 siblings",
     nodes: Some(5),
@@ -253,7 +259,7 @@ pub(super) const SKEW: Profile = Profile {
     ..SWARM
 };
 
-/// Wall clocks that jump by little, and many writes.
+/// Small wall clock jumps, and many writes.
 pub(super) const JUMPS: Profile = Profile {
     description: "wall clocks that jump by up to 300 ms; many writes",
     nodes: Some(3),
@@ -273,7 +279,7 @@ pub(super) const JUMPS: Profile = Profile {
 
 /// Many writes in the same millisecond.
 pub(super) const BUSY: Profile = Profile {
-    description: "no faults; many writes at once to few keys",
+    description: "no faults; many concurrent writes to few keys",
     nodes: Some(3),
     keys: Some(2),
     seconds: 5,
@@ -286,9 +292,9 @@ pub(super) const BUSY: Profile = Profile {
     ..SWARM
 };
 
-/// Partitions that last until the halves take each other for dead.
+/// Partitions last until each side considers the other down.
 pub(super) const LONG_PARTITIONS: Profile = Profile {
-    description: "partitions that last until the halves believe each other dead",
+    description: "partitions that last until each side considers the other down",
     nodes: Some(5),
     keys: Some(6),
     seconds: 40,
@@ -297,9 +303,9 @@ pub(super) const LONG_PARTITIONS: Profile = Profile {
     ..SWARM
 };
 
-/// Clients that use contexts of other keys, or damaged ones.
+/// Clients send corrupt contexts, or contexts of other keys.
 pub(super) const WRONG_CONTEXTS: Profile = Profile {
-    description: "no faults; writes with a context of another key or with a bit of it changed",
+    description: "no faults; writes with another key's context, or with one bit of the context flipped",
     clients: |clients| {
         calm(clients);
         clients.weights = [30, 30, 10, 0, 0, 0, 20];
@@ -307,9 +313,10 @@ pub(super) const WRONG_CONTEXTS: Profile = Profile {
     ..CONFLICTS
 };
 
-/// Coordinators that crash before their writes are durable, and whose messages are lost.
+/// Coordinators crash before their writes are durable, and their messages are lost.
 pub(super) const READ_AND_CRASH: Profile = Profile {
-    description: "crashes right after *applied*, slow syncs, lost messages; reads of every level",
+    description: "crashes right after a write is applied, slow syncs, lost messages; reads at every \
+                  consistency level",
     nodes: Some(3),
     keys: Some(3),
     faults: |swarm| {
@@ -327,9 +334,9 @@ pub(super) const READ_AND_CRASH: Profile = Profile {
     ..SWARM
 };
 
-/// Atomic reads concurrent with writes whose messages are late.
+/// Atomic reads race with writes whose messages are delayed.
 pub(super) const ATOMIC: Profile = Profile {
-    description: "messages late or lost; most reads atomic; 2 keys",
+    description: "messages delayed or lost; most reads atomic; 2 keys",
     nodes: Some(5),
     keys: Some(2),
     seconds: 15,
@@ -347,9 +354,9 @@ pub(super) const ATOMIC: Profile = Profile {
     ..SWARM
 };
 
-/// Deletions that are forgotten at once, while nodes stop and start.
+/// Tombstones are garbage-collected almost at once, while nodes crash and restart.
 pub(super) const REAPS: Profile = Profile {
-    description: "crashes and partitions; many deletes, forgotten after a second; 8 keys",
+    description: "crashes and partitions; many deletes, with tombstone GC after a second; 8 keys",
     nodes: Some(4),
     keys: Some(8),
     seconds: 30,
@@ -363,9 +370,10 @@ pub(super) const REAPS: Profile = Profile {
     ..SWARM
 };
 
-/// Deletions that are forgotten at once, and messages that are repeated after that.
+/// Tombstones are garbage-collected almost at once, and old messages are delivered again afterwards.
 pub(super) const ECHOES: Profile = Profile {
-    description: "many deletes, forgotten after a second; messages that arrive once more, much later; 4 keys",
+    description: "many deletes, with tombstone GC after a second; messages delivered again much later; 4 \
+                  keys",
     nodes: Some(4),
     keys: Some(4),
     seconds: 40,
@@ -384,10 +392,11 @@ pub(super) const ECHOES: Profile = Profile {
     ..SWARM
 };
 
-/// Owners that are down for so long that others keep hints for them, and come back to deletions that are forgotten
-/// at once.
+/// Replicas are unreachable for long enough that other nodes hold hints for them. Once they are back,
+/// tombstones are garbage-collected almost at once.
 pub(super) const REAPED_HINTS: Profile = Profile {
-    description: "links and groups cut off for seconds among 6 nodes; many deletes, forgotten after a second; hints look ageless; 6 keys",
+    description: "links and groups cut off for seconds among 6 nodes; many deletes, with tombstone GC after \
+                  a second; hints never rejected as stale; 6 keys",
     nodes: Some(6),
     keys: Some(6),
     seconds: 40,
@@ -403,9 +412,9 @@ pub(super) const REAPED_HINTS: Profile = Profile {
     ..SWARM
 };
 
-/// Stores that lag far behind their logs, and deletions that are forgotten at once.
+/// Stores lag far behind their logs, and tombstones are garbage-collected almost at once.
 pub(super) const LAGGING_REAPS: Profile = Profile {
-    description: "stores that lag behind their logs; many deletes, forgotten after a second; 4 keys",
+    description: "stores that lag behind their logs; many deletes, with tombstone GC after a second; 4 keys",
     nodes: Some(3),
     keys: Some(4),
     seconds: 40,
@@ -417,9 +426,10 @@ pub(super) const LAGGING_REAPS: Profile = Profile {
     ..SWARM
 };
 
-/// Clients whose later attempts arrive when the value was deleted and the deletion forgotten.
+/// Retries arrive after the value has been deleted and its tombstone garbage-collected.
 pub(super) const LATE_ATTEMPTS: Profile = Profile {
-    description: "answers and messages lost; attempts several seconds apart; many deletes, forgotten after a second; 20 keys",
+    description: "responses lost; retries several seconds apart; many deletes, with tombstone GC after a \
+                  second; 20 keys",
     nodes: Some(4),
     keys: Some(20),
     seconds: 40,
@@ -437,9 +447,9 @@ pub(super) const LATE_ATTEMPTS: Profile = Profile {
     ..SWARM
 };
 
-/// Frequent starts, and contexts with room for few actors.
+/// Frequent restarts, with a low limit on the actors in a context.
 pub(super) const SHORT_CONTEXTS: Profile = Profile {
-    description: "crashes; writes to 2 keys, whose contexts take 32 actors",
+    description: "crashes; writes to 2 keys, with contexts limited to 32 actors",
     nodes: Some(3),
     keys: Some(2),
     seconds: 60,
@@ -452,9 +462,9 @@ pub(super) const SHORT_CONTEXTS: Profile = Profile {
     ..SWARM
 };
 
-/// Records that may not grow.
+/// A low limit on the size of a record.
 pub(super) const SMALL_RECORDS: Profile = Profile {
-    description: "no faults; blind puts to 3 keys, whose records take 300 bytes",
+    description: "no faults; blind puts to 3 keys, with records limited to 300 bytes",
     clients: |clients| {
         (CONFLICTS.clients)(clients);
         clients.weights = [10, 0, 90, 0, 0, 0, 0];
@@ -463,9 +473,9 @@ pub(super) const SMALL_RECORDS: Profile = Profile {
     ..CONFLICTS
 };
 
-/// Logs that are damaged in the middle, with stores that lag far behind them.
+/// Logs are corrupted in the middle, while stores lag far behind them.
 pub(super) const DAMAGED_LOGS: Profile = Profile {
-    description: "crashes, some of which damage the log; stores that lag behind their logs; 6 keys",
+    description: "crashes, some of which corrupt the log; stores that lag behind their logs; 6 keys",
     nodes: Some(3),
     keys: Some(6),
     faults: |swarm| {
@@ -480,9 +490,9 @@ pub(super) const DAMAGED_LOGS: Profile = Profile {
     ..SWARM
 };
 
-/// Damaged records, blind writes, and a network so bad that a refill takes long.
+/// Corrupt records, blind writes, and a network so poor that a rebuild takes a long time.
 pub(super) const ROT: Profile = Profile {
-    description: "records that rot; a slow network that loses every fifth message; blind puts to 2 keys",
+    description: "corrupt records; a slow network with 20% message loss; blind puts to 2 keys",
     nodes: Some(3),
     keys: Some(2),
     seconds: 40,
@@ -498,9 +508,10 @@ pub(super) const ROT: Profile = Profile {
     ..SWARM
 };
 
-/// Replicas that acknowledge records which they lost.
+/// Replicas acknowledge records that they have dropped.
 pub(super) const UNMERGED_ACKS: Profile = Profile {
-    description: "now and then a replica loses a record on its way to the disk and acknowledges it with what it has",
+    description: "a replica occasionally drops a record before it reaches the disk, but still acknowledges \
+                  it",
     keys: Some(4),
     extra_fault: Some(ExtraFault::UnmergedAcks),
     clients: |clients| {
@@ -510,9 +521,9 @@ pub(super) const UNMERGED_ACKS: Profile = Profile {
     ..CONFLICTS
 };
 
-/// Owners that are down when they are asked.
+/// Replicas are often down when a request is sent to them.
 pub(super) const ABSENCES: Profile = Profile {
-    description: "short crashes one after the other",
+    description: "brief crashes in quick succession",
     nodes: Some(5),
     keys: Some(4),
     seconds: 15,
@@ -524,7 +535,7 @@ pub(super) const ABSENCES: Profile = Profile {
     ..SWARM
 };
 
-/// Owners that are unreachable for long enough to be detected, with enough other nodes to keep hints.
+/// Replicas are unreachable for long enough to be suspected, and there are enough other nodes to hold hints.
 pub(super) const HINTS: Profile = Profile {
     description: "partitions and crashes of several seconds among 6 nodes; 6 keys; some writes sloppy",
     nodes: Some(6),
@@ -538,9 +549,10 @@ pub(super) const HINTS: Profile = Profile {
     ..SWARM
 };
 
-/// Many deletions while owners are down, and a run that waits until they are forgotten.
+/// Many deletes while replicas are down. The run waits for tombstone GC at the end.
 pub(super) const REAPS_IN_THE_END: Profile = Profile {
-    description: "partitions and crashes of several seconds among 6 nodes; many deletes, forgotten after a second; 40 keys",
+    description: "partitions and crashes of several seconds among 6 nodes; many deletes, with tombstone GC \
+                  after a second; 40 keys",
     keys: Some(40),
     clients: |clients| {
         (HINTS.clients)(clients);
@@ -551,9 +563,10 @@ pub(super) const REAPS_IN_THE_END: Profile = Profile {
     ..HINTS
 };
 
-/// Nodes that only some others reach, and clients with time for one attempt only.
+/// Some nodes can reach only some of the others, and clients have time for only one attempt.
 pub(super) const HURRY_BEHIND_CUTS: Profile = Profile {
-    description: "single links cut, some of them for good; the healed core owes an answer within 800 ms; 24 keys",
+    description: "single links dropped, some permanently; the healed majority must respond within 800 ms; \
+                  24 keys",
     nodes: Some(5),
     keys: Some(24),
     seconds: 5,
@@ -566,7 +579,7 @@ pub(super) const HURRY_BEHIND_CUTS: Profile = Profile {
     ..SWARM
 };
 
-/// Faults of these kinds only.
+/// A fault configuration with only these kinds of fault.
 fn single_faults(kinds: &[FaultKind], interval_ms: u64, span_max_ms: u64) -> Swarm {
     Swarm {
         kinds: kinds.iter().copied().collect(),
@@ -578,7 +591,8 @@ fn single_faults(kinds: &[FaultKind], interval_ms: u64, span_max_ms: u64) -> Swa
     }
 }
 
-/// Clients with pauses that read, read and write back, and write blindly, at level majority.
+/// The baseline clients: mostly reads, read-modify-writes and blind puts, all at the majority level, with
+/// pauses in between.
 fn calm(clients: &mut Clients) {
     clients.think_max = Duration::from_millis(100);
     clients.attempt = Duration::from_millis(500);

@@ -1,8 +1,9 @@
-//! Every planted bug is found by one of its checkers within its number of seeds, and without the bug nothing is
-//! found.
+//! Checks that each planted bug is found by one of its checkers within its budget of seeds, and that nothing
+//! is found without the bug.
 //!
-//! `cargo test --lib planted` searches each bug once. `STARLING_BANK=full cargo test --lib planted -- --nocapture`
-//! searches each from [`STARTS`] first seeds and prints the table of `docs/planted-bugs.md`.
+//! `cargo test --lib planted` searches for each bug once.
+//! `STARLING_BANK=full cargo test --lib planted -- --nocapture` searches from [`STARTS`] starting seeds, and
+//! prints the table for `docs/planted-bugs.md`.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -17,10 +18,10 @@ use super::{PlantMode, Planted};
 use crate::check::invariants::Invariant;
 use crate::protocol::ring::replicas::Replicas;
 
-/// The number of first seeds in a full run.
+/// The number of starting seeds in a full run.
 const STARTS: u64 = 10;
 
-/// The distance between first seeds, larger than any budget.
+/// The distance between starting seeds. It exceeds every budget, so searches do not overlap.
 const START_DISTANCE: u64 = 1_000_000;
 
 /// The measurements of a full run.
@@ -38,7 +39,7 @@ struct Find {
     invariant: Invariant,
 }
 
-/// Runs one seed with the profile of a bug.
+/// Runs one seed with a bug's profile.
 fn try_seed(planting: PlantMode, profile: &Profile, seed: u64) -> Report {
     run_checked(&Options {
         planted: Some(planting),
@@ -51,7 +52,7 @@ fn try_seed(planting: PlantMode, profile: &Profile, seed: u64) -> Report {
     })
 }
 
-/// Searches a bug from a first seed on, and checks that the seed that shows it is clean without it.
+/// Searches for a bug, starting at seed `first`. Checks that the seed that exposes it passes without the bug.
 fn search(entry: &Entry, first: u64) -> Find {
     for seeds in 1..=entry.budget {
         let seed = first + seeds - 1;
@@ -62,20 +63,20 @@ fn search(entry: &Entry, first: u64) -> Find {
         };
         assert!(entry.checkers.contains(&found.invariant), "{:?}, seed {seed}: {found}", entry.bug);
         assert_clean(entry, seed);
-        println!("{:?} was found with {seeds} seeds, under seed {seed}: {found}", entry.bug);
+        println!("{:?} was found after {seeds} seeds, with seed {seed}: {found}", entry.bug);
         return Find { seeds, invariant: found.invariant };
     }
-    panic!("{:?} was not found within {} seeds from seed {first} on", entry.bug, entry.budget);
+    panic!("{:?} was not found within {} seeds, starting at seed {first}", entry.bug, entry.budget);
 }
 
 fn assert_clean(entry: &Entry, seed: u64) {
     let control = try_seed(PlantMode::Control(entry.bug), &entry.profile, seed);
     let what = control.violations.first().map(ToString::to_string).unwrap_or_default();
-    assert!(what.is_empty(), "without {:?} its profile finds something under seed {seed}: {what}", entry.bug);
+    assert!(what.is_empty(), "seed {seed} violates an invariant even without {:?}: {what}", entry.bug);
 }
 
-/// Where a plain run begins to look for a bug, if the search from seed 0 takes long. A change of the protocol may move the
-/// seed that shows the bug: then the search goes on from here.
+/// Starting seeds for the default run, for bugs that take long to find from seed 0. If a protocol change
+/// means that the seed no longer exposes the bug, the search continues from there.
 const FIRST_SEEDS: &[(Planted, u64)] = &[
     (Planted::VotelessCounted, 890),
     (Planted::ContextOfLaterStates, 588),
@@ -116,7 +117,7 @@ const FIRST_SEEDS: &[(Planted, u64)] = &[
 
 fn hunt(bug: Planted) {
     let entry = entry(bug);
-    // First the profile alone must cause no violation.
+    // In either mode, first check that the profile alone causes no violation.
     if std::env::var_os("STARLING_BANK").is_none_or(|value| value != "full") {
         assert_clean(entry, START_DISTANCE);
         search(entry, FIRST_SEEDS.iter().find(|(slow, _)| *slow == bug).map_or(0, |(_, first)| *first));
@@ -152,10 +153,10 @@ fn print_table(measured: &BTreeMap<Planted, Measured>) {
         );
     }
     medians.sort_unstable();
-    println!("\nThe median over the catalog is {} seeds.", medians[medians.len() / 2]);
+    println!("\nThe median across all bugs is {} seeds.", medians[medians.len() / 2]);
 }
 
-/// One test for each bug, so that they run in parallel.
+/// Generates one test per bug, so that the searches run in parallel.
 macro_rules! hunts {
     ($($name:ident: $bug:ident,)*) => {
         $(#[test] fn $name() { hunt(Planted::$bug); })*
@@ -292,7 +293,7 @@ fn budgets_are_within_the_documented_limit() {
     assert!(budgets[budgets.len() / 2] <= 200);
 }
 
-/// The measurements in the document come from a full run; everything else is compared with the table.
+/// Compares the document with the catalogue, except for the measured columns, which come from a full run.
 #[test]
 fn document_lists_the_catalog() {
     let document = include_str!("../../../docs/planted-bugs.md");

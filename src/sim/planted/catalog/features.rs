@@ -1,4 +1,4 @@
-//! Planted bugs of key listings, values that expire, counters, registers, watches, digest reads, inserts, and direct reads.
+//! Planted bugs in listings, TTLs, counters, registers, watches, digest reads, bulk inserts and direct reads.
 
 use super::{Entry, OWN};
 use crate::check::invariants::Invariant::{
@@ -7,12 +7,11 @@ use crate::check::invariants::Invariant::{
 };
 use crate::sim::planted::{Planted, profiles};
 
-/// Planted bugs of key listings, values that expire, counters, registers, watches, digest reads, inserts, and direct reads.
 pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::ListingOfOneOwner,
         number: "own 38",
-        name: "a listing is answered with the keys of one owner",
+        name: "a listing returns the keys of a single replica",
         seen_in: OWN,
         profile: profiles::LISTINGS,
         checkers: &[ListedKeys],
@@ -21,7 +20,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::ListingBehindAPage,
         number: "own 39",
-        name: "a listing goes on behind the page of an owner that has more keys",
+        name: "a listing continues past the end of a replica's page, although that replica has more keys",
         seen_in: OWN,
         profile: profiles::SHORT_LISTINGS,
         checkers: &[ListedKeys],
@@ -30,7 +29,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::IndexNotReplayed,
         number: "own 40",
-        name: "the replay of the log does not write the index of keys",
+        name: "log replay does not update the key index",
         seen_in: OWN,
         profile: profiles::LISTINGS_AFTER_CRASHES,
         checkers: &[ListedKeys],
@@ -39,7 +38,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::ExpiriesNotMerged,
         number: "own 41",
-        name: "a merge keeps a value and forgets that it expires",
+        name: "a merge keeps a value but drops its expiry time",
         seen_in: OWN,
         profile: profiles::EXPIRATIONS,
         checkers: &[Expiry],
@@ -48,7 +47,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::ReapedBeforeExpiry,
         number: "own 42",
-        name: "a value that expires is removed before that",
+        name: "a value with a TTL is garbage-collected before it expires",
         seen_in: OWN,
         profile: profiles::EXPIRATIONS,
         checkers: &[Expiry],
@@ -57,7 +56,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::AdditionsForgotten,
         number: "own 43",
-        name: "a restarted node takes the retry of an addition for a new one",
+        name: "a restarted node treats a retried increment as a new one",
         seen_in: OWN,
         profile: profiles::ADDITIONS,
         checkers: &[Counters],
@@ -66,7 +65,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::AdditionsAskedTwice,
         number: "own 44",
-        name: "an addition is passed on to a second owner while the first may execute it",
+        name: "an increment is forwarded to a second replica while the first may still execute it",
         seen_in: OWN,
         profile: profiles::ADDITIONS,
         checkers: &[Counters],
@@ -75,7 +74,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::OneSubtotalForAll,
         number: "own 45",
-        name: "an owner adds to the subtotal of another",
+        name: "a replica adds to another replica's partial sum",
         seen_in: OWN,
         profile: profiles::ADDITIONS,
         checkers: &[Counters],
@@ -84,7 +83,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::AdditionsToTheDead,
         number: "own 46",
-        name: "an owner acknowledges additions to a counter that is deleted",
+        name: "a replica acknowledges increments of a deleted counter",
         seen_in: OWN,
         profile: profiles::ADDITIONS_TO_LATE_OWNERS,
         checkers: &[Counters],
@@ -93,7 +92,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::ConditionalWritesRepeated,
         number: "own 47",
-        name: "the retry of a conditional write is judged anew",
+        name: "a retried conditional write has its condition evaluated again",
         seen_in: OWN,
         profile: profiles::REGISTERS,
         checkers: &[Registers],
@@ -102,7 +101,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::VotesAgainstPromises,
         number: "own 48",
-        name: "votes for a ballot count, although their owners have promised a higher one",
+        name: "votes for a ballot count although the replicas have promised a higher one",
         seen_in: OWN,
         profile: profiles::REGISTERS_WITH_LATE_VOTES,
         checkers: &[Registers],
@@ -111,7 +110,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::UnsettledStatesShown,
         number: "own 49",
-        name: "a read shows a state of a register that is not chosen",
+        name: "a read returns a register state that has not been chosen",
         seen_in: OWN,
         profile: profiles::REGISTERS,
         checkers: &[Registers],
@@ -120,7 +119,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::BallotsBeginAnew,
         number: "own 50",
-        name: "the ballots of a register that was reaped begin anew",
+        name: "a register's ballots start over after tombstone GC",
         seen_in: OWN,
         profile: profiles::REAPED_REGISTERS,
         checkers: &[Registers],
@@ -129,7 +128,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::PlainWritesOfRegisters,
         number: "own 51",
-        name: "owners acknowledge plain writes after they have promised a ballot",
+        name: "replicas acknowledge plain writes after they have promised a ballot",
         seen_in: OWN,
         profile: profiles::YOUNG_REGISTERS,
         checkers: &[Registers],
@@ -138,7 +137,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::RefusedByOlderStates,
         number: "own 52",
-        name: "a conditional write is refused by a state that another node had changed before",
+        name: "a conditional write is rejected based on a state that another node has already changed",
         seen_in: OWN,
         profile: profiles::REGISTERS_WITH_LATE_VOTES,
         checkers: &[Registers],
@@ -147,7 +146,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::ContextOfLaterStates,
         number: "own 53",
-        name: "the retry of a conditional write gets the context of later ones",
+        name: "a retried conditional write returns the context of later writes",
         seen_in: OWN,
         profile: profiles::REGISTERS_WITH_RETRIES,
         checkers: &[Registers],
@@ -156,7 +155,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::RegistersBeginWithoutMarks,
         number: "own 54",
-        name: "a register forgets which plain writes it began with, and their retries are done again",
+        name: "a new register forgets the key's earlier plain writes, so their retries are applied again",
         seen_in: OWN,
         profile: profiles::REGISTERS_WITH_RETRIES,
         checkers: &[Registers],
@@ -165,7 +164,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::WatchComparesWithPresent,
         number: "own 55",
-        name: "a watch takes for known what the owners hold now",
+        name: "a watch compares changes with the replicas' current records, not those at its cursor",
         seen_in: OWN,
         profile: profiles::WATCHES,
         checkers: &[Watches],
@@ -174,7 +173,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::WatchIgnoresGaps,
         number: "own 56",
-        name: "a watch goes on behind changes that the owners have forgotten",
+        name: "a watch ignores gaps in the replicas' change histories",
         seen_in: OWN,
         profile: profiles::SHORT_HISTORIES,
         checkers: &[Watches],
@@ -237,7 +236,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::AnyRecordIsEqual,
         number: "own 57",
-        name: "an owner confirms the coordinator's record without comparing it",
+        name: "a replica confirms the coordinator's record without comparing hashes",
         seen_in: OWN,
         profile: profiles::CONFLICTS,
         checkers: &[RegularReads],
@@ -246,7 +245,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::InsertAsksOneOwner,
         number: "own 58",
-        name: "an insert takes a key for new that only its coordinator lacks",
+        name: "a bulk insert treats a key as new although only the coordinator is missing it",
         seen_in: OWN,
         profile: profiles::INSERTS,
         checkers: &[Inserts],
@@ -255,7 +254,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::InsertCountsRefusals,
         number: "own 59",
-        name: "the reply to an insert counts for the records that it refuses",
+        name: "a replica's reply to a bulk insert also acknowledges the records that it rejected",
         seen_in: OWN,
         profile: profiles::INSERTS_ON_FULL_DISKS,
         checkers: &[HonestAnswers],
@@ -264,7 +263,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::DirectRepliesNotCompared,
         number: "own 60",
-        name: "a client that reads directly does not compare the hashes",
+        name: "a client does not compare the hashes in a direct read",
         seen_in: OWN,
         profile: profiles::DIRECT_READS,
         checkers: &[RegularReads, NoLostWrite, DurableReads],
@@ -273,7 +272,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::VotelessReadDirectly,
         number: "own 61",
-        name: "a node without a vote answers a direct read",
+        name: "a replica that is not readable serves a direct read",
         seen_in: OWN,
         profile: profiles::DIRECT_READS_OF_LOST_DISKS,
         checkers: &[RegularReads, NoLostWrite, DurableReads],
@@ -282,7 +281,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::StrangersReadDirectly,
         number: "own 62",
-        name: "a node answers a direct read of a slot that it does not own",
+        name: "a node serves a direct read for a slot that it is not a replica of",
         seen_in: OWN,
         profile: profiles::DIRECT_READS,
         checkers: &[RegularReads, NoLostWrite, DurableReads],
@@ -291,7 +290,7 @@ pub(super) const FEATURES: &[Entry] = &[
     Entry {
         bug: Planted::JointSlotsReadDirectly,
         number: "own 63",
-        name: "in the joint stage a direct read asks the present owners alone",
+        name: "in the joint stage, a direct read uses only the old replicas",
         seen_in: OWN,
         profile: profiles::DIRECT_READS_IN_RING_CHANGES,
         checkers: &[RegularReads, NoLostWrite, DurableReads],

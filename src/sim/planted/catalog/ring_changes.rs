@@ -1,4 +1,4 @@
-//! Planted bugs of ring changes.
+//! Planted bugs in ring changes.
 
 use super::{Entry, OWN};
 use crate::check::invariants::Invariant::{
@@ -7,12 +7,11 @@ use crate::check::invariants::Invariant::{
 };
 use crate::sim::planted::{Planted, profiles};
 
-/// Planted bugs of ring changes.
 pub(super) const RING_CHANGES: &[Entry] = &[
     Entry {
         bug: Planted::LeftWithoutHandingOver,
         number: "20",
-        name: "a member leaves before it has handed over what it holds",
+        name: "a member leaves before it has handed over its data",
         seen_in: OWN,
         profile: profiles::DEPARTURES,
         checkers: &[NoLostWrite, DurableReads],
@@ -21,7 +20,7 @@ pub(super) const RING_CHANGES: &[Entry] = &[
     Entry {
         bug: Planted::NewOwnersUnsynchronised,
         number: "22",
-        name: "reads move to a joining node before its sync is done",
+        name: "reads move to a joining node before it has synchronised",
         seen_in: OWN,
         profile: profiles::RING_CHANGES,
         checkers: &[NoLostWrite, RegularReads, DurableReads],
@@ -30,7 +29,7 @@ pub(super) const RING_CHANGES: &[Entry] = &[
     Entry {
         bug: Planted::JointQuorumOfNewOwners,
         number: "23",
-        name: "the write quorum is in the new ring only",
+        name: "a write needs a quorum only in the new ring",
         seen_in: OWN,
         profile: profiles::RING_CHANGES,
         checkers: &[NoLostWrite, RegularReads, DurableReads],
@@ -39,7 +38,7 @@ pub(super) const RING_CHANGES: &[Entry] = &[
     Entry {
         bug: Planted::SilentOwnersHold,
         number: "own 26",
-        name: "a former owner removes a record although an owner has not said that it has it",
+        name: "a former replica removes a record before every current replica has confirmed it",
         seen_in: OWN,
         profile: profiles::DEPARTURES,
         checkers: &[HintsDrain, NoLostWrite, DurableReads],
@@ -48,7 +47,7 @@ pub(super) const RING_CHANGES: &[Entry] = &[
     Entry {
         bug: Planted::JointWritesAskOldOwners,
         number: "own 27",
-        name: "in the joint stage a write asks the present owners alone",
+        name: "in the joint stage, a write uses only the old replicas",
         seen_in: OWN,
         profile: profiles::RING_CHANGES,
         checkers: &[NoLostWrite, RegularReads, DurableReads],
@@ -57,7 +56,7 @@ pub(super) const RING_CHANGES: &[Entry] = &[
     Entry {
         bug: Planted::JointReadsAskOldOwners,
         number: "own 28",
-        name: "in the joint stage a read asks the present owners alone",
+        name: "in the joint stage, a read uses only the old replicas",
         seen_in: OWN,
         profile: profiles::RING_SCHEDULES,
         checkers: &[NoLostWrite, RegularReads, DurableReads],
@@ -66,7 +65,7 @@ pub(super) const RING_CHANGES: &[Entry] = &[
     Entry {
         bug: Planted::SurvivorsUnsynchronised,
         number: "own 29",
-        name: "a member that stays counts as synchronised at once",
+        name: "a member that stays in the ring counts as synchronised immediately",
         seen_in: OWN,
         profile: profiles::RING_SCHEDULES,
         checkers: &[NoLostWrite, RegularReads, DurableReads],
@@ -75,7 +74,7 @@ pub(super) const RING_CHANGES: &[Entry] = &[
     Entry {
         bug: Planted::ProgressOfAnyVersion,
         number: "own 30",
-        name: "what a node reports of one version of the ring counts for the next",
+        name: "progress reported for one ring version counts for the next",
         seen_in: OWN,
         profile: profiles::RING_SCHEDULES,
         checkers: &[NoLostWrite, RegularReads, DurableReads],
@@ -84,7 +83,7 @@ pub(super) const RING_CHANGES: &[Entry] = &[
     Entry {
         bug: Planted::OneSynchronisedOwner,
         number: "own 31",
-        name: "one synchronised owner of a slot is enough",
+        name: "a ring change finishes once a single replica of each slot has synchronised",
         seen_in: OWN,
         profile: profiles::RING_SCHEDULES,
         checkers: &[NoLostWrite, RegularReads, DurableReads],
@@ -93,7 +92,7 @@ pub(super) const RING_CHANGES: &[Entry] = &[
     Entry {
         bug: Planted::OldCopiesChangeTheRing,
         number: "own 32",
-        name: "an old copy of a directory takes part in ring changes at once",
+        name: "a node takes part in ring changes before its directory is known not to be a stale copy",
         seen_in: OWN,
         profile: profiles::RING_COPIES,
         checkers: &[NoMalfunction],
@@ -102,7 +101,7 @@ pub(super) const RING_CHANGES: &[Entry] = &[
     Entry {
         bug: Planted::SilentVotes,
         number: "own 33",
-        name: "a vote on the ring does not say how far its node has got",
+        name: "a vote on a ring change omits the sender's log position",
         seen_in: OWN,
         profile: profiles::RING_COPIES,
         checkers: &[NoMalfunction],
@@ -111,7 +110,7 @@ pub(super) const RING_CHANGES: &[Entry] = &[
     Entry {
         bug: Planted::ReapsDuringChanges,
         number: "own 34",
-        name: "tombstones are removed while the ring changes",
+        name: "tombstones are garbage-collected during a ring change",
         seen_in: OWN,
         profile: profiles::RING_REAPS,
         checkers: &[NoResurrection, RegularReads, Convergence, ExactSiblings, HonestContexts],
@@ -120,7 +119,7 @@ pub(super) const RING_CHANGES: &[Entry] = &[
     Entry {
         bug: Planted::AnyDigestServed,
         number: "own 35",
-        name: "an owner serves requests under another digest of the slot",
+        name: "a replica serves requests that carry a different slot digest",
         seen_in: OWN,
         profile: profiles::RING_SCHEDULES,
         checkers: &[NoLostWrite, RegularReads, DurableReads],
@@ -129,7 +128,7 @@ pub(super) const RING_CHANGES: &[Entry] = &[
     Entry {
         bug: Planted::AcksOfAnyDigest,
         number: "own 36",
-        name: "acknowledgements under one digest of the slot count under the next",
+        name: "acknowledgements under one slot digest still count under the next",
         seen_in: OWN,
         profile: profiles::FIVE_REPLICAS,
         checkers: &[NoLostWrite, RegularReads, DurableReads],
@@ -138,7 +137,7 @@ pub(super) const RING_CHANGES: &[Entry] = &[
     Entry {
         bug: Planted::AnyDigestCopied,
         number: "own 37",
-        name: "slots are copied from owners that know another digest",
+        name: "slots are copied from replicas that have a different ring digest",
         seen_in: OWN,
         profile: profiles::RING_SCHEDULES,
         checkers: &[NoLostWrite, RegularReads, DurableReads],

@@ -1,4 +1,4 @@
-//! Planted bugs that show only where features meet on one key.
+//! Planted bugs in decrements, and bugs that show only when several features are used on one key.
 
 use super::{Entry, OWN};
 use crate::check::invariants::Invariant::{Counters, SharedKeys};

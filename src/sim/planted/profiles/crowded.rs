@@ -1,12 +1,13 @@
-//! Profiles with many keys in few slots, which are listed in several pages.
+//! Profiles with many keys in few slots, so that listing a slot takes several pages.
 
 use std::time::Duration;
 
 use super::{FaultKind, HINTS, LOST_DISKS, Profile, SWARM, calm, single_faults};
 
-/// Lost disks with slots of many pages.
+/// Lost disks, with slots that span many pages.
 pub(in super::super) const CROWDED_LOSSES: Profile = Profile {
-    description: "3 nodes, 40 keys in two slots, listed two at a time; a slow network; crashes, three in ten of which cost the disk",
+    description: "3 nodes, 40 keys in two slots, listed two at a time; a slow network; crashes, 30% of which \
+                  lose the disk",
     keys: Some(40),
     clients: |clients| {
         (LOST_DISKS.clients)(clients);
@@ -15,9 +16,10 @@ pub(in super::super) const CROWDED_LOSSES: Profile = Profile {
     ..LOST_DISKS
 };
 
-/// Owners that miss writes to slots of many pages, and get them through exchanges only.
+/// Replicas miss writes to slots that span many pages, and only anti-entropy repairs them.
 pub(in super::super) const CROWDED_ABSENCES: Profile = Profile {
-    description: "partitions and crashes; blind puts to 60 keys in two slots, listed two at a time; no room for hints",
+    description: "partitions and crashes; blind puts to 60 keys in two slots, listed two at a time; no \
+                  room for hints",
     nodes: Some(4),
     keys: Some(60),
     faults: |swarm| *swarm = single_faults(&[FaultKind::Partition, FaultKind::Crash], 1_000, 6_000),
@@ -30,9 +32,10 @@ pub(in super::super) const CROWDED_ABSENCES: Profile = Profile {
     ..SWARM
 };
 
-/// Nodes that keep many hints of one slot, and crash.
+/// Nodes crash while they hold many hints for one slot.
 pub(in super::super) const CROWDED_HINTS: Profile = Profile {
-    description: "partitions and crashes of several seconds among 6 nodes; 60 keys in two slots, listed two at a time",
+    description: "partitions and crashes of several seconds among 6 nodes; 60 keys in two slots, listed \
+                  two at a time",
     keys: Some(60),
     clients: |clients| {
         (HINTS.clients)(clients);
@@ -42,9 +45,11 @@ pub(in super::super) const CROWDED_HINTS: Profile = Profile {
     ..HINTS
 };
 
-/// The same with room for few hints and slow disks, so that a node takes a while to find its hints again.
+/// Like `CROWDED_HINTS`, but with room for few hints, and with slow disks that prolong the hint scan after a
+/// restart.
 pub(in super::super) const FEW_HINTS: Profile = Profile {
-    description: "partitions, crashes and slow disks among 6 nodes; 60 keys in two slots, listed one at a time; room for few hints",
+    description: "partitions, crashes and slow disks among 6 nodes; 60 keys in two slots, listed one at a \
+                  time; room for few hints",
     faults: |swarm| {
         *swarm = single_faults(
             &[FaultKind::Partition, FaultKind::Crash, FaultKind::SlowDisk, FaultKind::SlowDisk],

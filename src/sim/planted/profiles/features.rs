@@ -1,5 +1,5 @@
-//! Profiles with a client that lists keys all the time, writes values which expire, adds to counters, sends bulk inserts
-//! or reads directly, and with clients that write registers on conditions.
+//! Profiles with extra clients for listings, watches, TTLs, counters, registers, bulk inserts and direct
+//! reads.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::{
 };
 use crate::sim::workload::Profile as Clients;
 
-/// Any seed will do: the simulation has other random numbers, too.
+/// Enables an extra client. Its seed can be fixed, because the rest of the run still varies.
 const PROBE: Option<u64> = Some(1);
 
 fn list_new_keys(clients: &mut Clients) {
@@ -17,9 +17,9 @@ fn list_new_keys(clients: &mut Clients) {
     clients.weights = [10, 10, 80, 0, 0, 0, 0];
 }
 
-/// New keys that some owners have not heard of yet.
+/// New keys that some replicas have not received yet.
 pub(in super::super) const LISTINGS: Profile = Profile {
-    description: "6 nodes, blind puts to 400 keys, which are listed all the time; messages late or lost",
+    description: "6 nodes, blind puts to 400 keys, listed continuously; messages delayed or lost",
     nodes: Some(6),
     keys: Some(400),
     faults: |swarm| {
@@ -31,9 +31,10 @@ pub(in super::super) const LISTINGS: Profile = Profile {
     ..SWARM
 };
 
-/// Owners that end their pages at different keys.
+/// Replicas end their pages at different keys.
 pub(in super::super) const SHORT_LISTINGS: Profile = Profile {
-    description: "6 nodes, blind puts to 60 keys in two slots, which are listed all the time, two at a time; messages late or lost",
+    description: "6 nodes, blind puts to 60 keys in two slots, listed continuously, two at a time; messages \
+                  delayed or lost",
     keys: Some(60),
     clients: |clients| {
         list_new_keys(clients);
@@ -47,18 +48,19 @@ fn watch(clients: &mut Clients) {
     clients.watcher = PROBE;
 }
 
-/// Owners that log the same writes at different times.
+/// Replicas log the same writes at different times.
 pub(in super::super) const WATCHES: Profile = Profile {
-    description: "3 nodes, 100 keys, which are watched; partitions, messages late or lost",
+    description: "3 nodes, 100 watched keys; partitions, messages delayed or lost",
     nodes: Some(3),
     keys: Some(100),
     clients: watch,
     ..LISTINGS
 };
 
-/// A watch that falls behind the histories of the owners.
+/// A watch falls behind the replicas' change histories.
 pub(in super::super) const SHORT_HISTORIES: Profile = Profile {
-    description: "3 nodes with short histories, 100 keys, which are watched; partitions, messages late or lost",
+    description: "3 nodes with short change histories, 100 watched keys; partitions, messages delayed or \
+                  lost",
     clients: |clients| {
         watch(clients);
         clients.page_keys = Some(2);
@@ -68,14 +70,14 @@ pub(in super::super) const SHORT_HISTORIES: Profile = Profile {
 
 /// Concurrent writes that reach the logs in different orders.
 pub(in super::super) const WATCHED_CONFLICTS: Profile = Profile {
-    description: "3 nodes, 6 watched keys; partitions, messages late or lost",
+    description: "3 nodes, 6 watched keys; partitions, messages delayed or lost",
     keys: Some(6),
     ..WATCHES
 };
 
 /// Proposals that a minority accepts before a higher ballot discards them.
 pub(in super::super) const WATCHED_REGISTERS: Profile = Profile {
-    description: "3 nodes; watched registers, each written by three clients; a fifth of the messages very late",
+    description: "3 nodes; watched registers, each written by three clients; 20% of messages heavily delayed",
     client_count: Some(1),
     clients: |clients| {
         watch(clients);
@@ -86,7 +88,7 @@ pub(in super::super) const WATCHED_REGISTERS: Profile = Profile {
 
 /// Keys of every kind in the key index.
 pub(in super::super) const LISTED_FEATURES: Profile = Profile {
-    description: "3 nodes; expiring values, counters and registers, listed all the time; no faults",
+    description: "3 nodes; expiring values, counters and registers, listed continuously; no faults",
     nodes: Some(3),
     keys: Some(3),
     seconds: 10,
@@ -109,18 +111,20 @@ pub(in super::super) const WATCHED_EXPIRATIONS: Profile = Profile {
     ..LISTED_FEATURES
 };
 
-/// Nodes whose stores fall back behind their logs.
+/// Nodes crash, and must replay their logs to bring their stores up to date.
 pub(in super::super) const LISTINGS_AFTER_CRASHES: Profile = Profile {
-    description: "3 nodes, blind puts to 400 keys, which are listed all the time; crashes, many right after *applied*; slow syncs",
+    description: "3 nodes, blind puts to 400 keys, listed continuously; crashes, many right after a write is \
+                  applied; slow syncs",
     nodes: Some(3),
     keys: Some(400),
     clients: list_new_keys,
     ..CRASHES
 };
 
-/// Values that expire while owners are gone, and rounds of reaping that do not wait long.
+/// Values expire while replicas are away, and tombstone GC follows quickly.
 pub(in super::super) const EXPIRATIONS: Profile = Profile {
-    description: "crashes and partitions; values that expire after 2 to 20 s, and are forgotten a second later",
+    description: "crashes and partitions; values that expire after 2 to 20 s, with tombstone GC a second \
+                  later",
     clients: |clients| {
         (REAPS.clients)(clients);
         clients.expirer = PROBE;
@@ -128,9 +132,9 @@ pub(in super::super) const EXPIRATIONS: Profile = Profile {
     ..REAPS
 };
 
-/// Nodes that restart or do not answer while something is added.
+/// Nodes restart or fail to reply during increments.
 pub(in super::super) const ADDITIONS: Profile = Profile {
-    description: "crashes, many right after *applied*; slow syncs; counters",
+    description: "crashes, many right after a write is applied; slow syncs; counters",
     clients: |clients| {
         calm(clients);
         clients.adder = PROBE;
@@ -138,9 +142,9 @@ pub(in super::super) const ADDITIONS: Profile = Profile {
     ..CRASHES
 };
 
-/// Owners that hear late of deletions.
+/// Replicas learn late that a counter was deleted.
 pub(in super::super) const ADDITIONS_TO_LATE_OWNERS: Profile = Profile {
-    description: "4 nodes; counters, which are deleted now and then; a third of the messages lost",
+    description: "4 nodes; counters that are occasionally deleted; 30% message loss",
     nodes: Some(4),
     faults: |swarm| {
         *swarm = Swarm::calm();
@@ -150,9 +154,10 @@ pub(in super::super) const ADDITIONS_TO_LATE_OWNERS: Profile = Profile {
     ..SWARM
 };
 
-/// Nodes that restart or do not answer while several clients write the same register.
+/// Nodes restart or fail to reply while several clients write the same register.
 pub(in super::super) const REGISTERS: Profile = Profile {
-    description: "crashes, many right after *applied*; slow syncs; registers, each written by three clients",
+    description: "crashes, many right after a write is applied; slow syncs; registers, each written by \
+                  three clients",
     clients: |clients| {
         calm(clients);
         clients.swappers = PROBE;
@@ -160,9 +165,9 @@ pub(in super::super) const REGISTERS: Profile = Profile {
     ..CRASHES
 };
 
-/// Registers that are deleted, forgotten and written again.
+/// Registers are deleted, garbage-collected and written again.
 pub(in super::super) const REAPED_REGISTERS: Profile = Profile {
-    description: "crashes and partitions; registers that are forgotten a second after their deletion",
+    description: "crashes and partitions; registers garbage-collected a second after they are deleted",
     clients: |clients| {
         (REAPS.clients)(clients);
         clients.swappers = PROBE;
@@ -170,9 +175,9 @@ pub(in super::super) const REAPED_REGISTERS: Profile = Profile {
     ..REAPS
 };
 
-/// Registers whose first plain value is written while others write on conditions.
+/// A key's first plain write races with conditional writes.
 pub(in super::super) const YOUNG_REGISTERS: Profile = Profile {
-    description: "3 nodes; registers, each written by three clients; messages up to 200 ms late",
+    description: "3 nodes; registers, each written by three clients; messages delayed by up to 200 ms",
     nodes: Some(3),
     faults: |swarm| {
         *swarm = Swarm::calm();
@@ -182,9 +187,9 @@ pub(in super::super) const YOUNG_REGISTERS: Profile = Profile {
     ..SWARM
 };
 
-/// Registers whose coordinators learn late what was chosen.
+/// Coordinators learn late which state of a register was chosen.
 pub(in super::super) const REGISTERS_WITH_LATE_VOTES: Profile = Profile {
-    description: "3 nodes; registers, each written by three clients; a fifth of the messages very late",
+    description: "3 nodes; registers, each written by three clients; 20% of messages heavily delayed",
     faults: |swarm| {
         *swarm = Swarm::calm();
         swarm.conditions.delay_spread = Duration::from_millis(10);
@@ -193,9 +198,10 @@ pub(in super::super) const REGISTERS_WITH_LATE_VOTES: Profile = Profile {
     ..YOUNG_REGISTERS
 };
 
-/// Registers whose clients often have to ask again.
+/// Clients often have to retry their conditional writes.
 pub(in super::super) const REGISTERS_WITH_RETRIES: Profile = Profile {
-    description: "3 nodes; registers, each written by three clients; a third of the requests and answers lost",
+    description: "3 nodes; registers, each written by three clients; 30% of client requests and responses \
+                  lost",
     faults: |swarm| {
         *swarm = Swarm::calm();
         swarm.client_loss_per_mille = 300;
@@ -205,7 +211,7 @@ pub(in super::super) const REGISTERS_WITH_RETRIES: Profile = Profile {
 
 /// Operations of different features that race on one key.
 pub(in super::super) const SHARED_KEYS: Profile = Profile {
-    description: "3 nodes; all features on the same keys, which are listed; messages up to 30 ms late",
+    description: "3 nodes; all features on the same keys, which are listed; messages delayed by up to 30 ms",
     client_count: Some(1),
     keys: Some(1),
     seconds: 30,
@@ -223,7 +229,7 @@ pub(in super::super) const SHARED_KEYS: Profile = Profile {
 
 /// Coordinators that have missed writes.
 pub(in super::super) const INSERTS: Profile = Profile {
-    description: "3 nodes; bulk inserts; a fifth of the messages lost",
+    description: "3 nodes; bulk inserts; 20% message loss",
     nodes: Some(3),
     keys: Some(400),
     faults: |swarm| {
@@ -237,16 +243,16 @@ pub(in super::super) const INSERTS: Profile = Profile {
     ..SWARM
 };
 
-/// Owners that refuse the records of an insert.
+/// Replicas reject the records of a bulk insert.
 pub(in super::super) const INSERTS_ON_FULL_DISKS: Profile = Profile {
-    description: "3 nodes; bulk inserts; disks that are full",
+    description: "3 nodes; bulk inserts; full disks",
     faults: |swarm| *swarm = single_faults(&[FaultKind::FullDisk], 2_000, 3_000),
     ..INSERTS
 };
 
-/// Owners that have missed writes, and nodes that are no owners.
+/// Replicas that have missed writes, and nodes that are not replicas of the key.
 pub(in super::super) const DIRECT_READS: Profile = Profile {
-    description: "5 nodes; direct reads; a fifth of the messages lost",
+    description: "5 nodes; direct reads; 20% message loss",
     nodes: Some(5),
     clients: |clients| {
         calm(clients);
@@ -255,9 +261,9 @@ pub(in super::super) const DIRECT_READS: Profile = Profile {
     ..INSERTS
 };
 
-/// Owners that have lost writes, beside others that have missed them.
+/// Some replicas have lost writes, and others have missed them.
 pub(in super::super) const DIRECT_READS_OF_LOST_DISKS: Profile = Profile {
-    description: "3 nodes; direct reads; a slow network; crashes, three in ten of which cost the disk",
+    description: "3 nodes; direct reads; a slow network; crashes, 30% of which lose the disk",
     clients: |clients| {
         (LOST_DISKS.clients)(clients);
         clients.direct_reader = PROBE;
@@ -265,9 +271,9 @@ pub(in super::super) const DIRECT_READS_OF_LOST_DISKS: Profile = Profile {
     ..LOST_DISKS
 };
 
-/// Former owners that have not heard of the end of a change.
+/// Former replicas have not yet learnt that a ring change is complete.
 pub(in super::super) const DIRECT_READS_IN_RING_CHANGES: Profile = Profile {
-    description: "7 nodes, 20 keys, few clients; direct reads; schedules, most of which are about members that leave",
+    description: "7 nodes, 20 keys, few clients; direct reads; scripted faults, mostly with members leaving",
     clients: DIRECT_READS_OF_LOST_DISKS.clients,
     ..RING_SCHEDULES
 };

@@ -1,12 +1,13 @@
-//! Profiles in which slots get other owners, or owners lose their slots.
+//! Profiles in which slots move between replicas.
 
 use std::time::Duration;
 
 use super::{FaultKind, LOST_DISKS, OVERLAPPING_LOSSES, Profile, REAPS, single_faults};
 
-/// Members that leave while they are cut off now and then, so that some writes have no copy elsewhere.
+/// Members leave during partitions, so that some of their writes exist on no other node.
 pub(in super::super) const DEPARTURES: Profile = Profile {
-    description: "7 nodes, 200 keys, most writes of level one; members join and leave; partitions",
+    description: "7 nodes, 200 keys, most writes at a random consistency level; members join and leave; \
+                  partitions",
     keys: Some(200),
     faults: |swarm| *swarm = single_faults(&[FaultKind::Ring, FaultKind::Partition], 400, 3_000),
     clients: |clients| {
@@ -16,9 +17,10 @@ pub(in super::super) const DEPARTURES: Profile = Profile {
     ..RING_CHANGES
 };
 
-/// Members that leave, are removed, join or get another weight.
+/// Members join, leave, are removed or change their weight.
 pub(in super::super) const RING_CHANGES: Profile = Profile {
-    description: "7 nodes, 20 keys, writes of every level; a slow network; members join and leave, and some crash",
+    description: "7 nodes, 20 keys, writes at every consistency level; a slow network; members join and \
+                  leave, and some crash",
     nodes: Some(7),
     faults: |swarm| {
         *swarm = single_faults(&[FaultKind::Ring, FaultKind::Crash], 700, 1_500);
@@ -31,9 +33,9 @@ pub(in super::super) const RING_CHANGES: Profile = Profile {
     ..LOST_DISKS
 };
 
-/// Writes and reads that are timed by the stages of a change.
+/// Scripted writes and reads, timed to the stages of a ring change.
 pub(in super::super) const RING_SCHEDULES: Profile = Profile {
-    description: "7 nodes, 20 keys, few clients; schedules, most of which are about members that leave",
+    description: "7 nodes, 20 keys, few clients; scripted faults, mostly with members leaving",
     client_count: Some(2),
     seconds: 45,
     faults: |swarm| {
@@ -44,9 +46,9 @@ pub(in super::super) const RING_SCHEDULES: Profile = Profile {
     ..RING_CHANGES
 };
 
-/// The same, with machines that come back from old copies of their disks.
+/// Like `RING_SCHEDULES`, but machines also restart from stale backups.
 pub(in super::super) const RING_COPIES: Profile = Profile {
-    description: "7 nodes, 20 keys, few clients; schedules, most of which are about members that leave; old copies of disks",
+    description: "7 nodes, 20 keys, few clients; scripted faults, mostly with members leaving; stale backups",
     faults: |swarm| {
         (RING_SCHEDULES.faults)(swarm);
         swarm.kinds.insert(FaultKind::Backup);
@@ -54,9 +56,10 @@ pub(in super::super) const RING_COPIES: Profile = Profile {
     ..RING_SCHEDULES
 };
 
-/// Deletions that are forgotten while members join and leave.
+/// Tombstone GC runs while members join and leave.
 pub(in super::super) const RING_REAPS: Profile = Profile {
-    description: "7 nodes, 8 keys; many deletes, forgotten after a second; members join and leave; crashes and partitions",
+    description: "7 nodes, 8 keys; many deletes, with tombstone GC after a second; members join and leave; \
+                  crashes and partitions",
     keys: Some(8),
     faults: |swarm| {
         *swarm = single_faults(&[FaultKind::Ring, FaultKind::Crash, FaultKind::Partition], 700, 5_000);
@@ -65,9 +68,9 @@ pub(in super::super) const RING_REAPS: Profile = Profile {
     ..RING_CHANGES
 };
 
-/// Schedules about the owners of one key, of which there are five.
+/// Scripted faults on the five replicas of one key.
 pub(in super::super) const FIVE_REPLICAS: Profile = Profile {
-    description: "5 nodes and replicas, 20 keys; few clients, which wait for long; schedules",
+    description: "5 nodes, 5 replicas, 20 keys; few clients, with long timeouts; scripted faults",
     client_count: Some(2),
     faults: |swarm| {
         *swarm = single_faults(&[FaultKind::Schedules], 500, 1_500);
