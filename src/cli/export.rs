@@ -133,7 +133,7 @@ impl ExportArgs {
         let partial = PathBuf::from(name);
         let failed = |what, error| Failure::Failed(format!("cannot {what} {}: {error}", partial.display()));
         let (file, after) = if self.resume {
-            let (file, last) = reopen(&partial).map_err(|error| failed("go on with", error))?;
+            let (file, last) = reopen(&partial).map_err(|error| failed("resume", error))?;
             (file, last.or(after))
         } else {
             (File::create(&partial).map_err(|error| failed("create", error))?, after)
@@ -173,7 +173,7 @@ impl ExportArgs {
                     "{}",
                     if is_terminal { escape::controls(&line) } else { line.as_str().into() }
                 );
-                written.map_err(|error| Failure::Failed(format!("the file cannot be written: {error}")))?;
+                written.map_err(|error| Failure::Failed(format!("cannot write the export: {error}")))?;
             }
             spinner.set_message(format!("{keys} keys"));
             after = page.next;
@@ -181,14 +181,15 @@ impl ExportArgs {
                 break;
             }
         }
-        out.flush().map_err(|error| Failure::Failed(format!("the file cannot be written: {error}")))?;
+        out.flush().map_err(|error| Failure::Failed(format!("cannot write the export: {error}")))?;
         spinner.finish_and_clear();
         let note = match (conflicts, self.siblings) {
             (0, _) => String::new(),
             (count, true) => format!("; {count} of them have concurrent values"),
             (count, false) => {
                 format!(
-                    "; {count} of them have concurrent values, of which the newest was written (--siblings writes all)"
+                    "; {count} of them have concurrent values, and only the newest was exported (--siblings \
+                     exports all)"
                 )
             }
         };

@@ -68,9 +68,8 @@ impl<'a> Comparison<'a> {
             && let Some(after) = &self.list_after
         {
             let list = self.client.list(self.prefix).after(after).deadline(self.patience);
-            let page = block_on(list.into_future()).map_err(|error| {
-                Failure::Failed(format!("the keys cannot be listed: {}", error.problem()))
-            })?;
+            let page = block_on(list.into_future())
+                .map_err(|error| Failure::Failed(format!("cannot list keys: {}", error.problem())))?;
             (self.listed, self.list_after) = (page.keys.into(), page.next);
         }
         while self.saved.is_none()

@@ -19,7 +19,7 @@ pub(super) struct Directory {
 impl Directory {
     pub(super) fn open(path: &Path) -> Result<Directory, Failure> {
         let failed =
-            |error| Failure::Failed(format!("{} is no directory of backups: {error}", path.display()));
+            |error| Failure::Failed(format!("cannot read backup directory {}: {error}", path.display()));
         let mut files = BTreeMap::new();
         for entry in path.read_dir().map_err(failed)? {
             let entry = entry.map_err(failed)?;
@@ -28,7 +28,7 @@ impl Directory {
                 && files.insert(number, entry.path()).is_some()
             {
                 return Err(Failure::Failed(format!(
-                    "{} has two backups numbered {number}: move one away",
+                    "{} has two backups numbered {number}: move one of them elsewhere",
                     path.display()
                 )));
             }
@@ -37,7 +37,7 @@ impl Directory {
     }
 
     pub(super) fn newest(&self) -> Result<u32, Failure> {
-        let none = || Failure::Failed(format!("{} holds no complete backup", self.path.display()));
+        let none = || Failure::Failed(format!("{} contains no complete backup", self.path.display()));
         self.files.keys().next_back().copied().ok_or_else(none)
     }
 
@@ -61,7 +61,7 @@ impl Directory {
             let Some((header, mut reader)) = opened.filter(|(header, _)| header.id == id) else {
                 let needed = number.saturating_sub(files.len() as u32);
                 return Err(Failure::Failed(format!(
-                    "backup {number} builds on backup {needed}, which is missing. {REMEDY}"
+                    "backup {number} depends on backup {needed}, which is missing. {REMEDY}"
                 )));
             };
             files.push((reader.next()?, reader));

@@ -150,7 +150,10 @@ impl Reader {
             Reader { path: path.to_owned(), input, hash: Xxh3::new(), line: Vec::new(), summary: None };
         reader.read_line()?;
         if reader.parse::<serde_json::Value>()?["starling_backup"].as_u64() > Some(FORMAT.into()) {
-            return Err(Failure::Failed(format!("{} needs a later version of Starling", path.display())));
+            return Err(Failure::Failed(format!(
+                "{} was written by a newer version of Starling; upgrade to read it",
+                path.display()
+            )));
         }
         Ok((reader.parse()?, reader))
     }
@@ -159,7 +162,7 @@ impl Reader {
         self.read_line()?;
         if !self.line.starts_with(b"{\"end\"") {
             let RecordLine { key, values, expires_at_ms } = self.parse()?;
-            let bytes = |text: Text| text.into_bytes().map_err(|_| self.damaged("a line is not understood"));
+            let bytes = |text: Text| text.into_bytes().map_err(|_| self.damaged("invalid line"));
             let values: Vec<Bytes> = values.into_iter().map(bytes).collect::<Result<_, _>>()?;
             let values =
                 values.into_iter().zip(expires_at_ms.into_iter().chain(std::iter::repeat(None))).collect();
@@ -170,7 +173,7 @@ impl Reader {
         // Reading to EOF makes gzip verify its own checksum, which also covers the last line.
         self.read_line()?;
         if !is_right || !self.line.is_empty() {
-            return Err(self.damaged("its checksum is wrong"));
+            return Err(self.damaged("checksum mismatch"));
         }
         self.summary = Some(end);
         Ok(None)
@@ -190,18 +193,18 @@ impl Reader {
     }
 
     fn parse<T: DeserializeOwned>(&self) -> Result<T, Failure> {
-        let why = if self.line.ends_with(b"\n") { "a line is not understood" } else { "it is cut off" };
+        let why = if self.line.ends_with(b"\n") { "invalid line" } else { "unexpected end of file" };
         serde_json::from_slice(&self.line).map_err(|_| self.damaged(why))
     }
 
     fn damaged(&self, why: impl Display) -> Failure {
-        Failure::Failed(format!("{} is damaged: {why}. {REMEDY}", self.path.display()))
+        Failure::Failed(format!("{} is corrupt: {why}. {REMEDY}", self.path.display()))
     }
 }
 
 /// Advice for a backup file that is corrupt or missing.
 pub(super) const REMEDY: &str =
-    "Put a copy in its place, restore an earlier backup (--number), or make a new one with --full";
+    "Replace it with a good copy, restore an earlier backup (--number), or take a new backup with --full";
 
 fn checksum(hash: &Xxh3) -> String {
     format!("{:032x}", hash.digest128())

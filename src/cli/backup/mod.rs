@@ -88,8 +88,10 @@ impl BackupArgs {
         }
         let session = Session::connect(&self.connection)?;
         let topology = block_on(session.client().topology()).map_err(Failure::failed)?;
-        let cluster =
-            topology.cluster.ok_or_else(|| Failure::failed("the cluster is not founded yet"))?.to_string();
+        let cluster = topology
+            .cluster
+            .ok_or_else(|| Failure::failed("the cluster has not been bootstrapped"))?
+            .to_string();
         let _lock = self.lock()?;
         let directory = Directory::open(&self.dir)?;
         let base = self.base(&directory, &cluster)?;
@@ -119,7 +121,7 @@ impl BackupArgs {
         match lock.try_lock() {
             Ok(()) => Ok(lock),
             Err(TryLockError::WouldBlock) => {
-                Err(Failure::Failed(format!("another backup into {} is running", self.dir.display())))
+                Err(Failure::Failed(format!("another backup to {} is already running", self.dir.display())))
             }
             Err(TryLockError::Error(error)) => Err(failed(error)),
         }
@@ -134,7 +136,7 @@ impl BackupArgs {
         if chain.header.cluster != cluster || chain.header.prefix != self.prefix {
             let what = if chain.header.cluster == cluster { "prefix" } else { "cluster" };
             return Err(Failure::Failed(format!(
-                "backup {newest} in {} is of another {what}: take another directory, or add --full",
+                "backup {newest} in {} is of a different {what}: use another directory, or add --full",
                 self.dir.display()
             )));
         }
@@ -156,8 +158,9 @@ impl BackupArgs {
             for (pair, reading) in
                 batches.results(&pairs, |pair| sized(client.get(&pair.key).deadline(self.patience)))
             {
-                let unread =
-                    |error| format!("no backup was made: {}: {error}", text::shown(&pair.key, false));
+                let unread = |error| {
+                    format!("no backup was made: cannot read key {}: {error}", text::shown(&pair.key, false))
+                };
                 let mut record = Record::from(&reading.map_err(unread).map_err(Failure::Failed)?);
                 record.values.retain(|(value, _)| !is_marked(value));
                 let present = Some(&record).filter(|record| !record.values.is_empty());
@@ -181,7 +184,7 @@ impl BackupArgs {
             let checked = Reader::open(path).and_then(|(header, reader)| {
                 if header.base.is_some() && header.base != last_sound {
                     return Err(Failure::Failed(format!(
-                        "backup {number} builds on one that is missing or damaged"
+                        "backup {number} depends on a backup that is missing or corrupt"
                     )));
                 }
                 Ok((header, reader.check()?))
@@ -224,8 +227,7 @@ impl BackupArgs {
 }
 
 fn title(number: u32, header: &Header) -> String {
-    let part =
-        if header.prefix.is_empty() { String::new() } else { format!(", only keys {:?}…", header.prefix) };
+    let part = if header.prefix.is_empty() { String::new() } else { format!(", prefix {:?}", header.prefix) };
     format!("backup {number} of {}{part}", format_utc((header.started_ms / 1_000) as i64))
 }
 

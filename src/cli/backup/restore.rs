@@ -93,7 +93,7 @@ const NAMES: [(Verdict, &str, &str); 9] = [
     (Verdict::Equal, "equal", "equal"),
     (Verdict::Added, "added", "added"),
     (Verdict::Overwritten, "overwritten", "overwritten"),
-    (Verdict::Differing, "differing", "with other values left (--overwrite replaces them)"),
+    (Verdict::Differing, "differing", "with different values (--overwrite replaces them)"),
     (Verdict::Deleted, "deleted", "deleted"),
     (Verdict::Extra, "extra", "only in the cluster (--prune deletes them)"),
     (Verdict::Expired, "expired", "expired"),
@@ -112,7 +112,7 @@ impl RestoreArgs {
             (narrow, wide) | (wide, narrow) if narrow.starts_with(wide) => narrow,
             _ => {
                 return Err(Failure::Failed(format!(
-                    "the backup has only keys that begin with {:?}",
+                    "the backup only contains keys with the prefix {:?}",
                     header.prefix
                 )));
             }
@@ -122,7 +122,7 @@ impl RestoreArgs {
         let cluster = block_on(client.topology()).map_err(Failure::failed)?.cluster.map(|id| id.to_string());
         if self.prune && !self.dry_run && !self.other_cluster && cluster.as_ref() != Some(&header.cluster) {
             return Err(Failure::failed(
-                "the backup is of another cluster. If this is the one to prune, add --other-cluster",
+                "the backup is of a different cluster; to prune this cluster anyway, add --other-cluster",
             ));
         }
         progress.show("verifying the backup".to_owned());
@@ -131,7 +131,7 @@ impl RestoreArgs {
             all += u64::from(record.key.starts_with(prefix.as_bytes()));
         }
         if all == 0 && !self.prefix.is_empty() {
-            return Err(Failure::Failed(format!("no key of the backup begins with {prefix:?}")));
+            return Err(Failure::Failed(format!("the backup has no keys with the prefix {prefix:?}")));
         }
         let mut comparison = Comparison::new(client, prefix, self.patience, Some(directory.chain(number)?));
         let mut counts: BTreeMap<Verdict, u64> = NAMES.map(|(verdict, ..)| (verdict, 0)).into();
@@ -140,13 +140,16 @@ impl RestoreArgs {
             for (pair, result) in batches.results(&pairs, |pair| self.read_and_restore(client, pair)) {
                 let key = || text::shown(&pair.key, false);
                 let (verdict, note) = match result {
-                    Ok(Verdict::Differing) => (Verdict::Differing, Some("has other values".to_owned())),
+                    Ok(Verdict::Differing) => {
+                        (Verdict::Differing, Some("differs from the backup".to_owned()))
+                    }
                     Ok(Verdict::Lease) => (Verdict::Lease, Some("skipped as a lease".to_owned())),
                     Ok(verdict) => (verdict, None),
                     Err(problem) if is_about_key(&problem) => (Verdict::Refused, Some(problem.message)),
                     Err(problem) => {
                         return Err(Failure::Failed(format!(
-                            "stopped after {done} of {all} keys, at {}: {problem}. The same command completes it",
+                            "stopped after {done} of {all} keys, at {}: {problem}. Run the same command \
+                             again to finish the restore",
                             key()
                         )));
                     }
@@ -198,7 +201,8 @@ impl RestoreArgs {
             let decided =
                 write.deadline(self.patience).decide().await.map_err(|error| error.problem().clone())?;
             if !decided.is_done() {
-                let message = "it is written on conditions by now, so it takes one value only, and none while others change it; set it by hand";
+                let message = "the key now uses conditional writes, so it cannot take several values or be \
+                               restored while others are writing it; set it manually";
                 return Err(Problem::new(Code::BadRequest, message));
             }
         }
@@ -242,7 +246,7 @@ impl RestoreArgs {
         }
         let named = NAMES.iter().filter(|(verdict, ..)| counts[verdict] > 0 || *verdict == Verdict::Equal);
         let parts = Vec::from_iter(named.map(|(verdict, _, name)| format!("{} {name}", counts[verdict])));
-        let note = if self.dry_run { "; a dry run, nothing was changed" } else { "" };
+        let note = if self.dry_run { "; dry run, nothing was changed" } else { "" };
         output::line(&format!("{title}: {}{note}", parts.join(", ")));
     }
 }

@@ -131,7 +131,7 @@ mod tests {
     fn backoff_is_proportional_to_the_futile_batch() {
         let backoff = Backoff::default();
         backoff.record_futile_batch(1);
-        assert!(!backoff.skips_batch(512), "one key that exists says little about the file");
+        assert!(!backoff.skips_batch(512), "one existing key must not disable bulk inserts");
         backoff.record_futile_batch(512);
         backoff.record_futile_batch(1);
         assert_eq!((0..100).filter(|_| backoff.skips_batch(512)).count(), 15);

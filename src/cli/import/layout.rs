@@ -62,7 +62,7 @@ fn parse_delimiter(text: &str) -> Result<u8, String> {
     match text.as_bytes() {
         b"tab" | b"\\t" => Ok(b'\t'),
         [byte] if byte.is_ascii() && !matches!(byte, b'"' | b'\r' | b'\n') => Ok(*byte),
-        _ => Err("write one character, as in ';', or tab".to_owned()),
+        _ => Err("expected a single character such as ';', or the word tab".to_owned()),
     }
 }
 
@@ -90,7 +90,7 @@ pub(super) fn detect(
     name: &str,
     say: &mut dyn FnMut(String),
 ) -> Result<Layout, Failure> {
-    let failed = |error: std::io::Error| Failure::Failed(format!("{name} cannot be read: {error}"));
+    let failed = |error: std::io::Error| Failure::Failed(format!("cannot read {name}: {error}"));
     let mut line = first_line(window).map_err(failed)?;
     if ends_lines_with_returns(window.text()) {
         window.end_lines_at_returns();
@@ -121,7 +121,7 @@ pub(super) fn detect(
     if format == Some(Format::Jsonl) {
         if args.columns.is_some() || args.delimiter.is_some() {
             return Err(Failure::Usage(
-                "--columns and --delimiter are for tables, and this is JSON".to_owned(),
+                "--columns and --delimiter apply only to tables, but the input is JSON".to_owned(),
             ));
         }
         return json(window, &line).map_err(failed);
@@ -283,6 +283,6 @@ mod tests {
         let (_, start, said) = found("a.tsv", "My list\nkey\tvalue\nk\tv\n");
         assert!(start == 18 && said[0].contains("\"My list\""), "{start} {said:?}");
         let (_, start, said) = found("a.csv", "name,price\nk,v\n");
-        assert!(start == 0 && said[0].contains("no heading"), "{start} {said:?}");
+        assert!(start == 0 && said[0].contains("no header"), "{start} {said:?}");
     }
 }

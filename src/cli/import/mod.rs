@@ -167,14 +167,14 @@ impl ImportArgs {
             PreviousImport::Unusable(why) => why,
             PreviousImport::Reached(place) => {
                 if input.records.skip_to(&place).map_err(|error| unreadable(&self.file, &error))? {
-                    eprintln!("going on at line {}", input.records.line());
+                    eprintln!("resuming at line {}", input.records.line());
                     return Ok(identity);
                 }
                 *input = Input::open(self, interrupt, false)?;
-                "it is of another file, or what was loaded of this one has changed"
+                "it belongs to a different input file, or the part already imported has changed"
             }
         };
-        eprintln!("{} is not used: {why_unused}. The import begins at the start", path.display());
+        eprintln!("ignoring {}: {why_unused}. Importing from the beginning", path.display());
         Ok(identity)
     }
 
@@ -216,7 +216,7 @@ impl ImportArgs {
 }
 
 fn unreadable(file: &Path, error: &std::io::Error) -> Failure {
-    Failure::Failed(format!("{} cannot be read: {error}", file.display()))
+    Failure::Failed(format!("cannot read {}: {error}", file.display()))
 }
 
 /// Catches SIGINT and SIGTERM so that the import can stop gracefully. A second signal terminates the process
@@ -269,7 +269,9 @@ impl Input {
         if args.resume.is_some()
             && (path == Path::new("-") || path.metadata().is_ok_and(|data| !data.is_file()))
         {
-            return Err(Failure::Usage("an import of standard input or a pipe cannot be resumed".to_owned()));
+            return Err(Failure::Usage(
+                "an import from standard input or a pipe cannot be resumed".to_owned(),
+            ));
         }
         let source = Source::open(path, args.layout.encoding, &interrupt.raised)?;
         let mut window = Window::new(source.text);
@@ -315,7 +317,7 @@ impl Import {
                 Ok(None) => break,
                 Err(error) => {
                     if !self.interrupted.load(Ordering::Relaxed) {
-                        self.report.print(&format!("{} cannot be read further: {error}", file.display()));
+                        self.report.print(&format!("cannot read the rest of {}: {error}", file.display()));
                     }
                     break;
                 }
@@ -360,7 +362,7 @@ impl Import {
         }
         while queue().is_full() {
             if !self.wait() {
-                self.stop("the import cannot go on; import the file again");
+                self.stop("the import cannot continue; run it again");
                 self.mark.fail(job.position);
                 return self.report.count_not_loaded(1);
             }
@@ -396,8 +398,8 @@ impl Import {
         self.report.record_result(finished);
         if let Some(stall) = self.stall.record_result(finished) {
             self.stop(&format!(
-                "the cluster has taken no record for {} s, so the import ends. Import the file again when it serves: what \
-                 is there already is skipped",
+                "stopping the import: the cluster has not accepted a record for {} s. Run the import again \
+                 once the cluster is available; records that are already stored will be skipped",
                 stall.as_secs()
             ));
         }
@@ -417,7 +419,7 @@ impl Import {
     fn tick(&mut self) {
         let now = Instant::now();
         if self.interrupted.load(Ordering::Relaxed) {
-            self.stop("interrupted: waiting for what is under way");
+            self.stop("interrupted: waiting for writes in flight");
         }
         if now.duration_since(self.ticked) >= TICK_INTERVAL {
             self.ticked = now;
@@ -431,8 +433,10 @@ impl Import {
         if let Some((path, identity)) = &self.progress
             && let Err(error) = resume::save(path, self.mark.done(), identity)
         {
-            self.report
-                .print(&format!("{} cannot be written, so it cannot be resumed: {error}", path.display()));
+            self.report.print(&format!(
+                "cannot save progress to {}, so this import cannot be resumed from here: {error}",
+                path.display()
+            ));
             self.progress = None;
         }
     }

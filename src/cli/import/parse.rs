@@ -73,7 +73,7 @@ impl ParseError {
         let said = error.to_string();
         let place = format!(" at line {} column {}", error.line(), error.column());
         let why = said.strip_suffix(&place).unwrap_or(&said);
-        let why = why.replace("EOF while parsing", "the record ends within");
+        let why = why.replace("EOF while parsing", "unexpected end of record while parsing");
         let line: usize =
             piece.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
         ParseError::new(why).at(start + line + error.column().saturating_sub(1))
@@ -83,7 +83,7 @@ impl ParseError {
 /// Parses `KEY<TAB>VALUE`.
 pub(super) fn pair(line: &[u8], base64: bool) -> Result<KeyValue, ParseError> {
     let Some(tab) = memchr::memchr(b'\t', line) else {
-        return Err(ParseError::new("there is no tab between key and value"));
+        return Err(ParseError::new("no tab between key and value"));
     };
     of_bytes(&line[..tab], &line[tab + 1..], base64)
 }
@@ -94,10 +94,11 @@ pub(super) fn row(cells: &Cells, table: &Table, base64: bool) -> Result<KeyValue
     if cells.len() < needed || used > table.width {
         let (delimiter, width) = (char::from(table.delimiter), table.width);
         return Err(ParseError::new(if used > width {
-            let quotes = if table.quoted { ": a cell that holds one needs quotes around it" } else { "" };
-            format!("{used} columns instead of {width}, parted by {delimiter:?}{quotes}")
+            let quotes =
+                if table.quoted { "; a cell that contains the delimiter must be quoted" } else { "" };
+            format!("{used} columns instead of {width}, separated by {delimiter:?}{quotes}")
         } else {
-            format!("only {} of {width} columns, parted by {delimiter:?}", cells.len())
+            format!("only {} of {width} columns, separated by {delimiter:?}", cells.len())
         }));
     }
     let expiry =
@@ -154,16 +155,17 @@ fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<&'de RawValue>,
 }
 
 /// Advice for objects that are missing `key` or `value`.
-const FIELDS: &str = "a record is an object like {\"key\":\"K\",\"value\":\"V\"}. jq -c 'to_entries[]' FILE makes \
-                      records of one object that holds all, and jq -c '{key: .id, value: .price}' FILE renames fields";
+const FIELDS: &str = "each record must be an object like {\"key\":\"K\",\"value\":\"V\"}. To split one \
+                      large object into records, use jq -c 'to_entries[]' FILE; to rename fields, use jq -c \
+                      '{key: .id, value: .price}' FILE";
 
 /// Advice for values that are nested JSON.
-const STRINGS: &str = "jq -c '.value |= tojson' FILE stores JSON as text";
+const STRINGS: &str = "to store JSON values as text, use jq -c '.value |= tojson' FILE";
 
 /// Parses `{"key":K,"value":V}`, and calls `ignore` with the name of each field that it does not use.
 pub(super) fn object(text: &[u8], mut ignore: impl FnMut(&str)) -> Result<KeyValue, ParseError> {
     let text = std::str::from_utf8(text)
-        .map_err(|error| ParseError::new("these bytes are no UTF-8").at(error.valid_up_to()))?;
+        .map_err(|error| ParseError::new("invalid UTF-8").at(error.valid_up_to()))?;
     let wrong = |error: serde_json::Error| ParseError::of_json(&error, text, 0);
     let Object { mut key, mut value, mut expires_at_ms } = serde_json::from_str(text).map_err(wrong)?;
     // This fails for a record written as an array, which has no extra fields anyway.
@@ -183,9 +185,7 @@ pub(super) fn object(text: &[u8], mut ignore: impl FnMut(&str)) -> Result<KeyVal
         let raw = raw.get();
         let start = raw.as_ptr() as usize - text.as_ptr() as usize;
         let wrong = |what: &str| {
-            ParseError::new(format!("the {field} is {what}, and has to be a string"))
-                .at(start)
-                .advise(STRINGS)
+            ParseError::new(format!("the {field} is {what}, but must be a string")).at(start).advise(STRINGS)
         };
         match raw.as_bytes() {
             [b'"', ..] => match serde_json::from_str::<String>(raw) {
@@ -196,7 +196,7 @@ pub(super) fn object(text: &[u8], mut ignore: impl FnMut(&str)) -> Result<KeyVal
                 Ok(text) => text.into_bytes().map_err(|why| ParseError::new(why).at(start)),
                 Err(_) => Err(wrong("an object")),
             },
-            [b'[', ..] => Err(wrong("a list")),
+            [b'[', ..] => Err(wrong("an array")),
             b"null" => Err(wrong("null")),
             // Numbers and booleans are stored exactly as written: 12.50 stays 12.50.
             literal => Ok(Bytes::copy_from_slice(literal)),
@@ -261,10 +261,10 @@ mod tests {
             (r#"{"key":"b","value":"2",}"#, 23, "trailing comma"),
             (r#"{"key":"k"}"#, 10, "missing field `value`"),
             (r#"{"key":"k","value":null}"#, 19, "the value is null"),
-            (r#"{"key":"k","value":{"a":1}}"#, 19, "the value is an object, and has to be a string"),
+            (r#"{"key":"k","value":{"a":1}}"#, 19, "the value is an object, but must be a string"),
             (r#"{"key":"k","value":"\ud800"}"#, 26, "hex escape"),
             ("{\"key\":\"k\",\n \"value\":x}", 21, "expected value"),
-            (r#"{"key":"k","#, 10, "the record ends within a value"),
+            (r#"{"key":"k","#, 10, "unexpected end of record while parsing a value"),
             (r#"{"key":"k","value":"v","expires_at_ms":"soon"}"#, 39, "whole number of milliseconds"),
             ("7", 0, "an object with the fields"),
         ] {

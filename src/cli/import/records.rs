@@ -214,7 +214,8 @@ impl Records {
 
     /// Discards an overlong line up to its last chunk, which the returned extent covers.
     fn too_long(&mut self) -> std::io::Result<Extent> {
-        let fault = ParseError::new(format!("longer than {} MiB, and no record is", RECORD_BYTES_MAX >> 20));
+        let fault =
+            ParseError::new(format!("the record exceeds the limit of {} MiB", RECORD_BYTES_MAX >> 20));
         loop {
             let text = self.window.text();
             if let Some(feed) = memchr(b'\n', text) {
@@ -248,7 +249,7 @@ impl Records {
                 }
                 // The rest of the input may belong to this cell, so it must not be loaded as records.
                 self.is_unparsable = true;
-                let fault = ParseError::new("the quote that begins this cell has no end");
+                let fault = ParseError::new("unterminated quoted cell");
                 return Ok(Some(Extent::Broken(0, fault.at(scan.opened))));
             }
         };
@@ -258,15 +259,16 @@ impl Records {
         let end = memchr(b'\n', text).map_or(text.len(), |feed| feed + 1);
         let quotes = text[..end].iter().filter(|byte| **byte == b'"').count();
         self.is_unparsable = quotes % 2 == 1 || at >= end;
-        let fault =
-            ParseError::new("text behind the quote that ends a cell; a quote within a cell is written twice");
+        let fault = ParseError::new(
+            "unexpected text after the closing quote; to include a quote in a cell, double it",
+        );
         Ok(Some(Extent::Broken(if self.is_unparsable { 0 } else { end }, fault.at(at))))
     }
 
     /// The extent of a JSON value, which may span several lines.
     fn object_extent(&mut self) -> std::io::Result<Option<Extent>> {
         if !self.skip_separators()? {
-            let fault = ParseError::new("the file ends within the array: the rest of it is missing");
+            let fault = ParseError::new("unexpected end of file inside the array; the file may be truncated");
             self.ended = true;
             return Ok((self.in_array && !self.resyncing).then_some(Extent::Broken(0, fault)));
         }
@@ -302,7 +304,7 @@ impl Records {
             if scanned > RECORD_BYTES_MAX {
                 self.is_unparsable = true;
                 let why = format!(
-                    "what begins here is longer than {} MiB, and no record is",
+                    "the record that starts here exceeds the limit of {} MiB",
                     RECORD_BYTES_MAX >> 20
                 );
                 return Ok(Some(Extent::Broken(0, ParseError::new(why).at(0))));
@@ -360,12 +362,13 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 fn undecodable(encoding: Encoding) -> ParseError {
     let fault = if encoding == Encoding::Text(encoding_rs::UTF_8) {
         ParseError::new(
-            "this is no UTF-8, so the file is in an older encoding; name it, as in --encoding windows-1252 (what Excel \
-             writes in Western Europe and America). Lines with such characters are not loaded",
+            "invalid UTF-8; if the file uses another encoding, specify it, for example --encoding \
+             windows-1252 (used by Excel in Western Europe and America). Lines with such bytes are not \
+             loaded",
         )
     } else {
         ParseError::new(format!(
-            "this is no character in {}. Lines like this are not loaded",
+            "invalid {} character. Lines with such bytes are not loaded",
             encoding.name()
         ))
     };

@@ -90,7 +90,7 @@ impl Report {
             self.print(&format!("line {line}{column}: {}", fault.why));
         }
         if self.summary.malformed > MESSAGES_MAX {
-            self.print_once("further malformed lines are only counted");
+            self.print_once("further malformed lines are counted but not shown");
         }
         if let Some(advice) = fault.advice {
             self.print_once(advice);
@@ -124,7 +124,7 @@ impl Report {
                     NotLoaded::Stopped => return,
                 };
                 if self.summary.failed > MESSAGES_MAX {
-                    self.print_once("further records that are not loaded are only counted");
+                    self.print_once("further failed records are counted but not shown");
                 } else if !is_known {
                     self.print(&format!("line {}: not loaded: {why}", finished.line));
                     self.printed.insert(why.clone());
@@ -159,7 +159,7 @@ impl Report {
         let is_known = self.warned.is_some_and(|warned| now.duration_since(warned) < REFUSAL_REPORT_INTERVAL);
         if lasts && !is_known && now.duration_since(refusals.last) < REFUSAL_REPORT_INTERVAL {
             self.print(&format!(
-                "{records} records are done, and others wait for the cluster: {}",
+                "{records} records done; the others are waiting for the cluster: {}",
                 refusals.why
             ));
             self.warned = Some(now);
@@ -188,7 +188,7 @@ fn summary_text(summary: &Summary) -> String {
         summary.records_per_second
     );
     if summary.expired > 0 {
-        summary_text += &format!("; {} left out, since they have expired", summary.expired);
+        summary_text += &format!("; {} skipped as expired", summary.expired);
     }
     if summary.leases > 0 {
         summary_text += &format!("; {} leases skipped", summary.leases);
@@ -200,7 +200,7 @@ fn summary_text(summary: &Summary) -> String {
         summary_text += &format!("; {} malformed lines", summary.malformed);
     }
     if let Some(line) = summary.stopped_at_line {
-        summary_text += &format!("; stopped, not read from line {line} on");
+        summary_text += &format!("; stopped before line {line}");
     }
     summary_text
 }
@@ -223,7 +223,7 @@ mod tests {
         let summary_text = summary_text(&summary);
         assert!(summary_text.contains("3 records, 2 written"), "{summary_text}");
         assert!(
-            summary_text.contains("1 not loaded; 4 malformed lines; stopped, not read from line 9 on"),
+            summary_text.contains("1 not loaded; 4 malformed lines; stopped before line 9"),
             "{summary_text}"
         );
     }

@@ -49,7 +49,7 @@ pub(super) fn load(path: &Path, identity: &Identity) -> Result<PreviousImport, F
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(PreviousImport::None),
         // A file that is not UTF-8 holds some other data, and is rejected below.
         Err(error) if error.kind() == ErrorKind::InvalidData => String::from("?"),
-        Err(error) => return Err(Failure::Failed(format!("{} cannot be read: {error}", path.display()))),
+        Err(error) => return Err(Failure::Failed(format!("cannot read {}: {error}", path.display()))),
     };
     if text.trim().is_empty() {
         return Ok(PreviousImport::None);
@@ -58,21 +58,21 @@ pub(super) fn load(path: &Path, identity: &Identity) -> Result<PreviousImport, F
     // malformed lines.
     if text.trim().parse::<u64>().is_ok() {
         return Ok(PreviousImport::Unusable(
-            "an earlier release wrote it, without saying which file it is of",
+            "it was written by an earlier release and does not identify its input file",
         ));
     }
     match serde_json::from_str::<Content>(&text) {
         Ok(content) if content.identity.cluster != identity.cluster => {
-            Ok(PreviousImport::Unusable("it is of an import into another cluster"))
+            Ok(PreviousImport::Unusable("it belongs to an import into a different cluster"))
         }
-        Ok(content) if content.identity.reading != identity.reading => {
-            Ok(PreviousImport::Unusable("it is of another file, or of one that was read in another way"))
-        }
+        Ok(content) if content.identity.reading != identity.reading => Ok(PreviousImport::Unusable(
+            "it belongs to a different input file, or to an import with different format options",
+        )),
         Ok(Content { position, lines, digest, .. }) => {
             Ok(PreviousImport::Reached(TextPosition { position, lines, digest }))
         }
         Err(_) => Err(Failure::Failed(format!(
-            "{} does not say how far an import came, and would be overwritten; name another file to keep that in",
+            "{} is not an import progress file and would be overwritten; pass a different file to --resume",
             path.display()
         ))),
     }

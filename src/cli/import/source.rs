@@ -39,11 +39,9 @@ impl Encoding {
         }
         match encoding_rs::Encoding::for_label(name.as_bytes()) {
             Some(encoding) if encoding != encoding_rs::REPLACEMENT => Ok(Encoding::Text(encoding)),
-            _ => {
-                Err("there are utf-8, utf-16le, windows-1252, iso-8859-2, shift_jis, gbk and the others of \
-                      the web's Encoding Standard, and binary; iconv knows more"
-                    .to_owned())
-            }
+            _ => Err("expected utf-8, utf-16le, windows-1252, iso-8859-2, shift_jis, gbk, another encoding \
+                      of the WHATWG Encoding Standard, or binary; convert other encodings with iconv"
+                .to_owned()),
         }
     }
 
@@ -78,10 +76,10 @@ impl Source {
         interrupted: &Arc<AtomicBool>,
     ) -> Result<Source, Failure> {
         let name = path.display();
-        let failed = |error: std::io::Error| Failure::Failed(format!("{name} cannot be read: {error}"));
+        let failed = |error: std::io::Error| Failure::Failed(format!("cannot read {name}: {error}"));
         let file = if path == Path::new("-") {
             if std::io::stdin().is_terminal() {
-                eprintln!("reading records from the terminal; end with Ctrl-D");
+                eprintln!("reading records from the terminal; press Ctrl-D to finish");
             }
             // Bypass `Stdin`, because `poll` cannot see data in its buffer.
             File::from(std::io::stdin().as_fd().try_clone_to_owned().map_err(failed)?)
@@ -156,17 +154,17 @@ pub(super) fn read_uninterrupted(reader: &mut impl Read, out: &mut [u8]) -> std:
 fn unsupported_format(head: &[u8]) -> Option<&'static str> {
     let what = match head {
         [b'P', b'K', 3, 4, ..] => {
-            "is a workbook (.xlsx, .ods) or a ZIP archive: save its sheet as CSV, or unpack it"
+            "is a workbook (.xlsx, .ods) or a ZIP archive: save the sheet as CSV, or extract the archive"
         }
-        [0xd0, 0xcf, 0x11, 0xe0, ..] => "is an Excel workbook (.xls): save its sheet as CSV",
+        [0xd0, 0xcf, 0x11, 0xe0, ..] => "is an Excel workbook (.xls): save the sheet as CSV",
         [b'B', b'Z', b'h', _, b'1', b'A', b'Y', b'&', b'S', b'Y', ..] => {
-            "is packed with bzip2: bzip2 -dc FILE | starling import -"
+            "is compressed with bzip2; use bzip2 -dc FILE | starling import -"
         }
-        [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => "is packed with xz: xz -dc FILE | starling import -",
-        [b'7', b'z', 0xbc, 0xaf, 0x27, 0x1c, ..] => "is a 7z archive: unpack it",
-        [0x04, 0x22, 0x4d, 0x18, ..] => "is packed with lz4: lz4 -dc FILE | starling import -",
+        [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => "is compressed with xz; use xz -dc FILE | starling import -",
+        [b'7', b'z', 0xbc, 0xaf, 0x27, 0x1c, ..] => "is a 7z archive: extract it first",
+        [0x04, 0x22, 0x4d, 0x18, ..] => "is compressed with lz4; use lz4 -dc FILE | starling import -",
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-            "is UTF-32: iconv -f UTF-32 -t UTF-8 FILE | starling import -"
+            "is encoded in UTF-32; use iconv -f UTF-32 -t UTF-8 FILE | starling import -"
         }
         _ => return None,
     };
@@ -311,7 +309,7 @@ mod tests {
         struct Endless(bool);
         impl Read for Endless {
             fn read(&mut self, out: &mut [u8]) -> std::io::Result<usize> {
-                assert!(!self.0, "a producer that waits for the import would wait for ever");
+                assert!(!self.0, "reading past the first line could block for ever");
                 self.0 = true;
                 out[..4].copy_from_slice(b"k\tv\n");
                 Ok(4)

@@ -51,7 +51,7 @@ pub(super) enum Columns {
 
 impl Columns {
     pub(super) fn parse(text: &str) -> Result<Columns, String> {
-        let (key, value) = text.split_once(',').ok_or("write two of them, as in name,price or 1,3")?;
+        let (key, value) = text.split_once(',').ok_or("expected two columns, such as name,price or 1,3")?;
         let (key, value) = (key.trim(), value.trim());
         match (key.parse::<usize>(), value.parse::<usize>()) {
             (Ok(0), Ok(_)) | (Ok(_), Ok(0)) => Err("columns are numbered from 1".to_owned()),
@@ -153,7 +153,7 @@ pub(super) fn guess_delimiter(
             other => format!("--delimiter '{}'", char::from(other)),
         };
         return Err(Failure::Failed(format!(
-            "{name}: its columns may be parted by {:?} or by {:?}: say which, with {} or {}",
+            "{name}: the delimiter could be {:?} or {:?}; specify it with {} or {}",
             char::from(first),
             char::from(second),
             option(first),
@@ -238,11 +238,11 @@ pub(super) fn find_columns(
     if let Some(Columns::Positions(key, value)) = columns
         && width <= *key.max(value)
     {
-        return Err(Failure::Failed(format!("{name} has the columns 1 to {width}")));
+        return Err(Failure::Failed(format!("{name} only has columns 1 to {width}")));
     }
     if let Some((key, value)) = found {
         for title in titles {
-            say(format!("{name}: skipping a row above the heading: {title:?}"));
+            say(format!("{name}: skipping a row above the header: {title:?}"));
         }
         let pairs = plain && (key, value, width) == (0, 1, 2);
         let expiry = names.iter().position(|name| is_expiry(name));
@@ -258,8 +258,8 @@ pub(super) fn find_columns(
         Some(Columns::Positions(key, value)) => (*key, *value),
         _ if names.len() > 2 => {
             return Err(Failure::Failed(format!(
-                "{name} has {} columns, and none is called key and value: say which ones hold them, by their names in \
-                 the heading or, if it has none, as in --columns 1,2; its first row is: {}",
+                "{name} has {} columns, but no header that names a key and a value column; choose two with \
+                 --columns, by name or by position (--columns 1,2). Its first row is: {}",
                 names.len(),
                 names.join(", ")
             )));
@@ -267,8 +267,8 @@ pub(super) fn find_columns(
         _ => (0, 1),
     };
     say(format!(
-        "{name} has columns parted by {:?} and no heading with key and value, so its first row is a record. If that is a \
-         heading, {}",
+        "{name} has columns separated by {:?} and no header with key and value, so its first row is \
+         imported as a record. If that row is a header, {}",
         char::from(delimiter),
         heading_advice(&names, key, value)
     ));
@@ -321,7 +321,7 @@ mod tests {
     #[test]
     fn columns_given_as_two_numbers_are_positions() {
         let (key, value, _, heading, said) = find("1,2\n3,4\n", Some("1,2"));
-        assert!((key, value, heading) == (0, 1, 0) && said.contains("is a heading, remove it"), "{said}");
+        assert!((key, value, heading) == (0, 1, 0) && said.contains("is a header, remove it"), "{said}");
         let (key, value, _, heading, _) = find("3,apple,1\n4,pear,2\n", Some("1,3"));
         assert_eq!((key, value, heading), (0, 2, 0));
         let (key, value, _, heading, said) = find("id,name,price\n1,a,2\n", Some("1,3"));

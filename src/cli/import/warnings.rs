@@ -79,7 +79,7 @@ impl Warnings {
         warn(
             Kind::Heading,
             !is_json && key.eq_ignore_ascii_case(b"key") && value.eq_ignore_ascii_case(b"value"),
-            "this looks like a repeated heading, but is stored as a record",
+            "this looks like a repeated header, but is stored as a record",
         );
     }
 
@@ -99,7 +99,7 @@ impl Warnings {
         }
         self.fields.insert(name.to_owned());
         self.pending.push(if self.fields.len() > FIELDS_MAX {
-            format!("line {line}: further fields are ignored without being named")
+            format!("line {line}: further ignored fields are not listed")
         } else {
             format!("line {line}: the field {name:?} is ignored{}", expiry_hint(name))
         });

@@ -54,7 +54,7 @@ impl<R: Read> ZstdFrames<R> {
     fn check_frame(&self) -> std::io::Result<()> {
         match (self.decoder.get_checksum_from_data(), self.decoder.get_calculated_checksum()) {
             (Some(stored), Some(found)) if stored != found => {
-                Err(Error::new(ErrorKind::InvalidData, "the checksum of the zstd data does not match"))
+                Err(Error::new(ErrorKind::InvalidData, "zstd checksum mismatch"))
             }
             _ => Ok(()),
         }
