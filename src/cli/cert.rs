@@ -94,7 +94,8 @@ fn parse_host(text: &str) -> Result<String, String> {
     if host.parse::<IpAddr>().is_ok() || host.strip_prefix("*.").unwrap_or(&host).split('.').all(is_label) {
         return Ok(host);
     }
-    Err("write an IP address or a name in ASCII, such as db1.example, without a scheme or a port".to_owned())
+    Err("expected an IP address or an ASCII host name such as db1.example, without a scheme or port"
+        .to_owned())
 }
 
 impl CertArgs {
@@ -111,7 +112,7 @@ impl CertArgs {
                 let authority = Authority::create(&name).map_err(Failure::failed)?;
                 authority.save(&dir).map_err(Failure::failed)?;
                 output::line(&format!(
-                    "the authority {name} is in {}; keep it away from the nodes",
+                    "created the CA {name} in {}; keep its private key off the nodes",
                     dir.display()
                 ));
             }
@@ -145,7 +146,7 @@ fn save(issued: &Issued, out: &Path, name: &str) -> CommandResult {
         paths.key.display()
     ));
     if lifetime.ends_with_authority() {
-        eprintln!("starling: the certificate ends with its authority, at {}", lifetime.end());
+        eprintln!("starling: the certificate expires together with its CA, at {}", lifetime.end());
     }
     Ok(())
 }

@@ -84,10 +84,10 @@ pub(crate) fn render(
     shown: OutputOptions,
 ) -> Result<String, String> {
     let Some(cluster) = topology.cluster else {
-        return Err("the cluster is not founded yet: there is no ring".to_owned());
+        return Err("the cluster has not been bootstrapped, so there is no ring yet".to_owned());
     };
     let entries = topology.members.iter().map(|member| &member.entry);
-    let view = RingView::build(cluster, topology.replicas, entries).ok_or("nobody is in the ring yet")?;
+    let view = RingView::build(cluster, topology.replicas, entries).ok_or("the ring has no members yet")?;
     let names = NodeNames::of_members(&topology.members);
     Ok(match key {
         Some(key) => owners(view.ring(), key, &names, shown),
@@ -144,7 +144,8 @@ fn shares(ring: &Ring, names: &NodeNames, json: bool) -> String {
     zones.sort_unstable();
     zones.dedup();
     format!(
-        "{}\n{SLOTS} slots with {} owners each, {} nodes, {} zones; loads from {least:.3} to {most:.3} of the fair share",
+        "{}\n{SLOTS} slots with {} replicas each, {} nodes, {} zones; loads from {least:.3} to {most:.3} of \
+         the fair share",
         columns.text(),
         ring.replicas().get().min(shares.len()),
         shares.len(),

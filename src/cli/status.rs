@@ -231,7 +231,7 @@ fn staleness_line(answers: &Answers) -> Option<String> {
         format!("staleness: {stale} of {compared} sampled reads with r=one were stale ({percent:.1} %)");
     match sum("staleness_reads_unanswered") {
         0 => (compared > 0).then_some(line),
-        unanswered => Some(format!("{line}; for {unanswered} more no majority answered")),
+        unanswered => Some(format!("{line}; {unanswered} more samples got no majority response")),
     }
 }
 
@@ -335,7 +335,7 @@ mod tests {
     #[test]
     fn table_shows_nodes_that_refuse_writes_for_lack_of_space() {
         let mut answers = answers();
-        let Ok(status) = &mut answers[0].1 else { panic!("it answers") };
+        let Ok(status) = &mut answers[0].1 else { panic!("n1 should have a status") };
         status.waiting_for = None;
         let mut short = |refuses: u64| {
             let counts = [

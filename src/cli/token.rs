@@ -94,9 +94,10 @@ fn edit(file: &Path, name: &str, new: Option<&str>) -> Result<(), String> {
         old.lines().partition(|line| tokens::words(line).first() == Some(&name));
     match (named.is_empty(), new) {
         (true, None) => Err(format!("{} has no token named {name}", file.display())),
-        (false, Some(_)) => {
-            Err(format!("{} has a token named {name}: remove it, or take another name", file.display()))
-        }
+        (false, Some(_)) => Err(format!(
+            "{} already has a token named {name}: remove it, or choose another name",
+            file.display()
+        )),
         _ => files::replace(
             file,
             &String::from_iter(others.into_iter().flat_map(|line| [line, "\n"]).chain(new)),

@@ -133,7 +133,7 @@ pub(crate) struct ChangeOptions {
 }
 
 fn parse_pair(text: &str) -> Result<(Name, Name), String> {
-    let (old, new) = text.split_once('=').ok_or("write OLD=NEW, as in n3=n6")?;
+    let (old, new) = text.split_once('=').ok_or("expected OLD=NEW, such as n3=n6")?;
     Ok((Name::new(old)?, Name::new(new)?))
 }
 
@@ -186,16 +186,16 @@ impl Settings {
                 }
                 Some((what, text)) if what.eq_ignore_ascii_case("weight") => {
                     let number =
-                        text.parse().map_err(|_| format!("{text:?} is no weight: choose 1 to 1024"))?;
+                        text.parse().map_err(|_| format!("invalid weight {text:?}: expected 1 to 1024"))?;
                     settings.weight = Some(Weight::new(number).map_err(|error| error.to_string())?);
                 }
                 Some((what, _)) => {
-                    return Err(format!("{what:?} is no setting of a member: zone and weight are"));
+                    return Err(format!("unknown member setting {what:?}: expected zone or weight"));
                 }
             }
         }
         if settings.names.is_empty() || (settings.zone.is_none() && settings.weight.is_none()) {
-            return Err("name members and what they get, as in `members set n1 weight=2`".to_owned());
+            return Err("expected member names and settings, such as `members set n1 weight=2`".to_owned());
         }
         Ok(settings)
     }
@@ -216,14 +216,14 @@ impl Members<'_> {
         find_member(staying, name).or_else(|| find_member(members, name)).ok_or_else(|| {
             let mut names: Vec<&str> = self.entries().map(|entry| entry.name.as_str()).collect();
             names.sort_by_key(|name| natural_order(name));
-            format!("the cluster has no node {name}; it has {}", names.join(", "))
+            format!("the cluster has no node {name}; its nodes are {}", names.join(", "))
         })
     }
 
     fn add(&self, name: &Name) -> Result<RingEdit, String> {
         let member = self.find(name)?;
         if !member.reachable && !self.ring.members().contains(member.entry.id) {
-            return Err(format!("{name} cannot be reached: start it first"));
+            return Err(format!("{name} is unreachable: start it first"));
         }
         Ok(RingEdit::Add { node: member.entry.id })
     }
@@ -234,8 +234,8 @@ impl Members<'_> {
             Ok(RingEdit::Remove { node: member.entry.id, is_lost: false })
         } else {
             Err(format!(
-                "{name} cannot be reached, so it cannot hand over what it holds: start it first, or `starling members \
-                 remove {name}` if it is lost for good"
+                "{name} is unreachable, so it cannot hand over its data: start it first, or run `starling \
+                 members remove {name}` if it is lost for good"
             ))
         }
     }
@@ -245,8 +245,8 @@ impl Members<'_> {
         let node = member.entry.id;
         if member.reachable {
             Err(format!(
-                "{name} runs: `starling members leave {name}` lets it hand over what it holds. To remove it nevertheless, \
-                 stop it first"
+                "{name} is still running: use `starling members leave {name}` so that it hands over its \
+                 data. To remove it anyway, stop it first"
             ))
         } else if data_lost {
             Ok(RingEdit::GiveUp { node })
@@ -257,7 +257,7 @@ impl Members<'_> {
 
     fn replace(&self, (old, new): &(Name, Name)) -> Result<RingEdit, String> {
         let (old, new) = (self.find(old)?, self.add(new)?);
-        let RingEdit::Add { node: new } = new else { return Err("no node replaces it".to_owned()) };
+        let RingEdit::Add { node: new } = new else { return Err("no replacement node was given".to_owned()) };
         Ok(RingEdit::Replace { old: old.entry.id, new, is_lost: !old.reachable })
     }
 
@@ -322,12 +322,13 @@ fn change(
     let cancelled = ring.cancel().filter(|_| gives_up);
     if *ring.stage() != RingStage::Stable && cancelled.is_none() {
         return Err(Failure::failed(
-            "another change of the ring is under way: `starling status` shows it, and `starling members cancel` cancels it",
+            "another ring change is in progress: see `starling status`, or cancel it with `starling members \
+             cancel`",
         ));
     }
     let members = Members { topology: &topology, ring: cancelled.as_ref().unwrap_or(&ring) };
     let Some(next) = members.next(&edits).map_err(Failure::failed)? else {
-        output::line("nothing to change: the ring is as wanted");
+        output::line("nothing to change: the ring is already in the requested state");
         return Ok(());
     };
     let preview = Preview::of(&topology, &ring, &next, &ask_reachable(client));
@@ -346,7 +347,7 @@ fn change(
         eprintln!("{}", preview.text());
         if gives_up && !options.yes {
             return Err(Failure::failed(
-                "--data-lost asks first: add --yes to confirm it without a terminal",
+                "--data-lost needs confirmation, and there is no terminal: add --yes",
             ));
         }
     }
@@ -370,7 +371,7 @@ fn follow(
 ) -> CommandResult {
     let names = NodeNames::of_members(&topology.members);
     let began = Instant::now();
-    let progress = output::spinner("the change begins");
+    let progress = output::spinner("starting the ring change");
     let (mut answered_at, mut said) = (began, String::new());
     let (mut waits_for, mut waiting_since) = (None, began);
     loop {
@@ -391,7 +392,9 @@ fn follow(
                 }
                 if answer.ring.was_called_off_since(request.since) {
                     progress.finish_and_clear();
-                    return Err(Failure::failed("the change was cancelled: the members are as they were"));
+                    return Err(Failure::failed(
+                        "the ring change was cancelled; the membership is unchanged",
+                    ));
                 }
                 let mut text = progress_text(client, &answer);
                 if waits_for != answer.waits_for {
@@ -403,7 +406,7 @@ fn follow(
                     if let RingWait::Unreachable(node) = wait
                         && leaving.clone().any(|other| other == *node)
                     {
-                        text += ": start it, or `starling members remove` it if it is lost for good";
+                        text += ": start it, or run `starling members remove` if it is lost for good";
                     }
                 }
                 if progress.is_hidden() && text != said {
@@ -419,7 +422,7 @@ fn follow(
             Err(problem) if answered_at.elapsed() > SILENCE_MAX => {
                 progress.finish_and_clear();
                 return Err(Failure::Failed(format!(
-                    "{problem}. The change may go on without this command: `starling status` shows it"
+                    "{problem}. The ring change may still be in progress: check `starling status`"
                 )));
             }
             Err(_) => {}
@@ -447,14 +450,16 @@ fn cancel(connection: &ConnectionArgs) -> CommandResult {
         let is_changing = *answer.ring.stage() != RingStage::Stable;
         match request.cancel {
             None if !is_changing => {
-                return Err(Failure::failed("no change of the ring is under way"));
+                return Err(Failure::failed("no ring change is in progress"));
             }
             Some(_) if !is_changing => {
                 output::line(&summary(&answer.ring));
                 return Ok(());
             }
             _ if began.elapsed() > SILENCE_MAX => {
-                return Err(Failure::failed("the members do not agree: a majority of them has to be up"));
+                return Err(Failure::failed(
+                    "timed out cancelling the ring change: a majority of the members must be up",
+                ));
             }
             _ => request.cancel = Some(answer.ring.version()),
         }

@@ -47,7 +47,7 @@ impl OkToStopArgs {
             None if identity.is_node() => Name::new(identity.name()).map_err(Failure::Usage)?,
             None => {
                 return Err(Failure::Usage(
-                    "name the node, as in `starling members ok-to-stop n2`".to_owned(),
+                    "specify the node, such as `starling members ok-to-stop n2`".to_owned(),
                 ));
             }
         };
@@ -74,7 +74,7 @@ fn check(client: &Client, node: &Name) -> Result<(), String> {
     // A mistyped name must not pass as a node that owns nothing.
     let member = find_member(topology.members.iter(), node).ok_or("the cluster has no node of that name")?;
     if topology.cluster.is_none() && topology.node != member.entry.id {
-        return Err("the node that answered has not joined a cluster".to_owned());
+        return Err("the queried node has not joined a cluster".to_owned());
     }
     Owners::ask(client, &topology).check_ok_to_stop(&member.entry.name)
 }

@@ -54,16 +54,17 @@ impl Preview {
         let (list, all) = (down.join(", "), down.join(" "));
         let instead = match self.given_up[..] {
             [] => format!(
-                "start them first. If they are lost for good, `starling members remove {all} --data-lost` goes on without \
-                 what only they have"
+                "start them first. If they are lost for good, run `starling members remove {all} \
+                 --data-lost`, which discards any data that only they hold"
             ),
-            _ => "start them first, or name them as well if they are lost for good".to_owned(),
+            _ => "start them first, or remove them too if they are lost for good".to_owned(),
         };
         let (voters, needed) = ring.voters(&self.given_up);
         let up = voters.iter().filter(|node| is_up(node)).count();
         if up < needed {
             return Err(format!(
-                "{needed} members have to agree to a change, and {up} can be reached. {list} cannot: {instead}"
+                "a ring change needs {needed} members to agree, but only {up} can be reached. Cannot reach \
+                 {list}: {instead}"
             ));
         }
         let is_short = |slot: &Slot| {
@@ -75,8 +76,8 @@ impl Preview {
         match Slot::all().filter(is_short).count() {
             0 => Ok(()),
             short => Err(format!(
-                "{:.0}% of all keys have too few owners left that have all acknowledged writes. {list} cannot be reached: \
-                 {instead}",
+                "{:.0}% of all keys have too few reachable replicas to recover every acknowledged write. \
+                 Cannot reach {list}: {instead}",
                 100.0 * short as f64 / f64::from(SLOTS),
             )),
         }
@@ -111,7 +112,7 @@ impl Preview {
                 format!("{mebibytes:.1}"),
             ]);
         }
-        let total = format!("about {:.0} records ({:.1} MiB) are copied", all.0, all.1);
+        let total = format!("about {:.0} records ({:.1} MiB) to copy", all.0, all.1);
         let warnings = self.warnings().map(|warning| format!("\nwarning: {warning}"));
         format!("{}\n{total}{}", columns.text(), warnings.collect::<String>())
     }
@@ -130,8 +131,7 @@ impl Preview {
         let few = (members.len() < wanted)
             .then(|| format!("only {} left for {wanted} replicas of each key", members_are(members.len())));
         let two = (members.len() == 2).then(|| {
-            "with two members both have to be up for every write with a majority, and for every change of the ring"
-                .to_owned()
+            "with two members, both must be up for every majority write and every ring change".to_owned()
         });
         let few_zones = (zones_after.len() < zones_before.len() && zones_after.len() < wanted)
             .then(|| format!("only {} zones are left for {wanted} replicas of each key", zones_after.len()));
@@ -139,7 +139,7 @@ impl Preview {
             let (before, after) = (majorities_in(&self.before, zone), majorities_in(&self.after, zone));
             (after > before).then(|| {
                 let share = 100.0 * after as f64 / f64::from(SLOTS);
-                format!("{share:.0}% of all keys have a majority of their owners in zone {zone}")
+                format!("{share:.0}% of all keys will have a majority of their replicas in zone {zone}")
             })
         });
         let share_of = |is_meant: &dyn Fn(usize, usize) -> bool, what: &str| {
@@ -151,10 +151,10 @@ impl Preview {
             let slots = Slot::all().filter(is_meant).count();
             (slots > 0).then(|| format!("{:.0}% of all keys {what}", 100.0 * slots as f64 / f64::from(SLOTS)))
         };
-        let gone = share_of(&|left, _| left == 0, "are lost: no other member has them");
+        let gone = share_of(&|left, _| left == 0, "will be lost: no other member has them");
         let stale = share_of(
             &|left, needed| left > 0 && left < needed,
-            "may lose their last writes: the other owners may not have them",
+            "may lose their latest writes: the remaining replicas may not have them",
         );
         [gone, stale, few, two, few_zones, heavy].into_iter().flatten()
     }

@@ -52,7 +52,7 @@ pub(super) fn progress_text(client: &Client, answer: &RingAnswer) -> String {
                 (None, RingStage::Joint { .. }) => {
                     format!("comparing: {} slots left", sum("slots_synchronising"))
                 }
-                (None, _) => "preparing: the new owners take over the ring".to_owned(),
+                (None, _) => "preparing: the new replicas are adopting the new ring".to_owned(),
             }
         }
         RingStage::Stable if !answer.ring.handing_over().is_empty() => {
@@ -80,7 +80,7 @@ pub(crate) fn change_text(client: &Client, copying: &CopyProgress) -> Option<Str
         list(ring.leaving().collect(), "to leave"),
         list(ring.handing_over().to_vec(), "to hand over its records"),
         copying.text(),
-        waits_for.map(|wait| format!("waits: {}", wait.text(|node| names.of(node)))),
+        waits_for.map(|wait| format!("waiting: {}", wait.text(|node| names.of(node)))),
     ];
     let parts: Vec<String> = parts.into_iter().flatten().collect();
     (!parts.is_empty()).then(|| parts.join("; "))

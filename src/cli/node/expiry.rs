@@ -21,12 +21,12 @@ impl ExpiryWarnings {
 /// The text of a warning: what expires, when, the consequence and the remedy.
 fn warning(lifetime: &Lifetime, days: i64, is_development: bool) -> String {
     let what = match lifetime.ends_with_authority() {
-        true => "the authority that issued this node's certificate",
+        true => "the CA that issued this node's certificate",
         false => "this node's certificate",
     };
     let when = match days {
         ..0 => format!(
-            "has expired, at {}: connections that are open stay, and no new ones come about",
+            "has expired, at {}: existing connections stay open, but new ones will fail",
             lifetime.end()
         ),
         0 => format!("expires within a day, at {}", lifetime.end()),
@@ -34,17 +34,13 @@ fn warning(lifetime: &Lifetime, days: i64, is_development: bool) -> String {
         _ => format!("expires in {days} days, at {}", lifetime.end()),
     };
     let remedy = match (lifetime.ends_with_authority(), is_development) {
-        (false, false) => {
-            "issue a new one with `starling cert node` and put its files in the place of the old ones"
-        }
-        (false, true) => "restart the node, which gets a new one then",
+        (false, false) => "issue a new certificate with `starling cert node` and replace the old files",
+        (false, true) => "restart the node, which issues a new certificate",
         (true, false) => {
-            "make a new one with `starling cert authority`, let all nodes and clients trust both (one --ca file may hold \
-             several), and then give them new certificates"
+            "create a new CA with `starling cert authority`, make all nodes and clients trust both CAs (a \
+             --ca file may contain several), then issue new certificates to them"
         }
-        (true, true) => {
-            "remove the directory of the development authority and restart all nodes, which make a new one then"
-        }
+        (true, true) => "delete the development CA's directory and restart all nodes, which creates a new CA",
     };
-    format!("{what} {when}. What to do: {remedy}")
+    format!("{what} {when}. To fix this, {remedy}")
 }

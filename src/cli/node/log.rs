@@ -26,10 +26,9 @@ const LOG_LINES_MAX: usize = 16_384;
 /// (`target[span]=level`) are ignored: 0.1.0 accepted them, but they never matched any of Starling's events.
 pub(super) fn log_filter(directives: &str) -> Result<Targets, String> {
     let plain: Vec<&str> = directives.split(',').map(str::trim).filter(|part| !part.contains('[')).collect();
-    plain
-        .join(",")
-        .parse()
-        .map_err(|error| format!("--log {directives:?}: {error}; write a level, or target=level,.."))
+    plain.join(",").parse().map_err(|error| {
+        format!("invalid --log {directives:?}: {error}; expected a level, or target=level,...")
+    })
 }
 
 /// Escapes control characters in log lines, which may quote what a peer has sent. Each write is a whole line.

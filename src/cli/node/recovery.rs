@@ -41,7 +41,7 @@ pub(super) async fn run(
         Err(error) if matches!(launch.recovery, Recovery::Wanted) && error.is_data_loss() => error,
         outcome => return outcome.map_err(failure),
     };
-    tracing::warn!("{lost}; asking the other members what they know of {name}");
+    tracing::warn!("{lost}; looking up {name} on the other members");
     let known = find_lost_member(&launch, name, seeds).await.map_err(|refusal| {
         let explain = |why| format!("{lost}, and {name} cannot be recovered: {why}. Nothing was changed");
         match refusal {
@@ -52,9 +52,13 @@ pub(super) async fn run(
     })?;
     if !matches!(lost, RunError::NoData(_)) {
         let aside = move_aside(&launch.data).map_err(Failure::failed)?;
-        tracing::warn!(from = %launch.data.display(), to = %aside.display(), "what is left was moved aside");
+        tracing::warn!(from = %launch.data.display(), to = %aside.display(), "moved the old data aside");
     }
-    tracing::info!(id = %known.id, incarnation = known.incarnation.0, "coming back as the member that the others know");
+    tracing::info!(
+        id = %known.id,
+        incarnation = known.incarnation.0,
+        "rejoining the cluster under this node's previous identity"
+    );
     let launch = ServerOptions { recovery: Recovery::As(Box::new(known)), ..launch };
     server::run(launch, observer, until).await.map_err(failure)
 }
@@ -84,7 +88,7 @@ async fn find_lost_member(
     seeds: &[SocketAddr],
 ) -> Result<Entry, Refusal> {
     if seeds.is_empty() {
-        return Err("no other node was named (--seed)".to_owned().into());
+        return Err("no seeds are configured (--seed)".to_owned().into());
     }
     let deadline = Instant::now() + DETECTION_MAX;
     loop {
@@ -92,7 +96,8 @@ async fn find_lost_member(
             Decision::Recover(entry) => return Ok(*entry),
             Decision::StillAlive(by) if Instant::now() >= deadline => {
                 return Err(Refusal::StillAlive(format!(
-                    "a node {name} is alive somewhere: {by} hears from it. Stop it, or give this one another name"
+                    "another node named {name} is still running, and {by} can reach it. Stop it, or give \
+                     this node a different name"
                 )));
             }
             Decision::StillAlive(_) => async_io::Timer::after(ASK_INTERVAL).await,
@@ -134,7 +139,7 @@ enum Decision {
 fn decide(name: &Name, views: &[Topology]) -> Result<Decision, String> {
     let founded: Vec<&Topology> = views.iter().filter(|topology| topology.cluster.is_some()).collect();
     if founded.is_empty() {
-        return Err("the nodes that answer belong to no cluster yet".to_owned());
+        return Err("the nodes that responded do not belong to a cluster yet".to_owned());
     }
     let mut known: BTreeMap<NodeId, Entry> = BTreeMap::new();
     let mut ring: BTreeMap<NodeId, bool> = BTreeMap::new();
@@ -156,17 +161,17 @@ fn decide(name: &Name, views: &[Topology]) -> Result<Decision, String> {
     let (entry, other) = (known.next(), known.next());
     let Some(entry) = entry else {
         return Err(format!(
-            "no member of the cluster is called {name}; without --recover it joins as a new one"
+            "the cluster has no member named {name}; to join as a new member, start without --recover"
         ));
     };
     if let Some(other) = other {
-        return Err(format!("two members are called {name}: {} and {}", entry.id, other.id));
+        return Err(format!("two members are named {name}: {} and {}", entry.id, other.id));
     }
     let members = ring.values().filter(|is_in_ring| **is_in_ring).count();
     let needed = (members / 2 + 1).min(members.saturating_sub(1)).max(1);
     if founded.len() < needed {
         return Err(format!(
-            "{needed} of the other {} members of the ring have to say what they know of it, and {} can be asked",
+            "{needed} of the other {} members of the ring must respond, but only {} did",
             members.saturating_sub(1),
             founded.len(),
         ));
@@ -196,13 +201,13 @@ fn move_aside(data: &Path) -> Result<PathBuf, String> {
     match renamed {
         Some(aside) => Ok(aside),
         None => move_contents_aside(data)
-            .map_err(|error| format!("the contents of {} cannot be moved aside: {error}", data.display())),
+            .map_err(|error| format!("cannot move the contents of {} aside: {error}", data.display())),
     }
 }
 
 fn move_contents_aside(data: &Path) -> std::io::Result<PathBuf> {
     let aside = first_free(|number| data.join(format!("{LOST_FOLDER_PREFIX}{number}")))
-        .ok_or_else(|| std::io::Error::other("there are too many lost directories"))?;
+        .ok_or_else(|| std::io::Error::other("too many directories of lost data already exist"))?;
     std::fs::create_dir(&aside)?;
     let mut names = Vec::new();
     for entry in std::fs::read_dir(data)? {
@@ -271,7 +276,9 @@ mod tests {
         let mut forgetful = member(3, 4, false);
         forgetful.entry.amnesia = 9;
         let views = [of(1, forgetful), of(2, member(3, 6, false))];
-        let Ok(Decision::Recover(entry)) = decide(&name(3), &views) else { panic!("it is gone") };
+        let Ok(Decision::Recover(entry)) = decide(&name(3), &views) else {
+            panic!("expected n3 to be recovered")
+        };
         assert_eq!((entry.id, entry.incarnation, entry.amnesia), (NodeId(3), Incarnation(6), 9));
     }
 
@@ -280,13 +287,13 @@ mod tests {
         let views = [of(1, member(3, 4, false)), of(2, member(3, 4, true))];
         assert_eq!(decide(&name(3), &views), Ok(Decision::StillAlive("n2".to_owned())));
         let refused = |views: &[Topology], wanted: u64| decide(&name(wanted), views).unwrap_err();
-        assert!(refused(&views, 4).contains("no member of the cluster is called n4"));
+        assert!(refused(&views, 4).contains("the cluster has no member named n4"));
         assert!(refused(&views[..1], 3).contains("2 of the other 2 members"));
-        assert!(refused(&[], 3).contains("belong to no cluster"));
+        assert!(refused(&[], 3).contains("do not belong to a cluster"));
         let mut twin = member(5, 1, false);
         twin.entry.name = name(3);
         let two = topology(1, vec![member(1, 1, true), member(3, 1, false), twin]);
-        assert!(refused(&[two], 3).contains("two members are called n3"));
+        assert!(refused(&[two], 3).contains("two members are named n3"));
     }
 
     #[test]
@@ -312,7 +319,7 @@ mod tests {
             assert_eq!(aside, data.path().join(format!("lost-{number}")));
             assert!(["format", "log", "store-2"].iter().all(|name| aside.join(name).exists()));
             let left = std::fs::read_dir(data.path()).unwrap().count();
-            assert_eq!(left, 1 + number, "what is not the node's own stays");
+            assert_eq!(left, 1 + number, "files that do not belong to the node must stay");
         }
     }
 }

@@ -127,26 +127,23 @@ impl State {
             results.push(self.reload_tokens());
         }
         let withheld = |error: String| {
-            if holds_private_key(&error) { "a setting holds a private key".to_owned() } else { error }
+            if holds_private_key(&error) { "a setting contains a private key".to_owned() } else { error }
         };
         self.errors = results.into_iter().filter_map(Result::err).map(withheld).collect();
         self.apply();
         let new = self.describe();
         for (setting, value) in new.values.iter().filter(|(name, value)| old.values.get(*name) != Some(value))
         {
-            tracing::info!(setting, value, "a setting has changed");
+            tracing::info!(setting, value, "setting changed");
         }
         if lifetime != self.current.credentials.lifetime() {
-            tracing::info!(
-                until = self.current.credentials.lifetime().end(),
-                "another certificate is in force"
-            );
+            tracing::info!(until = self.current.credentials.lifetime().end(), "loaded a new certificate");
         }
         for setting in new.pending_restart.iter().filter(|name| !old.pending_restart.contains(name)) {
-            tracing::warn!(setting, "a changed setting takes effect at the next start");
+            tracing::warn!(setting, "setting changed, but takes effect only after a restart");
         }
         for error in new.reload_errors.iter().filter(|error| !old.reload_errors.contains(error)) {
-            tracing::warn!("a changed file is not used: {error}");
+            tracing::warn!("ignoring a changed file: {error}");
         }
     }
 
@@ -157,7 +154,7 @@ impl State {
         let (settings, mut config) = self.sources.load()?;
         if config.credentials.is_none() && self.current.config.credentials.is_some() {
             return Err(
-                "ca, cert and key are missing: only a restart goes back to the development authority"
+                "ca, cert and key are missing: switching back to the development CA requires a restart"
                     .to_owned(),
             );
         }
@@ -182,7 +179,7 @@ impl State {
         if self.current.config.http.tokens.as_ref().is_some_and(|file| matches!(file.try_exists(), Ok(false)))
         {
             self.current.tokens = Tokens::default();
-            return Err(format!("{error}. No token is accepted"));
+            return Err(format!("{error}. All tokens are now rejected"));
         }
         Err(format!("{error}. The previous tokens are still accepted"))
     }

@@ -87,9 +87,11 @@ impl RepairWork {
         let plural = |count: u64| if count == 1 { "slot" } else { "slots" };
         match (self.to_refill, self.to_reap) {
             (0, 0) => None,
-            (refill, 0) => Some(format!("{refill} {} to refill", plural(refill))),
-            (0, reap) => Some(format!("{reap} {} to reap", plural(reap))),
-            (refill, reap) => Some(format!("{refill} {} to refill, {reap} to reap", plural(refill))),
+            (refill, 0) => Some(format!("{refill} {} to rebuild", plural(refill))),
+            (0, reap) => Some(format!("{reap} {} awaiting tombstone GC", plural(reap))),
+            (refill, reap) => {
+                Some(format!("{refill} {} to rebuild, {reap} awaiting tombstone GC", plural(refill)))
+            }
         }
     }
 
@@ -151,13 +153,16 @@ impl ClusterHealth {
         let short = match self.disk_full_nodes {
             0 => String::new(),
             short => {
-                format!("\ndisks: {short} of {} nodes refuse writes, for want of space", self.answered.1)
+                format!(
+                    "\ndisks: {short} of {} nodes refuse writes because they are low on space",
+                    self.answered.1
+                )
             }
         };
         // The ring-change leader may not have replied.
         let change = self.ring_change.as_deref().or(self.repair.is_ring_changing.then_some("changing"));
         let copies = self.repair.to_synchronise;
-        let copies = (copies > 0).then(|| format!("{copies} copies of slots to make"));
+        let copies = (copies > 0).then(|| format!("{copies} slot replicas to copy"));
         let change: Vec<&str> = change.into_iter().chain(copies.as_deref()).collect();
         let change = if change.is_empty() { String::new() } else { format!("\nring: {}", change.join("; ")) };
         let slots = format!(
@@ -168,10 +173,10 @@ impl ClusterHealth {
             let what = match (dirty, fully_replicated == all, self.repair.slots()) {
                 (0, true, None) => "nothing to do".to_owned(),
                 (0, true, Some(slots)) => slots,
-                (0, false, None) => "nothing to do before all owners are back".to_owned(),
-                (0, false, Some(slots)) => format!("{slots}; nothing else before all owners are back"),
-                (_, _, None) => "the next exchanges will show what differs".to_owned(),
-                (_, _, Some(slots)) => format!("{slots}; the next exchanges will show what differs"),
+                (0, false, None) => "nothing to do until all replicas are back".to_owned(),
+                (0, false, Some(slots)) => format!("{slots}; nothing else until all replicas are back"),
+                (_, _, None) => "waiting for anti-entropy to find the differences".to_owned(),
+                (_, _, Some(slots)) => format!("{slots}; waiting for anti-entropy to find the differences"),
             };
             return format!("{slots}\nrepair: {what}");
         }
@@ -184,7 +189,8 @@ impl ClusterHealth {
             ),
         };
         format!(
-            "{slots}\nrepair: {done}about {debt_keys} records ({:.1} MiB) to move at {}/s, {} left at least{}",
+            "{slots}\nrepair: {done}about {debt_keys} records ({:.1} MiB) to move at {}/s, at least {} \
+             left{}",
             mebibytes(debt_bytes),
             self.repair.keys_per_second,
             duration_text(self.repair.millis_left()),
@@ -416,7 +422,10 @@ mod tests {
         let text = health.lines(40_000);
         assert!(text.contains("[#####...............] 25 % done, about 30000 records (2.9 MiB)"), "{text}");
         assert!(text.contains("hints: 70 (3.0 MiB) kept for other nodes"), "{text}");
-        assert!(text.ends_with("at 1500/s, 20.0s left at least; 5 slots to refill, 2 to reap"), "{text}");
+        assert!(
+            text.ends_with("at 1500/s, at least 20.0s left; 5 slots to rebuild, 2 awaiting tombstone GC"),
+            "{text}"
+        );
         let json = serde_json::to_value(health.json()).unwrap();
         assert_eq!(json["node"], serde_json::Value::Null);
         assert_eq!((&json["slots_with_quorum"], &json["repair_debt_keys"]), (&16_384.into(), &30_000.into()));
@@ -425,7 +434,7 @@ mod tests {
         let mut quiet: Vec<Status> = (1..=5).map(|id| status(id, &[])).collect();
         quiet[2].counts = vec![("slots_to_reap".to_owned(), 1)];
         let text = ClusterHealth::of(&topology(), &answers(quiet)).unwrap().lines(0);
-        assert!(text.ends_with("repair: 1 slot to reap"), "{text}");
+        assert!(text.ends_with("repair: 1 slot awaiting tombstone GC"), "{text}");
     }
 
     #[test]

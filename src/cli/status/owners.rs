@@ -77,7 +77,7 @@ impl Owners {
     }
 
     fn outage(&self, Owner { name, status, .. }: &Owner, ignored: Option<NodeId>) -> Option<String> {
-        let Some(status) = status else { return Some(format!("{name} does not answer")) };
+        let Some(status) = status else { return Some(format!("{name} is not responding")) };
         // An owner that does not reply is reported once, not once for every node that cannot reach it.
         let mut others = self.0.iter().filter(|other| Some(other.id) != ignored && other.status.is_some());
         if !is_well(status) {
@@ -172,14 +172,14 @@ pub(super) mod tests {
     #[test]
     fn node_may_not_stop_while_the_others_need_it() {
         assert_eq!(healthy(3).why_not_stop(1), "");
-        assert_eq!(healthy(3).silent(3).why_not_stop(1), "n3 does not answer");
+        assert_eq!(healthy(3).silent(3).why_not_stop(1), "n3 is not responding");
         assert_eq!(healthy(3).cut(2, 3).why_not_stop(1), "n2 cannot reach n3");
         assert_eq!(healthy(3).with_count(2, "ready", 0).why_not_stop(1), "n2 is still checking its data");
         assert!(healthy(3).with_count(2, "slots_refilling", 1).why_not_stop(1).contains("n2 is not ready"));
         assert!(healthy(3).with_count(1, "exchange_peers_pending", 1).why_not_stop(1).contains("comparing"));
         // This client cannot reach n1, but n2 can.
-        assert_eq!(healthy(3).silent(1).silent(3).why_not_stop(1), "n3 does not answer");
-        assert_eq!(healthy(3).silent(1).silent(2).silent(3).why_not_stop(1), "n2 does not answer");
+        assert_eq!(healthy(3).silent(1).silent(3).why_not_stop(1), "n3 is not responding");
+        assert_eq!(healthy(3).silent(1).silent(2).silent(3).why_not_stop(1), "n2 is not responding");
     }
 
     #[test]

@@ -64,7 +64,7 @@ impl SettingsReport {
         for (node, errors) in &self.reload_errors {
             lines.extend(
                 errors.iter().map(|error| {
-                    format!("settings: {node} does not use a changed file: {}", error.trim_end())
+                    format!("settings: {node} is ignoring a changed file: {}", error.trim_end())
                 }),
             );
         }

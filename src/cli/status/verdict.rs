@@ -54,7 +54,7 @@ impl Verdict {
     pub(super) fn without_ring(answers: &Answers) -> Verdict {
         let reason = match answers.iter().any(|(_, answer)| answer.is_ok()) {
             true => "the cluster has not been bootstrapped, or its nodes are still starting",
-            false => "no node answers",
+            false => "no node is responding",
         };
         Verdict { verdict: "unavailable", verdict_reason: reason.to_owned() }
     }
@@ -86,11 +86,12 @@ mod tests {
         );
         assert_eq!(
             line(&skewed().silent(3), 10),
-            "verdict: degraded - 2 of 3 nodes up; n3 does not answer (and 1 more)"
+            "verdict: degraded - 2 of 3 nodes up; n3 is not responding (and 1 more)"
         );
         assert_eq!(
             line(&healthy(5).silent(2).silent(3), 7),
-            "verdict: unavailable - no quorum for 3 of 10 slots, 3 of 5 nodes up; n2 does not answer (and 1 more)"
+            "verdict: unavailable - no quorum for 3 of 10 slots, 3 of 5 nodes up; n2 is not responding (and \
+             1 more)"
         );
         for (count, words) in [("certificate_days_left", "needs renewal"), ("ring_changing", "is changing")] {
             let line = line(&healthy(3).with_count(2, count, 1), 10);

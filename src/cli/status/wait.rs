@@ -38,7 +38,7 @@ pub(crate) fn wait_for(
             Ok(()) => {}
             Err(why) if began.elapsed() < timeout && goes_on(&why) => passing_since = None,
             Err(why) if timeout.is_zero() => return Err(why),
-            Err(why) => return Err(format!("after {} s {why}", began.elapsed().as_secs())),
+            Err(why) => return Err(format!("gave up after {} s: {why}", began.elapsed().as_secs())),
         }
         std::thread::sleep(POLL_INTERVAL);
     }
