@@ -222,7 +222,7 @@ impl Answer {
             }
             Answer::Explained(Err(problem)) => format!("{key}: {problem}"),
             Answer::Listed(Ok(list)) => list.text(base64),
-            Answer::Listed(Err(problem)) => format!("the keys cannot be listed: {problem}"),
+            Answer::Listed(Err(problem)) => format!("cannot list keys: {problem}"),
         }
     }
 }
@@ -231,7 +231,7 @@ impl Answer {
 pub(crate) fn read_note(read: &ReadAnswer, values: usize, names: &NodeNames) -> String {
     let mut note = format!("  ({} replied", node_list(names, &read.replies));
     if values > 1 {
-        note += &format!("; {values} concurrent values: put one back with this context to resolve them");
+        note += &format!("; {values} concurrent values: to resolve them, put a value with this context");
     }
     if let Some(expires) = read.expires {
         let left = expires.0.saturating_sub(now_ms());
@@ -253,7 +253,7 @@ fn now_ms() -> u64 {
 /// Formats a replica's record as its siblings and their dots.
 pub(crate) fn record_text(record: &Result<Option<Record>, Problem>, base64: bool) -> String {
     match record {
-        Err(problem) => format!("not known: {problem}"),
+        Err(problem) => format!("unknown: {problem}"),
         Ok(None) => "nothing".to_owned(),
         Ok(Some(record)) => {
             let siblings: Vec<_> = record
@@ -322,7 +322,7 @@ fn found_text(found: &ReadAnswer, base64: bool) -> String {
     let values = found.values.iter().filter_map(|sibling| sibling.value.as_deref());
     let values: Vec<String> = values.map(|value| text::shown(value, base64)).collect();
     match newest_version(found) {
-        Some(version) => format!("the key has {}  version={version}", values.join(" | ")),
+        Some(version) => format!("the current value is {}  version={version}", values.join(" | ")),
         None => "the key has no value".to_owned(),
     }
 }
@@ -341,8 +341,8 @@ fn written_line(written: &Written, key: &str, operation: &Operation, names: &Nod
         Outcome::NotApplied => format!("{key}: not applied, nothing was changed: {}", reason()),
         Outcome::Unknown => {
             let known = match places.as_str() {
-                "" => "some replica may hold it".to_owned(),
-                places => format!("it is on disk{places}, and not known to be at enough owners"),
+                "" => "some replicas may have stored it".to_owned(),
+                places => format!("it is on disk{places}, but too few replicas have confirmed it"),
             };
             let before = if is_addition { "add" } else { "write it" };
             format!("{key}: unknown, {known}: {}; read the key before you {before} again", reason())
@@ -355,9 +355,9 @@ fn written_line(written: &Written, key: &str, operation: &Operation, names: &Nod
             };
             let beside = match (written.siblings, is_delete) {
                 (0 | 1, _) => String::new(),
-                (2, true) => "; a value that was written at the same time stays".to_owned(),
-                (all, true) => format!("; {} values that were written at the same time stay", all - 1),
-                (all, false) => format!("; {all} concurrent values now, read the key to resolve them"),
+                (2, true) => "; a concurrently written value remains".to_owned(),
+                (all, true) => format!("; {} concurrently written values remain", all - 1),
+                (all, false) => format!("; the key now has {all} concurrent values, read it to resolve them"),
             };
             let next = match (version_of(written, operation), &written.context) {
                 (Some(version), _) => format!("  version={version}"),

@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn operations_complete_to_their_options_and_values() {
-        assert_eq!(complete("get "), (4, words(&[])), "keys are the user's");
+        assert_eq!(complete("get "), (4, words(&[])), "keys are not completed");
         assert_eq!(complete("put n"), (4, words(&[])));
         assert_eq!(complete("put k v c"), (8, words(&["context="])));
         assert_eq!(complete("put k v s"), (8, words(&["sloppy", "strict"])));

@@ -92,7 +92,7 @@ impl ConnectionArgs {
             return Err(Failure::Usage(problems.join("; ")));
         }
         for problem in problems {
-            eprintln!("starling: {problem}; going on with the other addresses");
+            eprintln!("starling: {problem}; continuing with the other addresses");
         }
         Ok(seeds)
     }
@@ -114,7 +114,9 @@ fn development_credentials() -> Result<Credentials, Failure> {
 }
 
 fn resolve(text: &str) -> Result<Vec<SocketAddr>, String> {
-    let found: Vec<_> =
-        text.to_socket_addrs().map_err(|error| format!("{text:?} is no HOST:PORT: {error}"))?.collect();
-    if found.is_empty() { Err(format!("{text:?} has no address")) } else { Ok(found) }
+    let found: Vec<_> = text
+        .to_socket_addrs()
+        .map_err(|error| format!("cannot resolve {text:?} as HOST:PORT: {error}"))?
+        .collect();
+    if found.is_empty() { Err(format!("{text:?} does not resolve to any address")) } else { Ok(found) }
 }

@@ -127,12 +127,12 @@ impl ConnectionSettings {
     fn checked(self, names: [&str; 5], place: &str) -> Result<ConnectionSettings, Failure> {
         let [connect, lab, ca, cert, key] = names;
         if !self.connect.0.is_empty() && self.lab.is_some() {
-            return Err(Failure::Usage(format!("{connect} and {lab}{place} exclude each other")));
+            return Err(Failure::Usage(format!("{connect} and {lab}{place} are mutually exclusive")));
         }
         let files = [(&self.ca, ca), (&self.cert, cert), (&self.key, key)];
         match files.iter().find(|(path, _)| path.is_none()) {
             Some((_, missing)) if self.has_identity() => Err(Failure::Usage(format!(
-                "{missing} is missing{place}: {ca}, {cert} and {key} belong together"
+                "{missing} is missing{place}: {ca}, {cert} and {key} must be set together"
             ))),
             _ => Ok(self),
         }
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn incomplete_or_contradictory_sources_are_refused() {
         for (text, reason) in [
-            ("connect = 'a:1'\nlab = 'l'", "connect and lab in f exclude each other"),
+            ("connect = 'a:1'\nlab = 'l'", "connect and lab in f are mutually exclusive"),
             ("ca = 'c'\nkey = 'k'", "cert is missing in f"),
         ] {
             let refused = settings(text).checked(["connect", "lab", "ca", "cert", "key"], " in f");

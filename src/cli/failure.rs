@@ -6,9 +6,9 @@ use std::process::ExitCode;
 use crate::transport::pem::holds_private_key;
 
 /// Printed instead of a message that contains a private key.
-const WITHHELD: &str = "there is a private key where something else belongs, so the message is not shown. Write the key to a \
-    file that only you can read, and give the name of that file (--key FILE): all users of this machine can see the \
-    arguments of a command";
+const WITHHELD: &str = "the error message is hidden because it contains a private key. Save the key in a \
+                        file that only you can read, and pass the file name instead (--key FILE): \
+                        command-line arguments are visible to every user of this machine";
 
 /// Why a command failed.
 #[derive(Debug, PartialEq, Eq)]

@@ -118,9 +118,12 @@ impl KeyList {
         match &self.next {
             Some(next) => {
                 lines.push(match text::word(next, base64) {
-                    Some(next) => format!("(more follow: the same with after={next})"),
-                    None => "(more follow, behind a key that is no plain text: see --base64 and --json)"
-                        .to_owned(),
+                    Some(next) => format!("(more keys follow: repeat with after={next})"),
+                    None => {
+                        "(more keys follow, but the last key is not plain text: use --base64 or --json to \
+                         continue)"
+                            .to_owned()
+                    }
                 });
             }
             None if lines.is_empty() => lines.push("(no keys)".to_owned()),

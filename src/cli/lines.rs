@@ -49,7 +49,7 @@ impl LineReader {
             LineReader::Prompt(prompt) => prompt.next().map(Line::Text),
             LineReader::Plain(reader) => read_plain(reader).unwrap_or_else(|error| {
                 *self = LineReader::Failed;
-                Some(Line::Bad(format!("standard input cannot be read any further: {error}")))
+                Some(Line::Bad(format!("cannot read standard input: {error}")))
             }),
             LineReader::Failed => None,
         }
@@ -90,7 +90,7 @@ fn read_plain(reader: &mut impl BufRead) -> std::io::Result<Option<Line>> {
         // Some programs begin their output with a byte-order mark.
         Ok(text) => Line::Text(text.strip_prefix('\u{feff}').map(str::to_owned).unwrap_or(text)),
         Err(_) => Line::Bad(
-            "the line is not UTF-8; give other bytes as {\"base64\":..} or with --base64".to_owned(),
+            "the line is not valid UTF-8; pass binary data as {\"base64\":..} or with --base64".to_owned(),
         ),
     }))
 }

@@ -103,7 +103,9 @@ impl ListArgs {
                 if !self.shown.json {
                     match text::word(&next, base64) {
                         Some(next) => eprintln!("more keys follow: --after {next}"),
-                        None => eprintln!("more keys follow, behind one that is no plain text: see --base64"),
+                        None => eprintln!(
+                            "more keys follow, but the last key is not plain text: use --base64 to continue"
+                        ),
                     }
                 }
                 break;

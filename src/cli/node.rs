@@ -134,7 +134,7 @@ fn parse_log_format(text: &str) -> Result<LogFormat, String> {
     match text {
         "text" => Ok(LogFormat::Text),
         "json" => Ok(LogFormat::Json),
-        _ => Err("the form is text or json".to_owned()),
+        _ => Err("expected text or json".to_owned()),
     }
 }
 
@@ -142,7 +142,7 @@ fn parse_join_mode(text: &str) -> Result<JoinMode, String> {
     match text.to_ascii_lowercase().as_str() {
         "auto" => Ok(JoinMode::Auto),
         "manual" => Ok(JoinMode::Manual),
-        _ => Err("the mode is auto or manual".to_owned()),
+        _ => Err("expected auto or manual".to_owned()),
     }
 }
 

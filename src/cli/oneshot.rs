@@ -17,9 +17,10 @@ use crate::protocol::wire::client::Written;
 /// Parses a context given on the command line.
 pub(crate) fn parse_context(text: &str) -> Result<ContextToken, String> {
     if text.eq_ignore_ascii_case(operation::LAST_CONTEXT) {
-        return Err("only the prompts of `starling lab` and `starling shell` know what they showed last: pass on the \
-                    context of a get"
-            .to_owned());
+        return Err(
+            "`last` only works in `starling lab` and `starling shell`; pass the context that a get printed"
+                .to_owned(),
+        );
     }
     text::parse_context(text)
 }
@@ -119,7 +120,7 @@ pub(crate) fn save(
     let [value] = values.as_slice() else {
         let why = match values.len() {
             0 => "has no value".to_owned(),
-            count => format!("has {count} concurrent values; --latest takes the newest one"),
+            count => format!("has {count} concurrent values; use --latest to get the newest"),
         };
         return Err(Failure::Failed(format!("{key} {why}. Nothing was written to {}", file.display())));
     };

@@ -174,7 +174,7 @@ const VERBS: [(&str, usize, &[&str], &str); 6] = [
 ];
 
 /// The operations, for error messages.
-const KNOWN: &str = "there are put, get, delete, increment, explain and list";
+const KNOWN: &str = "expected put, get, delete, increment, explain or list";
 
 fn verb(word: &str) -> Option<&'static (&'static str, usize, &'static [&'static str], &'static str)> {
     VERBS.iter().find(|(name, ..)| name.eq_ignore_ascii_case(word))
@@ -212,7 +212,7 @@ pub(crate) fn refuse_options_as_arguments(words: &[String]) -> Result<(), String
         }
         _ => return Ok(()),
     };
-    Err(format!("options stand behind the key and the value: {usage}; if it is no option, write {example}"))
+    Err(format!("options must follow the key and value: {usage}; if this is not an option, write {example}"))
 }
 
 impl Operation {
@@ -227,11 +227,11 @@ impl Operation {
 
     /// Parses words that were already split.
     pub(crate) fn parse_words(words: &[String], base64: bool) -> Result<Operation, String> {
-        let Some(first) = words.first() else { return Err("there is nothing to do".to_owned()) };
+        let Some(first) = words.first() else { return Err("no operation given".to_owned()) };
         let Some((name, arguments, option_names, usage)) = verb(first) else {
             let known = VERBS.iter().map(|(name, ..)| *name).chain(["help", "exit"]);
             let near = did_you_mean(first, known);
-            return Err(format!("{first:?} is no operation{near}; {KNOWN}"));
+            return Err(format!("unknown operation {first:?}{near}; {KNOWN}"));
         };
         let wrong = || format!("usage: {usage}");
         let (is_literal, rest) = match &words[1..] {
@@ -282,7 +282,7 @@ impl Operation {
             };
             if !option_names.contains(&option.as_str()) {
                 let near = did_you_mean(&option, option_names.iter().copied());
-                return Err(format!("{name} does not understand {word:?}{near}; {}", wrong()));
+                return Err(format!("{name} has no option {word:?}{near}; {}", wrong()));
             }
             if let (None, Some(_), false, [next, behind @ ..]) = (&value, bare, is_flag(&option), rest) {
                 (value, rest) = (Some(next.clone()), behind);
@@ -328,7 +328,7 @@ impl Operation {
             ("explain", None) => Action::Explain,
             ("list", None) => Action::List,
             (other, _) => {
-                return Err(format!("{other:?} is no operation; {KNOWN}"));
+                return Err(format!("unknown operation {other:?}; {KNOWN}"));
             }
         };
         let mut options = Options::default();
@@ -337,10 +337,7 @@ impl Operation {
             let name = if name.starts_with("if_") { name.replace('_', "-") } else { name };
             if !action.option_names().contains(&name.as_str()) {
                 let known = action.option_names().join(", ");
-                return Err(format!(
-                    "{} does not understand {name:?}; its options are {known}",
-                    action.name()
-                ));
+                return Err(format!("{} has no option {name:?}; its options are {known}", action.name()));
             }
             match value {
                 Value::String(_) | Value::Object(_)
@@ -427,7 +424,8 @@ impl Options {
             || self.w != Level::Majority;
         if self.condition.is_some() && has_others {
             return Err(
-                "a write on a condition takes no context, w or sloppy: a majority of the owners decides"
+                "a conditional write cannot be combined with context, w or sloppy: it always uses a \
+                 majority of the replicas"
                     .to_owned(),
             );
         }
@@ -443,7 +441,7 @@ impl Options {
 
     fn set_condition(&mut self, condition: Condition) -> Result<(), String> {
         if self.condition.replace(condition).is_some() {
-            return Err(format!("a write has one condition: {}", CONDITIONS.join(", ")));
+            return Err(format!("a write can have only one condition: {}", CONDITIONS.join(", ")));
         }
         Ok(())
     }
@@ -453,7 +451,7 @@ impl Options {
             let on = match value.map(str::to_lowercase).as_deref() {
                 None | Some("true") => true,
                 Some("false") => false,
-                Some(other) => return Err(format!("{name} is true or false, not {other:?}")),
+                Some(other) => return Err(format!("{name} must be true or false, not {other:?}")),
             };
             match name {
                 "atomic" => self.atomic = on,
@@ -479,13 +477,15 @@ impl Options {
             "if-version" => self.set_condition(Condition::Version(parse_version(value)?))?,
             "limit" => {
                 let limit = value.parse().ok().filter(|limit| *limit > 0);
-                self.limit = Some(limit.ok_or_else(|| format!("{value:?} is no number of keys from 1"))?);
+                self.limit = Some(
+                    limit.ok_or_else(|| format!("invalid limit {value:?}: expected a positive integer"))?,
+                );
             }
             "deadline" => {
                 self.deadline = Some(parse_duration(value)?);
                 self.assumed.extend(units::assumed(value, Bare::Millis));
             }
-            other => return Err(format!("there is no option {other:?}")),
+            other => return Err(format!("unknown option {other:?}")),
         }
         Ok(())
     }
@@ -495,7 +495,7 @@ impl Options {
 pub(crate) fn parse_version(text: &str) -> Result<u64, String> {
     text.trim()
         .parse()
-        .map_err(|_| format!("{text:?} is no version: a get with --json shows it as \"version\""))
+        .map_err(|_| format!("invalid version {text:?}: use the \"version\" field from a get with --json"))
 }
 
 /// Parses a duration: `250ms`, `0.5s`, `1m30s`. A number without a unit is in milliseconds.

@@ -52,7 +52,7 @@ pub(crate) fn try_line(text: &str) -> bool {
         Ok(()) => true,
         Err(error) => {
             if error.kind() != ErrorKind::BrokenPipe {
-                error_line(format_args!("starling: standard output cannot be written: {error}"));
+                error_line(format_args!("starling: cannot write to standard output: {error}"));
             }
             false
         }

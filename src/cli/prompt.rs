@@ -94,11 +94,14 @@ impl Prompt {
                 Err(ReadlineError::Io(error)) if error.kind() == ErrorKind::InvalidData => {
                     // Drop the rest of the line, which would be read as a line of its own.
                     let _ = tcflush(stdin(), FlushArg::TCIFLUSH);
-                    say("that was no UTF-8, and the line was dropped; the terminal has to send UTF-8. \
-                         Other bytes can be given as base64: {\"op\":\"put\",\"key\":\"k\",\"value\":{\"base64\":\"/w==\"}}");
+                    say(
+                        "ignored a line that is not valid UTF-8; set the terminal to UTF-8. Binary data can \
+                         be passed as base64: \
+                         {\"op\":\"put\",\"key\":\"k\",\"value\":{\"base64\":\"/w==\"}}",
+                    );
                 }
                 Err(error) => {
-                    say(&format!("starling: the terminal failed: {error}"));
+                    say(&format!("starling: terminal error: {error}"));
                     return None;
                 }
             }
@@ -115,7 +118,7 @@ impl Prompt {
     fn discard_pending_input(&mut self) {
         if !self.pasted.is_empty() {
             self.pasted.clear();
-            say("the rest of what was pasted is not run");
+            say("discarded the remaining pasted commands");
         }
         // The editor cannot drop its read-ahead input, so it is replaced by a new one.
         let Ok(mut editor) = LineEditor::new() else { return };

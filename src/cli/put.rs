@@ -98,7 +98,7 @@ impl PutArgs {
             (None, Some(file)) => read_file(file).map_err(Failure::Failed)?,
             (None, None) => {
                 if stdin().is_terminal() {
-                    eprintln!("type the value; Ctrl-D on an empty line ends it");
+                    eprintln!("type the value, then press Ctrl-D on an empty line");
                 }
                 read_value(stdin(), "standard input").map_err(Failure::Failed)?
             }
@@ -125,7 +125,7 @@ fn read_value(from: impl Read, name: &str) -> Result<Bytes, String> {
         .map_err(|error| format!("cannot read {name}: {error}"))?;
     if value.len() > CLIENT_REQUEST_BYTES_MAX {
         return Err(format!(
-            "{name} is too long for a value: a request has at most {CLIENT_REQUEST_BYTES_MAX} bytes"
+            "{name} is too large for a value: requests are limited to {CLIENT_REQUEST_BYTES_MAX} bytes"
         ));
     }
     Ok(Bytes::from(value))

@@ -23,32 +23,32 @@ pub(super) struct ReapingJson {
 pub(super) fn sentence(reaping: &Reaping, names: &NodeNames) -> String {
     let wait = match &reaping.wait {
         Ok(wait) => wait,
-        Err(problem) => return format!("why the deletion is kept is not known: {problem}"),
+        Err(problem) => return format!("cannot determine why the tombstone is kept: {problem}"),
     };
     let driver = names.of(reaping.driver);
     let name = |node: &NodeId| names.of(*node);
     let why = match &wait.cause {
         ReapCause::UnderWay => {
-            return "the deletion is being forgotten: a round of reaping is under way".to_owned();
+            return "the tombstone is being garbage-collected: a GC round is in progress".to_owned();
         }
-        ReapCause::Due => "its round of reaping is due".to_owned(),
-        ReapCause::Young => "a retry of an operation on the key may still come".to_owned(),
-        ReapCause::Unnoticed => format!("{driver} has not met it since its start"),
-        ReapCause::Unreachable(node) => format!("{}, an owner, cannot be reached", name(node)),
-        ReapCause::Silent(node) => format!("{}, an owner, did not answer in time", name(node)),
-        ReapCause::Unequal => "the owners do not hold it alike".to_owned(),
+        ReapCause::Due => "the next GC round is due".to_owned(),
+        ReapCause::Young => "an operation on the key may still be retried".to_owned(),
+        ReapCause::Unnoticed => format!("{driver} has not noticed it since starting"),
+        ReapCause::Unreachable(node) => format!("replica {} is unreachable", name(node)),
+        ReapCause::Silent(node) => format!("replica {} did not reply in time", name(node)),
+        ReapCause::Unequal => "the replicas' records differ".to_owned(),
         ReapCause::Declined(node, obstacle) => match obstacle {
-            Obstacle::OtherRing(_) => format!("{} believes in another ring", name(node)),
-            Obstacle::Raised(_) => format!("{} has agreed to a newer round", name(node)),
+            Obstacle::OtherRing(_) => format!("{} has a different view of the ring", name(node)),
+            Obstacle::Raised(_) => format!("{} has agreed to a newer GC round", name(node)),
             Obstacle::Hints(holders) => {
                 let holders: Vec<String> = holders.iter().map(name).collect();
-                format!("{} may keep hints of the slot for {}", holders.join(", "), name(node))
+                format!("{} may hold hints of this slot for {}", holders.join(", "), name(node))
             }
-            Obstacle::Untrusted => format!("{} has no vote for the slot", name(node)),
+            Obstacle::Untrusted => format!("{} may have lost records in this slot", name(node)),
             Obstacle::Busy => format!("{} is starting, stopping or too busy", name(node)),
         },
     };
-    format!("the deletion is kept: {why}; {driver} looks again in {}", rounded(wait.again_in_ms))
+    format!("the tombstone is kept: {why}; {driver} checks again in {}", rounded(wait.again_in_ms))
 }
 
 /// The reason as JSON.
@@ -105,22 +105,25 @@ mod tests {
     #[test]
     fn text_names_the_cause_and_the_time_of_the_next_check() {
         let (text, json) = told(ReapCause::Unreachable(NodeId(4)), 900);
-        assert_eq!(text, "the deletion is kept: n4, an owner, cannot be reached; n1 looks again in 900 ms");
+        assert_eq!(text, "the tombstone is kept: replica n4 is unreachable; n1 checks again in 900 ms");
         assert_eq!(
             json,
             r#"{"driver":"n1","waits_for":"unreachable","nodes":["n4"],"again_in_ms":900,"error":null}"#
         );
         let hints = ReapCause::Declined(NodeId(1), Obstacle::Hints(vec![NodeId(4)]));
         let (text, json) = told(hints, 5_000);
-        assert_eq!(text, "the deletion is kept: n4 may keep hints of the slot for n1; n1 looks again in 5 s");
+        assert_eq!(
+            text,
+            "the tombstone is kept: n4 may hold hints of this slot for n1; n1 checks again in 5 s"
+        );
         assert!(json.contains(r#""waits_for":"hints","nodes":["n4"]"#), "{json}");
         let (text, _) = told(ReapCause::Young, 61_000);
         assert_eq!(
             text,
-            "the deletion is kept: a retry of an operation on the key may still come; n1 looks again in 61 s"
+            "the tombstone is kept: an operation on the key may still be retried; n1 checks again in 61 s"
         );
-        assert!(told(ReapCause::UnderWay, 0).0.contains("is being forgotten"));
-        assert!(told(ReapCause::Unnoticed, 1_800_000).0.ends_with("n1 looks again in 30 min"));
+        assert!(told(ReapCause::UnderWay, 0).0.contains("is being garbage-collected"));
+        assert!(told(ReapCause::Unnoticed, 1_800_000).0.ends_with("n1 checks again in 30 min"));
     }
 
     #[test]

@@ -36,11 +36,11 @@ pub(super) fn decoded(bytes: Vec<u8>) -> Result<String, &'static str> {
     let from_bytes: fn([u8; 2]) -> u16 = match bytes.as_slice() {
         [0xff, 0xfe, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes).map_err(|_| "this is no UTF-8 text; save the file as UTF-8"),
+        _ => return String::from_utf8(bytes).map_err(|_| "not valid UTF-8; save the file as UTF-8"),
     };
     let (units, rest) = bytes.as_chunks::<2>();
     let text = char::decode_utf16(units.iter().copied().map(from_bytes)).collect::<Result<String, _>>();
-    text.ok().filter(|_| rest.is_empty()).ok_or("this is damaged UTF-16 text; save the file as UTF-8")
+    text.ok().filter(|_| rest.is_empty()).ok_or("not valid UTF-16; save the file as UTF-8")
 }
 
 /// Runs a scenario in the simulator. With `trace`, the nodes' trace is printed after the report or written to

@@ -55,7 +55,8 @@ impl ShownContexts {
             let (_, context) = shown.ok_or_else(|| {
                 let key = super::text::shown(&operation.key, false);
                 format!(
-                    "no context was shown for {key} here, so there is no context={LAST_CONTEXT}: get it first"
+                    "context={LAST_CONTEXT} is not available: no context has been printed for {key} yet; \
+                     get the key first"
                 )
             })?;
             operation.options.context = Some(context.clone());
@@ -198,7 +199,7 @@ async fn interrupted(flag: &AtomicBool, operation: &Operation) -> Answer {
     while !flag.load(Ordering::Relaxed) {
         async_std::task::sleep(INTERRUPT_POLL_INTERVAL).await;
     }
-    let problem = Problem::new(Code::Timeout, "interrupted before there was an answer");
+    let problem = Problem::new(Code::Timeout, "interrupted while waiting for the response");
     match Answer::failed(operation, problem) {
         // The write was sent and may still be applied.
         Answer::Written(written) => Answer::Written(Written { outcome: Outcome::Unknown, ..written }),

@@ -56,7 +56,7 @@ pub(crate) struct ShellArgs {
 const WORDS: &[&str] = &["put", "get", "delete", "increment", "explain", "list", "help", "exit"];
 
 const PROMPT: PromptText =
-    PromptText { prompt: "starling>", how_to_leave: "to leave, press Ctrl-C again or Ctrl-D, or type exit" };
+    PromptText { prompt: "starling>", how_to_leave: "to quit, press Ctrl-C again or Ctrl-D, or type exit" };
 
 const HELP: &str = "\
 Operations:

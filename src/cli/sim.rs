@@ -113,7 +113,7 @@ fn parse_kinds(text: &str) -> Result<Kinds, String> {
     let kind = |name: &str| {
         FaultKind::of_name(name).ok_or_else(|| {
             let names: Vec<&str> = FAULT_KINDS.iter().map(|(_, name)| *name).collect();
-            format!("there is no fault {name:?}; write none, or some of {}", names.join(","))
+            format!("unknown fault {name:?}; expected none, or any of {}", names.join(","))
         })
     };
     text.split(',').map(kind).collect::<Result<_, _>>().map(Kinds)
@@ -127,8 +127,9 @@ fn parse_numbers(text: &str) -> Result<Numbers, String> {
     if text == "none" {
         return Ok(Numbers(BTreeSet::new()));
     }
-    let number =
-        |text: &str| text.parse().map_err(|_| format!("{text:?} is no number; write none, or such as 3,7,9"));
+    let number = |text: &str| {
+        text.parse().map_err(|_| format!("{text:?} is not a number; expected none, or a list such as 3,7,9"))
+    };
     text.split(',').map(number).collect::<Result<_, _>>().map(Numbers)
 }
 
@@ -137,7 +138,7 @@ fn parse_seconds(text: &str) -> Result<Duration, String> {
     let span = units::span(text, Bare::Seconds)?;
     match span.subsec_nanos() % 1_000_000 {
         0 => Ok(span),
-        _ => Err("write seconds such as 90 or 2.5, with at most three digits".to_owned()),
+        _ => Err("expected seconds such as 90 or 2.5, with at most three decimal places".to_owned()),
     }
 }
 
@@ -163,7 +164,7 @@ fn parse_trace(text: &str) -> Result<Trace, String> {
     }
     match what(text) {
         Some(recording) => Ok(Trace { recording, file: None }),
-        None if text.is_empty() => Err("write faults, all, key=KEY or the name of a file".to_owned()),
+        None if text.is_empty() => Err("expected faults, all, key=KEY or a file name".to_owned()),
         None => Ok(Trace { recording: Recording::Everything, file: Some(text.into()) }),
     }
 }
@@ -175,7 +176,7 @@ impl SimArgs {
             return super::scenario::simulate(script, self.seed, trace, self.json);
         }
         if self.count > 1 && self.trace.as_ref().is_some_and(|trace| trace.file.is_some()) {
-            return Err(Failure::Usage("a trace file tells of one seed; leave out --count".to_owned()));
+            return Err(Failure::Usage("a trace file holds only one seed; omit --count".to_owned()));
         }
         let stop = Arc::new(AtomicBool::new(false));
         // The first Ctrl-C stops the campaign gracefully, and the second exits immediately.
@@ -222,7 +223,9 @@ impl SimArgs {
             command.try_get_matches_from(arguments).and_then(|matches| SimArgs::from_arg_matches(&matches));
         let args = args.map_err(|error| error.to_string())?;
         if args.count > 1 || args.scenario.is_some() {
-            return Err("this takes one seed: leave out --count, and open a scenario as a file".to_owned());
+            return Err(
+                "only one seed is supported here: omit --count, and open scenarios as files".to_owned()
+            );
         }
         args.options(args.seed)
     }
@@ -296,7 +299,8 @@ impl Campaign<'_> {
         }
         let (stop, progress, seed) = (self.stop, &mut self.progress, report.options.seed);
         if !self.args.json {
-            progress.line(&format!("seed {seed} failed; looking for a small run that fails in the same way"));
+            progress
+                .line(&format!("seed {seed} failed; searching for a smaller run that fails in the same way"));
         }
         shrink::shrink(&report.options, shrink::RUNS_MAX, &mut |search| {
             progress.says(&format!(
@@ -360,11 +364,14 @@ impl Campaign<'_> {
             self.progress.line(&format!("\n{}", summary::table(totals, pace)));
         }
         if totals.seeds < count {
-            eprintln!("starling: ended after {} of {count} seeds", totals.seeds);
+            eprintln!("starling: stopped after {} of {count} seeds", totals.seeds);
         }
         if let Some(again) = self.again {
             let failed = totals.failed.len();
-            eprintln!("starling: {failed} of {} seeds violated an invariant; again: {again}", totals.seeds);
+            eprintln!(
+                "starling: {failed} of {} seeds violated an invariant; to reproduce: {again}",
+                totals.seeds
+            );
             return Err(Failure::AlreadyReported);
         }
         self.trouble.map_or(Ok(()), Err)

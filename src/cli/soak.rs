@@ -171,7 +171,7 @@ impl SoakArgs {
         }
         output::line(&summary(report));
         for remark in &report.nemesis_report.remarks {
-            output::line(&format!("worth a look: {remark}"));
+            output::line(&format!("note: {remark}"));
         }
         for timeline in report.timelines() {
             output::line(&format!("\n{timeline}"));
@@ -179,7 +179,7 @@ impl SoakArgs {
         if let Some(dir) = kept {
             let dir = dir.display();
             output::line(&format!(
-                "the history is in {dir}/{}, the nodes' logs in {dir}/n1/log and beside",
+                "saved the history in {dir}/{}, and the node logs in {dir}/n1/log and so on",
                 FILE
             ));
         }
@@ -235,21 +235,21 @@ fn summary(report: &SoakReport) -> String {
         "under load".to_owned(),
         format!("{loaded:.0?}, {:.0} operations/s", counts.operations() as f64 / seconds),
     ]);
-    rest.row(["longest without any success".to_owned(), format!("{:.1?}", gaps.of_all)]);
-    rest.row(["longest of one client".to_owned(), format!("{:.1?}", gaps.of_one)]);
+    rest.row(["longest gap between successes".to_owned(), format!("{:.1?}", gaps.of_all)]);
+    rest.row(["longest gap for a single client".to_owned(), format!("{:.1?}", gaps.of_one)]);
     rest.row([
-        "keys read from all owners at the end".to_owned(),
+        "keys read from all replicas at the end".to_owned(),
         evidence.history.final_reads.len().to_string(),
     ]);
     let judged: Vec<String> =
         invariants::CHECKERS.iter().map(|(invariant, _)| invariant.name().to_owned()).collect();
     let result = match report.violations.len() {
-        0 => "nothing was violated".to_owned(),
+        0 => "no violations".to_owned(),
         1 => "1 VIOLATION".to_owned(),
         many => format!("{many} VIOLATIONS"),
     };
     format!(
-        "{}\n\n{}\n\n{}\n\njudged: {}\n{result}",
+        "{}\n\n{}\n\n{}\n\nchecked: {}\n{result}",
         operations.text(),
         faults.text(),
         rest.text(),

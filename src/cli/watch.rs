@@ -61,14 +61,14 @@ impl WatchArgs {
             watch = watch.with_existing();
         }
         let mut changes = block_on(watch.into_future()).map_err(|error| Failure::failed(error.problem()))?;
-        eprintln!("watching; Ctrl-C ends it");
+        eprintln!("watching; press Ctrl-C to stop");
         let mut is_waiting = false;
         loop {
             let event = block_on(changes.next_event());
             match (std::mem::replace(&mut is_waiting, event.is_err()), event) {
                 (_, Err(ReadError::Refused(problem))) => return Err(Failure::failed(problem)),
                 (false, Err(ReadError::Unavailable(problem))) => {
-                    eprintln!("starling: {problem}; trying again")
+                    eprintln!("starling: {problem}; retrying")
                 }
                 (true, Err(ReadError::Unavailable(_))) => {}
                 (was_waiting, Ok(event)) => {
@@ -85,7 +85,7 @@ impl WatchArgs {
         match event {
             _ if self.shown.json => output::line(&to_line(&EventJson::of(event, self.shown.base64))),
             WatchEvent::Changed(reading) => output::line(&line(reading, self.shown.base64)),
-            WatchEvent::Reset => eprintln!("reset: all keys that exist follow"),
+            WatchEvent::Reset => eprintln!("reset: all existing keys follow"),
             WatchEvent::Checkpoint(_) => {}
         }
         if let (WatchEvent::Checkpoint(cursor), Some(file)) = (event, &self.cursor_file) {
@@ -101,7 +101,10 @@ fn read_cursor(file: &Path) -> Result<Option<Cursor>, Failure> {
     match std::fs::read_to_string(file) {
         Ok(text) if text.trim().is_empty() => Ok(None),
         Ok(text) => text.parse().map(Some).map_err(|_| {
-            Failure::Failed(format!("{} holds no cursor: name another file to begin anew", file.display()))
+            Failure::Failed(format!(
+                "{} does not contain a valid cursor: use another file to start a new watch",
+                file.display()
+            ))
         }),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(Failure::Failed(format!("cannot read {}: {error}", file.display()))),

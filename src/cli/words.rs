@@ -9,7 +9,7 @@ pub(crate) fn split(line: &str) -> Result<Vec<String>, String> {
     let mut rest = line;
     while !rest.is_empty() {
         let (command, length) = first_command(rest);
-        words.extend(shell_words::split(&command).map_err(|_| "a quote is not closed".to_owned())?);
+        words.extend(shell_words::split(&command).map_err(|_| "unterminated quote".to_owned())?);
         rest = &rest[length..];
     }
     Ok(words)

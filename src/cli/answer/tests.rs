@@ -145,8 +145,9 @@ fn result_as_text_is_one_line() {
 #[test]
 fn text_of_a_write_result_never_contradicts_its_outcome() {
     let of_nothing = ["nothing was changed"];
-    let of_something = ["on disk", "hinted", "may hold", "read the key before", "concurrent", "context="];
-    let of_success = ["k: committed", "k: deleted", " stay"];
+    let of_something =
+        ["on disk", "hinted", "may have stored", "read the key before", "concurrent", "context="];
+    let of_success = ["k: committed", "k: deleted", " remain"];
     let holders = [vec![], vec![NodeId(1)], vec![NodeId(1), NodeId(2)]];
     let outcomes = [Outcome::Committed, Outcome::Unknown, Outcome::NotApplied];
     let mut lines = 0;
@@ -201,7 +202,7 @@ fn text_of_a_write_result_never_contradicts_its_outcome() {
 #[test]
 fn text_of_a_write_result_names_owners_and_siblings() {
     let line = |acks: &[u64], siblings, words| {
-        let Answer::Written(written) = written() else { panic!("it is") };
+        let Answer::Written(written) = written() else { panic!("expected a write result") };
         let acks = acks.iter().copied().map(NodeId).collect();
         let written = Written { acks, siblings, context: None, ..written };
         let unknown = Written { outcome: Outcome::Unknown, problem: Some(unavailable()), ..written.clone() };
@@ -211,20 +212,18 @@ fn text_of_a_write_result_names_owners_and_siblings() {
     assert_eq!(
         line(&[1], 2, "put k v"),
         (
-            "k: committed at n1; 2 concurrent values now, read the key to resolve them".to_owned(),
-            "k: unknown, it is on disk at n1, and not known to be at enough owners: 1 of 2 owners replied; read the key \
-             before you write it again"
+            "k: committed at n1; the key now has 2 concurrent values, read it to resolve them".to_owned(),
+            "k: unknown, it is on disk at n1, but too few replicas have confirmed it: 1 of 2 owners \
+             replied; read the key before you write it again"
                 .to_owned()
         )
     );
     assert_eq!(
         line(&[], 1, "put k v").1,
-        "k: unknown, some replica may hold it: 1 of 2 owners replied; read the key before you write it again"
+        "k: unknown, some replicas may have stored it: 1 of 2 owners replied; read the key before you write \
+         it again"
     );
-    assert_eq!(
-        line(&[1, 2], 2, "delete k").0,
-        "k: deleted at n1, n2; a value that was written at the same time stays"
-    );
+    assert_eq!(line(&[1, 2], 2, "delete k").0, "k: deleted at n1, n2; a concurrently written value remains");
 }
 
 #[test]

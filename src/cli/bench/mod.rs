@@ -199,10 +199,10 @@ impl BenchArgs {
         };
         let workers: Vec<_> = (0..PRELOAD_WORKERS).map(write).collect();
         for worker in workers {
-            block_on(worker).map_err(|error| Failure::Failed(format!("writing the keys first: {error}")))?;
+            block_on(worker).map_err(|error| Failure::Failed(format!("cannot preload the keys: {error}")))?;
         }
-        let mut load =
-            Arc::into_inner(load).ok_or_else(|| Failure::Failed("a worker has not ended".to_owned()))?;
+        let mut load = Arc::into_inner(load)
+            .ok_or_else(|| Failure::Failed("a preload worker is still running".to_owned()))?;
         load.next = AtomicU64::new(0);
         Ok(load)
     }
@@ -277,21 +277,24 @@ fn summary_text(result: &BenchResult) -> String {
     let rate = result.rate.map_or_else(String::new, |rate| format!(" of {rate}"));
     let mut notes = String::new();
     if let Some(reason) = &result.last_failure {
-        notes.push_str(&format!("\nthe last failure: {reason}"));
+        notes.push_str(&format!("\nlast failure: {reason}"));
     }
     if result.not_begun > 0 {
         notes.push_str(&format!(
-            "\n{} more were due and did not begin, since all {} in flight were busy: the cluster is too slow for this \
-             rate, or --in-flight too small",
+            "\n{} scheduled operations never started because all {} workers were busy: the cluster is too \
+             slow for this rate, or --in-flight is too low",
             result.not_begun, result.in_flight
         ));
     }
     if cfg!(debug_assertions) {
-        notes.push_str("\nthis program is built without optimisation, and slow: measure one that `cargo install` has built");
+        notes.push_str(
+            "\nthis is an unoptimised build and is slow: benchmark a release build, such as one from `cargo \
+             install`",
+        );
     }
     format!(
-        "{}\n{} operations in {:.1} s, {:.0}{rate} per second, {} failed; {} in flight, {} keys, {} bytes a value\n\
-         CPU per operation: {:.1} µs client, {:.1} µs nodes ({}){notes}",
+        "{}\n{} operations in {:.1} s, {:.0}{rate} per second, {} failed; {} in flight, {} keys, {}-byte \
+         values\nCPU per operation: {:.1} µs client, {:.1} µs nodes ({}){notes}",
         columns.text(),
         result.operations,
         result.seconds,

@@ -145,10 +145,7 @@ impl LeaseArgs {
                 Ok(Acquired::Taken(found))
                     if found.values.iter().any(|value| values::holder(value).is_none()) =>
                 {
-                    let why = format!(
-                        "{} is no lease, but a key with another value: choose another name",
-                        self.name
-                    );
+                    let why = format!("{} holds a value that is not a lease: choose another name", self.name);
                     return Err(Failure::Failed(why));
                 }
                 Ok(Acquired::Taken(found)) => {

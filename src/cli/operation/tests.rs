@@ -75,12 +75,12 @@ fn json_and_words_parse_to_the_same_operation() {
 #[test]
 fn invalid_operations_are_refused_with_a_reason() {
     for (text, reason) in [
-        ("", "nothing to do"),
-        ("fetch k", "no operation"),
+        ("", "no operation given"),
+        ("fetch k", "unknown operation"),
         ("put k", "usage: put KEY VALUE|--file FILE"),
         ("get", "usage: get KEY"),
-        ("get k v", "does not understand \"v\""),
-        ("get k w=one", "does not understand \"w=one\""),
+        ("get k v", "has no option \"v\""),
+        ("get k w=one", "has no option \"w=one\""),
         ("put k v w=most", "no number of owners"),
         ("put k v w=0", "no number of owners"),
         ("put k v w", "needs a value"),
@@ -88,7 +88,7 @@ fn invalid_operations_are_refused_with_a_reason() {
         ("get k deadline=soon", "no span of time"),
         ("put k v ttl=60", "unit"),
         ("put k v ttl=0s", "delete the key instead"),
-        ("delete k ttl=1s", "does not understand"),
+        ("delete k ttl=1s", "has no option"),
         ("increment k 1.5", "no whole number"),
         ("increment k 1 sloppy strict", "not both"),
         (r#"{"op":"increment","key":"k","value":"many"}"#, "no whole number"),
@@ -99,7 +99,7 @@ fn invalid_operations_are_refused_with_a_reason() {
         (r#"{"op":"put","key":"k"}"#, "needs a \"value\""),
         (r#"{"op":"get","key":"k","value":"v"}"#, "takes no \"value\""),
         (r#"{"op":"get","key":"k","ttl":1}"#, "\"ttl\""),
-        (r#"{"op":"drop","key":"k"}"#, "no operation"),
+        (r#"{"op":"drop","key":"k"}"#, "unknown operation"),
         (r#"{"op":"get","key":"k","r":[1]}"#, "cannot be"),
         (r#"{"op":"get","key":"k""#, "EOF"),
     ] {

@@ -24,7 +24,7 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    #[expect(clippy::disallowed_methods, reason = "wall time is for people; no run depends on it")]
+    #[expect(clippy::disallowed_methods, reason = "wall time is only displayed; no run depends on it")]
     pub(super) fn new(count: u64) -> Progress {
         let bar = (count > 1 && std::io::stderr().is_terminal()).then(|| ProgressBar::new(count));
         if let (Some(bar), Ok(style)) =
@@ -62,7 +62,7 @@ impl Progress {
     }
 
     /// Updates the bar, or writes a line if one is due.
-    #[expect(clippy::disallowed_methods, reason = "wall time is for people; no run depends on it")]
+    #[expect(clippy::disallowed_methods, reason = "wall time is only displayed; no run depends on it")]
     fn show(&mut self, what: &str) {
         let is_due = self.count > 1 && self.last_line.elapsed() > LINE_EVERY;
         if self.bar.is_none() && !is_due {

@@ -135,7 +135,7 @@ pub(super) fn table(totals: &Totals, pace: Pace) -> String {
     };
     row("seeds", totals.seeds, failed);
     let speed = format!(
-        "{}; {:.1} seeds a second, {:.0} simulated seconds per core-second",
+        "{}; {:.1} seeds per second, {:.0} simulated seconds per core-second",
         span(totals.simulated),
         totals.seeds as f64 / pace.elapsed.as_secs_f64().max(1e-3),
         pace.simulated_per_core_second,
@@ -160,9 +160,9 @@ pub(super) fn table(totals: &Totals, pace: Pace) -> String {
         row(&format!("  {}", kind.name()), *count, String::new());
     }
     for (kind, count) in &totals.conditions {
-        row(&format!("  {}", kind.name()), *count, "seeds throughout".to_owned());
+        row(&format!("  {}", kind.name()), *count, "seeds, for the whole run".to_owned());
     }
-    row("judged by invariant", totals.checked.values().sum(), String::new());
+    row("invariant checks", totals.checked.values().sum(), String::new());
     for (invariant, count) in &totals.checked {
         let what = format!("{}: {}", check_counts::unit(*invariant), invariant.name());
         row(&format!("  {}", invariant.number()), *count, what);

@@ -100,6 +100,6 @@ mod tests {
     fn stop_leaves_no_gap_in_the_seeds() {
         let seen = seeds(2, 4);
         assert_eq!(seen, (3..3 + seen.len() as u64).collect::<Vec<u64>>());
-        assert!(seen.len() >= 2, "those that were stopped at are there");
+        assert!(seen.len() >= 2, "the seeds up to the stop must be reported");
     }
 }
