@@ -1,6 +1,7 @@
-//! Totals over many seeds.
+//! Totals of a campaign (a run of many seeds).
 //!
-//! Threads, wall time and progress are left to the caller, so that this code is as deterministic as a single run.
+//! Threads, wall-clock time and progress reporting are left to the caller, so this code is as deterministic
+//! as a single run.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,13 +20,13 @@ pub struct Totals {
     pub failed: Vec<u64>,
     /// Sums of the counts of all runs.
     pub counts: Counts,
-    /// Virtual time over all runs.
+    /// Total virtual time.
     pub simulated: Duration,
-    /// Injected single faults, by kind.
+    /// The number of injected faults of each kind.
     pub injected: BTreeMap<FaultKind, u64>,
-    /// For each condition the number of seeds under which it held.
+    /// For each condition, the number of seeds that enabled it.
     pub conditions: BTreeMap<FaultKind, u64>,
-    /// How much each checker was given: see [`check_counts`](super::check_counts).
+    /// How many items each checker examined; see [`check_counts`](super::check_counts).
     pub checked: CheckCounts,
 }
 
@@ -50,8 +51,8 @@ impl Totals {
     }
 }
 
-/// Returns results that threads produce in any order in the order of their seeds, so that a campaign reports the
-/// same whatever the number of threads.
+/// Puts results from several threads back into seed order, so that a campaign's output does not depend on the
+/// number of threads.
 #[derive(Clone, Debug)]
 pub struct SeedOrder<T> {
     next: u64,
@@ -59,7 +60,7 @@ pub struct SeedOrder<T> {
 }
 
 impl<T> SeedOrder<T> {
-    /// Starts with this seed.
+    /// Expects `seed` first.
     #[must_use]
     pub fn from(seed: u64) -> SeedOrder<T> {
         SeedOrder { next: seed, waiting: BTreeMap::new() }
@@ -70,7 +71,7 @@ impl<T> SeedOrder<T> {
         self.waiting.insert(seed, item);
     }
 
-    /// The result of the next seed in order, if it is there.
+    /// The result of the next seed, if it has arrived.
     pub fn take(&mut self) -> Option<T> {
         let item = self.waiting.remove(&self.next)?;
         self.next += 1;

@@ -1,14 +1,15 @@
-//! How much each checker was given to check. A checker that was given nothing proves nothing.
+//! Counts the items that each checker examined. A checker that examined nothing has proved nothing.
 
 use std::collections::BTreeMap;
 
 use crate::check::history::{Action, Ending, History};
 use crate::check::invariants::Invariant;
 
-/// For each invariant the number of things that its checker was given in a run; [`unit()`] names them.
+/// For each invariant, the number of items that its checker examined in a run. [`unit()`] says what the items
+/// are.
 pub type CheckCounts = BTreeMap<Invariant, u64>;
 
-/// What the number of an invariant counts.
+/// The kind of item that is counted for an invariant.
 #[must_use]
 pub fn unit(invariant: Invariant) -> &'static str {
     match invariant {
@@ -36,21 +37,21 @@ pub fn unit(invariant: Invariant) -> &'static str {
     }
 }
 
-/// Numbers that the history does not contain.
+/// Counts that cannot be derived from the history.
 pub(super) struct ObserverCounts {
-    /// Starts of nodes.
+    /// Node starts.
     pub(super) starts: u64,
     /// Hints that were removed.
     pub(super) hint_removals: u64,
-    /// Nodes that answers to writes named.
+    /// Nodes named in write responses.
     pub(super) named_nodes: u64,
     /// Old processes of nodes that were recovered elsewhere.
     pub(super) zombies: u64,
-    /// Whether the run waited until deletions were forgotten.
+    /// Whether the run waited for tombstone GC to finish.
     pub(super) has_awaited_reaps: bool,
 }
 
-/// Counts what the checkers of one run were given. Checkers that compare runs are not included.
+/// Counts the items checked in one run. Checkers that compare two runs are not included.
 pub(super) fn count(history: &History, seen: &ObserverCounts) -> CheckCounts {
     // These checkers see every message, record or node.
     let mut counts = CheckCounts::from(

@@ -19,7 +19,8 @@ pub(super) struct Clock {
 }
 
 impl Clock {
-    /// A clock that runs `drift_ppm` millionths too fast and whose wall clock is off by `wall_offset_ms`.
+    /// A clock that runs fast by `drift_ppm` parts per million, with a wall clock that is off by
+    /// `wall_offset_ms`.
     pub(super) fn new(origin: u64, drift_ppm: i32, wall_offset_ms: i64) -> Clock {
         Clock { origin, drift_ppm, wall_offset_ms }
     }
@@ -34,7 +35,7 @@ impl Clock {
         self.wall_offset_ms += by_ms;
     }
 
-    /// What both clocks show at this virtual time.
+    /// Reads both clocks at virtual time `at`.
     pub(super) fn now(&self, at: Moment) -> Now {
         let elapsed = self.run(at);
         let wall = i128::from(EPOCH.0) + i128::from(elapsed) / 1_000 + i128::from(self.wall_offset_ms);
@@ -60,12 +61,12 @@ impl Clock {
     }
 }
 
-/// Seconds with microseconds, as text.
+/// Formats a time as seconds with six decimal places.
 pub(super) fn show(at: Moment) -> String {
     format!("{:>3}.{:06}", at.0 / 1_000_000, at.0 % 1_000_000)
 }
 
-/// A span in whole microseconds.
+/// A duration in whole microseconds.
 pub(super) fn micros(span: Duration) -> u64 {
     u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
 }

@@ -8,19 +8,19 @@ use crate::protocol::ring::member::{Weight, Zone};
 use crate::protocol::ring::replicas::Replicas;
 use crate::protocol::rng::Rng;
 
-/// The most nodes that found a cluster.
+/// The maximum number of initial members.
 const FOUNDERS_MAX: usize = 30;
 
-/// The numbers of nodes to draw from, each equally likely.
+/// Cluster sizes to choose from; each entry is equally likely.
 const NODES_DRAWN: [usize; 20] = [1, 3, 3, 3, 4, 4, 4, 5, 5, 5, 5, 5, 5, 5, 6, 6, 6, 7, 7, 9];
 
-/// The numbers of replicas to draw from, each equally likely.
+/// Replication factors to choose from; each entry is equally likely.
 const REPLICAS_DRAWN: [u8; 20] = [1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5];
 
-/// The numbers of zones to draw from, each equally likely.
+/// Zone counts to choose from; each entry is equally likely.
 const ZONES_DRAWN: [usize; 10] = [1, 1, 1, 1, 1, 1, 2, 3, 3, 4];
 
-/// Clusters in a thousand whose nodes have different weights.
+/// The fraction of clusters whose nodes have different weights.
 const UNEVEN_PER_MILLE: u32 = 200;
 
 /// The cluster of one run.
@@ -29,22 +29,23 @@ pub(super) struct Cluster {
     pub(super) replicas: Replicas,
     /// Zone and weight of each node.
     places: Vec<(Zone, Weight)>,
-    /// How many of the nodes, the last ones, join the cluster after its founding.
+    /// How many nodes join after bootstrap. They are the last ones in `places`.
     pub(super) newcomers: usize,
 }
 
-/// Separates the number of newcomers from all other random numbers.
+/// Selects an independent random stream for the number of newcomers.
 const NEWCOMERS_STREAM: u64 = 0x006a_6f69_6e65_7273;
 
 impl Cluster {
-    /// Draws the cluster of a seed; options take precedence. The same random numbers are drawn either way.
+    /// Chooses the cluster for a seed. Options override the choices, but the same random numbers are consumed
+    /// either way.
     pub(super) fn draw(rng: &mut Rng, options: &Options) -> Cluster {
         let nodes = NODES_DRAWN[rng.index(NODES_DRAWN.len())];
         let replicas = Replicas::new(REPLICAS_DRAWN[rng.index(REPLICAS_DRAWN.len())]).unwrap_or_default();
         let zones = ZONES_DRAWN[rng.index(ZONES_DRAWN.len())];
         let heaviest = if rng.chance(UNEVEN_PER_MILLE) { 4 } else { 1 };
         let nodes = options.nodes.map_or(nodes, usize::from).max(1);
-        // A scenario names the owners of its keys, so all nodes must be alike, as in a lab.
+        // A scenario names the replicas of its keys, so all nodes need the same zone and weight, as in a lab.
         let is_script = options.clients == Some(0);
         let mut place = |index: usize| {
             let weight = Weight::new(rng.between(1, heaviest) as u16).unwrap_or_default();
@@ -55,8 +56,8 @@ impl Cluster {
         Cluster { replicas: options.replicas.unwrap_or(replicas), places, newcomers: 0 }
     }
 
-    /// Has some of the nodes join after the founding. So many found the cluster that each key has all of its owners
-    /// from the beginning, and not more than their message has room for.
+    /// Makes some nodes join after bootstrap. There are enough initial members to give every key all its
+    /// replicas from the start, but no more than fit into the bootstrap message.
     pub(super) fn with_newcomers(self, seed: u64) -> Cluster {
         let founders_min = self.replicas.get().max(3);
         let most = self.nodes().saturating_sub(founders_min).min(3) as u64;
@@ -65,12 +66,11 @@ impl Cluster {
         Cluster { newcomers, ..self }
     }
 
-    /// How many nodes there are.
     pub(super) fn nodes(&self) -> usize {
         self.places.len()
     }
 
-    /// How many owners each key has.
+    /// The number of replicas ("owners") of each key.
     pub(super) fn owners(&self) -> usize {
         self.nodes().min(self.replicas.get())
     }
@@ -81,7 +81,7 @@ impl Cluster {
         self.places.iter().filter_map(|(zone, _)| zones.iter().position(|other| *other == zone)).collect()
     }
 
-    /// Writes zone, weight and replicas into the configuration of a node.
+    /// Sets a node's zone, weight, replication factor and number of initial members.
     pub(super) fn configure(&self, index: usize, config: &mut NodeConfig) {
         config.replicas = self.replicas;
         let founders = self.nodes() - self.newcomers;

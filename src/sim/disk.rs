@@ -1,9 +1,10 @@
-//! The simulated disk: the real storage engine over a log and a store in memory. A crash loses a part of both.
+//! The simulated disk: the real storage engine on top of an in-memory log and store. A crash can lose part of
+//! either.
 //!
 //! ```text
-//! submit ─▶ queue ─execute─▶ Engine ─write─▶ segment bytes, unsynced ─sync─▶ durable ─▶ store (fed behind)
-//!            lost             lost           kept, torn or lost              kept        falls back to anywhere
-//!            └────────────────────── by a crash ────────────────────────┘                between checkpoint and now
+//! submit ─▶ queue ─execute─▶ Engine ─write─▶ segment bytes, unsynced ─sync─▶ durable ─▶ store (flushed later)
+//!            lost             lost           kept, torn or lost              kept        reverts to any state
+//!            └────────────────────── in a crash ────────────────────────┘                since the checkpoint
 //! ```
 
 use std::collections::BTreeMap;
@@ -27,16 +28,16 @@ use crate::protocol::storage::store::StoredValue;
 use crate::protocol::storage::store::{MemoryStore, Replacement, Store, sums_of};
 use crate::protocol::storage::suspect_slots::SuspectSlots;
 
-/// The size at which a new segment begins. Small, so that checkpoints and recoveries meet several segments.
+/// The size at which a new segment starts. Small, so that checkpoints and recovery span several segments.
 const SEGMENT_BYTES: usize = 128 << 10;
 
-/// Memory for memtable and cache: so little that records are evicted.
+/// Memory for the memtable and cache. Small enough to force evictions.
 const MEMORY_BYTES: u64 = 16 << 10;
 
-/// Zero bytes behind the last write of a segment, since real segment files are preallocated and zeroed.
+/// Zero bytes after the last write in a segment, because real segment files are preallocated and zeroed.
 const ZEROS: usize = 64;
 
-/// The limit of bytes per read, for disks that list few keys at a time: room for a few records.
+/// The byte limit per read on disks that use small pages: enough for a few records.
 const PAGE_BYTES: u64 = 1_500;
 
 /// The disk of one simulated machine.
@@ -44,28 +45,28 @@ const PAGE_BYTES: u64 = 1_500;
 pub(super) struct Disk {
     log: LogId,
     segments: Vec<Segment>,
-    /// Buffers of deleted segments for reuse, since growing new ones costs more than filling them.
+    /// Buffers of deleted segments, kept for reuse because growing a buffer costs more than filling it.
     free_buffers: Vec<Vec<u8>>,
     content: Content,
     queue: Vec<(Ticket, DiskRequest)>,
-    /// Records that comparisons have found equal, by their tickets, for the observer.
+    /// The records that each comparison found equal, by ticket. Used by the observer.
     found_equal: BTreeMap<Ticket, Vec<(Bytes, Lsn, Record)>>,
     writing: Option<Writing>,
-    /// The position of a checkpoint entry that is not synced yet, and its low-water mark.
+    /// The position and low-water mark of a checkpoint entry that has not been synced yet.
     checkpoint: Option<(Lsn, Lsn)>,
     durable_start: Option<Bytes>,
-    /// The boot records of the node itself and of others, as they are in the synced log.
+    /// The boot records in the synced log: this node's and those of its peers.
     durable_boot_records: BTreeMap<MetaKey, Bytes>,
     suspect_slots: SuspectSlots,
-    /// Whether the store is damaged and the damage has not been found, or not been repaired yet.
+    /// Whether the store has corruption that has not been detected or repaired yet.
     is_rotten: bool,
     #[cfg(test)]
     sums: planted_faults::Sums,
-    /// Syncs in a thousand after which log entries are fed to the store.
+    /// The probability that a sync is followed by a memtable flush ("feed").
     pub(super) feed_per_mille: u32,
     /// Whether the disk refuses writes because it is full.
     pub(super) is_full: bool,
-    /// The most keys that one listing returns, if that is less than requested.
+    /// If set, caps the number of keys that a listing returns.
     pub(super) page_keys: Option<usize>,
 }
 
@@ -93,21 +94,21 @@ struct Writing {
     boot_records: Option<BTreeMap<MetaKey, Bytes>>,
 }
 
-/// What a crash did to the group of log entries that was being written.
+/// What a crash did to the log group that was being written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CrashOutcome {
     /// No group was being written.
     Idle,
     /// The whole group is on disk, though the node was not told.
     Kept,
-    /// A part of the group is on disk.
+    /// Part of the group is on disk.
     Torn,
-    /// Nothing of the group is on disk.
+    /// None of the group is on disk.
     Lost,
 }
 
 impl Disk {
-    /// An empty disk whose store is fed after `feed_per_mille` syncs in a thousand.
+    /// An empty disk that flushes the memtable after a sync with probability `feed_per_mille`.
     pub(super) fn new(feed_per_mille: u32, rng: &mut Rng) -> Disk {
         Disk {
             log: LogId(rng.bits()),
@@ -130,11 +131,14 @@ impl Disk {
         }
     }
 
-    /// Opens the directory by the engine's own recovery, as a starting node does. Returns the state that is not per
-    /// key. An error is a bug of the storage: this disk never loses what it reported durable.
+    /// Opens the directory and runs the engine's recovery, as a starting node does. Returns the node's
+    /// metadata.
+    ///
+    /// Unless the log was corrupted on purpose, an error means a bug in the storage engine: this disk never
+    /// loses data that it reported as durable.
     pub(super) fn open(&mut self) -> Result<BTreeMap<MetaKey, Bytes>, String> {
         let scan = self.scan();
-        // Planted bug: a damaged segment and everything behind it are cut off.
+        // Planted bug: the log is truncated at the first corrupt segment.
         #[cfg(test)]
         let scan = if planted::is(Planted::LogCutInTheMiddle) { Ok(self.cut()) } else { scan };
         let scan = scan?;
@@ -145,19 +149,20 @@ impl Disk {
         };
         let mut engine = Engine::recover(store, scan).map_err(|error| error.to_string())?;
         engine.set_memory(MEMORY_BYTES);
-        // With short pages, watches also fall behind the history.
+        // Runs with small pages also get a short change history, so that watches fall behind it.
         engine.set_history_bytes(if self.page_keys.is_some() { 32 << 10 } else { 1 << 20 });
         #[cfg(test)]
         self.sums.restore(&mut engine);
         if let Some(segment) = self.segments.last_mut() {
-            // A group that was not reported durable may have been kept.
+            // The crash may have kept a group that was never reported as durable.
             segment.through = end;
         }
         self.begin_segment(end);
         let meta = engine.meta().clone();
         self.durable_start = meta.get(&MetaKey::Start).cloned();
         self.durable_boot_records = owned(boot_records(&meta));
-        // A new segment begins with a seal, which tells a torn tail from one that was cut off.
+        // A new segment starts with a seal entry, which lets recovery distinguish a torn tail from a
+        // truncated log.
         self.append(Group::seal_at(end).seal(self.name()));
         self.content = Content::Open(Box::new(engine));
         Ok(meta)
@@ -171,8 +176,7 @@ impl Disk {
         }
     }
 
-    /// The last position of the log, durable or not, and the node's own boot record; `None` if the disk is not
-    /// open.
+    /// The last log position, durable or not, and this node's boot record. `None` if the disk is not open.
     pub(super) fn own_boot_record(&self) -> Option<(Lsn, Bytes)> {
         match &self.content {
             Content::Open(engine) => {
@@ -182,7 +186,7 @@ impl Disk {
         }
     }
 
-    /// The durable boot records of the node itself and of others.
+    /// The durable boot records of this node and its peers.
     pub(super) fn durable_boot_records(&self) -> &BTreeMap<MetaKey, Bytes> {
         &self.durable_boot_records
     }
@@ -202,7 +206,7 @@ impl Disk {
         self.queue.push((ticket, request));
     }
 
-    /// Executes the queued requests. The replies say *applied*, not durable.
+    /// Executes the queued requests. The replies mean *applied*, not *durable*.
     pub(super) fn execute(&mut self) -> Result<Vec<DiskReply>, String> {
         let Content::Open(engine) = &mut self.content else { return Ok(Vec::new()) };
         let mut replies = Vec::with_capacity(self.queue.len());
@@ -241,7 +245,8 @@ impl Disk {
         Ok(replies)
     }
 
-    /// Scrubs the whole store: compares it with the sums that it should have. Reports each finding once.
+    /// Scrubs the whole store by comparing it with the expected slot checksums. Each problem is reported
+    /// once.
     pub(super) fn scrub(&mut self) -> Result<Vec<DiskReply>, String> {
         let mut replies = Vec::new();
         let Content::Open(engine) = &mut self.content else { return Ok(replies) };
@@ -265,15 +270,15 @@ impl Disk {
         Ok(replies)
     }
 
-    /// Fault: flips a bit of a record in the store.
+    /// Fault: flips a bit in a stored record.
     pub(super) fn damage(&mut self, slot: Slot, key: &Bytes) {
         let Content::Open(engine) = &mut self.content else { return };
         engine.clear_cache();
         self.is_rotten = engine.store_mut().damage(slot, key);
     }
 
-    /// Fault: the store lacks one of its records and does not report it. Only right after a start: a running store
-    /// reports what it cannot read.
+    /// Fault: silently removes a record from the store. Only valid right after a start, because a running
+    /// store reports records that it cannot read.
     pub(super) fn lose(&mut self, slot: Slot, key: &Bytes) {
         let Content::Open(engine) = &mut self.content else { return };
         engine.clear_cache();
@@ -286,13 +291,13 @@ impl Disk {
         }
     }
 
-    /// Whether the store has damage that is not found, or not repaired yet.
+    /// Whether the store has corruption that has not been detected or repaired yet.
     pub(super) fn is_rotten(&self) -> bool {
         self.is_rotten || !self.suspect_slots.slots().is_empty()
     }
 
-    /// Begins to write the next group, unless there is none or one is being written. The group is durable when
-    /// [`sync`](Disk::sync) is called.
+    /// Starts writing the next log group, unless there is none or a write is in progress. The group becomes
+    /// durable at the next [`sync`](Disk::sync).
     pub(super) fn write(&mut self) -> Option<Lsn> {
         let Content::Open(engine) = &mut self.content else { return None };
         let group = engine.take_group()?;
@@ -310,7 +315,7 @@ impl Disk {
         Some(through)
     }
 
-    /// Makes the written group durable. Now and then feeds the store and writes a checkpoint.
+    /// Makes the written group durable. Sometimes also flushes the memtable and writes a checkpoint.
     pub(super) fn sync(&mut self, rng: &mut Rng) -> Result<Vec<DiskReply>, String> {
         let mut replies = Vec::new();
         let Some(Writing { through, start, boot_records, .. }) = self.writing.take() else {
@@ -345,7 +350,7 @@ impl Disk {
                 .replace(&[], low_water)
                 .and_then(|()| store.checkpoint())
                 .map_err(|error| error.to_string())?;
-            // A process may die between the checkpoint of the store and its entry in the log.
+            // The process may die after the store's checkpoint but before logging it.
             if rng.chance(800) {
                 self.checkpoint = Some((engine.checkpoint(low_water), low_water));
             }
@@ -353,7 +358,7 @@ impl Disk {
         Ok(replies)
     }
 
-    /// Feeds at most `entries_max` entries of the synced log to the store. Returns whether there were any.
+    /// Flushes up to `entries_max` synced entries to the store. Returns whether there were any.
     fn feed(&mut self, entries_max: usize) -> Result<bool, String> {
         let Content::Open(engine) = &mut self.content else { return Ok(false) };
         let Some(feed) = engine.take_feed(entries_max) else { return Ok(false) };
@@ -361,7 +366,7 @@ impl Disk {
         let feed = planted_faults::merged(feed, engine.store());
         feed.write_to(engine.store_mut()).map_err(|error| error.to_string())?;
         engine.fed(feed);
-        // The cache has the records as they were before that merge, and would hide it until they are evicted.
+        // The cache holds the unmerged records, and would hide the planted bug until they are evicted.
         #[cfg(test)]
         if planted::is(Planted::FeedMerges) {
             engine.clear_cache();
@@ -369,7 +374,7 @@ impl Disk {
         Ok(true)
     }
 
-    /// Feeds all entries to the store, if the log is synced.
+    /// Flushes all synced entries to the store.
     pub(super) fn catch_up(&mut self) -> Result<(), String> {
         while self.feed(200)? {}
         Ok(())
@@ -413,12 +418,12 @@ impl Disk {
         outcome
     }
 
-    /// Fault: flips a bit of the log outside of its last group, where it cannot pass for a torn write. Returns
-    /// whether that damages the log; if so, the next start must refuse the directory.
+    /// Fault: flips a bit in the log where it cannot be mistaken for a torn write, i.e. before the last
+    /// group. Returns whether the log is now corrupt; if so, the next start must refuse the directory.
     pub(super) fn damage_log(&mut self, rng: &mut Rng) -> bool {
         let full: Vec<usize> =
             (0..self.segments.len()).filter(|at| !self.segments[*at].bytes.is_empty()).collect();
-        // Some bytes carry nothing, such as padding or a tear that an earlier recovery has cut.
+        // Some bytes are unused, such as padding or a torn tail that an earlier recovery discarded.
         for _ in 0..50 {
             let Some(segment) = rng.pick(&full).copied() else { return false };
             let (at, bit) = (rng.index(self.segments[segment].bytes.len()), 1 << rng.below(8));
@@ -448,7 +453,7 @@ impl Disk {
         self.durable_start.is_some() && engine.meta().get(&MetaKey::Start) == self.durable_start.as_ref()
     }
 
-    /// A copy of the directory. That of a running node is in the state in which a crash would leave it.
+    /// Copies the directory. If the node is running, the copy looks as if the node had crashed.
     pub(super) fn copy(&self, rng: &mut Rng) -> Disk {
         let store = match &self.content {
             Content::Closed(store) => store.clone(),
@@ -479,7 +484,7 @@ impl Disk {
         copy
     }
 
-    /// Planted bug: the store loses a record without reporting it. Returns whether it held any.
+    /// Planted bug: the store silently loses a record. Returns false if it was empty.
     #[cfg(test)]
     pub(super) fn forget(&mut self, rng: &mut Rng) -> bool {
         let Content::Closed(store) = &mut self.content else { return false };
@@ -492,7 +497,7 @@ impl Disk {
         store.replace(&[Replacement::new(slot, key, None)], through).is_ok()
     }
 
-    /// Planted bug: after a crash the sums of the slots are those from before it.
+    /// Planted bug: the slot checksums from before a crash are reused after it.
     #[cfg(test)]
     pub(super) fn keep_sums(&mut self) {
         self.sums.keep();
@@ -521,7 +526,7 @@ impl Disk {
         Ok(scanner.finish())
     }
 
-    /// Planted bug: cuts the log at the first damaged segment.
+    /// Planted bug: truncates the log at the first corrupt segment.
     #[cfg(test)]
     fn cut(&mut self) -> Scan {
         let mut scanner = Scanner::new(self.log);
@@ -540,7 +545,7 @@ impl Disk {
 
     fn begin_segment(&mut self, through: Lsn) {
         let generation = self.segments.last().map_or(1, |segment| segment.generation + 1);
-        // Most segments become about as large as the previous one.
+        // A segment usually grows to about the size of the previous one.
         let as_before = self.segments.last().map_or(0, |segment| segment.bytes.len());
         let mut bytes = self.free_buffers.pop().unwrap_or_else(|| Vec::with_capacity(as_before));
         bytes.clear();
@@ -559,7 +564,7 @@ impl Disk {
     }
 }
 
-/// The boot records of the node itself and of others, among the state that is not per key.
+/// Extracts the boot records of this node and its peers from the metadata.
 fn boot_records(meta: &BTreeMap<MetaKey, Bytes>) -> impl Iterator<Item = (&MetaKey, &Bytes)> {
     let others = meta.range(MetaKey::BootRecord(NodeId(0))..=MetaKey::BootRecord(NodeId(u64::MAX)));
     meta.get_key_value(&MetaKey::OwnBootRecord).into_iter().chain(others)

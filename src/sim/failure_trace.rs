@@ -1,9 +1,9 @@
-//! The trace of a violation: the recorded trace of a run, reduced to what explains the violation.
+//! Reduces the trace of a failed run to the lines that explain the violation.
 //!
-//! It keeps the lines of the key and all faults. A message is shown once, when it is sent, unless it arrives late;
-//! repeated messages are shown once with a count; lines that do not concern the write in question are folded if
-//! there are too many. Two lines are marked: the write that the evidence names first, and the read at which the
-//! violation shows.
+//! The result contains all faults and the events on the affected key. A message is shown only when it is
+//! sent, unless it arrives late, and repeats are collapsed into a count. If the trace is still too long,
+//! lines unrelated to the offending write are folded. Two operations are marked: the first write that the
+//! evidence names, and the read that exposes the violation.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,25 +16,25 @@ use crate::check::history::{Action, History, Operation, WriteId};
 use crate::check::invariants::{Invariant, Violation};
 use crate::protocol::time::Moment;
 
-/// The most lines; `--trace` shows all of them.
+/// The maximum number of lines. `--trace` has no limit.
 const LINES_MAX: usize = 60;
 
-/// With more faults, starts and stops than this, only those around the violation are shown.
+/// If a run has more faults, starts and stops than this, only those near the violation are shown.
 const FAULTS_MAX: usize = 30;
 
-/// The last lines are always shown: a run stops at a violation, so they lead to it.
+/// This many final lines are always shown, because a run stops at its violation.
 const LAST_LINES: usize = 8;
 
-/// The number of last reads of the key that are listed.
+/// How many of the key's most recent reads are listed.
 const READS_MAX: usize = 8;
 
 /// The lines that explain a violation, the final state of the nodes, and the last reads.
 #[derive(Clone, Debug)]
 pub struct FailureTrace {
     entries: Vec<Entry>,
-    /// What each node held of the key at the end, by name.
+    /// Each node's name and its final record of the key.
     held: Vec<(String, String)>,
-    /// What clients were shown last.
+    /// The results of the most recent reads.
     shown: Vec<String>,
 }
 
@@ -42,9 +42,9 @@ pub struct FailureTrace {
 #[derive(Clone, Debug)]
 struct Entry {
     line: Line,
-    /// Set for marked lines, with what the line means for the violation.
+    /// Set for marked lines, to a note on the line's role in the violation.
     mark: Option<&'static str>,
-    /// How often the line was repeated, and when last.
+    /// The number of repeats, and the time of the last one.
     repeats: Option<(u32, Moment)>,
 }
 
@@ -52,12 +52,12 @@ struct Entry {
 struct Selection<'a> {
     violation: &'a Violation,
     history: &'a History,
-    /// The writes that the evidence names; the first one is the decisive write.
+    /// The writes named in the evidence. The first is the offending write.
     named: Vec<WriteId>,
 }
 
 impl FailureTrace {
-    /// Builds the trace from the report of a run in which everything on the violation's key was recorded.
+    /// Builds the trace from a run that recorded all events on the violation's key.
     pub(super) fn of(violation: &Violation, recorded: &Report) -> FailureTrace {
         let named = named_in(&violation.evidence);
         let selection = Selection { violation, history: &recorded.history, named };
@@ -82,8 +82,7 @@ impl FailureTrace {
 }
 
 impl Selection<'_> {
-    /// The lines from the time in which the violation took shape, and the faults before. The founding of the
-    /// cluster is left out.
+    /// The lines within the violation's time span, plus earlier faults. Omits the bootstrap.
     fn relevant_lines(&self, lines: &[Line], begun: Moment) -> Vec<Line> {
         let (from, until) = self.violation.span.unwrap_or((Moment::default(), Moment::NEVER));
         let from = from - Duration::from_secs(1);
@@ -103,7 +102,7 @@ impl Selection<'_> {
         lines.iter().filter(is_in).cloned().collect()
     }
 
-    /// Shows every message once, and repeated messages once with a count.
+    /// Drops the arrival lines of messages that were on time, and collapses repeated messages into a count.
     fn merge_repeats(&self, lines: Vec<Line>) -> Vec<Entry> {
         let late: BTreeSet<String> = lines
             .iter()
@@ -131,7 +130,7 @@ impl Selection<'_> {
         entries
     }
 
-    /// Marks the requests and answers that decide.
+    /// Marks the requests and responses that prove the violation.
     fn mark(&self, entries: &mut [Entry]) {
         let (from, until) = self.violation.span.unzip();
         let of_key = self.history.operations.iter().filter(|op| Some(&op.key) == self.violation.key.as_ref());
@@ -142,7 +141,7 @@ impl Selection<'_> {
                 Action::Read { .. } | Action::Compare if Some(operation.ended) == until => {
                     ("", "here it shows")
                 }
-                // The start of a violation that concerns no single write.
+                // The first operation of a violation that names no write.
                 _ if self.named.is_empty() && Some(operation.invoked) == from => ("", ""),
                 _ => continue,
             };
@@ -166,11 +165,11 @@ impl Selection<'_> {
         }
     }
 
-    /// Folds lines that do not concern the decisive write.
+    /// Folds lines that are unrelated to the offending write.
     fn fold(&self, entries: Vec<Entry>) -> Vec<Entry> {
         let mut kept: Vec<Entry> = Vec::new();
         let mut away: Vec<Entry> = Vec::new();
-        // A violation that concerns no single write is best explained by the lines right before it.
+        // If the violation names no write, the lines just before it are the best explanation.
         let last =
             entries.len().saturating_sub(if self.named.is_empty() { LINES_MAX * 2 / 3 } else { LAST_LINES });
         for (index, one) in entries.into_iter().enumerate() {
@@ -187,7 +186,7 @@ impl Selection<'_> {
         kept
     }
 
-    /// The last reads of the key, with what they returned.
+    /// The most recent reads of the key, with their results.
     fn shown(&self) -> Vec<String> {
         let reads = self.history.operations.iter().filter(|op| Some(&op.key) == self.violation.key.as_ref());
         let mut shown: Vec<(&Operation, String)> = reads
@@ -209,7 +208,7 @@ impl Selection<'_> {
     }
 }
 
-/// What the request and the answer of the decisive write mean for an invariant.
+/// The notes for the request and the response of the offending write.
 fn roles(invariant: Invariant) -> (&'static str, &'static str) {
     match invariant {
         Invariant::NoLostWrite => ("the write that is going to be lost", "committed, and so to be kept"),
@@ -220,7 +219,7 @@ fn roles(invariant: Invariant) -> (&'static str, &'static str) {
     }
 }
 
-/// The writes that a text names, each once, in order.
+/// The distinct writes that `text` names, in order.
 fn named_in(text: &str) -> Vec<WriteId> {
     let mut named = Vec::new();
     for id in words(text).filter_map(|word| WriteId::of_value(word.as_bytes())) {
@@ -235,7 +234,7 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_ascii_alphanumeric())
 }
 
-/// A line that counts the folded lines; a single line is returned as it is.
+/// Replaces the lines in `away` with a summary line. A single line is returned unchanged.
 fn folded(away: &mut Vec<Entry>) -> Option<Entry> {
     if away.len() < 2 {
         return away.pop();

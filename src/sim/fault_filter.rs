@@ -1,9 +1,9 @@
-//! Numbers the single faults of a run, so that each can be left out by itself.
+//! Numbers the faults of a run, so that they can be removed individually.
 //!
-//! A random generator of their own decides which faults are drawn, and when. So leaving one out does not change
-//! which others follow; only the cluster behaves differently. Crashes at chosen moments
-//! ([`FaultKind::CrashApplied`], [`FaultKind::CrashDurable`]) and lost disks ([`FaultKind::LostDisk`]) are numbered
-//! in the same sequence, but depend on what the nodes do.
+//! A dedicated random number generator decides which faults occur and when. Removing one fault therefore
+//! changes how the cluster behaves, but not which faults follow. Crashes at specific points
+//! ([`FaultKind::CrashApplied`], [`FaultKind::CrashDurable`]) and lost disks ([`FaultKind::LostDisk`]) share
+//! the same numbering, but do depend on what the nodes do.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::protocol::time::Moment;
 /// A fault that was injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InjectedFault {
-    /// Its number in the run, from 1. Faults that were left out keep their numbers.
+    /// The fault's number in the run, starting at 1. Removed faults still use up their numbers.
     pub number: u32,
     /// Its kind.
     pub kind: FaultKind,
@@ -21,7 +21,8 @@ pub struct InjectedFault {
     pub at: Moment,
 }
 
-/// Whether faults of this kind are injected one by one. The other kinds are conditions that hold throughout.
+/// Whether faults of this kind are individual, numbered events ("single" faults). The other kinds are
+/// conditions that last for the whole safety phase.
 #[must_use]
 pub fn is_single(kind: FaultKind) -> bool {
     !kind.is_condition()
@@ -36,7 +37,7 @@ pub fn is_single(kind: FaultKind) -> bool {
         )
 }
 
-/// Numbers the drawn faults and admits the wanted ones.
+/// Numbers each fault and decides whether to inject it.
 #[derive(Debug)]
 pub(super) struct FaultFilter {
     only: Option<BTreeSet<u32>>,
@@ -45,12 +46,12 @@ pub(super) struct FaultFilter {
 }
 
 impl FaultFilter {
-    /// Admits only the faults with these numbers; all if `None`.
+    /// Admits only the faults with these numbers, or all faults if `only` is `None`.
     pub(super) fn new(only: Option<BTreeSet<u32>>) -> FaultFilter {
         FaultFilter { only, last: 0, injected: Vec::new() }
     }
 
-    /// Numbers a drawn fault. Returns the number if the fault is to be injected.
+    /// Assigns the next number to a fault, and returns it if the fault should be injected.
     pub(super) fn admit(&mut self, kind: FaultKind, at: Moment) -> Option<u32> {
         self.last += 1;
         let number = self.last;

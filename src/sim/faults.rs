@@ -1,7 +1,7 @@
-//! Draws the faults of a run, and how severe they are, for every seed anew (swarm testing).
+//! Chooses the kinds and severity of faults for each seed (swarm testing).
 //!
-//! A run with all faults at once finds little, since no operation gets far enough to fail in an interesting way. So
-//! each seed switches every kind of fault on or off independently.
+//! A run with every fault enabled finds few bugs, because no operation gets far enough to fail in an
+//! interesting way. Each seed therefore enables or disables each kind of fault independently.
 
 mod kind;
 mod shapes;
@@ -16,43 +16,44 @@ use crate::protocol::rng::Rng;
 pub use kind::{FAULT_KINDS, FaultKind};
 pub(super) use shapes::both_ways;
 
-/// Syncs in a thousand after which the store is fed, where nothing else is drawn.
+/// The default probability that a sync is followed by a memtable flush.
 const FEED_PER_MILLE: u32 = 300;
 
 /// The faults of one run: their kinds, frequency and severity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Swarm {
-    /// All kinds of faults that are on.
+    /// All enabled kinds of fault.
     pub kinds: BTreeSet<FaultKind>,
-    /// Those of them that are injected one by one.
+    /// The enabled kinds that are injected at random intervals.
     pub single_kinds: Vec<FaultKind>,
-    /// The network where it is neither cut nor clogged.
+    /// The network's behaviour, apart from partitions and clogged links.
     pub conditions: NetworkConditions,
     /// The mean time between two faults.
     pub interval: Duration,
     /// The longest duration of a fault, a restart or a pause.
     pub span_max: Duration,
-    /// Whether faults begin while the cluster is being founded, or only when it serves.
+    /// Whether faults start during bootstrap, rather than once the cluster is serving.
     pub from_the_start: bool,
     /// The largest offset of a wall clock, in milliseconds.
     pub skew_ms: u64,
-    /// The largest drift of a monotonic clock, in millionths.
+    /// The largest drift of a monotonic clock, in parts per million.
     pub drift_ppm: u32,
     /// The largest jump of a wall clock, in milliseconds.
     pub jump_ms: u64,
-    /// Executions of disk requests in a thousand that are followed by a crash: after *applied*, before *durable*.
+    /// The probability of a crash after a batch of disk requests is *applied*, before it is *durable*.
     pub crash_after_applied_per_mille: u32,
-    /// Syncs in a thousand that are followed by a crash, after *durable*.
+    /// The probability of a crash right after a sync.
     pub crash_after_durable_per_mille: u32,
-    /// Restarts in a thousand without the disk.
+    /// The probability that a node restarts with an empty disk.
     pub lost_disk_per_mille: u32,
-    /// Messages with records in a thousand that are delivered a second time, much later.
+    /// The probability that a message carrying records is delivered again much later.
     pub echo_per_mille: u32,
-    /// Syncs in a thousand after which the store is fed: with few of them it lags far behind its log.
+    /// The probability that a sync is followed by a memtable flush. If it is low, the store lags far behind
+    /// the log.
     pub feed_per_mille: u32,
     /// The longest duration of a sync.
     pub sync_max: Duration,
-    /// Client requests or answers in a thousand that are lost.
+    /// The probability that a client request or response is lost.
     pub client_loss_per_mille: u32,
 }
 
@@ -98,7 +99,7 @@ pub enum Fault {
         /// How long.
         span: Duration,
     },
-    /// A wall clock is set.
+    /// A wall clock jumps.
     Jump {
         /// The host.
         host: usize,
@@ -157,7 +158,7 @@ impl Swarm {
         self.kinds.contains(&FaultKind::Ring)
     }
 
-    /// No faults.
+    /// A configuration with no faults.
     #[must_use]
     pub fn calm() -> Swarm {
         Swarm {
@@ -180,11 +181,13 @@ impl Swarm {
         }
     }
 
-    /// Draws the faults of a seed. With `only`, exactly these kinds are on, and their severity is drawn. The same
-    /// random numbers are drawn either way, so a run whose kinds are named equals the run in which they were drawn.
+    /// Chooses the faults for a seed. `only` fixes the enabled kinds, but their severity is still random.
+    ///
+    /// The same random numbers are consumed either way, so naming the kinds that a seed would have chosen
+    /// gives the same run.
     #[must_use]
     pub fn draw(rng: &mut Rng, only: Option<&BTreeSet<FaultKind>>) -> Swarm {
-        // Zombies and ring changes are drawn last, so that all other draws are the same without them.
+        // Zombies and ring changes are drawn last, so that they do not affect the other draws.
         let mut drawn: BTreeSet<FaultKind> = FAULT_KINDS
             .into_iter()
             .filter(|(kind, _)| {
@@ -201,7 +204,7 @@ impl Swarm {
         let span_max = Duration::from_millis(one_of(rng, &[500, 3_000, 10_000, 20_000]));
         let from_the_start = rng.chance(200);
         let mut swarm = Swarm { interval, span_max, from_the_start, ..Swarm::calm() };
-        // Every number is drawn whether its kind is on or not.
+        // Draw every value, even for disabled kinds.
         let mut hardness = |kind: FaultKind, choices: &[u64], calm: u64| {
             let hard = one_of(rng, choices);
             if kinds.contains(&kind) { hard } else { calm }
@@ -239,10 +242,10 @@ impl Swarm {
         swarm
     }
 
-    /// Whether the clocks of any two nodes always agree to within this many milliseconds, apart from drift.
+    /// Whether any two nodes' clocks always agree to within `span_ms`, ignoring drift.
     #[must_use]
     pub fn clocks_agree_within(&self, span_ms: u64) -> bool {
-        // Jumps add up in the worst case; a few small ones do no harm.
+        // In the worst case jumps add up, but a few small ones are harmless.
         2 * self.skew_ms < span_ms && self.jump_ms * 20 < span_ms
     }
 
@@ -251,7 +254,8 @@ impl Swarm {
         Duration::from_micros(rng.between(1, 2 * self.interval.as_micros() as u64))
     }
 
-    /// Draws a fault among `hosts`. `None` if no kind is on, or if the drawn kind needs more hosts.
+    /// Draws a fault for a cluster of `hosts` machines. `None` if no kind is enabled, or if the chosen kind
+    /// needs more hosts.
     pub fn next(&self, hosts: usize, rng: &mut Rng) -> Option<(FaultKind, Fault)> {
         let kind = *rng.pick(&self.single_kinds)?;
         let host = rng.index(hosts);
@@ -261,7 +265,8 @@ impl Swarm {
         let fault = match kind {
             FaultKind::Crash => Fault::Crash { host, down: span },
             FaultKind::Stop => Fault::Stop { host, down: span },
-            // A machine that was suspended, or whose disk hung, continues with everything that it had in memory.
+            // A long pause models a suspended machine or a hung disk. The process resumes with its memory
+            // intact.
             FaultKind::Pause if rng.chance(30) => {
                 Fault::Pause { host, span: Duration::from_millis(rng.between(20_000, 150_000)) }
             }

@@ -16,7 +16,7 @@ use crate::protocol::node::Node;
 use crate::protocol::ring::entry::Name;
 use crate::protocol::time::{Moment, WallTime};
 
-/// The largest slowdown of a disk, in thousandths of the usual time: that of the most severe single fault.
+/// The maximum slowdown of a disk, in thousandths of the usual time. Equal to the most severe single fault.
 const SLOWNESS_MAX: u64 = 100_000;
 
 /// The longest duration of an operation on a slow disk.
@@ -28,46 +28,45 @@ pub(super) struct Host {
     pub(super) clock: Clock,
     pub(super) disk: Disk,
     pub(super) process: Option<Process>,
-    /// The number of starts, which tells events for an earlier process from those for the current one.
+    /// The number of starts. Used to discard events meant for an earlier process.
     pub(super) boot: u64,
     /// The id of the node, once known.
     pub(super) id: Option<NodeId>,
-    /// Until then events for this host are held back.
+    /// Events for this host are held back until this time.
     pub(super) paused_until: Moment,
     /// The extra time of disk operations, in thousandths of the usual time.
     pub(super) slowness: u64,
-    /// The last millisecond in which the node was woken, and how often.
+    /// The last millisecond in which the node was woken, and the number of wake-ups in it.
     pub(super) wakes_this_milli: (u64, u32),
-    /// Whether a node on this host ever served.
+    /// Whether a node on this host has ever served requests.
     pub(super) has_served: bool,
-    /// Whether the host stays in its state, running or not, until everything heals.
+    /// Whether the host keeps its current state, running or not, until everything heals.
     pub(super) is_frozen: bool,
-    /// Whether the host has lost its disk and the node has not got all of its records back yet.
+    /// Whether the host lost its disk and the node has not finished rebuilding ("refill").
     pub(super) needs_refill: bool,
-    /// Whether it runs from a copy of its disk, and who can detect that.
+    /// Whether the host runs from a copy of its disk, and whether that is detectable.
     pub(super) copied: CopyState,
-    /// A copy of its disk that was made earlier, or the disk that such a copy replaced.
+    /// An earlier copy of the disk, or the disk that such a copy replaced.
     pub(super) copy: Option<Box<DiskCopy>>,
-    /// The processes, as host and boot, that rely on writes which its copy lacks.
+    /// The processes, as (host, boot), that rely on writes missing from the restored copy.
     pub(super) dependents: Vec<(usize, u64)>,
-    /// The nonce of the latest process that said it had started.
+    /// The nonce of the last process that reported its start.
     pub(super) nonce: u64,
     /// When the latest process started.
     pub(super) started_at: Moment,
-    /// Whether the log is damaged, so that a start may refuse it.
+    /// Whether the log is corrupt, in which case the node may refuse to start.
     pub(super) log_is_damaged: bool,
-    /// The record that the store will lack when it is opened next.
+    /// The record that will be missing when the store is next opened.
     pub(super) loses: Loss,
     /// Whether the next sync fails.
     pub(super) sync_fails: bool,
 }
 
-/// What a store lacks when it is opened next, without reporting it.
+/// Which record a store silently loses when it is next opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Loss {
-    /// Nothing.
     Nothing,
-    /// Some record.
+    /// A random record.
     Some,
     /// The record of this key.
     Of(Bytes),
@@ -76,18 +75,18 @@ pub(super) enum Loss {
 /// A running process.
 pub(super) struct Process {
     pub(super) node: Node,
-    /// Whether it reported that its incarnation and actor are durable.
+    /// Whether the node has reported that its incarnation and actor are durable.
     pub(super) has_started: bool,
-    /// The next wake-up, in virtual time; later ones in the event heap are outdated.
+    /// The next wake-up, in virtual time. Any later wake-ups in the event heap are stale.
     pub(super) wakes_at: Moment,
-    /// Whether an execution of its disk requests is in the event heap.
+    /// Whether an event to execute its disk requests is already queued.
     pub(super) disk_is_busy: bool,
-    /// Whether it is stopping in good order.
+    /// Whether it is shutting down cleanly.
     pub(super) is_stopping: bool,
 }
 
 impl Process {
-    /// The secret with which the node seals contexts; `None` before its cluster is founded.
+    /// The secret that the node signs contexts with. `None` before bootstrap.
     pub(super) fn secret(&self) -> Option<&ClusterSecret> {
         self.node.membership().cluster().map(|cluster| &cluster.secret)
     }
@@ -120,7 +119,8 @@ impl Host {
         }
     }
 
-    /// The time that the node tells its clients for their operation ids; the wall clock if no process runs.
+    /// The node time, which clients use for their operation ids. Falls back to the wall clock if no process
+    /// is running.
     pub(super) fn client_time(&self, now: Moment) -> WallTime {
         let wall = self.clock.now(now).wall;
         match &self.process {
@@ -129,10 +129,10 @@ impl Host {
         }
     }
 
-    /// The duration on this disk of an operation that takes `span` on a healthy one.
+    /// How long an operation takes on this disk if it takes `span` on a healthy one.
     ///
-    /// Several slowdowns add up to [`SLOWNESS_MAX`] at most, and no operation takes longer than [`SLOWED_MAX`]:
-    /// operations that were begun before a part of the cluster heals have to end before that part is checked.
+    /// Combined slowdowns are capped at [`SLOWNESS_MAX`], and the result at [`SLOWED_MAX`], because
+    /// operations that start before part of the cluster heals must finish before that part is checked.
     pub(super) fn slowed(&self, span: Duration) -> Duration {
         let slowness = self.slowness.min(SLOWNESS_MAX);
         let slowed = span + Duration::from_micros(span.as_micros() as u64 * slowness / 1_000);
@@ -151,7 +151,7 @@ pub(super) fn address(index: usize) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::new(10, 0, high, low), 7_000))
 }
 
-/// The host behind an address.
+/// The index of the host with this address.
 pub(super) fn at_address(address: SocketAddr) -> Option<usize> {
     match address {
         SocketAddr::V4(v4) => {

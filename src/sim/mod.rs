@@ -1,4 +1,5 @@
-//! The simulator: whole clusters of the real [`Node`](crate::protocol::node::Node) in virtual time.
+//! The simulator, which runs whole clusters of the real [`Node`](crate::protocol::node::Node) in virtual
+//! time.
 //!
 //! ```text
 //!  seed ─▶ Swarm (faults)     ┌────────────────── World ───────────────────┐
@@ -9,17 +10,19 @@
 //!                     History ─▶ check::invariants    Observer ─▶ sim::invariants
 //! ```
 //!
-//! There is one thread, one event heap ordered by (time, sequence), and one seed: the same seed gives the same
-//! trace hash (a hash of all events) on every machine. A run has two phases. In *safety*, faults begin and end all the
-//! time while clients read and write. In *liveness* first a random majority (the *core*) heals and has to serve while
-//! the other nodes keep their faults; then everything heals, and within a bound of virtual time every node has to
-//! serve, every operation to commit and every key to converge. Clients' histories are checked by
-//! [`crate::check::invariants`], nodes, disks and messages by [`invariants`].
+//! A run has one thread, one seed, and one event heap ordered by (time, sequence number). The same seed gives
+//! the same trace hash (a hash of all events) on every machine.
 //!
-//! A *host* is a simulated machine: its clock, its disk and the process of its node, if that runs.
+//! A run has two phases. In the *safety* phase, clients read and write while faults come and go. In the
+//! *liveness* phase, a random majority (the *core*) is healed first, and must serve requests while the other
+//! nodes keep their faults. Then everything heals, and within a bounded time every node must serve, every
+//! operation must succeed and every key must converge. [`crate::check::invariants`] checks the client
+//! histories, and [`invariants`] checks nodes, disks and messages.
 //!
-//! The approach is that of FoundationDB and of TigerBeetle's VOPR; drawing the *kinds* of faults for every seed is
-//! *swarm testing* (Groce et al., 2012).
+//! A *host* is a simulated machine: a clock, a disk and, when it is up, a node process.
+//!
+//! The approach comes from FoundationDB and TigerBeetle's VOPR. Choosing different *kinds* of fault for each
+//! seed is *swarm testing* (Groce et al., 2012).
 
 pub mod campaign;
 pub mod check_counts;
@@ -57,18 +60,19 @@ use world::World;
 
 /// Runs one seed and checks it.
 ///
-/// With [`Options::twice`] the run is repeated and both traces are compared (invariant 18). After a violation the
-/// run is repeated once more to record the trace of the key concerned, so that runs without a violation record none.
+/// With [`Options::twice`], the run is repeated and the traces are compared (invariant 18). A run that fails
+/// is repeated once more to record the trace of the affected key, so successful runs do not pay for
+/// recording.
 #[must_use]
 pub fn run(options: &Options) -> Report {
     with_failure_trace(run_checked(options))
 }
 
-/// Runs a scenario on a simulated cluster. `say` gets each line of the report as soon as it is known.
+/// Runs a scenario on a simulated cluster, calling `say` with each line of the report as it is produced.
 ///
-/// The same scenario and seed give the same report on every machine. The seed decides ids, delays in microseconds,
-/// and which messages are lost on links that lose some. With a recording, the outcome contains the trace of the
-/// nodes, too.
+/// The same scenario and seed give the same report on every machine. The seed determines ids, microsecond
+/// delays, and which messages a lossy link drops. If `recording` is enabled, the outcome also contains the
+/// nodes' trace.
 pub fn run_scenario(
     scenario: &Scenario,
     seed: u64,
@@ -78,7 +82,7 @@ pub fn run_scenario(
     world::scenario::simulate(scenario, seed, recording, say)
 }
 
-/// Runs a seed and checks it, without a trace of the failure.
+/// Runs a seed and checks it, without building a failure trace.
 fn run_checked(options: &Options) -> Report {
     let mut report = World::new(options).run();
     if options.twice {
@@ -93,7 +97,7 @@ fn run_checked(options: &Options) -> Report {
 fn with_failure_trace(mut report: Report) -> Report {
     let Some(first) = report.violations.first() else { return report };
     let key = first.key.clone();
-    // Of several violations on a key the earliest has the shortest trace.
+    // If a key has several violations, the earliest has the shortest trace.
     let of_key = report.violations.iter().filter(|other| other.key == key);
     let violation = of_key.min_by_key(|other| other.span.map_or(Moment::NEVER, |(_, until)| until));
     let violation = violation.unwrap_or(first).clone();

@@ -7,20 +7,20 @@ use crate::protocol::rng::Rng;
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::Fault;
 
-/// Delay, loss, duplication and reordering on all links, apart from cuts and clogs.
+/// Delay, loss, duplication and reordering that apply to all links, in addition to partitions and clogs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkConditions {
     /// The shortest delay of a message.
     pub delay_min: Duration,
-    /// The largest random addition to it.
+    /// The maximum random delay added to `delay_min`.
     pub delay_spread: Duration,
-    /// Messages in a thousand that take up to fifty times as long.
+    /// The probability that a message takes up to fifty times as long.
     pub tail_per_mille: u32,
-    /// Lost messages in a thousand.
+    /// The probability that a message is lost.
     pub loss_per_mille: u32,
-    /// Messages in a thousand that are delivered twice.
+    /// The probability that a message is delivered twice.
     pub duplicate_per_mille: u32,
-    /// Whether messages of one link may overtake each other.
+    /// Whether messages on one link may be reordered.
     pub reorders: bool,
 }
 
@@ -39,7 +39,7 @@ impl NetworkConditions {
     }
 }
 
-/// The longest delay of a message, so that all messages from before healing arrive in bounded time.
+/// The maximum message delay. It ensures that messages sent before healing arrive in bounded time.
 pub(super) const DELAY_MAX: Duration = Duration::from_secs(4);
 
 /// Messages that take longer count as failed for [`Network::is_prompt_since`].
@@ -48,7 +48,7 @@ const PROMPT_MAX: Duration = Duration::from_millis(200);
 /// One directed link.
 #[derive(Clone, Debug, Default)]
 struct Link {
-    /// The number of active cuts that contain it.
+    /// The number of active partitions ("cuts") that include this link.
     cuts: u32,
     /// Whether it uses the conditions of healed links.
     is_healed: bool,
@@ -56,9 +56,9 @@ struct Link {
     clogs: Vec<Duration>,
     /// The fault that a scenario set.
     fault: Fault,
-    /// The latest arrival so far: without reordering no later message arrives before it.
+    /// The latest arrival time so far. Without reordering, later messages cannot arrive before it.
     latest: Moment,
-    /// When the last message was sent that was lost or took longer than [`PROMPT_MAX`].
+    /// The send time of the last message that was lost or took longer than [`PROMPT_MAX`].
     failed: Option<Moment>,
 }
 
@@ -68,7 +68,7 @@ pub(super) struct Network {
     hosts: usize,
     links: Vec<Link>,
     conditions: NetworkConditions,
-    /// The conditions on healed links: good, but messages may still overtake each other.
+    /// The conditions on healed links: no faults, except that messages may still be reordered.
     healed: NetworkConditions,
     /// Messages that were lost.
     pub(super) lost: u64,
@@ -89,7 +89,7 @@ impl Network {
         }
     }
 
-    /// Decides when a message that is sent now arrives: never, once or twice.
+    /// Decides when a message sent now arrives. It may be lost or duplicated.
     pub(super) fn route(&mut self, from: usize, to: usize, now: Moment, rng: &mut Rng) -> Arrivals {
         let link = &mut self.links[from * self.hosts + to];
         let conditions = if link.is_healed { &self.healed } else { &self.conditions };
@@ -98,7 +98,7 @@ impl Network {
         let mut lost = rng.chance(conditions.loss_per_mille);
         let mut reorders = conditions.reorders;
         if !fault.is_none() {
-            // Links without a fault draw no random numbers, so that runs without a scenario do not change.
+            // Only faulty links draw these random numbers, so runs without a scenario are unaffected.
             copies = copies.max(1 + usize::from(rng.chance(u32::from(fault.duplicate_per_mille))));
             lost |= fault.cut || rng.chance(u32::from(fault.loss_per_mille));
             reorders |= fault.jitter_ms > 0 || rng.chance(u32::from(fault.reorder_per_mille));
@@ -136,7 +136,7 @@ impl Network {
         arrivals
     }
 
-    /// Whether all messages between two hosts since then arrive, and none takes longer than [`PROMPT_MAX`].
+    /// Whether every message sent between two hosts since `since` arrives within [`PROMPT_MAX`].
     pub(super) fn is_prompt_since(&self, one: usize, other: usize, since: Moment) -> bool {
         let has_failed = |from: usize, to: usize| {
             self.links[from * self.hosts + to].failed.is_some_and(|failed| failed >= since)
@@ -144,14 +144,14 @@ impl Network {
         !has_failed(one, other) && !has_failed(other, one)
     }
 
-    /// Cuts these links (sender, receiver). Each cut needs a call of [`heal`](Network::heal).
+    /// Drops these (sender, receiver) links until a matching call to [`heal`](Network::heal).
     pub(super) fn cut(&mut self, links: &[(usize, usize)]) {
         for (from, to) in links {
             self.links[from * self.hosts + to].cuts += 1;
         }
     }
 
-    /// Ends one cut.
+    /// Undoes one call to `cut`.
     pub(super) fn heal(&mut self, links: &[(usize, usize)]) {
         for (from, to) in links {
             let cuts = &mut self.links[from * self.hosts + to].cuts;
@@ -164,7 +164,7 @@ impl Network {
         self.links[from * self.hosts + to].fault = fault;
     }
 
-    /// The fault of a link with its cuts and clogs, and without the conditions that all links share.
+    /// The fault on a link, including partitions and clogs but not the conditions shared by all links.
     pub(super) fn fault(&self, from: usize, to: usize) -> Fault {
         let link = &self.links[from * self.hosts + to];
         let clogged_ms = link.clogs.iter().sum::<Duration>().as_millis() as u32;
@@ -188,8 +188,7 @@ impl Network {
         }
     }
 
-    /// Ends every cut and clog between these hosts, and uses good conditions there. Messages that were sent before
-    /// still arrive as planned.
+    /// Removes all faults on the links between these hosts. Messages already in flight arrive as scheduled.
     pub(super) fn heal_among(&mut self, hosts: &[usize]) {
         for &from in hosts {
             for &to in hosts {

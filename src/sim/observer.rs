@@ -1,14 +1,14 @@
-//! Observes all replicas and coordinators during a run, and feeds the checkers that need more than the histories of
-//! clients.
+//! Observes all replicas and coordinators during a run, and drives the checkers that need more than client
+//! histories.
 //!
 //! ```text
 //! Input ───▶ ┌──────────┐ ◀─── Output        disk replies          ─▶ honest_contexts, repair_only_adds
 //!            │ Observer │                    requests and changes  ─▶ repair_only_adds
-//! start ───▶ └──────────┘ ───▶ violations    replies and answers   ─▶ read_replies, honest_answers
+//! start ───▶ └──────────┘ ───▶ violations    replies and responses ─▶ read_replies, honest_answers
 //! ```
 //!
-//! The observer does not influence the run. It uses inputs, outputs and disk replies, and never the state of a node,
-//! which may be wrong.
+//! The observer does not influence the run. It looks only at inputs, outputs and disk replies, never at a
+//! node's state, which may be wrong.
 
 mod acks;
 mod duplicates;
@@ -41,53 +41,54 @@ use reads::Reads;
 /// Everything that was observed so far.
 pub(super) struct Observer {
     owners: usize,
-    /// The number of each key. All other maps use it, since numbers are cheaper to look up.
+    /// Assigns each key a number. The other maps use these numbers, which are cheaper to look up.
     keys: BTreeMap<Bytes, usize>,
     key_names: Vec<Bytes>,
     /// The key of every write that a disk was asked to execute.
     writes: BTreeMap<Dot, usize>,
     key_writes: Vec<KeyWrites>,
     hosts: Vec<ObservedHost>,
-    /// The puts that a second process of some node has sent to its disk, with their keys.
+    /// The puts that a clone or zombie has sent to its disk, with their keys.
     duplicate_puts: BTreeMap<Ticket, (usize, ExecutedWrite)>,
     caps: Vec<Caps>,
-    /// Removals of hints that were checked.
+    /// The number of hint removals checked.
     hint_removals: u64,
-    /// Nodes that the answer to a write named as having it, and whose disks were checked.
+    /// The number of nodes named in write responses whose disks were checked.
     acks_checked: u64,
     violations: Vec<Violation>,
 }
 
-/// What was observed of one machine.
+/// The observed state of one machine.
 #[derive(Default)]
 struct ObservedHost {
     replicas: BTreeMap<usize, ObservedReplica>,
     /// Records that become durable when the log is synced to their position.
     unsynced: VecDeque<(Lsn, usize, Rc<RecordSummary>)>,
-    /// Requests to the disk without a reply, in order.
+    /// Disk requests that await a reply, in order.
     pending: VecDeque<(Ticket, usize, DiskOperation)>,
-    /// For each removal of a hint the hosts of the owners.
+    /// For each pending hint removal, the hosts of the key's replicas.
     hint_removals: BTreeMap<Ticket, Vec<usize>>,
     synced: Lsn,
     has_lost_a_disk: bool,
-    /// Keys whose records were damaged in the store, or removed from it.
+    /// Keys whose stored records were corrupted or removed by a fault.
     damaged_keys: BTreeSet<usize>,
     reads: Reads,
-    /// Slots that went through a round of reaping, according to the state that this node wrote.
+    /// Slots that have had a GC round, according to the metadata that this node wrote.
     reaping: BTreeSet<Slot>,
     expected_writes: ExpectedWrites,
-    /// For each insert without an answer, how many disks must have a committed entry.
+    /// For each pending bulk insert, the number of disks that must have a committed entry.
     inserts: BTreeMap<(SessionId, u64), usize>,
 }
 
-/// What a machine holds of one key.
+/// A machine's record of one key.
 #[derive(Clone, Debug, Default)]
 struct ObservedReplica {
     applied: Rc<RecordSummary>,
     durable: Rc<RecordSummary>,
-    /// Whether the disk has returned the record since the node started: a crash may have kept a newer one.
+    /// Whether the disk has returned the record since the node started. Until then, a newer record may have
+    /// survived the crash.
     is_current: bool,
-    /// Whether a crash may have kept a removal or a compaction that was not known to be durable.
+    /// Whether a removal or compaction may have survived a crash without being reported as durable.
     may_be_gone: bool,
     /// The writes in hints that this node has delivered and removed.
     delivered: VersionVector,
@@ -115,9 +116,10 @@ impl ObservedHost {
 }
 
 impl Observer {
-    /// An observer of these hosts, in a cluster with `owners` owners of each key. The owners may change.
+    /// Observes a cluster with `owners` replicas per key. `changes_ring` says whether the replicas may
+    /// change.
     pub(super) fn new(hosts: &[Host], owners: usize, changes_ring: bool) -> Observer {
-        // Over several changes any node may own a key for a while, and add to its record.
+        // Across several ring changes, any node may be a replica of a key for a while and add to its record.
         let owners_ever = if changes_ring { hosts.len() } else { owners };
         Observer {
             owners,
@@ -134,17 +136,17 @@ impl Observer {
         }
     }
 
-    /// The limits of queues and records on a host.
+    /// The limits on a host's queues and records.
     pub(super) fn caps(&self, host: usize) -> Caps {
         self.caps[host]
     }
 
-    /// The number of removals of hints that were checked.
+    /// The number of hint removals checked.
     pub(super) fn hint_removals(&self) -> u64 {
         self.hint_removals
     }
 
-    /// The number of nodes that answers to writes named as having the write, and whose disks were checked.
+    /// The number of nodes named in write responses whose disks were checked.
     pub(super) fn acks_checked(&self) -> u64 {
         self.acks_checked
     }
@@ -204,7 +206,8 @@ impl Observer {
         }
     }
 
-    /// A node sends a request to its disk. `owns_slot` tells whether it owns the slot of a removed record.
+    /// A node sends a request to its disk. For a removal, `owns_slot` says whether the node is a replica of
+    /// the slot.
     pub(super) fn disk_requested(
         &mut self,
         host: usize,
@@ -235,8 +238,7 @@ impl Observer {
                 (key, DiskOperation::Put { write: ExecutedWrite::from(put), base, operation: put.operation })
             }
             DiskRequest::Update { key, change: Change::Compact(_), .. } => (key, DiskOperation::Compact),
-            // An owner removes what a round of reaping has certified; a node that owns nothing of the slot removes
-            // a hint.
+            // On a replica, a removal is tombstone GC. On any other node, it removes a hint.
             DiskRequest::Remove { slot, key, .. } if owns_slot && self.hosts[host].reaping.contains(slot) => {
                 (key, DiskOperation::Reap)
             }
@@ -249,8 +251,8 @@ impl Observer {
                 self.hosts[host].reaping.extend(slots);
                 return;
             }
-            // What exchanges read is observed when it is sent, and what they change when it is merged. What a
-            // client reads directly shows in its history.
+            // Anti-entropy records are observed when they are sent and when they are merged. Direct reads are
+            // checked through the client history.
             DiskRequest::Sums { .. }
             | DiskRequest::List { .. }
             | DiskRequest::ListKeys { .. }
@@ -264,12 +266,13 @@ impl Observer {
         self.hosts[host].pending.push_back((ticket, key, requested));
     }
 
-    /// How many owners each key has, as the node knows them that handles the next input.
+    /// Sets the number of replicas per key, as seen by the node that handles the next input.
     pub(super) fn set_owners(&mut self, owners: usize) {
         self.owners = owners;
     }
 
-    /// A node removes a record from a slot that it does not own. `owners` are the hosts of the owners.
+    /// A node removes a record from a slot that it does not replicate. `owners` are the hosts of the slot's
+    /// replicas.
     pub(super) fn hint_removal_requested(&mut self, host: usize, ticket: Ticket, owners: Vec<usize>) {
         self.hosts[host].hint_removals.insert(ticket, owners);
     }
@@ -306,7 +309,7 @@ impl Observer {
         }
     }
 
-    /// A node answers a request of a client, or one that another node forwarded.
+    /// A node responds to a client request or a forwarded request.
     pub(super) fn answered(
         &mut self,
         host: usize,
@@ -374,11 +377,12 @@ impl Observer {
                 let was_current = std::mem::replace(&mut replica.is_current, true);
                 observed.unsynced.push_back((lsn, key, Rc::default()));
                 if matches!(requested, DiskOperation::Reap) {
-                    // After a crash the record was not seen yet; but all owners held the same.
+                    // The record may not have been observed since a crash, but all replicas held the same
+                    // one.
                     let known = was_current.then_some(held);
                     return self.reaped_by_round(host, key, now, known.as_deref());
                 }
-                // An owner that lost its disk, or the record, gets it back from the other owners.
+                // A replica that lost its disk or this record gets it back from the other replicas.
                 let has_all_records = |owner: &usize| {
                     !self.hosts[*owner].has_lost_a_disk && !self.hosts[*owner].damaged_keys.contains(&key)
                 };
@@ -390,7 +394,7 @@ impl Observer {
                 }
                 return;
             }
-            // A round of reaping is the only way in which a record that stays may forget dots.
+            // GC compaction is the only way for a live record to forget dots.
             (DiskReply::Applied { applied, .. }, DiskOperation::Compact) => {
                 if let Applied::Changed { record, .. } = applied {
                     let after = Rc::new(RecordSummary::of(record));
@@ -440,7 +444,7 @@ impl Observer {
         self.check_replica(host, now, key, lsn, observation, dots);
     }
 
-    /// The disk of a node was asked whether it has a record, and has it.
+    /// A comparison found that a node's disk has this record.
     pub(super) fn found_equal(
         &mut self,
         host: usize,
@@ -456,14 +460,14 @@ impl Observer {
         self.check_replica(host, now, key, lsn, observation, dots);
     }
 
-    /// Checks the removal of a record by a round of reaping.
+    /// Checks the removal of a record by tombstone GC.
     fn reaped_by_round(&mut self, host: usize, key: usize, now: Moment, before: Option<&RecordSummary>) {
         if let Some(evidence) = self.key_writes[key].reaped(before) {
             self.report_of(Invariant::HonestContexts, host, key, (now, now), &evidence);
         }
     }
 
-    /// The dots that rounds of reaping have forgotten, by key.
+    /// The dots that tombstone GC has forgotten, by key.
     pub(super) fn reaped(&self) -> BTreeMap<Bytes, BTreeSet<Dot>> {
         let key_writes = self
             .key_names
@@ -498,7 +502,7 @@ impl Observer {
             replica.since = now;
             self.hosts[host].unsynced.push_back((lsn, key, after.clone()));
         }
-        // A crash may have kept records that were not durable yet, as sources that were not observed.
+        // Skip this check right after a crash, which may have kept a newer record than the last one observed.
         let evidence = (observation.is_change && was_current).then(|| {
             let mut sources: Vec<&RecordSummary> = observation.sources.iter().collect();
             sources.push(&before);
@@ -570,16 +574,16 @@ impl Observer {
     }
 }
 
-/// A record in a reply of a disk.
+/// A record in a disk reply.
 struct ObservedRecord<'a> {
     record: &'a Record,
-    /// Whether a change produced it; then `write` and `sources` are what it was made of.
+    /// Whether the record results from a change. If so, `write` and `sources` are its inputs.
     is_change: bool,
     write: Option<ExecutedWrite>,
     sources: Vec<RecordSummary>,
 }
 
-/// The secret of the cluster, which opens the contexts in answers.
+/// The cluster secret, needed to decode the contexts in responses.
 pub(super) type ContextSecret<'a> = Option<&'a crate::protocol::causality::ClusterSecret>;
 
 pub(super) use reads::Origin;

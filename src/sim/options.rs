@@ -1,4 +1,4 @@
-//! The options of a simulated run. Everything else is drawn from the seed.
+//! The options of a simulated run. Everything else is derived from the seed.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,37 +9,37 @@ use bytes::Bytes;
 use super::faults::FaultKind;
 use crate::protocol::ring::replicas::Replicas;
 
-/// The options of one run. `None` means drawn from the seed.
+/// The options of one run. `None` means that the value is derived from the seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// The seed of all random numbers.
     pub seed: u64,
-    /// The number of nodes. Drawn: mostly 5, else 3 to 7, seldom 1 or 9.
+    /// The number of nodes. Default: usually 5, otherwise 3 to 7, rarely 1 or 9.
     pub nodes: Option<u16>,
-    /// The number of replicas of every key. Drawn: mostly 3, else 1 to 5.
+    /// The replication factor. Default: usually 3, otherwise 1 to 5.
     pub replicas: Option<Replicas>,
-    /// The number of clients. Drawn: 1 to 40.
+    /// The number of clients. Default: 1 to 40.
     pub clients: Option<u32>,
-    /// The number of keys; low ones are used more often. Drawn: 1 to 1,000.
+    /// The number of keys; low-numbered keys are used more often. Default: 1 to 1,000.
     pub keys: Option<u32>,
-    /// Operations a second of all clients together, while nothing slows them down. Drawn: 10 to 150.
+    /// Total operations per second, when nothing slows the clients down. Default: 10 to 150.
     pub rate: Option<u32>,
-    /// How long faults go on, in virtual time and whole milliseconds. Default 60 s.
+    /// The length of the safety phase, in whole milliseconds of virtual time. Default: 60 s.
     pub duration: Duration,
-    /// The kinds of faults; none if the set is empty. Drawn.
+    /// The kinds of fault to enable. An empty set disables all faults.
     pub faults: Option<BTreeSet<FaultKind>>,
-    /// The numbers, from 1, of the single faults to inject. Default: all.
+    /// The numbers of the faults to inject, starting at 1. Default: all.
     pub only_faults: Option<BTreeSet<u32>>,
     /// Whether to run twice and compare the traces. Default false.
     pub twice: bool,
-    /// What to record. Has no influence on the run.
+    /// What to record. Does not affect the run.
     pub recording: Recording,
-    /// A planted bug, to prove that the checkers work; in tests only.
+    /// A planted bug, to prove that the checkers work. Tests only.
     #[cfg(test)]
     pub(super) planted: Option<super::planted::PlantMode>,
 }
 
-/// What to record of a run, as lines of text.
+/// Which events to record as text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Recording {
     /// Only the hash.
@@ -47,7 +47,7 @@ pub enum Recording {
     Nothing,
     /// Faults, starts and stops.
     Faults,
-    /// Those, and everything that concerns one key.
+    /// Faults, starts, stops, and all events on one key.
     Key(Bytes),
     /// Everything, gossip included.
     Everything,
@@ -74,7 +74,7 @@ impl Options {
         }
     }
 
-    /// The command that repeats the run.
+    /// The command that reproduces the run.
     #[must_use]
     pub fn command(&self) -> String {
         format!("starling {self}")
@@ -82,7 +82,7 @@ impl Options {
 }
 
 impl fmt::Display for Options {
-    /// As the arguments of the command line.
+    /// Formats the options as command-line arguments.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let default = Options::new(self.seed);
         write!(f, "sim --seed {}", self.seed)?;
@@ -119,7 +119,7 @@ impl fmt::Display for Options {
     }
 }
 
-/// The value of an option that takes a list.
+/// Formats the value of a list option.
 fn list(items: impl Iterator<Item = String>) -> String {
     let items: Vec<String> = items.collect();
     if items.is_empty() { "none".to_owned() } else { items.join(",") }

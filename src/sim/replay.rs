@@ -16,7 +16,7 @@ use crate::check::scenario::Scenario;
 use crate::check::snapshot::{Placement, Snapshot, Traffic};
 use crate::protocol::time::Moment;
 
-/// Lets another thread watch a run, and end it.
+/// Lets another thread monitor and cancel a run.
 #[derive(Debug, Default)]
 pub struct Progress {
     /// The virtual time so far.
@@ -30,13 +30,13 @@ pub struct Progress {
 pub struct Frame {
     /// Virtual time.
     pub at_ms: u64,
-    /// How many steps of a scenario have begun. The final checks count as one more.
+    /// The number of scenario steps that have started. The final checks count as a step.
     pub step: usize,
     /// The cluster.
     pub snapshot: Snapshot,
 }
 
-/// A text with its virtual time.
+/// A message with its virtual time.
 #[derive(Debug, Serialize)]
 pub struct Event {
     at_ms: u64,
@@ -47,20 +47,20 @@ pub struct Event {
 #[derive(Debug, Default, Serialize)]
 pub struct Replay {
     frames: Vec<Frame>,
-    /// By the numbers that the frames use.
+    /// Indexed by the placement numbers in the frames.
     placements: Vec<Placement>,
-    /// Of a scenario: answers and errors, by the number of the step, from 0.
+    /// For a scenario: responses and errors, by step index.
     answers: BTreeMap<usize, Event>,
-    /// Of a seed: faults, starts and stops.
+    /// For a seed: faults, starts and stops.
     events: Vec<Event>,
-    /// Of a seed: the operations of each second.
+    /// For a seed: the operations in each second.
     traffic: Vec<Traffic>,
     /// Violated invariants, unmet expectations and steps that failed.
     findings: Vec<String>,
 }
 
 impl Replay {
-    /// Runs a scenario. The cluster runs on for `pause` between the last step and the final checks.
+    /// Runs a scenario. The cluster keeps running for `pause` between the last step and the final checks.
     pub fn of_scenario(
         scenario: &Scenario,
         seed: u64,
@@ -82,7 +82,7 @@ impl Replay {
         })
     }
 
-    /// Runs a seed, and watches one key.
+    /// Runs a seed and tracks one key.
     pub fn of_seed(options: &Options, key: Bytes, progress: Arc<Progress>) -> Result<Replay, String> {
         let world = World::new(&Options { recording: Recording::Faults, ..options.clone() });
         let (report, recorder) = world.record(key, Recorder::new(progress));

@@ -29,17 +29,17 @@ pub struct Report {
     pub clients: u32,
     /// The number of keys.
     pub keys: u32,
-    /// When the clients began. Faults begin at the same time, or at the very start.
+    /// When the clients started. Faults start at the same time, or at time zero.
     pub begun: Moment,
-    /// The faults that the seed drew.
+    /// The fault configuration chosen by the seed.
     pub swarm: Swarm,
-    /// A hash of all events: equal for equal options on every machine.
+    /// A hash of all events. The same options give the same hash on every machine.
     pub trace_hash: u64,
-    /// The violations. A run stops at the first one that is found while it is going on.
+    /// The invariant violations. A run stops at the first one that is detected while it is in progress.
     pub violations: Vec<Violation>,
-    /// How often what happened.
+    /// Event counts.
     pub counts: Counts,
-    /// How much each checker was given.
+    /// How many items each checker examined.
     pub checked: CheckCounts,
     /// The injected single faults.
     pub injected: Vec<InjectedFault>,
@@ -49,13 +49,13 @@ pub struct Report {
     pub timeline: Vec<Line>,
     /// The trace of the first violation, if there is one.
     pub failure: Option<FailureTrace>,
-    /// What each host held of the recorded key at the end.
+    /// Each host's final record of the recorded key.
     pub(super) disk_contents: Vec<(usize, DiskContent)>,
     /// What the clients did and saw.
     pub history: History,
 }
 
-/// How often what happened in a run.
+/// Event counts for a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Simulated events.
@@ -66,19 +66,19 @@ pub struct Counts {
     pub lost: u64,
     /// Messages that were delivered twice.
     pub duplicated: u64,
-    /// Injected single faults, including crashes at chosen moments.
+    /// Injected faults, including crashes at specific points.
     pub faults: u64,
     /// Crashes of every kind.
     pub crashes: u64,
-    /// Starts of nodes.
+    /// Node starts.
     pub starts: u64,
-    /// Starts without the disk.
+    /// Starts with an empty disk.
     pub disks_lost: u64,
-    /// Nodes that found that they had forgotten something.
+    /// Times that a node detected that it had lost data.
     pub amnesia: u64,
-    /// Versions of the ring after the first.
+    /// Ring versions after the first.
     pub ring_versions: u64,
-    /// Operations of clients.
+    /// Client operations.
     pub operations: u64,
     /// Writes that were committed.
     pub committed: u64,
@@ -86,9 +86,9 @@ pub struct Counts {
     pub unknown: u64,
     /// Writes that were not applied.
     pub not_applied: u64,
-    /// Reads that were answered.
+    /// Successful reads.
     pub answered: u64,
-    /// Reads that were not answered.
+    /// Failed reads.
     pub unavailable: u64,
 }
 
@@ -115,13 +115,13 @@ impl Counts {
 }
 
 impl Report {
-    /// Whether nothing was violated.
+    /// Whether all invariants held.
     #[must_use]
     pub fn is_ok(&self) -> bool {
         self.violations.is_empty()
     }
 
-    /// The kinds of faults: injected ones with their number, and the conditions that held.
+    /// Lists the injected faults with their counts, followed by the enabled conditions.
     #[must_use]
     pub fn faults(&self) -> String {
         let mut injected: BTreeMap<FaultKind, u32> = BTreeMap::new();
@@ -136,7 +136,7 @@ impl Report {
     }
 }
 
-/// A number with its noun.
+/// Formats a count with a singular or plural noun.
 pub(super) fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

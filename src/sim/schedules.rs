@@ -1,10 +1,10 @@
-//! Schedules: fixed sequences of faults and requests that a run executes now and then, since random faults seldom
-//! produce the twenty events in a row that some bugs need.
+//! Schedules: scripted sequences of faults and requests that a run executes from time to time. Some bugs need
+//! twenty specific events in a row, which random faults rarely produce.
 //!
-//! A schedule assigns roles to the hosts by their relation to one key and is a list of [`Step`]s for them. It has
-//! no expectations of its own: the checkers see what its clients did like everything else. The faults of the seed
-//! go on meanwhile, so no two executions are alike. Scenarios ([`crate::check::scenario`]) cannot replace it: a
-//! schedule is drawn with random choices and waits for events inside of nodes and disks.
+//! A schedule assigns roles to hosts according to their relation to one key, and is a list of [`Step`]s for
+//! those roles. It has no assertions; the usual checkers see its clients' operations. The seed's random
+//! faults continue meanwhile, so no two executions are alike. Unlike a scenario ([`crate::check::scenario`]),
+//! a schedule makes random choices and can wait for events inside nodes and disks.
 
 mod repair;
 mod ring_changes;
@@ -20,15 +20,15 @@ use crate::protocol::wire::client::Level;
 /// One step of a schedule. Hosts are indexes; clients are numbers within the schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// A client begins an operation on the schedule's key. Its attempts go to these hosts, in order.
+    /// A client starts an operation on the schedule's key. Its attempts go to these hosts, in order.
     Request(usize, Task, Vec<usize>),
-    /// Waits for an event, for a limited time.
+    /// Waits for an event, with a timeout.
     Await(Trigger),
     /// Waits this long.
     Wait(Duration),
     /// The host crashes and stays down until [`Step::Start`].
     Crash(usize),
-    /// The node stops in good order and starts again by itself.
+    /// The node shuts down cleanly and restarts automatically.
     Stop(usize),
     /// Starts a host, if it is down.
     Start(usize),
@@ -36,27 +36,28 @@ pub(super) enum Step {
     Pause(usize),
     /// Resumes a host. Events that were held back are handled first.
     Resume(usize),
-    /// Cuts these links.
+    /// Drops these links.
     Cut(Vec<(usize, usize)>),
     /// Delays all messages on these links by several seconds.
     Clog(Vec<(usize, usize)>),
-    /// Loses these messages on their way to these hosts.
+    /// Drops messages of this kind that are sent to these hosts.
     Lose(Content, Vec<usize>),
-    /// Ends all cuts, clogs and losses of the schedule so far.
+    /// Restores all links and messages that the schedule has dropped or delayed.
     Heal,
     /// Disk operations take a hundred times as long until the schedule ends.
     SlowDisk(usize),
-    /// A host that is down loses its disk, unless another one has not got its records back yet.
+    /// A stopped host loses its disk, unless another host is still rebuilding.
     LoseDisk(usize),
     /// Copies the disk of a host.
     CopyDisk(usize),
-    /// Replaces the disk of a host that is down with the copy, if other nodes can detect that.
+    /// Replaces a stopped host's disk with its copy, if other nodes can detect that the copy is stale.
     RestoreCopy(usize),
-    /// The node on this host begins to leave the ring, unless the ring changes already or has no member to spare.
+    /// The node on this host starts to leave, unless a ring change is in progress or the ring has no member
+    /// to spare.
     Leave(usize),
 }
 
-/// What a message carries that a schedule loses.
+/// The kinds of message that a schedule can drop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Content {
     /// A newer version of the ring.
@@ -68,43 +69,43 @@ pub(super) enum Content {
 /// An event that a schedule waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trigger {
-    /// This client has no open operation.
+    /// This client has no operation in flight.
     Answered(usize),
     /// The disk of this host applied a write of the key, which is not durable yet.
     Applied(usize),
-    /// The disk of this host applied state that is not per key, such as a new start.
+    /// The disk of this host applied a metadata change, such as a new incarnation.
     MetaApplied(usize),
     /// Everything in the log of this host is durable.
     Durable(usize),
     /// A record of the key arrived at this host.
     Received(usize),
-    /// The node on this host serves.
+    /// The node on this host is serving requests.
     Serves(usize),
-    /// The disk of this host removed the key in a round of reaping.
+    /// The disk of this host garbage-collected the key.
     Reaped(usize),
-    /// This host has got back all records that it had lost.
+    /// This host has finished rebuilding its lost records.
     Refilled(usize),
-    /// The node on this host has a ring that begins to change.
+    /// This host's ring is in the preparing stage of a change.
     Prepares(usize),
-    /// It has one in the joint stage of a change.
+    /// This host's ring is in the joint stage of a change.
     Joint(usize),
-    /// It has one that does not change.
+    /// This host's ring is stable.
     Changed(usize),
 }
 
 /// The hosts by their relation to the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Roles {
-    /// The owners of the key, in any order.
+    /// The key's replicas, in any order.
     pub(super) owners: Vec<usize>,
-    /// All other hosts. In schedules about ring changes the next one to own the key comes first.
+    /// All other hosts. In ring-change schedules, the first is the key's next replica.
     pub(super) others: Vec<usize>,
 }
 
 /// Builds the steps of a schedule for these roles.
 type Schedule = fn(&Roles, &mut Rng) -> Vec<Step>;
 
-/// All schedules with the names that the trace shows. They need at least [`OWNERS_MIN`] owners.
+/// The general schedules, with their names in the trace. They need at least [`OWNERS_MIN`] replicas.
 pub(super) const SCHEDULES: [(&str, Schedule); 17] = [
     ("the coordinator dies when one replica has the write", coordinator_dies),
     ("one owner after the other is cut off", owners_in_turn),
@@ -125,7 +126,7 @@ pub(super) const SCHEDULES: [(&str, Schedule); 17] = [
     ("an old copy of a disk", repair::old_copy),
 ];
 
-/// Schedules for five owners.
+/// Schedules for five replicas.
 pub(super) const SCHEDULES_OF_FIVE: [(&str, Schedule); 1] =
     [("an owner loses a write that it has acknowledged", repair::acknowledged_and_lost)];
 
@@ -137,7 +138,7 @@ pub(super) const RING_SCHEDULES: [(&str, Schedule); 4] = [
     ("owners that are copied have missed the joint stage", ring_changes::sources_stay_behind),
 ];
 
-/// The same where old copies of disks come back.
+/// Schedules for runs with both ring changes and restored backups.
 pub(super) const RING_SCHEDULES_WITH_COPIES: [(&str, Schedule); 5] = [
     RING_SCHEDULES[0],
     RING_SCHEDULES[1],
@@ -148,7 +149,7 @@ pub(super) const RING_SCHEDULES_WITH_COPIES: [(&str, Schedule); 5] = [
 
 const MAJORITY: Level = Level::Majority;
 
-/// The coordinator of a write crashes when another owner has received or synced the write.
+/// The coordinator of a write crashes once another replica has received or synced the write.
 fn coordinator_dies(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     vec![
@@ -168,7 +169,8 @@ fn coordinator_dies(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     ]
 }
 
-/// Each write misses one owner. Then a read goes through that owner while the coordinator of the write is cut off.
+/// Each write misses one replica. A read then goes through that replica while the write's coordinator is
+/// partitioned.
 fn owners_in_turn(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let mut steps = Vec::new();
     let mut owners = roles.owners.clone();
@@ -193,7 +195,7 @@ fn owners_in_turn(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     steps
 }
 
-/// Messages of the coordinator are still in flight while their write is read and deleted.
+/// The coordinator's messages are still in flight while its write is read and deleted.
 fn delayed_write(roles: &Roles, _: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     vec![
@@ -214,7 +216,7 @@ fn delayed_write(roles: &Roles, _: &mut Rng) -> Vec<Step> {
     ]
 }
 
-/// A read finds an owner that missed a write, and the read repair arrives there after the delete.
+/// A read finds a replica that missed a write, and the read repair reaches that replica after a delete.
 fn delayed_repair(roles: &Roles, _: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     let reader = roles.others.first().copied().unwrap_or(b);
@@ -234,7 +236,7 @@ fn delayed_repair(roles: &Roles, _: &mut Rng) -> Vec<Step> {
     ]
 }
 
-/// A node is suspended right after it applied a write, and continues with all messages from before.
+/// A node is suspended right after applying a write, and later resumes with its old messages still queued.
 fn zombie(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     vec![
@@ -256,7 +258,7 @@ fn zombie(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     ]
 }
 
-/// A coordinator crashes, and its client repeats the write through another owner. The write is superseded before the
+/// A coordinator crashes, and the client retries through another replica. The write is superseded before the
 /// first coordinator returns with its own copy.
 fn retry_elsewhere(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
@@ -304,7 +306,7 @@ fn writes_in_both_partitions(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
         Step::Request(0, Task::Put(Level::One), vec![a]),
         Step::Request(1, Task::Delete(MAJORITY), vec![c]),
         Step::Await(Trigger::Answered(1)),
-        // The second cut heals later.
+        // The links in `rest` heal later.
         Step::Heal,
         Step::Cut(rest),
         Step::Request(2, Task::Read(MAJORITY), vec![a]),
@@ -319,7 +321,7 @@ fn writes_in_both_partitions(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     ]
 }
 
-/// All hosts restart one after the other, with a crash or in good order, while a client writes.
+/// All hosts restart in turn, by crash or clean shutdown, while a client writes.
 fn rolling_restart(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let mut hosts = [roles.owners.as_slice(), &roles.others].concat();
     rng.shuffle(&mut hosts);
@@ -346,7 +348,7 @@ fn rolling_restart(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     steps
 }
 
-/// A node crashes several times while it starts; each start continues with what the last one left on disk.
+/// A node crashes several times during startup. Each start finds what the previous one left on disk.
 fn crash_while_starting(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, _] = roles.three();
     let mut steps =
@@ -371,7 +373,7 @@ fn crash_while_starting(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     steps
 }
 
-/// An owner misses writes, is repaired by a read, and is then the only one that runs.
+/// A replica misses writes, is fixed by read repair, and is then the only one running.
 fn last_repaired_owner(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     let mut steps = vec![Step::Crash(a)];
@@ -399,7 +401,7 @@ fn last_repaired_owner(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     steps
 }
 
-/// All owners crash right after a write was committed or read.
+/// All replicas crash right after a write is committed or read.
 fn all_owners_crash(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     let mut steps = vec![Step::Request(0, Task::PutBlind(MAJORITY), vec![a])];
@@ -424,7 +426,7 @@ fn all_owners_crash(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     steps
 }
 
-/// A client writes with a context from before a delete, at an owner that missed the delete.
+/// A client writes with a context from before a delete, through a replica that missed the delete.
 fn delete_meets_write(roles: &Roles, _: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     vec![
@@ -445,7 +447,7 @@ fn delete_meets_write(roles: &Roles, _: &mut Rng) -> Vec<Step> {
     ]
 }
 
-/// An unanswered write is on one disk only. Once a read has shown it, it has to stay.
+/// A write with an unknown outcome is on only one disk. Once a read has returned it, it must not disappear.
 fn unanswered_write(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     vec![
@@ -471,7 +473,7 @@ fn unanswered_write(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
 }
 
 impl Trigger {
-    /// The node on this host has a ring in this stage.
+    /// The trigger for this host's ring reaching `stage`.
     pub(super) fn of_stage(host: usize, stage: &RingStage) -> Trigger {
         match stage {
             RingStage::Preparing { .. } => Trigger::Prepares(host),
@@ -482,7 +484,7 @@ impl Trigger {
 }
 
 impl Roles {
-    /// Three owners.
+    /// The first three replicas.
     fn three(&self) -> [usize; 3] {
         [self.owners[0], self.owners[1], self.owners[2]]
     }
@@ -495,7 +497,7 @@ impl Roles {
     }
 }
 
-/// The number of owners that a schedule needs.
+/// The minimum number of replicas for a schedule.
 pub(super) const OWNERS_MIN: usize = 3;
 
 #[cfg(test)]

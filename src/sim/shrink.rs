@@ -1,15 +1,15 @@
-//! Reduces a failing run: searches the fewest nodes, clients, keys, faults and seconds that still violate the same
-//! invariant.
+//! Shrinks a failing run by searching for the fewest nodes, clients, keys, faults and seconds that still
+//! violate the same invariant.
 //!
 //! ```text
 //!            ┌──────────────── until nothing helps, or the limit of runs is reached ─────────────────┐
 //! failing ─▶ neighbouring seeds ─▶ shorter ─▶ kinds of faults ─▶ nodes ─▶ clients ─▶ keys ─▶ single faults ─▶ other seeds
 //! ```
 //!
-//! Every candidate is a complete run with all checkers. It is kept if it violates the same invariant and is
-//! smaller, so the search ends, and it is deterministic. Single faults are reduced by *delta debugging* (Zeller and
-//! Hildebrandt, *Simplifying and Isolating Failure-Inducing Input*, 2002): leaving a fault out does not change the
-//! others.
+//! Each candidate is a complete run with all checkers. It is kept only if it is smaller and violates the same
+//! invariant, so the search terminates. The search is deterministic. Individual faults are removed by *delta
+//! debugging* (Zeller and Hildebrandt, *Simplifying and Isolating Failure-Inducing Input*, 2002), which works
+//! because removing one fault does not change the others.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -21,19 +21,19 @@ use super::options::{Options, Recording};
 use super::report::{Report, counted};
 use crate::check::invariants::Invariant;
 
-/// The default limit of runs.
+/// The default limit on the number of runs.
 pub const RUNS_MAX: u32 = 300;
 
-/// The number of seeds after the failing one that are tried at each of the [`SMALL`] sizes.
+/// How many seeds after the failing one are tried at each of the [`SMALL`] sizes.
 const NEIGHBOURS: u64 = 12;
 
-/// The number of seeds that are tried to find one with fewer faults.
+/// How many seeds are tried when looking for one that fails with fewer faults.
 const CALMER: u64 = 60;
 
-/// Nodes, clients, keys and seconds of runs that are easy to follow, the smallest first.
+/// Run sizes that are easy to follow, as (nodes, clients, keys, seconds), smallest first.
 const SMALL: [(u16, u32, u32, u64); 4] = [(3, 1, 1, 10), (3, 2, 1, 10), (3, 3, 2, 20), (4, 6, 1, 20)];
 
-/// A reduced run.
+/// The result of shrinking.
 #[derive(Clone, Debug)]
 pub struct Shrunk {
     /// The size of the original run.
@@ -49,17 +49,17 @@ pub struct Shrunk {
 /// The size of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Size {
-    /// How many nodes there are.
+    /// The number of nodes.
     pub nodes: usize,
-    /// How many clients work during the faults.
+    /// The number of clients in the safety phase.
     pub clients: u32,
-    /// How many keys they use.
+    /// The number of keys.
     pub keys: u32,
-    /// The number of kinds of faults that are on.
+    /// The number of enabled kinds of fault.
     pub kinds: usize,
     /// The number of injected single faults.
     pub faults: usize,
-    /// How long faults go on.
+    /// The length of the safety phase.
     pub duration: Duration,
 }
 
@@ -68,7 +68,7 @@ pub struct Size {
 pub struct Progress {
     /// Runs so far.
     pub runs: u32,
-    /// Runs at most.
+    /// The limit on runs.
     pub runs_max: u32,
     /// The smallest failing run so far.
     pub size: Size,
@@ -114,8 +114,8 @@ impl fmt::Display for Size {
     }
 }
 
-/// Reduces the run with these options in at most `runs_max` runs. `watch` is called after every run and may end the
-/// search; then the best result so far counts. `None` if the run violates no invariant.
+/// Shrinks a run, using at most `runs_max` runs. `watch` is called after each one and may stop the search,
+/// which then returns its best result so far. Returns `None` if the run violates no invariant.
 #[must_use]
 pub fn shrink(
     options: &Options,
@@ -127,7 +127,7 @@ pub fn shrink(
     let invariant = first.violations.first()?.invariant;
     let before = Size::of(&first);
     let mut search = Search { invariant, best: first, runs: 1, runs_max, watch, is_over: false };
-    // From here on the kinds of faults are named, which changes nothing and lets them be dropped one by one.
+    // Name the fault kinds explicitly. This does not change the run, and lets us drop them one by one.
     search.best.options.faults = Some(search.best.swarm.kinds.clone());
     search.best.options.twice = invariant == Invariant::Determinism;
     let seed = search.best.options.seed;
@@ -137,7 +137,7 @@ pub fn shrink(
     while search.find_calmer() {
         search.descend();
     }
-    // If the run is still large, the remaining runs try later seeds.
+    // If the run is still large, spend the remaining budget on later seeds.
     let mut farther = seed;
     while !search.is_over && !search.is_small() {
         farther = farther.saturating_add(NEIGHBOURS + 1);
@@ -179,7 +179,7 @@ impl Search<'_> {
         is_kept
     }
 
-    /// Runs options, unless the search has to end.
+    /// Runs a candidate, unless the search is over.
     fn run(&mut self, options: &Options) -> Option<Report> {
         self.is_over |= self.runs >= self.runs_max;
         if self.is_over {
@@ -203,7 +203,7 @@ impl Search<'_> {
         }
     }
 
-    /// Tries later seeds at the same size with all but the last fault.
+    /// Tries later seeds at the same size, with one fault fewer.
     fn find_calmer(&mut self) -> bool {
         let faults = self.best.injected.len() as u32;
         let seed = self.best.options.seed;
@@ -215,8 +215,8 @@ impl Search<'_> {
         })
     }
 
-    /// Tries small runs of a seed and the seeds after it. Small runs often show the same violation, and everything
-    /// that follows is faster.
+    /// Tries small runs of `seed` and the following seeds. They often hit the same violation, and make the
+    /// rest of the search faster.
     fn neighbours(&mut self, seed: u64) -> bool {
         for (nodes, clients, keys, seconds) in SMALL {
             for seed in seed..=seed.saturating_add(NEIGHBOURS) {
@@ -242,7 +242,7 @@ impl Search<'_> {
         SMALL.iter().any(|small| nodes <= usize::from(small.0) && clients <= small.1)
     }
 
-    /// Shortens the time of faults: to just after the violation, then in ever smaller steps.
+    /// Shortens the safety phase: first to just after the violation, then in decreasing steps.
     fn shorten(&mut self) {
         let until =
             self.best.violations.iter().filter_map(|violation| violation.span).map(|(_, until)| until);
@@ -264,7 +264,7 @@ impl Search<'_> {
         }
     }
 
-    /// Tries no faults, no conditions, and then each kind of fault off.
+    /// Tries disabling all faults, then all conditions, then each kind in turn.
     fn drop_kinds(&mut self) {
         if self.attempt(|options| options.faults = Some(BTreeSet::new())) {
             return;
@@ -285,7 +285,7 @@ impl Search<'_> {
         }
     }
 
-    /// Tries fewer nodes, clients and keys, the fewest first.
+    /// Tries fewer nodes, clients and keys, starting from one.
     fn lessen(&mut self) {
         let Size { nodes, clients, keys, .. } = Size::of(&self.best);
         let nodes = u16::try_from(nodes).unwrap_or(u16::MAX);
@@ -294,7 +294,7 @@ impl Search<'_> {
         let _ = (1..keys.min(8)).any(|fewer| self.attempt(|options| options.keys = Some(fewer)));
     }
 
-    /// Leaves out single faults.
+    /// Removes individual faults.
     fn drop_faults(&mut self) {
         let injected: Vec<u32> = self.best.injected.iter().map(|fault| fault.number).collect();
         minimize(injected, &mut |numbers: &[u32]| {
@@ -330,7 +330,7 @@ fn whole_millis(span: Duration) -> Duration {
     Duration::from_millis(u64::try_from(span.as_millis()).unwrap_or(u64::MAX).max(1))
 }
 
-/// The algorithm *ddmin*: removes ever smaller parts of `items` while `fails` returns true for the rest.
+/// The *ddmin* algorithm: removes ever smaller parts of `items` as long as `fails` returns true for the rest.
 fn minimize<T: Clone>(mut items: Vec<T>, fails: &mut dyn FnMut(&[T]) -> bool) -> Vec<T> {
     if items.is_empty() || fails(&[]) {
         return Vec::new();

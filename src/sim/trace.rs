@@ -1,4 +1,4 @@
-//! The trace of a run: a hash of all events, and lines of text if they are wanted.
+//! The trace of a run: a hash of all events and, optionally, lines of text.
 
 mod line;
 mod traffic;
@@ -22,23 +22,23 @@ use crate::protocol::wire::reap::Reap;
 pub use line::{Line, Topic};
 pub(super) use traffic::{DiskContent, SendOutcome};
 
-/// What a line concerns.
+/// The subject of a line, which decides whether it is recorded.
 pub(super) enum About<'a> {
     /// The whole cluster: a fault, a start, a stop.
     All,
     /// One key.
     Key(&'a [u8]),
-    /// Nothing that concerns a single key, such as gossip.
+    /// Background traffic, such as gossip, that concerns no single key.
     Chatter,
 }
 
-/// Hashes all events and records the wanted lines.
+/// Hashes all events and records the requested lines.
 pub(super) struct Trace {
     hasher: Xxh3,
     recording: Recording,
     pub(super) lines: Vec<Line>,
     scratch: Vec<u8>,
-    /// The number of the fault that the next line about the whole cluster describes.
+    /// The fault number to attach to the next cluster-wide line.
     fault: Option<u32>,
     reply_keys: traffic::ReplyKeys,
 }
@@ -65,7 +65,7 @@ impl Trace {
         self.hasher.update(&bytes);
     }
 
-    /// Adds a message to the hash, as it would be encoded. Returns the bytes.
+    /// Adds the encoding of a message to the hash, and returns the bytes.
     pub(super) fn content<T: serde::Serialize>(&mut self, content: &T) -> &[u8] {
         self.scratch.clear();
         crate::protocol::codec::encode_into(content, &mut self.scratch);
@@ -73,19 +73,19 @@ impl Trace {
         &self.scratch
     }
 
-    /// The same for a message with the names of its fields.
+    /// Like `content`, for a message that is encoded with field names.
     pub(super) fn named_content<T: serde::Serialize>(&mut self, content: &T) {
         self.scratch.clear();
         crate::protocol::codec::encode_named_into(content, &mut self.scratch);
         self.hasher.update(&self.scratch);
     }
 
-    /// Sets the number of the fault that the next line about the whole cluster describes.
+    /// Sets the fault number to attach to the next cluster-wide line.
     pub(super) fn fault(&mut self, number: Option<u32>) {
         self.fault = number;
     }
 
-    /// Records a line, if it is wanted.
+    /// Records a line, if the recording mode includes it.
     pub(super) fn line(&mut self, at: Moment, about: About<'_>, text: impl FnOnce() -> String) {
         let fault = if matches!(about, About::All) { self.fault.take() } else { None };
         if self.wants(&about) {
@@ -98,7 +98,7 @@ impl Trace {
         }
     }
 
-    /// Records a line with a topic, if it is wanted.
+    /// Records a line with a topic, if the recording mode includes it.
     fn tell(
         &mut self,
         at: Moment,
@@ -121,7 +121,7 @@ impl Trace {
         }
     }
 
-    /// Whether lines about keys may be wanted.
+    /// Whether the recording mode includes any lines about keys.
     fn records_keys(&self) -> bool {
         matches!(self.recording, Recording::Key(_) | Recording::Everything)
     }
@@ -132,7 +132,7 @@ impl Trace {
     }
 }
 
-/// The key that a message concerns, if any; of several, the first.
+/// The key that a message concerns, or the first if there are several.
 pub(super) fn key_of(message: &PeerMessage) -> Option<&Bytes> {
     match message {
         PeerMessage::Replicate { key, .. }
@@ -159,12 +159,11 @@ pub(super) fn key_of_request(request: &Request) -> Option<&Bytes> {
     }
 }
 
-/// A key as text.
 pub(super) fn show_key(key: &[u8]) -> String {
     String::from_utf8_lossy(key).into_owned()
 }
 
-/// The siblings of a record.
+/// Formats the siblings of a record.
 pub(super) fn show_record(record: &Record) -> String {
     let mut text = String::from("[");
     for (index, sibling) in record.siblings().iter().enumerate() {
@@ -178,7 +177,6 @@ pub(super) fn show_record(record: &Record) -> String {
     text + "]"
 }
 
-/// A read or write level as text.
 fn show_level(level: Level) -> String {
     match level {
         Level::One => "one".to_owned(),
@@ -188,12 +186,11 @@ fn show_level(level: Level) -> String {
     }
 }
 
-/// The last digits of a request number, enough to tell requests apart. Repairs have no number.
+/// The last digits of a request id, enough to tell requests apart. Repairs have no id.
 fn number(request: RequestId) -> String {
     if request.0 == 0 { ", as repair,".to_owned() } else { format!(" #{:03x}", request.0 & 0xfff) }
 }
 
-/// A message as text.
 pub(super) fn show_message(message: &PeerMessage) -> String {
     match message {
         PeerMessage::Hello(_) => "hello".to_owned(),
@@ -234,7 +231,6 @@ pub(super) fn show_message(message: &PeerMessage) -> String {
     }
 }
 
-/// A message of a bulk insert as text.
 fn show_insert(message: &InsertMessage) -> String {
     match message {
         InsertMessage::Probe { request, keys } => {
@@ -259,7 +255,7 @@ fn show_insert(message: &InsertMessage) -> String {
     }
 }
 
-/// A message of a round of reaping as text.
+/// Formats a tombstone GC message.
 fn show_reap(reap: &Reap) -> String {
     match reap {
         Reap::Propose { slot, epoch, keys, .. } => {
@@ -283,7 +279,7 @@ fn show_reap(reap: &Reap) -> String {
     }
 }
 
-/// A message of an exchange as text.
+/// Formats an anti-entropy message.
 fn show_exchange(exchange: &Exchange) -> String {
     match exchange {
         Exchange::Compare { id, ranges, .. } => format!("compare #{} {} arcs", id.0, ranges.len()),
@@ -313,7 +309,6 @@ fn show_exchange(exchange: &Exchange) -> String {
     }
 }
 
-/// A request as text.
 pub(super) fn show_request(request: &Request) -> String {
     match request {
         Request::Write(write) => format!(
@@ -360,7 +355,6 @@ fn show_values(siblings: &[Sibling], deleted: bool) -> String {
     format!("[{}]{}", values.join(" "), if deleted { " deleted" } else { "" })
 }
 
-/// An answer as text.
 pub(super) fn show_answer(answer: &Answer) -> String {
     match answer {
         Answer::Written(written) => format!(
@@ -417,7 +411,6 @@ pub(super) fn show_answer(answer: &Answer) -> String {
     }
 }
 
-/// A disk reply as text.
 pub(super) fn show_disk_reply(reply: &DiskReply) -> String {
     match reply {
         DiskReply::Applied { lsn, applied, .. } => {

@@ -1,4 +1,4 @@
-//! The simulated clients: the operations that they choose, their retries, and the contexts that they hold.
+//! The simulated clients: their choice of operations, their retries, and the contexts that they hold.
 
 mod additions;
 mod crowded_slots;
@@ -32,8 +32,8 @@ pub(super) use profile::Profile;
 use tasks::Route;
 pub(super) use tasks::{CoreWorkload, Task};
 
-/// The longest pause between operations that have a common deadline. With many clients and a low rate, normal pauses alone would
-/// use up the time that the cluster has to answer.
+/// The longest pause between operations that share a deadline. With many clients and a low rate, the normal
+/// pauses alone would exceed the deadline.
 const THINK_MAX_BEFORE_DEADLINE: Duration = Duration::from_secs(2);
 
 /// An action that the simulation executes for a client.
@@ -45,14 +45,14 @@ pub(super) enum ClientAction {
     Wake { client: usize, at: Moment },
 }
 
-/// The state of the cluster that clients may use.
+/// The part of the cluster's state that clients may use.
 pub(super) struct ClusterView<'a> {
     pub(super) now: Moment,
     pub(super) hosts: &'a [Host],
 }
 
 impl ClusterView<'_> {
-    /// The time that a node tells; real clients get it when they connect.
+    /// A host's node time. Real clients receive it when they connect.
     fn time(&self, host: usize) -> WallTime {
         self.hosts[host].client_time(self.now)
     }
@@ -62,12 +62,12 @@ impl ClusterView<'_> {
 pub(super) struct Workload {
     profile: Profile,
     clients: Vec<Client>,
-    /// The clients that exercise one feature each, by their numbers.
+    /// The clients that exercise a specific feature, by client number.
     probes: BTreeMap<usize, Box<dyn Probe>>,
     pub(super) history: History,
     writes: u64,
     is_over: bool,
-    /// Until then clients begin no operations of their own.
+    /// Clients start no unscripted operations until this time.
     idle_until: Moment,
     /// Planted bug: the outcome of an operation is that of its last attempt.
     #[cfg(test)]
@@ -79,22 +79,22 @@ struct Client {
     requests: u64,
     active: Option<ActiveOperation>,
     held: BTreeMap<Bytes, HeldContext>,
-    /// The next operation, if it is decided.
+    /// The next operation, if already chosen.
     next: Option<(Bytes, Step)>,
     script: VecDeque<(Bytes, Step)>,
-    /// The time by which its scripted operations have to succeed.
+    /// The deadline for all its scripted operations.
     must_succeed_by: Option<Moment>,
-    /// The deadline of each scripted operation, if each has one of its own.
+    /// If set, each scripted operation gets its own deadline, this long after it starts.
     succeeds_within: Option<Duration>,
-    /// Whether the client only executes tasks and chooses nothing itself.
+    /// Whether the client only executes assigned tasks.
     is_directed: bool,
-    /// The read and write level, if it is fixed.
+    /// The consistency level, if fixed.
     level: Option<Level>,
     route: Route,
     wakes_at: Moment,
 }
 
-/// A context, and the writes whose values the client was shown with it.
+/// A context, and the writes whose values the client saw with it.
 #[derive(Clone)]
 struct HeldContext {
     token: ContextToken,
@@ -105,12 +105,12 @@ struct HeldContext {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Read(Level),
-    /// With the context that the client holds.
+    /// A put with the context that the client holds.
     Put,
     PutBlind,
     Delete,
     Sweep,
-    /// With a context that must be refused.
+    /// A put with an invalid context, which must be refused.
     PutWrong,
     Compare,
 }
@@ -121,9 +121,9 @@ struct ActiveOperation {
     request: Request,
     step: Step,
     attempts: u32,
-    /// The numbers of the attempts without an answer.
+    /// The request ids of the attempts in flight.
     awaited: BTreeSet<u64>,
-    /// Whether an attempt may have had an effect.
+    /// Whether an attempt may have taken effect.
     in_doubt: bool,
     attempt_until: Moment,
     until: Moment,
@@ -157,7 +157,7 @@ impl Workload {
         }
     }
 
-    /// From now on clients begin no new operations.
+    /// Stops clients from starting new operations.
     pub(super) fn stop(&mut self) {
         self.is_over = true;
         self.probes.values_mut().for_each(|probe| probe.stop());
@@ -175,7 +175,7 @@ impl Workload {
         active.awaited.contains(&id).then(|| &self.history.operations[active.index].key)
     }
 
-    /// A timer of a client expired.
+    /// Handles a client's timer.
     pub(super) fn wake(&mut self, client: usize, cluster: &ClusterView<'_>, actions: &mut Vec<ClientAction>) {
         let now = cluster.now;
         if self.clients[client].wakes_at > now {
@@ -198,7 +198,7 @@ impl Workload {
         self.wake_when_due(client, actions);
     }
 
-    /// An answer arrived at a client.
+    /// Delivers a response to a client.
     pub(super) fn answer(
         &mut self,
         client: usize,
@@ -309,7 +309,7 @@ impl Workload {
                     key: key.clone(),
                     value: (!deletes).then(|| id.to_value()),
                     context: wrong.or_else(|| sent.as_ref().map(|held| held.token.clone())),
-                    // The start time is set with the first attempt, from the node that gets it.
+                    // The first attempt sets the start time, from the node that receives it.
                     operation: OperationId { started: WallTime(0), nonce: actor.rng.bits() },
                     attempt: 0,
                     w,
@@ -351,7 +351,7 @@ impl Workload {
     fn choose(&mut self, client: usize) -> (Bytes, Step) {
         let Profile { keys, weights, .. } = self.profile;
         let actor = &mut self.clients[client];
-        // The smaller of two draws, twice: low keys are used more often.
+        // Draw an upper bound first, so that low-numbered keys are used more often.
         let bound = actor.rng.below(u64::from(keys)) + 1;
         let key = crowded_slots::name(actor.rng.below(bound), self.profile.page_keys.is_some());
         let mut drawn = actor.rng.below(weights.iter().sum());
@@ -408,7 +408,7 @@ impl Workload {
         });
     }
 
-    /// An attempt failed.
+    /// Handles a failed attempt.
     fn failed(&mut self, client: usize, cluster: &ClusterView<'_>, actions: &mut Vec<ClientAction>) {
         let attempts_max = self.attempts_max(client);
         let actor = &mut self.clients[client];
@@ -420,7 +420,7 @@ impl Workload {
             active.awaited.clear();
         }
         if tries_again {
-            // A pause before the next attempt, longer where owners converge without reads.
+            // Pause before retrying, and for longer when waiting for the replicas to converge.
             let longer = if active.step == Step::Compare { 5 } else { 1 };
             let pause = Duration::from_millis(longer * actor.rng.between(20, 200));
             active.attempt_until = cluster.now + pause;
@@ -433,14 +433,14 @@ impl Workload {
             };
             self.end(client, ending, cluster.now, actions);
         } else {
-            // An earlier attempt may still be answered, so the outcome is open.
+            // An earlier attempt may still get a response, so the outcome is not known yet.
             active.attempt_until = Moment::NEVER;
             self.wake_when_due(client, actions);
         }
     }
 
-    /// The clocks of the nodes differ so much that an operation id from one node has expired for others. What the
-    /// cluster had to complete is requested again as a new operation.
+    /// Retries a required operation under a new operation id. This is needed when node times differ so much
+    /// that an id from one node has expired on others.
     fn start_over(&mut self, client: usize, now: Moment, actions: &mut Vec<ClientAction>) {
         let Some(active) = self.clients[client].active.take() else { return };
         let operation = &mut self.history.operations[active.index];
@@ -455,8 +455,8 @@ impl Workload {
         let Some(active) = &actor.active else { return };
         let operation = &self.history.operations[active.index];
         if let (Action::Write { id, deletes, .. }, Some(token)) = (&operation.action, written.context) {
-            // If the written value is the only one, the client has seen everything that the new context covers.
-            // Otherwise the context covers what was shown with the one that was sent.
+            // If the written value is the only sibling, the client has seen everything that the new context
+            // covers. Otherwise it has seen only the values that came with the context that it sent.
             let mut shown = active.sent.as_ref().map(|held| held.shown.clone()).unwrap_or_default();
             if written.siblings == 1 && !deletes {
                 shown.insert(*id);
@@ -578,7 +578,8 @@ impl Client {
         }
     }
 
-    /// A context that every node must refuse for this key: one of another key, or one with a flipped bit.
+    /// A context that every node must refuse for this key, because it belongs to another key or has a flipped
+    /// bit.
     fn wrong_token(&mut self, key: &Bytes) -> ContextToken {
         let others: Vec<&Bytes> = self.held.keys().filter(|other| *other != key).collect();
         if self.rng.chance(500)

@@ -57,22 +57,23 @@ pub(super) use backups::{CopyState, DiskCopy};
 use duplicates::DuplicateProcess;
 use queued_event::{Event, FaultEnd, QueuedEvent};
 
-/// How long a cluster without faults may take until all nodes serve.
+/// The time limit for a fault-free cluster to bootstrap and serve on all nodes.
 const FOUNDING_MAX: Duration = Duration::from_secs(30);
 
-/// How long after healing every healed node may take until it serves.
+/// The time limit for a healed node to start serving.
 const RECOVERY_MAX: Duration = Duration::from_secs(60);
 
-/// The time between healing and the final phase, for operations that are still in progress.
+/// The time between healing and the final phase, which lets operations in flight finish.
 const SETTLING: Duration = Duration::from_secs(10);
 
-/// How long the final phase may take, until every operation is committed and every key has converged.
+/// The time limit for the final phase, by which every operation must succeed and every key must converge.
 const FINAL_PHASE_MAX: Duration = Duration::from_secs(60);
 
-/// The most wake-ups of a node in one virtual millisecond. More are a violation: it requests them without end.
+/// A node that is woken more often than this in one virtual millisecond is in a busy loop, which is a
+/// violation.
 const WAKES_PER_MILLI_MAX: u32 = 2_000;
 
-/// The most events in one virtual millisecond for each node. More are a violation, too.
+/// More events than this per node in one virtual millisecond are also a violation.
 const EVENTS_PER_MILLI_MAX: usize = 10_000;
 
 /// The state of one run.
@@ -97,13 +98,13 @@ pub(super) struct World {
     actions: Vec<ClientAction>,
     outputs: Vec<Output>,
     rng: Rng,
-    /// Draws the single faults, independently of everything else.
+    /// Draws the individual faults, independently of all other random choices.
     fault_rng: Rng,
     zombie_rng: Rng,
     fault_filter: FaultFilter,
     clients: u32,
     keys: u32,
-    /// When the clients began.
+    /// When the clients started.
     begun: Moment,
     trace: Trace,
     dots: Dots,
@@ -115,7 +116,7 @@ pub(super) struct World {
     in_safety_phase: bool,
     schedule_run: Option<schedule_run::ScheduleRun>,
     schedules: u64,
-    /// The requests of a scenario, if one runs.
+    /// The scenario's requests, if a scenario is running.
     scenario_calls: Option<scenario::Calls>,
     /// Takes snapshots, if the run is to be replayed.
     recorder: Option<recorder::Recorder>,
@@ -150,7 +151,7 @@ impl World {
         let clients = options.clients.unwrap_or(drawn);
         let mut profile = Profile::draw(&mut client_rng, options.keys, options.rate, clients);
         if clients == 0 {
-            // A scenario has to give the same results on real nodes.
+            // A scenario must give the same results on real nodes.
             profile = profile.with_default_bounds();
         } else {
             profile = profile.with_own_draws(options.seed);
@@ -158,7 +159,7 @@ impl World {
         #[cfg(test)]
         planted.tune_clients(&mut profile);
         if profile.sharers.is_some() && options.rate.is_none() {
-            // The clients of shared keys take the place of some ordinary operations, so that the run costs no more.
+            // The shared-key clients replace some ordinary operations, so that the run takes no longer.
             profile.think_max *= 2;
         }
         profile.clocks_agree = swarm.clocks_agree_within(1_000);
@@ -255,7 +256,7 @@ impl World {
         self.check_service("after healing", RECOVERY_MAX);
         self.check_ring_changes_end();
         if self.swarm.changes_ring() && self.has_lost_votes_for_ever() {
-            // The ring stays as it is, perhaps in the middle of a change, and some slots stay without a vote.
+            // The ring is stuck, possibly in the middle of a change, and some slots stay unreadable.
             return;
         }
         self.run_until(self.now + SETTLING, |_| false);
@@ -272,7 +273,7 @@ impl World {
         self.check_slots_refilled();
         self.check_views_converge();
         self.await_hints();
-        // After a violation there was no time to deliver the hints.
+        // A violation stops the run before the hints can be delivered.
         if self.violations.is_empty() {
             self.workload.history.hints = self.hints().collect();
         }
@@ -287,7 +288,7 @@ impl World {
         self.workload.history.reaped = Some(self.observer.reaped());
         let was_broken_off = self.violations.iter().any(|v| v.invariant == Invariant::NoMalfunction);
         let found = invariants::check(&self.workload.history).into_iter();
-        // Nor was there time to answer all operations.
+        // A malfunction aborts the run, so unfinished operations do not count as liveness violations.
         self.violations.extend(found.filter(|v| !was_broken_off || v.invariant != Invariant::Liveness));
         #[cfg(test)]
         self.planted.keep_counted(&mut self.violations);
@@ -341,8 +342,8 @@ impl World {
         self.heap.push(Reverse(QueuedEvent { at: at.max(self.now), sequence: self.sequence, event }));
     }
 
-    /// Handles events until `deadline`, until `is_done` returns true, or until the first violation, since later ones
-    /// may only follow from it.
+    /// Handles events until `deadline`, until `is_done` returns true, or until the first violation. Later
+    /// violations might only be consequences of the first.
     fn run_until(&mut self, deadline: Moment, is_done: fn(&World) -> bool) {
         while self.violations.is_empty() && !is_done(self) {
             if self.heap.peek().is_none_or(|Reverse(next)| next.at > deadline) {
@@ -361,7 +362,7 @@ impl World {
                 self.violations.push(Violation::general(Invariant::NoMalfunction, what));
             }
             let host = event.host();
-            // A panic is a violation of this seed and must not end a campaign. Afterwards only the history is used.
+            // A panic fails this seed but must not abort the campaign. Only the history is used afterwards.
             if let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.handle_event(event))) {
                 self.panicked(host, panic.as_ref());
             }
@@ -530,7 +531,7 @@ impl World {
 }
 
 impl Event {
-    /// The host that handles the event, for events that a paused host holds back.
+    /// The host that handles the event, if the event must be held back while that host is paused.
     fn host(&self) -> Option<usize> {
         match self {
             Event::Deliver { to: host, .. }

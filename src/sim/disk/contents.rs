@@ -1,4 +1,4 @@
-//! Read access to an open disk for checkers and faults. It changes nothing.
+//! Read-only access to an open disk, for checkers and fault injection.
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ use crate::protocol::storage::engine::Engine;
 use crate::protocol::storage::op::{DiskReply, DiskRequest, Lsn, Stored, Ticket};
 use crate::protocol::storage::store::{MemoryStore, Store, StoredValue};
 
-/// The record of a key, and the position that it rests on.
+/// Reads a key's record, and the log position that must be synced for it to be durable.
 pub(super) fn read(engine: &mut Engine<MemoryStore>, key: Bytes) -> Option<(Bytes, Lsn, Record)> {
     let mut replies = Vec::new();
     let slot = Slot::of_key(&key);
@@ -27,12 +27,12 @@ impl Disk {
         let (first, last) = all_slots();
         let mut held = Vec::new();
         let visit = &mut |slot, key: &[u8], _: &_| held.push((slot, Bytes::copy_from_slice(key)));
-        // A store in memory does not fail.
+        // An in-memory store cannot fail.
         let _ = engine.store().scan(first, last, visit);
         held
     }
 
-    /// The records that the comparison with this ticket has found equal, each with the position that it rests on.
+    /// The records that the comparison with this ticket found equal, each with its log position.
     pub(in super::super) fn take_found_equal(&mut self, ticket: Ticket) -> Vec<(Bytes, Lsn, Record)> {
         self.found_equal.remove(&ticket).unwrap_or_default()
     }
@@ -44,7 +44,7 @@ impl Disk {
         (lsn <= engine.synced_through()).then_some(record)
     }
 
-    /// What an open disk holds of a key; `None` if the directory is closed.
+    /// Reads a key. `None` if the directory is closed.
     pub(in super::super) fn look(&mut self, slot: Slot, key: &Bytes) -> Option<Stored> {
         let Content::Open(engine) = &mut self.content else { return None };
         let mut replies = Vec::new();
@@ -66,7 +66,7 @@ impl Disk {
         let Content::Open(engine) = &mut self.content else { return Vec::new() };
         let (first, last) = all_slots();
         let (mut keys, mut replies) = (Vec::new(), Vec::new());
-        // A store in memory does not fail.
+        // An in-memory store cannot fail.
         let _ = engine.submit(Ticket(0), DiskRequest::Sums { first, last }, &mut replies);
         let Some(DiskReply::Sums { sums, .. }) = replies.pop() else { return keys };
         for (slot, _) in sums {
@@ -85,7 +85,8 @@ impl Disk {
         keys
     }
 
-    /// The number of deletions and expired values that the disk still remembers: at the end of a run, all have expired.
+    /// The number of tombstones and expiring values on the disk. By the end of a run, all such values have
+    /// expired.
     pub(in super::super) fn tombstones(&mut self) -> usize {
         let keys = self.keys().into_iter();
         let stored = keys.filter_map(|(slot, key)| self.look(slot, &key));

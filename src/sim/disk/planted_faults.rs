@@ -1,9 +1,9 @@
-//! Planted bugs of the storage.
+//! Planted bugs in the storage engine.
 
 use super::{Engine, Feed, MemoryStore, Planted, Store, StoredValue, planted};
 use crate::protocol::storage::sums;
 
-/// Planted bug: records that are fed are merged with what the store holds instead of replacing it.
+/// Planted bug: a flush merges records with the stored versions instead of replacing them.
 pub(super) fn merged(mut feed: Feed, store: &MemoryStore) -> Feed {
     for new in feed.batch.iter_mut().filter(|_| planted::is(Planted::FeedMerges)) {
         let open = |value: Option<&StoredValue>| value.and_then(|value| value.open(&new.key).ok());

@@ -112,13 +112,13 @@ fn damage_is_found_by_reads_or_scrub_and_can_be_repaired() {
             let is_absent =
                 |reply: &DiskReply| matches!(reply, DiskReply::Read { stored: Stored::Absent, .. });
             assert!(!replies.iter().any(is_absent), "what is lost is never absent");
-            // An entry of the log that is not in the store yet may have hidden the loss.
+            // A log entry that has not been flushed yet may hide the loss.
             reported.extend(doubted(replies));
         }
         reported.extend(doubted(disk.scrub().unwrap()));
         reported.extend(doubted(disk.scrub().unwrap()));
         assert!(reported.len() <= 1, "{reported:?}");
-        // A crash in between changes nothing: the damage is on the disk, unless the log still holds the record.
+        // The corruption survives a crash, unless the log still holds the record.
         if rng.chance(300) {
             disk.crash(&mut rng);
             disk.open().unwrap();
@@ -133,7 +133,7 @@ fn damage_is_found_by_reads_or_scrub_and_can_be_repaired() {
         let replies = ask(&mut disk, DiskRequest::Mend { slot });
         assert!(matches!(replies[..], [DiskReply::Mended { ticket: Ticket(3), .. }]), "{replies:?}");
         assert!(matches!(ask(&mut disk, read())[..], [DiskReply::Read { stored: Stored::Absent, .. }]));
-        // The scrub begins when the store has caught up with its log.
+        // The scrub only starts once the store has caught up with the log.
         for number in 400..500 {
             assert!(disk.scrub().unwrap().is_empty());
             if disk.is_rotten() {
@@ -145,7 +145,7 @@ fn damage_is_found_by_reads_or_scrub_and_can_be_repaired() {
     assert_eq!(reasons.len(), 2, "{reasons:?}");
 }
 
-/// With planted bug 30 the log is cut instead, and acknowledged writes are missing.
+/// With planted bug 30 the log is truncated instead, which loses acknowledged writes.
 #[test]
 fn log_damaged_in_the_middle_is_refused_and_cut_with_the_planted_bug() {
     let (mut refused, mut cut) = (0, 0);
@@ -160,7 +160,7 @@ fn log_damaged_in_the_middle_is_refused_and_cut_with_the_planted_bug() {
         }
         let guard = planted::plant(Some(Planted::LogCutInTheMiddle));
         let mut copy = disk.copy(&mut rng);
-        // The store may be ahead of the cut: then recovery fails even with the bug.
+        // If the store is ahead of the truncated log, recovery fails even with the bug.
         if copy.open().is_ok() {
             let held = (0..60_u64).filter(|number| {
                 let key = Bytes::from(format!("key {number}"));

@@ -1,4 +1,4 @@
-//! Traces of made-up lines, and of planted bugs.
+//! Tests with synthetic traces and with traces of planted bugs.
 
 use super::super::planted::{PlantMode, Planted};
 use super::super::{Options, run};

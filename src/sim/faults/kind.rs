@@ -1,33 +1,34 @@
-//! The kinds of faults and their names on the command line.
+//! The kinds of fault and their command-line names.
 
-/// A kind of fault: either injected one by one, or a condition that holds throughout the safety phase.
+/// A kind of fault: either an individual event, or a condition that lasts for the whole safety phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
-    /// A machine loses power and starts again.
+    /// A machine loses power and restarts.
     Crash,
-    /// A node is stopped in good order and starts again.
+    /// A node shuts down cleanly and restarts.
     Stop,
     /// A process is suspended for a while.
     Pause,
-    /// The network falls into groups: two, three, or two that share one node.
+    /// The network splits into two or three groups, or into two groups that share one node.
     Partition,
-    /// One node does not receive or is not heard, or a group does not receive from the rest.
+    /// A node or group of nodes can send but not receive, or the reverse.
     OneWay,
-    /// One link is cut, or a random set of links, or each node only reaches its two neighbours.
+    /// One link or a random set of links is dropped, or each node can reach only its two neighbours.
     Odd,
     /// A link delays every message by seconds.
     Clog,
-    /// A wall clock is set.
+    /// A wall clock jumps.
     Jump,
     /// A disk becomes slow.
     SlowDisk,
-    /// A sync fails: the node has to stop, since nobody knows what reached the disk.
+    /// A sync fails. The node must exit, because it cannot know what reached the disk.
     SyncError,
     /// A disk is full for a while: writes are refused, reads continue.
     FullDisk,
     /// The clients pause for a while.
     Idle,
-    /// A whole schedule of faults and requests runs: see `schedules.rs`. Its name on the command line is `figures`.
+    /// Runs a scripted sequence of faults and requests; see `schedules.rs`. Called `figures` on the command
+    /// line.
     Schedules,
     /// Condition: machines lose power right after their disk applied a write, before it is durable.
     CrashApplied,
@@ -39,41 +40,42 @@ pub enum FaultKind {
     Loss,
     /// Condition: messages arrive twice.
     Duplicate,
-    /// Condition: messages overtake each other.
+    /// Condition: messages are reordered.
     Reorder,
     /// Condition: syncs take longer.
     Sync,
-    /// Condition: client requests and answers are lost.
+    /// Condition: client requests and responses are lost.
     ClientLoss,
     /// Condition: wall clocks have an offset.
     Skew,
     /// Condition: monotonic clocks run too fast or too slow.
     Drift,
-    /// A bit of a record in a store flips, or a store lacks a record when it is opened; on one node at a time, and
-    /// only for records that the other owners hold.
+    /// A bit flips in a stored record, or a record is missing when the store is opened. Affects one node at a
+    /// time, and only records that all other replicas have.
     Rot,
-    /// Condition: machines come back without their disk, never a second one before the first has got its records
-    /// back.
+    /// Condition: machines restart with an empty disk. A second disk is not lost until the first has been
+    /// rebuilt, except with four or more replicas.
     LostDisk,
-    /// Condition: machines come back with a log that is damaged in the middle, which counts as a lost disk.
+    /// Condition: machines restart with corruption in the middle of the log, which is handled like a lost
+    /// disk.
     RotLog,
-    /// Condition: messages with records are delivered a second time, much later, even to a node that has restarted
-    /// meanwhile.
+    /// Condition: messages that carry records are delivered again much later, even if the receiver has
+    /// restarted.
     Echo,
-    /// Condition: machines start from an earlier copy of their disk, often made a moment before they lost power,
-    /// which other nodes can detect by what they remember. The replaced disk may come back later.
+    /// Condition: machines restart from a stale copy of their disk, often taken just before they lost power.
+    /// The copy is always one that other nodes can detect. The replaced disk may come back later.
     Backup,
-    /// A second process is started from a copy of the directory of a running node.
+    /// A second process starts from a copy of a running node's directory.
     Clone,
-    /// Condition: now and then a running machine is cut off, and its node is recovered on another one; then the
-    /// network heals, and both processes run.
+    /// Condition: a running machine is occasionally partitioned, and its node is recovered on another
+    /// machine. Then the network heals, with both processes running.
     Zombie,
-    /// A member leaves, is removed or gets another weight, or a change is cancelled; and some nodes join after the
-    /// founding.
+    /// A member leaves, is removed or changes weight, or a ring change is cancelled. In addition, some nodes
+    /// join after bootstrap.
     Ring,
 }
 
-/// All kinds with their names on the command line.
+/// All kinds with their command-line names.
 pub const FAULT_KINDS: [(FaultKind, &str); 31] = [
     (FaultKind::Crash, "crash"),
     (FaultKind::Stop, "stop"),
@@ -109,26 +111,26 @@ pub const FAULT_KINDS: [(FaultKind, &str); 31] = [
 ];
 
 impl FaultKind {
-    /// Its name on the command line.
+    /// The command-line name.
     #[must_use]
     pub fn name(self) -> &'static str {
         FAULT_KINDS.iter().find(|(kind, _)| *kind == self).map_or("?", |(_, name)| name)
     }
 
-    /// The kind of this name.
+    /// Parses a command-line name.
     #[must_use]
     pub fn of_name(name: &str) -> Option<FaultKind> {
         FAULT_KINDS.iter().find(|(_, known)| *known == name).map(|(kind, _)| *kind)
     }
 
-    /// Whether it is a condition that holds throughout, instead of a fault that is injected now and then.
+    /// Whether this kind applies throughout the safety phase, rather than being injected at random intervals.
     #[must_use]
     pub fn is_condition(self) -> bool {
         self >= FaultKind::CrashApplied
             && !matches!(self, FaultKind::Rot | FaultKind::Clone | FaultKind::Ring)
     }
 
-    /// Seeds in a thousand that draw it.
+    /// The fraction of seeds that enable this kind.
     pub(super) fn per_mille(self) -> u32 {
         match self {
             FaultKind::Delay | FaultKind::Sync | FaultKind::Skew => 750,

@@ -19,7 +19,7 @@ impl Shape {
     }
 }
 
-/// At least two groups of hosts that do not reach each other, from the random `order`.
+/// Splits the hosts into groups that cannot reach each other. `order` is a random permutation of the hosts.
 pub(super) fn partition(order: &[usize], rng: &mut Rng) -> Shape {
     let hosts = order.len();
     let somewhere = |rng: &mut Rng, from: usize| rng.between(from as u64, hosts as u64 - 1) as usize;
@@ -46,7 +46,7 @@ pub(super) fn partition(order: &[usize], rng: &mut Rng) -> Shape {
     }
 }
 
-/// Some hosts do not receive from the others, or are not heard by them; the opposite direction works.
+/// Drops the traffic between some hosts and the rest, in one direction only.
 pub(super) fn one_way(order: &[usize], rng: &mut Rng) -> Shape {
     let is_group = order.len() > 2 && rng.chance(300);
     let size = if is_group { rng.between(1, order.len() as u64 - 1) as usize } else { 1 };
@@ -62,7 +62,8 @@ pub(super) fn one_way(order: &[usize], rng: &mut Rng) -> Shape {
     Shape { text: format!("{} {what}", names(some)), links: pairs.collect() }
 }
 
-/// A single directed link, a ring in which every host reaches its two neighbours only, or a random set of links.
+/// Drops a single directed link, a random set of links, or all links except those between neighbours in a
+/// ring.
 pub(super) fn odd(order: &[usize], rng: &mut Rng) -> Shape {
     let hosts = order.len();
     match rng.below(4) {
@@ -111,7 +112,7 @@ mod tests {
 
     use super::*;
 
-    /// The different sets of links among many draws of a shape.
+    /// The distinct sets of links that many draws of a shape produce.
     fn shapes(hosts: usize, draw: fn(&[usize], &mut Rng) -> Shape) -> BTreeSet<Vec<(usize, usize)>> {
         let mut rng = Rng::from_number(hosts as u64);
         let mut seen = BTreeSet::new();
@@ -131,7 +132,7 @@ mod tests {
 
     #[test]
     fn draws_every_partition_of_three_hosts() {
-        // One host apart from two others; all three apart; a bridge, where two hosts do not reach each other.
+        // One host isolated; all three isolated; or a bridge between two hosts that cannot reach each other.
         assert_eq!(shapes(3, partition).len(), 3 + 1 + 3);
         for hosts in 2..10 {
             for draw in [partition, one_way, odd] {

@@ -1,9 +1,9 @@
-//! Invariant 17: records, queues and hints stay within their limits, and a request beyond a limit is refused with
+//! Invariant 17: records, queues and hints stay within their limits, and a request that exceeds a limit gets
 //! an error.
 //!
-//! Coordinators refuse writes beyond the limits of siblings and context entries; merges are exempt, so a record can
-//! reach the limit of each of its owners at once. Queues are bounded by the number of requests that a node accepts.
-//! Some seeds give the nodes limits so small that clients reach them all the time.
+//! Coordinators refuse writes that exceed the limits on siblings and context entries. Merges are exempt, so a
+//! record can grow to the limit times the number of replicas. Queues are bounded by the number of requests
+//! that a node accepts. Some seeds use limits so low that clients hit them constantly.
 
 use crate::protocol::causality::Record;
 use crate::protocol::causality::Sibling;
@@ -11,7 +11,7 @@ use crate::protocol::config::NodeConfig;
 use crate::protocol::node::ResourceUsage;
 use crate::protocol::wire::client::{Answer, Code, Outcome};
 
-/// The limits of a node's queues and of a record.
+/// The limits on a node's queues and records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Caps {
     owners: usize,
@@ -25,25 +25,26 @@ pub struct Caps {
     outputs: usize,
 }
 
-/// Requests to the disk for each request that a node accepts: four before it refuses more, and a read, a write and
-/// a repair for each request that it had accepted until then.
+/// Pending disk requests per accepted request: four before the node refuses new requests, plus a read, a
+/// write and a repair for each request already accepted.
 const DISK_WAITERS_PER_REQUEST: usize = 4 + 3;
 
-/// The bytes of a sibling beside its value: the dot, and the length of the value.
+/// The overhead of a sibling: its dot and the length of its value.
 const SIBLING_BYTES: usize = 25;
 
-/// Further requests: the entries of two stand-ins for each other owner in the register of hints.
+/// Additional disk requests per other replica: two entries in the hint-holder list.
 const REGISTERED_PER_OWNER: usize = 2;
 
-/// The most disk requests and messages of the membership at once.
+/// The maximum number of concurrent disk requests and messages for membership.
 const MEMBERSHIP_MAX: usize = 64;
 
-/// The most disk requests of exchanges: the records that they accept, and about one question for each other owner.
+/// The maximum number of disk requests for anti-entropy: the records being received, and about one query per
+/// other replica.
 const EXCHANGES_MAX: usize = 512 + 64;
 
 impl Caps {
-    /// The limits of a node with this configuration, where each key has so many owners. If the ring changes, records of
-    /// slots that a node has lost are hints, too, however many there are.
+    /// The limits for a node with this configuration and `owners` replicas per key. If the ring changes,
+    /// hints are unlimited, because the records of slots that a node gives up become hints.
     #[must_use]
     pub fn of(config: &NodeConfig, owners: usize, changes_ring: bool) -> Caps {
         let requests = config.replication.requests_max;
@@ -58,15 +59,15 @@ impl Caps {
             record_bytes: usize::try_from(config.limits.record_bytes_max).unwrap_or(usize::MAX),
             requests,
             disk_waiters,
-            // Members that left or died are kept up to a limit, beside those that are there.
+            // The member list holds the live members and a bounded number that left or died.
             members: config.membership.book_max + usize::from(u16::MAX),
             hint_bytes: if changes_ring { u64::MAX } else { config.hints.bytes_max },
-            // Each request, and each disk request, may cause a message to every owner.
+            // Each request and each disk request may send a message to every replica.
             outputs: (requests + disk_waiters) * (owners + 1) + MEMBERSHIP_MAX,
         }
     }
 
-    /// Checks the queues of a node after an input, and the number of outputs.
+    /// Checks a node's queues and the number of its outputs after an input.
     #[must_use]
     pub fn check(&self, resource_usage: ResourceUsage, outputs: usize) -> Option<String> {
         if resource_usage.hint_bytes > self.hint_bytes {
@@ -113,8 +114,8 @@ impl Caps {
         })
     }
 
-    /// Checks a new request at a node with `under_way` requests in progress: beyond the limit it must be answered
-    /// at once. Returns what is wrong.
+    /// Checks a new request at a node with `under_way` requests in flight. A node at its limit must respond
+    /// immediately. Returns a description of any violation.
     #[must_use]
     pub fn check_admission(&self, under_way: usize, was_answered: bool) -> Option<String> {
         (under_way >= self.requests && !was_answered).then(|| {
@@ -126,8 +127,8 @@ impl Caps {
     }
 }
 
-/// Checks an answer that names a limit: nothing was written, and it contains no context that would let the client
-/// remove what it was never shown.
+/// Checks a response that reports an exceeded limit. Nothing may have been written, and the response must not
+/// contain a context, which would let the client overwrite values that it never saw.
 #[must_use]
 pub fn check_answer(answer: &Answer) -> Option<String> {
     let Answer::Written(written) = answer else { return None };

@@ -1,30 +1,30 @@
-//! Invariant 24: no single clock decides the time of the nodes.
+//! Invariant 24: no single clock determines node time.
 //!
-//! Operations are dated by the time that nodes tell: their own clock, corrected by the median of all clocks. That
-//! time decides whether a retry is too old and whether a deletion may be forgotten. One clock that is wrong by an
-//! hour must not change it, as it would change a mean. So at the end, when every node has heard every other one,
-//! each has to tell the median.
+//! Operations are timestamped with node time, which is the local clock corrected to the median of all clocks.
+//! Node time decides whether a retry is too old and whether a tombstone can be garbage-collected. One clock
+//! that is off by an hour must not shift it, as it would shift a mean. At the end of a run every node has
+//! heard from every other, so each must report the median.
 
 use std::time::Duration;
 
 use crate::check::invariants::{Invariant, Violation};
 use crate::protocol::time::WallTime;
 
-/// The tolerance: clock readings are some seconds old, and clocks drift.
+/// Allows for drift, and for clock readings that are a few seconds old.
 const TOLERANCE: Duration = Duration::from_secs(5);
 
-/// The wall clock of a node, and the time that the node tells.
+/// A node's wall clock and node time.
 #[derive(Clone, Debug)]
 pub struct NodeTimes {
     /// The name of the node.
     pub node: String,
     /// Its wall clock.
     pub wall: WallTime,
-    /// The time that it tells its clients.
+    /// The node time that it reports to clients.
     pub client_time: WallTime,
 }
 
-/// Checks the times that all nodes of a cluster tell at one moment.
+/// Checks the times of all nodes, taken at the same moment.
 #[must_use]
 pub fn check(nodes: &[NodeTimes]) -> Option<Violation> {
     let mut walls: Vec<u64> = nodes.iter().map(|node| node.wall.0).collect();

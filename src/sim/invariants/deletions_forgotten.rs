@@ -1,10 +1,10 @@
-//! Invariant 19: deletions are forgotten once every owner is back.
+//! Invariant 19: tombstones are garbage-collected once every replica is back.
 //!
-//! A deletion that is kept for ever breaks nothing that a client could see, but every deleted key takes space. When
-//! all is healed and nobody writes any more, rounds of reaping have to remove every tombstone from every disk.
+//! Clients cannot see a tombstone that is kept for ever, but it wastes space. Once everything has healed and
+//! writes have stopped, tombstone GC must remove every tombstone from every disk.
 //!
-//! Not checked where clocks are far apart: a deletion may be dated an hour ahead, and is kept for that long.
-//! Waiting for the rounds takes minutes of virtual time, so only some of the seeds do.
+//! Not checked if the clocks are far apart, because a tombstone dated an hour ahead is kept for that long.
+//! Waiting for GC takes minutes of virtual time, so only some seeds do it.
 
 use crate::check::invariants::{Invariant, Violation};
 

@@ -1,4 +1,4 @@
-//! Invariant 18: a seed has one trace.
+//! Invariant 18: a seed always produces the same trace.
 
 use crate::check::invariants::{Invariant, Violation};
 

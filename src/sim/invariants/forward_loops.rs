@@ -1,6 +1,6 @@
-//! Not numbered: a request that was forwarded to an owner is executed there and never forwarded again.
+//! Part of invariant 0: a replica executes a forwarded request itself, and never forwards it again.
 //!
-//! Otherwise two nodes that each prefer the other as coordinator would forward a write to each other for ever.
+//! Otherwise two nodes that each prefer the other as coordinator would pass a write back and forth for ever.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +8,8 @@ use crate::check::invariants::{Invariant, Violation};
 use crate::protocol::causality::OperationId;
 use crate::protocol::wire::client::Write;
 
-/// How often one attempt may be forwarded: to each owner, again to owners that do not answer, and by other nodes
-/// when the network duplicates the client's request.
+/// The limit on forwards of one attempt. It may be forwarded to each replica, again to replicas that do not
+/// respond, and by other nodes if the network duplicates the client's request.
 const TIMES_MAX: u32 = 100;
 
 /// How often each attempt of each write was forwarded.
@@ -19,7 +19,7 @@ pub struct ForwardCounts {
 }
 
 impl ForwardCounts {
-    /// A node forwards this attempt.
+    /// Records that a node forwarded this attempt.
     pub fn passed_on(&mut self, write: &Write) -> Option<Violation> {
         let times = self.times.entry((write.operation, write.attempt)).or_default();
         *times += 1;
@@ -56,7 +56,7 @@ mod tests {
             condition: None,
         };
         let mut forward_counts = ForwardCounts::default();
-        // Many attempts are no loop, and neither are a few repeats.
+        // Neither many attempts nor a few repeats count as a loop.
         assert_eq!((1..1_000).find_map(|attempt| forward_counts.passed_on(&write(attempt))), None);
         let reports = (0..300).filter_map(|_| forward_counts.passed_on(&write(1)));
         assert_eq!(reports.count(), 1);

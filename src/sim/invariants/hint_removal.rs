@@ -1,8 +1,10 @@
-//! Invariant 10 at every removal of a hint: each owner of the key has the hint's record on disk, or had it.
+//! Invariant 10, checked whenever a hint is removed: every replica of the key has, or had, the hinted record
+//! on disk.
 
 use super::honest_contexts::{KeyWrites, RecordSummary};
 
-/// Checks the removal of a hint, given what each owner has on disk. Returns what is wrong.
+/// Checks the removal of a hint against each replica's durable record. Returns a description of any
+/// violation.
 #[must_use]
 pub fn check_removal<'a>(
     hint: &RecordSummary,

@@ -1,15 +1,15 @@
-//! Invariant 21: a node knows every hint on its disk.
+//! Invariant 21: a node knows about every hint on its disk.
 //!
-//! After a start a node has to find the hints that it kept before. A hint that it overlooks is never delivered;
-//! worse, the node reports that it keeps none, deletions are forgotten, and much later the hint could restore a
-//! deleted value. At the end, when all is healed and every node has searched its disk, no disk may hold a record of
-//! a slot that its node does not own, unless the node has it in its register.
+//! After a restart, a node must find the hints that it stored earlier. An overlooked hint is never delivered.
+//! Worse, the node reports that it has no hints, so tombstones are garbage-collected, and the hint could
+//! later resurrect a deleted value. At the end of a run, when everything has healed and every node has
+//! scanned its disk, any record in a slot that the node does not replicate must be tracked as a hint.
 
 use bytes::Bytes;
 
 use crate::check::invariants::{Invariant, Violation};
 
-/// Checks the keys of other owners' slots on the disks of nodes that do not know of them.
+/// `unknown` lists, for each node, the keys on its disk that it neither replicates nor tracks as hints.
 #[must_use]
 pub fn check(unknown: &[(String, Vec<Bytes>)]) -> Option<Violation> {
     let (node, keys) = unknown.iter().find(|(_, keys)| !keys.is_empty())?;

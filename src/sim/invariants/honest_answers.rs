@@ -1,34 +1,34 @@
-//! Invariant 22: every node that an answer names has the write on disk.
+//! Invariant 22: every node named in a write response has the write on disk.
 //!
-//! The answer to a write names the owners that have it, `acks`, and the nodes that keep a hint of it, `hinted`.
-//! Operators rely on these names when machines fail. So at the moment of the answer each named node is compared
-//! with its disk: what would survive a crash has to cover the write. A hint may have been delivered already: then
-//! all owners have to have the write.
+//! A write response lists the replicas that have the write (`acks`) and the nodes that hold a hint for it
+//! (`hinted`). Operators rely on these lists when machines fail. When the response is sent, each listed
+//! node's durable record must therefore cover the write. If a hint has already been delivered, all replicas
+//! must have the write instead.
 //!
-//! Not checked: machines that lost their disk, or the record, at any time before.
+//! Not checked for machines that have ever lost their disk or this record.
 
 use super::honest_contexts::{KeyWrites, RecordSummary};
 use crate::protocol::causality::Dot;
 
-/// Whether a node with this on disk has the write, or had it until a round of reaping forgot it, or until the key became a
-/// register: what its first state was made of is checked by `registers`.
+/// Whether the durable record `held` covers the write. Also true if tombstone GC has removed the write, or if
+/// the key has become a register, whose first state `registers` checks.
 #[must_use]
 pub fn has(held: Option<&RecordSummary>, dot: Dot, writes_of_key: &KeyWrites) -> bool {
     held.is_some_and(|held| held.context.covers(dot) || held.accepted.is_some())
         || writes_of_key.forgotten().contains(&dot)
 }
 
-/// How an answer names a node.
+/// The list in which a response names a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Named {
-    /// As an owner that has the write.
+    /// A replica that has the write.
     Ack,
-    /// As a node that keeps a hint of the write.
+    /// A node that holds a hint for the write.
     Hinted,
 }
 
-/// Checks a node that an answer names, given what it has on disk and whether its hint has reached all replicas.
-/// Returns what is wrong.
+/// Checks a node named in a response, given its durable record and whether its hint has reached all replicas.
+/// Returns a description of any violation.
 #[must_use]
 pub fn check(
     (node, named): (&str, Named),

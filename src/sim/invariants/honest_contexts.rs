@@ -1,18 +1,20 @@
-//! Invariant 4: the context of a replica covers only what the replica holds or has seen superseded, and never
+//! Invariant 4: a replica's context covers only writes that it holds or has seen superseded, and never
 //! shrinks.
 //!
-//! A context that covers a dot without holding its value declares the value dead, to everybody who merges the
-//! record. So each dot that a replica newly covers without holding it, and each that it ceases to hold, needs a
-//! reason: a write that the replica has seen and whose *sent* context covered the dot, or another attempt of the
-//! same operation with such a reason. What incomplete records, forged contexts or reused dots would destroy shows
-//! at the first replica that merges them, long before a client misses a value.
+//! A context that covers a dot without holding its value tells everyone who merges the record that the value
+//! is dead. So whenever a replica drops a sibling, or starts to cover a dot that it does not hold, there must
+//! be a reason: the replica has seen a write whose client sent a context covering that dot, or covering
+//! another attempt of the same operation. This catches incomplete records, forged contexts and reused dots at
+//! the first replica that merges them, long before a client misses a value.
 //!
-//! A certified round of reaping is the only way to forget dots, and it may forget deleted values only.
+//! Only a GC round that all replicas agreed to may forget dots, and only the dots of deleted values.
 //!
-//! The state of a register replaces the plain values and all earlier states, so there the ballots must not fall, and a state
-//! may name only known writes, earlier states and its own ballot. Until its first state a register follows the plain rules.
+//! A register state replaces the plain values and all earlier states. For registers, ballots must never
+//! decrease, and a state may refer only to known writes, earlier states and its own ballot. Until it has a
+//! first state, a register follows the rules for plain values.
 //!
-//! Checked on what is *applied* within one start of a node, and across a crash against what was durable before.
+//! While a node runs, each record is compared with the previous *applied* one. After a crash, it is compared
+//! with the last durable one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,19 +25,20 @@ use crate::protocol::causality::{Dot, OperationId, Put, VersionVector};
 use crate::protocol::consensus::Ballot;
 use crate::protocol::time::Timestamp;
 
-/// Every write of one key that a disk executed, with the context that its client sent and the operation that it is
-/// an attempt of.
+/// Every write to one key that a disk executed, with the context that the client sent and the operation that
+/// it belongs to.
 #[derive(Clone, Debug, Default)]
 pub struct KeyWrites {
     writes: BTreeMap<Dot, ExecutedWrite>,
     /// The dots in the order in which the writes were executed.
     order: Vec<Dot>,
     attempts: BTreeMap<OperationId, Vec<Dot>>,
-    /// Dots of dead values that a certified round of reaping allowed everybody to forget.
+    /// Dots of dead values that a GC round allowed all nodes to forget.
     forgotten: BTreeSet<Dot>,
-    /// Those of `forgotten` that are known to have been in the round.
+    /// The subset of `forgotten` that is known to have been part of a round.
     certified: BTreeSet<Dot>,
-    /// The dots that register states have introduced. They come from ballots, and clients send them back in contexts.
+    /// The dots introduced by register states. They are derived from ballots, and clients send them back in
+    /// contexts.
     ballot_dots: BTreeSet<Dot>,
     /// Plain writes that a register state has replaced at some replica. They are forgotten when the register is closed.
     displaced: BTreeSet<Dot>,
@@ -68,17 +71,18 @@ impl From<&Put> for ExecutedWrite {
 }
 
 impl ExecutedWrite {
-    /// Whether its value stays until somebody deletes it. Deletions and what has expired may be removed, and may return to
-    /// an owner from one that has not removed them yet: nobody is shown them.
+    /// Whether the value stays until it is deleted. Tombstones and expired values may be garbage-collected
+    /// and then come back from a replica that still has them. That is harmless, because clients never see
+    /// them.
     fn stays(&self) -> bool {
         self.value.is_some() && !self.expires
     }
 }
 
-/// The context and the dots that a replica holds of one key, without the values.
+/// A replica's record of one key, without the values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecordSummary {
-    /// The context.
+    /// The causal context.
     pub context: VersionVector,
     /// The dots of its siblings, in order.
     pub dots: Vec<Dot>,
@@ -86,12 +90,12 @@ pub struct RecordSummary {
     pub promised: Option<Ballot>,
     /// The ballot of the register state; `None` if the siblings are plain values.
     pub accepted: Option<Ballot>,
-    /// The ballot up to which a round of reaping has forgotten the register.
+    /// The ballot up to which tombstone GC has closed the register.
     pub closed: Option<Ballot>,
 }
 
 impl RecordSummary {
-    /// The summary of a record.
+    /// Summarises a record.
     #[must_use]
     pub fn of(record: &Record) -> RecordSummary {
         RecordSummary {
@@ -103,7 +107,7 @@ impl RecordSummary {
         }
     }
 
-    /// Whether it is the summary of this record.
+    /// Whether this summary matches `record`.
     #[must_use]
     pub fn is_of(&self, record: &Record) -> bool {
         (self.promised, self.accepted, self.closed) == (record.promised(), record.accepted(), record.closed())
@@ -146,7 +150,8 @@ impl KeyWrites {
         self.writes.insert(write.dot, write);
     }
 
-    /// Adds a record that a disk is asked to merge, if it is a register state. Returns what is wrong with it.
+    /// Adds a record that a disk is asked to merge, if it is a register state. Returns a description of any
+    /// violation.
     #[must_use]
     pub fn add_state(&mut self, state: &RecordSummary) -> Option<String> {
         let ballot = state.accepted?;
@@ -170,8 +175,9 @@ impl KeyWrites {
         }
     }
 
-    /// A round of reaping has certified that every owner held this tombstone, and one of them removes it. `None` if
-    /// the record has not been seen since a crash. Returns what is wrong.
+    /// Records that a replica removed a tombstone after a GC round confirmed that all replicas had it.
+    /// `summary` is `None` if the record has not been observed since a crash. Returns a description of any
+    /// violation.
     #[must_use]
     pub fn reaped(&mut self, summary: Option<&RecordSummary>) -> Option<String> {
         let Some(summary) = summary else {
@@ -187,7 +193,7 @@ impl KeyWrites {
         Some(format!("a round of reaping removed {}, which was never deleted", self.name(*value)))
     }
 
-    /// The same for a round that shortens a context: it forgets dots of dead values only.
+    /// Records that a GC round compacted a context, which forgets only the dots of dead values.
     pub fn compacted(&mut self, summary: &RecordSummary) {
         if summary.is_register() {
             self.forgotten.extend(&self.displaced);
@@ -199,14 +205,14 @@ impl KeyWrites {
         self.forgotten.extend(dead);
     }
 
-    /// The dots that rounds of reaping have forgotten.
+    /// The dots that tombstone GC has forgotten.
     #[must_use]
     pub fn forgotten(&self) -> &BTreeSet<Dot> {
         &self.forgotten
     }
 
-    /// Checks an owner that took part in the rounds of its slot and now holds `after`: values that all owners have
-    /// forgotten must not reappear. Returns what is wrong.
+    /// Checks that no garbage-collected value reappears on a replica that took part in the slot's GC rounds.
+    /// Returns a description of any violation.
     #[must_use]
     pub fn check_return(&self, before: &RecordSummary, after: &RecordSummary) -> Option<String> {
         let is_back = |dot: &&Dot| {
@@ -217,7 +223,7 @@ impl KeyWrites {
         Some(format!("it holds {}, which a round of reaping has made everybody forget", self.name(*back)))
     }
 
-    /// Whether `held` lacks anything of `wanted` that rounds of reaping have not forgotten.
+    /// Whether `held` is missing any part of `wanted` that has not been garbage-collected.
     #[must_use]
     pub fn lacks(&self, held: Option<&RecordSummary>, wanted: &RecordSummary) -> bool {
         if wanted.is_register() && held.is_none_or(|held| held.has_lower_ballots(wanted)) {
@@ -236,7 +242,7 @@ impl KeyWrites {
         })
     }
 
-    /// Checks a replica that held `before` and now holds `after`. Returns what is wrong.
+    /// Checks a replica's change from `before` to `after`. Returns a description of any violation.
     #[must_use]
     pub fn check(&self, before: &RecordSummary, after: &RecordSummary) -> Option<String> {
         if after.has_lower_ballots(before) {
@@ -262,7 +268,7 @@ impl KeyWrites {
     }
 
     fn check_plain(&self, before: &RecordSummary, after: &RecordSummary) -> Option<String> {
-        // A crash may leave the result of a round of reaping on the disk before the node has told that it is there.
+        // The result of a GC round may survive a crash before the node has reported it as durable.
         if !after.context.dominates(&before.context) && self.lacks(Some(after), before) {
             let lost = before.context.iter().find(|dot| !after.context.covers(*dot))?;
             return Some(format!("it had seen {} and does not know of it any more", self.name(lost)));
@@ -297,8 +303,8 @@ impl KeyWrites {
         if self.forgotten.contains(&dot) || self.is_superseded(dot, after) {
             return true;
         }
-        // An addition lives on in a subtotal, or is gone with it: `counters` checks which. The subtotal has the dot of an
-        // earlier addition.
+        // An increment lives on in a partial sum, or is deleted with it; `counters` checks which. The partial
+        // sum has the dot of an earlier increment.
         let is_addition = |dot: &Dot| self.writes.get(dot).is_some_and(|write| write.adds);
         let mut same_actor = self.writes.range(Dot { actor: dot.actor, at: Timestamp::default() }..dot);
         if is_addition(&dot)
@@ -307,7 +313,7 @@ impl KeyWrites {
         {
             return true;
         }
-        // A deletion gives way to the first addition after it.
+        // The first increment after a deletion replaces the tombstone.
         let is_deletion = self.writes.get(&dot).is_some_and(|write| write.value.is_none() && !write.adds);
         if is_deletion && self.writes.values().any(|write| write.adds && after.context.covers(write.dot)) {
             return true;
@@ -322,7 +328,7 @@ impl KeyWrites {
     }
 
     fn is_superseded(&self, dot: Dot, after: &RecordSummary) -> bool {
-        // The newest first: since contexts grow, it usually is one of those.
+        // Search newest first: contexts grow, so a recent write is the most likely match.
         let writes = self.order.iter().rev().filter_map(|dot| self.writes.get(dot));
         writes.into_iter().any(|write| write.sent.covers(dot) && after.context.covers(write.dot))
     }
@@ -334,7 +340,7 @@ impl KeyWrites {
         )
     }
 
-    /// A dot as text, with its value.
+    /// Formats a dot with its value.
     #[must_use]
     pub fn name(&self, dot: Dot) -> String {
         match self.writes.get(&dot).map(|write| &write.value) {
@@ -351,7 +357,8 @@ mod tests {
     use super::*;
     use crate::check::invariants::fixture::{dot, promised, put, record, record_of, voted, written};
 
-    /// Writes whose number, value and operation are equal, with the dots that their contexts covered.
+    /// Builds writes from (number, dots covered by the context). The number is also the value and the
+    /// operation id.
     fn writes_of_key(puts: &[(u64, &[u64])]) -> KeyWrites {
         let mut writes_of_key = KeyWrites::default();
         puts.iter().for_each(|(number, covered)| {
@@ -379,7 +386,7 @@ mod tests {
     #[test]
     fn reports_context_that_covers_a_dot_never_held() {
         let writes_of_key = writes_of_key(&[(1, &[]), (2, &[])]);
-        // The second write of one actor alone: its context covers the first one.
+        // Only the actor's second write is present, but its context covers the first.
         let bare = record(&[(2, 2)]);
         assert!(reported(&writes_of_key, &Record::default(), &bare).contains("covers but never held v1"));
         assert!(reported(&writes_of_key, &record(&[(1, 1)]), &bare).contains("ceased to hold v1"));

@@ -1,8 +1,9 @@
-//! Invariant 14: incarnations rise, durably, before the first dot or message, and a node keeps its identity.
+//! Invariant 14: a node durably raises its incarnation before its first dot or message, and keeps its
+//! identity.
 //!
-//! A node that comes back without its disk rises above every incarnation that a majority of the other nodes has
-//! heard of. A process that none of them had heard of may have had a higher incarnation, so after a lost disk the
-//! new one only has to differ.
+//! A node that restarts without its disk picks an incarnation above any that a majority of the other nodes
+//! knows. An earlier process that none of them heard from may have used a higher one, so after a disk loss
+//! the new incarnation only has to differ from the last.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ use crate::protocol::id::{Incarnation, NodeId};
 #[derive(Clone, Debug, Default)]
 pub struct Starts {
     last: BTreeMap<usize, (NodeId, Incarnation)>,
-    /// Hosts that have lost their disk since.
+    /// Hosts that have lost their disk since their last start.
     lost: BTreeSet<usize>,
 }
 
@@ -29,26 +30,26 @@ pub enum NodeAction {
 }
 
 impl Starts {
-    /// The disk of `host` is lost, and with it the last incarnation.
+    /// Records that `host` lost its disk, and with it the last incarnation.
     pub fn lost(&mut self, host: usize) {
         self.lost.insert(host);
     }
 
-    /// The node of `host` has left for good, and the next one is new.
+    /// Records that the node on `host` left the cluster. The next node there has a new identity.
     pub fn replaced(&mut self, host: usize) {
         self.last.remove(&host);
         self.lost.remove(&host);
     }
 
-    /// An old copy of the disk of `host` replaced it. Its node may reuse an incarnation; the other nodes have to
-    /// detect that.
+    /// Records that `host` was restored from a stale copy of its disk. The node may reuse an incarnation,
+    /// which the other nodes must detect.
     pub fn restored(&mut self, host: usize) {
         if let Some((_, incarnation)) = self.last.get_mut(&host) {
             *incarnation = Incarnation::default();
         }
     }
 
-    /// The node on `host` reports that it has started.
+    /// Checks a start that the node on `host` has reported.
     pub fn started(&mut self, host: usize, id: NodeId, incarnation: Incarnation) -> Option<Violation> {
         let was_lost = self.lost.remove(&host);
         let evidence = match self.last.insert(host, (id, incarnation)) {

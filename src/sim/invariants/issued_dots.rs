@@ -1,4 +1,5 @@
-//! Invariant 3 while a run goes on: no dot is issued twice, and every record gives a dot the same key and value.
+//! Invariant 3, checked during the run: no dot is issued twice, and a dot has the same key and value in every
+//! record.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ pub struct Dots {
 }
 
 impl Dots {
-    /// The node on `host` issued a dot.
+    /// Records that the node on `host` issued a dot.
     pub fn issued(&mut self, host: usize, dot: Dot) -> Option<Violation> {
         let before = self.issued.insert(dot, host)?;
         let evidence = format!(
@@ -26,7 +27,7 @@ impl Dots {
         Some(Violation::general(Invariant::OneDotOneValue, evidence))
     }
 
-    /// The key of a dot, if a record with it was seen.
+    /// The key of a dot, if the dot has been seen in a record.
     #[must_use]
     pub fn key_of(&self, dot: Dot) -> Option<&Bytes> {
         self.names.get(&dot).map(|(key, _)| key)
@@ -37,7 +38,7 @@ impl Dots {
         for sibling in record.siblings() {
             let evidence = match self.names.get(&sibling.dot) {
                 Some((named, value)) if named == key && *value == sibling.value => continue,
-                // A subtotal grows: see `counters`.
+                // A partial sum changes its value under the same dot; see `counters`.
                 Some((named, _)) if named == key && record.subtotal(sibling.dot).is_some() => continue,
                 Some((named, value)) => {
                     format!(

@@ -1,11 +1,12 @@
-//! Invariant 5 for messages: the bytes of a message decode to the same message, and that has the same bytes.
+//! Invariant 5 for messages: encoding and decoding returns the same message, which encodes to the same bytes
+//! again.
 
 use crate::check::invariants::{Invariant, Violation};
 use crate::protocol::codec::{self, DecodeError};
 use crate::protocol::wire::envelope::{Frame, ProtocolVersion};
 use crate::protocol::wire::peer::PeerMessage;
 
-/// A message as links of version 2 carry it.
+/// Encodes a message for protocol version 2.
 #[must_use]
 pub fn encode(message: &PeerMessage) -> Vec<u8> {
     let mut frame = Vec::new();

@@ -1,4 +1,4 @@
-//! Checkers that look into nodes, disks and messages. The invariants that clients can see are checked by
+//! Checkers that inspect nodes, disks and messages. The invariants that clients can observe are checked by
 //! [`crate::check::invariants`].
 
 pub mod bounds;

@@ -1,24 +1,24 @@
-//! Invariant 25: a process ends when it meets a member that knows of the later process of its node.
+//! Invariant 25: a process exits when it reaches a member that knows that its node was recovered elsewhere.
 //!
-//! Both processes count as the same owner, and what the older one acknowledges is lost with its disk. So it must
-//! end as soon as a member can tell it. The process has to end, not only its vote: otherwise clients that write at
-//! level one would still be told that their writes are stored.
+//! Both processes count as the same replica, and any write that the old one acknowledges is lost with its
+//! disk. It must therefore exit as soon as a member can tell it. Becoming unreadable is not enough: clients
+//! that write at consistency level one would still be told that their writes are stored.
 
 use std::time::Duration;
 
 use crate::check::invariants::{Invariant, Violation};
 use crate::protocol::ring::entry::Entry;
 
-/// How long the older process may run after it has met a member that knows of the later one.
+/// How long the old process may keep running after it reaches a member that knows of the recovery.
 const ENDS_WITHIN: Duration = Duration::from_secs(5);
 
-/// Whether `known` belongs to a process that was recovered after the one with the entry `own`.
+/// Whether `known` is the entry of a process that was recovered after the process with entry `own`.
 #[must_use]
 pub fn is_later(known: &Entry, own: &Entry) -> bool {
     known.amnesia > own.amnesia && known.age() > own.age()
 }
 
-/// Checks the old process of `node`, which met `member` this long ago and still runs.
+/// Checks the old process of `node`, which is still running `since` after it reached `member`.
 #[must_use]
 pub fn check(node: &str, member: &str, since: Duration) -> Option<Violation> {
     (since > ENDS_WITHIN).then(|| {

@@ -1,4 +1,4 @@
-//! Invariant 2 for reads: what a read returns follows from the records that the replicas replied with.
+//! Invariant 2 for reads: the result of a read follows from the replicas' replies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,20 +11,20 @@ use crate::protocol::wire::client::ReadAnswer;
 /// The first reply of each replica to one read.
 #[derive(Clone, Debug, Default)]
 pub struct Replies {
-    /// How many owners must reply.
+    /// How many replicas must reply.
     pub needed: usize,
     records: BTreeMap<NodeId, (ReapEpoch, Option<Record>)>,
 }
 
 impl Replies {
-    /// The replies to a read that needs so many.
+    /// Tracks a read that requires `needed` replies.
     #[must_use]
     pub fn new(needed: usize) -> Replies {
         Replies { needed, records: BTreeMap::new() }
     }
 
-    /// Adds a reply. Further replies of the same node change nothing, except one from a later round of reaping:
-    /// then the first was from before a round that another owner had completed.
+    /// Adds a reply. A second reply from the same node is ignored unless it has a higher GC epoch, which
+    /// means that the first one predated a GC round that another replica had completed.
     pub fn add(&mut self, from: NodeId, record: Option<&Record>, raised: ReapEpoch) {
         let reply = self.records.entry(from).or_insert_with(|| (raised, record.cloned()));
         if reply.0 < raised {
@@ -32,7 +32,7 @@ impl Replies {
         }
     }
 
-    /// Checks the answer; `context` is the opened context of the answer. Returns what is wrong.
+    /// Checks the response, whose decoded context is `context`. Returns a description of any violation.
     #[must_use]
     pub fn check(&self, answer: &ReadAnswer, context: Option<&VersionVector>) -> Option<String> {
         let names: BTreeSet<NodeId> = answer.replies.iter().copied().collect();
@@ -80,12 +80,12 @@ impl Replies {
     }
 }
 
-/// The siblings that several records add up to, by set operations.
+/// The merge of several records, computed with set operations as a reference for the real merge.
 struct Merged {
-    /// Values that are alive in any case.
+    /// Values that are certainly alive.
     surely: Vec<Sibling>,
-    /// Values that are alive unless another attempt of their operation is dead, where some merge may have forgotten
-    /// the operation: retries are only recognised among the newest operations of a key.
+    /// Values whose operation has another attempt that is dead. They may still be alive, because a record
+    /// remembers only its most recent operations, so a merge may not have recognised the retry.
     perhaps: Vec<Sibling>,
 }
 
@@ -136,7 +136,7 @@ impl Merged {
     }
 }
 
-/// Siblings as clients see them: without deletions, the oldest first, equal values once.
+/// Siblings as clients see them: oldest first, without deletions or duplicate values.
 fn shown<'a>(siblings: impl Iterator<Item = &'a Sibling>) -> Vec<Sibling> {
     let mut sorted: Vec<&Sibling> = siblings.filter(|sibling| sibling.value.is_some()).collect();
     sorted.sort_by_key(|sibling| (sibling.dot.at, sibling.dot.actor));
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
     use crate::check::invariants::fixture::{put, record, record_of, written};
 
-    /// The answer that the real merge gives for these replies, with its context.
+    /// The response and context that the real merge produces for these replies.
     fn answered(records: &[Option<Record>]) -> (Replies, ReadAnswer, Option<VersionVector>) {
         let mut replies = Replies::new(records.len());
         let mut merged: Option<Record> = None;
@@ -236,7 +236,7 @@ mod tests {
 
     #[test]
     fn naive_merge_agrees_with_the_real_one() {
-        // A record that covers what it does not hold makes the merge show too little.
+        // If a record covers a dot that it does not hold, the merge returns too few values.
         let both = record(&[(1, 1), (2, 2)]);
         let (mut replies, answer, context) = answered(&[Some(both.clone()), Some(both)]);
         assert_eq!(replies.check(&answer, context.as_ref()), None);

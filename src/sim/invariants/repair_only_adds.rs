@@ -1,10 +1,10 @@
-//! Invariant 11: read repair, write-back and every other merge issue no dots and invent nothing.
+//! Invariant 11: read repair, write-back and all other merges issue no dots and invent no data.
 //!
-//! * A changed record contains what its sources held and no more: the previous record, the merged one, and for a
-//!   put its own dot and the context that its client sent.
-//!   Of a register it has the highest ballots of its sources, and the state of the newest one.
-//! * A dot is issued for a requested write: a node executes each attempt once, or forwards it, never both. A write
-//!   that is coordinated twice becomes its own sibling (Riak kv#1046).
+//! * A changed record contains exactly what its sources held. The sources are the previous record, the merged
+//!   record and, for a put, the new dot and the client's context. A register gets the highest ballots of its
+//!   sources and the newest state.
+//! * Dots are issued only for requested writes. A node either executes an attempt once or forwards it, never
+//!   both. A write that is coordinated twice becomes its own sibling (Riak kv#1046).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,8 @@ use crate::protocol::causality::{Dot, OperationId, VersionVector};
 use crate::protocol::consensus::Ballot;
 use crate::protocol::id::{NodeId, RequestId};
 
-/// Checks a record that a change made of `sources`; a put adds `write`. Returns what is wrong.
+/// Checks the record `after` against the `sources` it was built from, plus `write` for a put. Returns a
+/// description of any violation.
 #[must_use]
 pub fn check(
     sources: &[&RecordSummary],
@@ -59,11 +60,11 @@ fn list(context: &VersionVector) -> String {
     format!("[{}]", entries.join(" "))
 }
 
-/// The writes that one node was requested to execute, and those that it executed.
+/// Compares the writes that a node was asked to execute with those that it executed.
 #[derive(Clone, Debug, Default)]
 pub struct ExpectedWrites {
     tallies: BTreeMap<OperationId, Tally>,
-    /// A dot that was issued and is not in a change yet.
+    /// A dot that has been issued but not yet used in a write.
     idle: Option<Dot>,
 }
 
@@ -106,8 +107,8 @@ impl ExpectedWrites {
         self.check_tally(operation)
     }
 
-    /// The disk refused a write because the node has to ask other owners first, or again: nothing was written, and
-    /// the node may try again.
+    /// The disk refused a write because the node must first consult the other replicas. Nothing was written,
+    /// so the node may retry.
     pub fn undone(&mut self, operation: OperationId) {
         let executed = &mut self.tallies.entry(operation).or_default().executed;
         *executed = executed.saturating_sub(1);

@@ -1,9 +1,9 @@
-//! Invariant 20: every request ends.
+//! Invariant 20: every request completes.
 //!
-//! A client sees an answer or its own deadline, but not whether its node still works on the request. Since a node
-//! accepts only so many requests at once, one that never ends requests finally refuses all. So when all clients
-//! have been answered and all is healed, no node may have a request in progress, nor anything that waits for its
-//! disk.
+//! A client sees a response or a timeout, but cannot tell whether the node is still working on the request. A
+//! node limits its requests in flight, so one that leaks requests eventually refuses all of them. Once
+//! everything has healed and all clients have finished, no node may have a request in flight or anything
+//! waiting for its disk.
 
 use crate::check::invariants::{Invariant, Violation};
 use crate::protocol::node::ResourceUsage;

@@ -1,5 +1,5 @@
-//! Invariant 12: views agree. Within a bound after healing all nodes have the same view of all members; and at any
-//! time, nodes with the same view have the same ring.
+//! Invariant 12: membership views agree. Within a bounded time after healing, all nodes have the same view of
+//! all members. At all times, nodes with the same view have the same ring.
 
 use crate::check::invariants::{Invariant, Violation};
 
@@ -18,13 +18,13 @@ pub struct View {
     pub name: String,
     /// The version of its ring.
     pub version: Option<RingVersion>,
-    /// The entries from which its ring follows, by id.
+    /// The member entries that the ring is computed from, sorted by id.
     pub ring_members: Vec<Entry>,
-    /// The amnesia generation of each member of the ring, as the node uses it.
+    /// The amnesia generation that the node uses for each ring member.
     pub generations: Vec<(NodeId, u32)>,
-    /// A hash of the digests of all slots, and so of their owners; `None` while the node has no ring.
+    /// A hash of all slot digests, and therefore of the replica sets. `None` if the node has no ring yet.
     pub ring: Option<u64>,
-    /// All known nodes that have not left for good, with their health according to gossip.
+    /// All known nodes that have not retired, with their health according to gossip.
     pub members: Vec<(Entry, Health)>,
 }
 
@@ -33,7 +33,7 @@ impl View {
     #[must_use]
     pub fn of(name: String, node: &Node) -> View {
         let membership = node.membership();
-        // Each slot's digest is already a hash of its owners; there are many slots, so they are combined cheaply.
+        // The slot digests are already hashes, and there are many, so combine them cheaply.
         let fold = |sum: u64, digest: u64| (sum ^ digest).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29);
         let ring = node.ring_view().map(|view| {
             let digests = Slot::all().map(|slot| view.slot(slot).digest.0);
@@ -59,8 +59,8 @@ impl View {
         }
     }
 
-    /// The parts of the entries that placement and slot digests use; incarnations, versions and addresses are left
-    /// out.
+    /// The parts of the view that affect placement and slot digests. Excludes incarnations, entry versions
+    /// and addresses.
     fn status(&self) -> (Option<RingVersion>, Vec<Entry>, &[(NodeId, u32)]) {
         let bare = |entry: &Entry| Entry {
             incarnation: Default::default(),

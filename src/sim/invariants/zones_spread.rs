@@ -1,8 +1,8 @@
-//! Invariant 23: the replicas of a key are spread over the zones.
+//! Invariant 23: a key's replicas are spread across zones.
 //!
-//! A zone fails as a whole. Until that happens, a ring that puts all replicas into one zone serves as well as any
-//! other, so only a direct check finds it: the owners of every used key have to be in as many zones as there are,
-//! or as there are owners. The zones are those of the configuration, not those that the nodes know of each other.
+//! A ring that puts all replicas in one zone works normally until that zone fails, so only a direct check can
+//! find the bug. The replicas of every used key must span as many zones as possible: the number of zones or
+//! of replicas, whichever is lower. The check uses the configured zones, not the nodes' view of them.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::check::invariants::{Invariant, Violation};
 
-/// Checks the zones of the owners of each key, in a cluster with so many zones.
+/// Checks the zones of each key's replicas, in a cluster with `zones` zones.
 #[must_use]
 pub fn check<'a>(zones: usize, keys: impl IntoIterator<Item = (&'a Bytes, Vec<usize>)>) -> Option<Violation> {
     keys.into_iter().find_map(|(key, of_owners)| {

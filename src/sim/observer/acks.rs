@@ -1,4 +1,4 @@
-//! Compares the nodes that answers to writes name with the disks of those nodes.
+//! Checks that the nodes named in a write response have the write on disk.
 
 use super::{ObservedHost, Observer};
 use crate::check::invariants::{Invariant, Violation};
@@ -21,7 +21,7 @@ impl Observer {
         observed.inserts.insert(request, insert.w.of(self.owners));
     }
 
-    /// Checks the answer to an insert, which names no nodes: enough disks have each committed entry.
+    /// Checks that enough disks have each committed entry of a bulk insert, whose response names no nodes.
     pub(in super::super) fn inserted(
         &mut self,
         host: usize,
@@ -50,7 +50,8 @@ impl Observer {
         }
     }
 
-    /// Checks an answer that names these hosts as having the write; `owners` are the hosts of the key's owners.
+    /// Checks the hosts that a response names as having the write. `owners` are the hosts of the key's
+    /// replicas.
     pub(in super::super) fn named(
         &mut self,
         now: Moment,
@@ -60,14 +61,15 @@ impl Observer {
     ) {
         let Some(&key) = self.writes.get(&dot) else { return };
         let writes_of_key = &self.key_writes[key];
-        // A machine that lost its disk, or the record, gets it back from the other owners.
+        // A machine that lost its disk or this record gets it back from the other replicas.
         let has_all_records =
             |host: usize| !self.hosts[host].has_lost_a_disk && !self.hosts[host].damaged_keys.contains(&key);
         for (host, named) in named.filter(|(host, _)| has_all_records(*host)) {
             self.acks_checked += 1;
             let held = self.hosts[host].on_disk(key);
             let is_delivered = || {
-                // Invariant 10 has checked the replicas at the removal. A ring change may have added one since.
+                // Invariant 10 checked the replicas when the hint was removed. A ring change may have added
+                // one since.
                 let replica = self.hosts[host].replicas.get(&key);
                 if replica.is_some_and(|replica| replica.delivered.covers(dot)) {
                     return true;

@@ -1,4 +1,5 @@
-//! Writes of clones and zombies. Their disks are not checked, but their records may spread to other nodes.
+//! Tracks the writes of clones and zombies. Their disks are not checked, but their records may spread to
+//! other nodes.
 
 use super::{DiskOperation, Observer};
 use crate::protocol::causality::{Applied, Change};
@@ -16,9 +17,9 @@ impl Observer {
         self.duplicate_puts = puts.collect();
     }
 
-    /// A second process sends a request to its disk.
+    /// A clone or zombie sends a request to its disk.
     pub(in super::super) fn duplicate_disk_requested(&mut self, ticket: Ticket, request: &DiskRequest) {
-        // An earlier process may have ended with this ticket pending.
+        // An earlier process may have exited with this ticket pending.
         self.duplicate_puts.remove(&ticket);
         let DiskRequest::Update { key, change, .. } = request else { return };
         let key = self.number(key);
@@ -32,7 +33,8 @@ impl Observer {
         }
     }
 
-    /// Its disk replies. A put that was refused, or that adopted an earlier attempt, has written nothing under its dot.
+    /// The disk of a clone or zombie replies. A put that was refused, or that adopted an earlier attempt,
+    /// wrote nothing under its dot.
     pub(in super::super) fn duplicate_disk_replied(&mut self, reply: &DiskReply) {
         if let DiskReply::Applied { ticket, applied, .. } = reply
             && let Some((key, write)) = self.duplicate_puts.remove(ticket)

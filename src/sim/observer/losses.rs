@@ -1,4 +1,4 @@
-//! What disks lose: all of it, single records, and what a crash takes before it was durable.
+//! Tracks data loss: whole disks, single records, and unsynced data in a crash.
 
 use std::rc::Rc;
 
@@ -17,13 +17,13 @@ impl Observer {
         self.hosts[host].has_lost_a_disk = true;
     }
 
-    /// Notes that a record in the store of a machine is damaged or missing.
+    /// Notes that a stored record is corrupt or missing.
     pub(in super::super) fn record_damaged(&mut self, host: usize, key: &Bytes) {
         let key = self.number(key);
         self.hosts[host].damaged_keys.insert(key);
     }
 
-    /// A node drops the damaged records of a slot, so those that are not in the log are gone.
+    /// A node drops the corrupt records of a slot. They are gone unless the log still has them.
     pub(super) fn slot_discarded(&mut self, host: usize, ticket: Ticket, slot: Slot) {
         let lost =
             self.hosts[host].damaged_keys.iter().filter(|key| Slot::of_key(&self.key_names[**key]) == slot);
@@ -42,19 +42,19 @@ impl Observer {
         }
     }
 
-    /// A node starts with what its disk has kept.
+    /// A node starts from whatever survived on its disk.
     pub(in super::super) fn started(&mut self, host: usize, id: NodeId) {
         let observed = &mut self.hosts[host];
         for replica in observed.replicas.values_mut() {
-            // What an earlier crash may have kept is unknown until the record is seen, however many starts there
-            // are until then.
+            // We cannot know what survived an earlier crash until the record is observed, even after several
+            // restarts.
             replica.may_be_gone &= !replica.is_current;
             replica.is_current = false;
         }
         for (lsn, key, summary) in observed.unsynced.drain(..) {
             let Some(replica) = observed.replicas.get_mut(&key) else { continue };
             if lsn <= observed.synced {
-                // It was seen after its entry had been synced, so no further sync reported it.
+                // The record was observed after its entry was synced, so no later sync reported it.
                 replica.durable = summary;
             } else if !summary.extends(&replica.durable) {
                 replica.may_be_gone = true;
@@ -64,7 +64,7 @@ impl Observer {
             replica.applied = replica.durable.clone();
         }
         for (_, key, requested) in observed.pending.drain(..) {
-            // The disk may have executed the request, and the crash may have kept it.
+            // The disk may have executed the request, and the result may have survived the crash.
             if matches!(
                 requested,
                 DiskOperation::Remove | DiskOperation::Reap | DiskOperation::Compact | DiskOperation::Mend

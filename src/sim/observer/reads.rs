@@ -1,5 +1,5 @@
-//! Follows the reads that a node coordinates: the replies that each of them received, and whether the answer
-//! follows from them.
+//! Tracks the reads that a node coordinates, and checks each response against the replies that the read
+//! received.
 
 use std::collections::BTreeSet;
 
@@ -25,22 +25,23 @@ pub(in crate::sim) enum Origin {
 
 /// The reads that one node coordinates.
 ///
-/// Messages are assigned to a read by the input that causes them: a node begins a read while it handles one input,
-/// with a request to its own disk or to other owners. In the first case its request number shows when the disk's reply
-/// makes it ask other owners. If it asks them at another time, and several reads match, none of them is checked.
+/// A message is attributed to a read by the input that caused it. A node starts a read while handling a
+/// single input, by sending a request either to the local disk or to other replicas. In the first case, the
+/// request id becomes known when the disk's reply makes the node contact other replicas. If it contacts them
+/// at any other time and several reads match, none of those reads is checked.
 #[derive(Default)]
 pub(super) struct Reads {
     own: Option<NodeId>,
     active: Vec<ActiveRead>,
-    /// The read that the current input begins, if it begins one.
+    /// The read that the current input starts, if any.
     beginning: Option<ActiveRead>,
-    /// The ticket of the own read that the current input replies to.
+    /// The ticket of the local read that the current input replies to.
     replied: Option<Ticket>,
-    /// Whether the current input can make a read ask more owners. Requests to owners at any other time belong to
-    /// something else.
+    /// Whether the current input can make a read contact more replicas. Requests sent at any other time do
+    /// not belong to a read.
     may_ask_more: bool,
-    /// Whether the current input can restart reads because the slot has another digest. Which request belongs to
-    /// which read is not visible then.
+    /// Whether the current input can restart reads because the slot digest changed. Requests cannot be
+    /// attributed to reads in that case.
     may_begin_anew: bool,
     numbers: BTreeSet<RequestId>,
 }
@@ -52,9 +53,9 @@ struct ActiveRead {
     since: Moment,
     ticket: Option<Ticket>,
     request: Option<RequestId>,
-    /// The first record that the own disk has replied with.
+    /// The first record that the local disk returned.
     own_record: Option<Record>,
-    /// Whether it may have asked owners under an unknown request number, so that it cannot be checked.
+    /// Whether the read cannot be checked, e.g. because it may have used an unknown request id.
     is_unclear: bool,
     replies: Replies,
 }
@@ -86,12 +87,13 @@ impl Reads {
         });
     }
 
-    /// The current input can make reads ask more owners: a deadline, a refusal, or a lost record.
+    /// Notes that the current input (a deadline, a refusal or a lost record) can make reads contact more
+    /// replicas.
     pub(super) fn may_ask_more(&mut self) {
         self.may_ask_more = true;
     }
 
-    /// After the current input the node may use another ring.
+    /// Notes that the current input may switch the node to a new ring.
     pub(super) fn may_begin_anew(&mut self) {
         self.may_begin_anew = true;
     }
@@ -129,19 +131,19 @@ impl Reads {
         }
     }
 
-    /// The node asks its own disk.
+    /// The node reads from the local disk.
     pub(super) fn reads_own(&mut self, ticket: Ticket, key: &Bytes) {
         self.begin_anew(key);
         if let Some(begun) = self.beginning.as_mut().filter(|begun| begun.key == *key) {
             begun.ticket = Some(ticket);
         } else {
-            // A read whose own reply was from before a round of reaping asks again.
+            // A read is repeated if its local reply predates a GC round.
             let these = self.active.iter_mut().filter(|active| active.key == *key);
             these.for_each(|active| active.is_unclear = true);
         }
     }
 
-    /// The node asks another owner.
+    /// The node sends a fetch to another replica.
     pub(super) fn fetches(&mut self, request: RequestId, key: &Bytes) {
         self.begin_anew(key);
         let is_new = self.numbers.insert(request);
@@ -162,7 +164,7 @@ impl Reads {
         }
     }
 
-    /// The node's own disk replied.
+    /// The local disk replied.
     pub(super) fn own_read(&mut self, ticket: Ticket, record: Option<&Record>) {
         let Some(own) = self.own else { return };
         self.replied = Some(ticket);
@@ -173,8 +175,8 @@ impl Reads {
         }
     }
 
-    /// An owner replied with a hash, which can only stand for the node's own record. Whether the owner really has that record
-    /// shows in what clients see.
+    /// A replica confirmed a hash, which must be that of the local record. The client history checks whether
+    /// the replica really has that record.
     pub(super) fn equal(&mut self, from: NodeId, equal: &Equal) {
         if let Some(active) = self.active.iter_mut().find(|active| active.request == Some(equal.request))
             && let Some(own) = active.own_record.as_ref().filter(|own| own.hash(&active.key) == equal.hash)
@@ -183,7 +185,7 @@ impl Reads {
         }
     }
 
-    /// An owner replied. Returns the key, if a read waits for the reply.
+    /// A replica replied. Returns the key if a read is waiting for this reply.
     pub(super) fn fetched(
         &mut self,
         from: NodeId,
@@ -192,13 +194,14 @@ impl Reads {
         raised: ReapEpoch,
     ) -> Option<Bytes> {
         let active = self.active.iter_mut().find(|active| active.request == Some(request))?;
-        // The answer depends on the time that the node believes it is, or is a sum.
+        // The result of such a record depends on node time, or is a sum.
         active.is_unclear |= record.is_some_and(|record| record.format() > 1);
         active.replies.add(from, record, raised);
         Some(active.key.clone())
     }
 
-    /// The node answers a read. If the answer is wrong, returns the key, the start of the read and what is wrong.
+    /// The node responds to a read. If the response is wrong, returns the key, the read's start time and a
+    /// description.
     pub(super) fn answered(
         &mut self,
         origin: Origin,
@@ -206,8 +209,9 @@ impl Reads {
         opened: ContextSecret<'_>,
     ) -> Option<(Bytes, Moment, String)> {
         let Answer::Read(read) = answer else { return None };
-        // A duplicated message began two reads of one origin, and this is the answer of either. The first answer
-        // has to match one of them; for the remaining read it is unknown which replies belong to it.
+        // A duplicated message starts two reads with the same origin, and this response may belong to either.
+        // The first response must match one of them. The other read cannot be checked, because we do not know
+        // which replies are its own.
         let (mut these, others): (Vec<ActiveRead>, Vec<ActiveRead>) =
             std::mem::take(&mut self.active).into_iter().partition(|active| active.origin == origin);
         self.active = others;
@@ -219,7 +223,7 @@ impl Reads {
     }
 }
 
-/// What is wrong with the answer, if it matches none of these reads.
+/// Describes the mismatch if the response matches none of these reads.
 fn wrong_with(
     these: &[ActiveRead],
     read: &ReadAnswer,

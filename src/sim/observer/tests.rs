@@ -46,7 +46,7 @@ impl Scene {
         self.happens(host, Input::Disk(DiskReply::Applied { ticket, slot: Slot::default(), lsn, applied }));
     }
 
-    /// A client requests a write from a node, and its disk executes it on `current`.
+    /// Simulates a client write that the host's disk applies to `current`.
     fn writes(&mut self, host: usize, current: &Record, put: &Put) -> Record {
         let write = crate::protocol::wire::client::Write {
             key: KEY,
@@ -204,7 +204,8 @@ fn reports_write_both_coordinated_and_forwarded() {
     assert_eq!(scene.reported(), [Invariant::RepairOnlyAdds]);
 }
 
-/// A read of two owners through the first, which holds `own` while the other one holds `other`, answered with `shown`.
+/// Simulates a read of two replicas. The coordinator holds `own`, the other replica holds `other`, and the
+/// client gets `shown`.
 fn read(own: &Record, other: &Record, shown: &Record) -> Vec<Invariant> {
     let mut scene = Scene::new();
     for dot in [dot(1), dot(102)] {

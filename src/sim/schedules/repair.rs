@@ -1,4 +1,4 @@
-//! Schedules about repair: rounds of reaping, hints, lost disks and old copies of disks.
+//! Schedules that exercise repair: tombstone GC, hints, lost disks and restored backups.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::{Content, MAJORITY, Roles, Step, Trigger};
 use crate::protocol::rng::Rng;
 use crate::protocol::wire::client::Level;
 
-/// All owners forget a deletion, one of them crashes meanwhile, and the key is created again.
+/// The replicas garbage-collect a tombstone, one of them crashes meanwhile, and the key is recreated.
 pub(super) fn reap_and_recreate(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     let mut steps = vec![
@@ -35,7 +35,7 @@ pub(super) fn reap_and_recreate(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     steps
 }
 
-/// A hint is delivered after its value was deleted, and the node that keeps it crashes before that.
+/// A hint holder crashes, and delivers its hint only after the value has been deleted.
 pub(super) fn late_hint(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     let keeper = roles.others.first().copied().unwrap_or(b);
@@ -60,7 +60,7 @@ pub(super) fn late_hint(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     ]
 }
 
-/// An owner loses its disk, and as soon as it has all records back, one of the owners that sent them crashes.
+/// A replica loses its disk. As soon as it has rebuilt, one of the replicas that it copied from crashes.
 pub(super) fn refilled_owner(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     let mut steps = vec![
@@ -76,8 +76,9 @@ pub(super) fn refilled_owner(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     steps
 }
 
-/// Of five owners the coordinator and one other have a write. The other one loses its disk, and is refilled from owners that
-/// lack the write. Then one of those gets it, too. A client reads from the rest.
+/// Two of five replicas have a write: the coordinator and one other. The other loses its disk, and rebuilds
+/// from replicas that are missing the write. One of those then receives the write, and a client reads from
+/// the remaining three.
 pub(super) fn acknowledged_and_lost(roles: &Roles, _: &mut Rng) -> Vec<Step> {
     let &[a, b, c, d, e] = &roles.owners[..] else { return Vec::new() };
     vec![
@@ -99,7 +100,7 @@ pub(super) fn acknowledged_and_lost(roles: &Roles, _: &mut Rng) -> Vec<Step> {
     ]
 }
 
-/// An owner starts from a copy of its disk that was made before the last write.
+/// A replica starts from a copy of its disk that predates the last write.
 pub(super) fn old_copy(roles: &Roles, _: &mut Rng) -> Vec<Step> {
     let [a, _, c] = roles.three();
     let mut steps = vec![
@@ -116,7 +117,7 @@ pub(super) fn old_copy(roles: &Roles, _: &mut Rng) -> Vec<Step> {
     steps
 }
 
-/// As soon as an owner has all records back, it must serve as well as the others.
+/// Checks that a replica can stand in for the others as soon as it has rebuilt.
 fn after_refill(roles: &Roles, host: usize) -> [Step; 8] {
     let [a, b, _] = roles.three();
     [

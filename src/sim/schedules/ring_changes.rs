@@ -1,4 +1,4 @@
-//! Schedules about ring changes: writes that only some of the owners have when the owners change.
+//! Schedules for ring changes, with writes that only some replicas have when the replica set changes.
 
 use std::time::Duration;
 
@@ -7,8 +7,9 @@ use super::super::workload::Task;
 use super::{Content, MAJORITY, Roles, Step, Trigger};
 use crate::protocol::rng::Rng;
 
-/// An owner leaves after a write that another owner misses. The node that comes instead has copied the key before, and sleeps
-/// through the joint stage. After the change a read asks those two.
+/// A replica leaves after a write that another replica missed. Its successor copied the key before the write,
+/// and is paused throughout the joint stage. After the change, a read goes to the two nodes that missed the
+/// write.
 pub(super) fn write_after_the_copying(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     let next = roles.others.first().copied().unwrap_or(c);
@@ -31,8 +32,8 @@ pub(super) fn write_after_the_copying(roles: &Roles, rng: &mut Rng) -> Vec<Step>
     ]
 }
 
-/// An owner leaves, and two former owners do not learn of the end of the change. A client writes to the new ones, another
-/// one reads from the former ones.
+/// A replica leaves, and two old replicas do not learn that the change has finished. One client writes to the
+/// new replicas, and another reads from the old ones.
 pub(super) fn former_owners_stay_behind(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     let others: Vec<usize> = roles.others.iter().copied().chain([c]).collect();
@@ -52,8 +53,9 @@ pub(super) fn former_owners_stay_behind(roles: &Roles, rng: &mut Rng) -> Vec<Ste
     ]
 }
 
-/// A coordinator misses the joint stage, and another former owner does not. The coordinator writes to both when the new
-/// owners have copied the key. A client reads from those after the change.
+/// A coordinator misses the joint stage, but another old replica does not. The coordinator writes to the two
+/// of them after the new replicas have copied the key. After the change, a client reads from the new
+/// replicas.
 pub(super) fn coordinator_stays_behind(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, _] = roles.three();
     let mut steps = vec![
@@ -69,8 +71,8 @@ pub(super) fn coordinator_stays_behind(roles: &Roles, rng: &mut Rng) -> Vec<Step
     steps
 }
 
-/// Two owners hear nothing of the joint stage. The new owners copy the key from them, and one of the two writes it
-/// afterwards. A client reads from the new owners after the change.
+/// Two replicas never learn of the joint stage. The new replicas copy the key from them, and one of the two
+/// then writes it. After the change, a client reads from the new replicas.
 pub(super) fn sources_stay_behind(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     let mut steps = vec![
@@ -85,7 +87,8 @@ pub(super) fn sources_stay_behind(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     steps
 }
 
-/// Two former owners are cut off, and one of them writes. After the change a client reads from the new owners.
+/// Two old replicas are partitioned from the rest, and one of them writes. After the change, a client reads
+/// from the new replicas.
 fn write_unseen(roles: &Roles) -> [Step; 6] {
     let [a, b, c] = roles.three();
     let others: Vec<usize> = roles.others.iter().copied().chain([c]).collect();
@@ -99,7 +102,8 @@ fn write_unseen(roles: &Roles) -> [Step; 6] {
     ]
 }
 
-/// A member votes on a version of the ring, loses power, and starts from a copy of its disk that was made before.
+/// A member votes on a ring version, loses power, and restarts from a copy of its disk that predates the
+/// vote.
 pub(super) fn voter_comes_back_from_a_copy(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     let voted = [Trigger::Prepares(b), Trigger::Joint(b), Trigger::Changed(b)][rng.index(3)];

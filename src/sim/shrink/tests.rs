@@ -1,10 +1,10 @@
-//! Reductions of runs with planted bugs.
+//! Shrinks runs with planted bugs.
 
 use super::super::planted::{PlantMode, Planted};
 use super::*;
 
-/// A run in which the bug is found, and the violated invariant. A wrong outcome has to be found as such, before its
-/// consequences.
+/// Finds a run that detects the bug, and the invariant that it violates. A wrong outcome must be detected
+/// directly, not through its consequences.
 fn failing(planted: Planted) -> (Options, Invariant) {
     let is_it = |invariant| planted != Planted::UnknownAsNotApplied || invariant == Invariant::Outcomes;
     let mut seeds =
@@ -26,7 +26,7 @@ fn shrunk(planted: Planted) -> Shrunk {
     .expect("it fails");
     assert!(weights.is_sorted_by(|before, after| after <= before), "progress never goes back");
     println!("{} -> {} in {} runs\n{}", shrunk.before, shrunk.after, shrunk.runs, shrunk.report);
-    // The printed options repeat the run.
+    // The printed options reproduce the run.
     let again = super::super::run_checked(&shrunk.report.options);
     assert!(again.violations.iter().any(|violation| violation.invariant == invariant));
     assert_eq!(again.trace_hash, shrunk.report.trace_hash);

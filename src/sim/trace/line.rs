@@ -23,22 +23,22 @@ pub struct Line {
 pub enum Topic {
     /// A fault, a start, a stop.
     Fault,
-    /// A request of a client.
+    /// A client request.
     Asked,
-    /// An answer to a client.
+    /// A response to a client.
     Answered,
     /// A message, when it is sent.
     Sent,
     /// A message, when it arrives.
     Received,
-    /// A reply of a disk.
+    /// A disk reply.
     Disk,
     /// Anything else.
     Other,
 }
 
 impl Line {
-    /// A line from a text that may begin with the name of a node or client.
+    /// Builds a line from `text`. A leading node or client name becomes `who`.
     pub(super) fn with_subject(at: Moment, topic: Topic, text: String) -> Line {
         let is_name = |word: &str| {
             let number = word.strip_prefix(['n', 'c']).unwrap_or("");

@@ -16,7 +16,7 @@ use crate::protocol::wire::client::{Answer, Request};
 use crate::protocol::wire::insert::InsertMessage;
 use crate::protocol::wire::peer::PeerMessage;
 
-/// Messages that take longer, in microseconds, are marked as late when they are sent.
+/// Messages with a longer delay are marked as late when they are sent.
 const LATE_MICROS: u64 = 50_000;
 
 /// Maps replies, which name no key, to the keys of their requests.
@@ -26,11 +26,11 @@ pub(super) struct ReplyKeys {
     requests: BTreeMap<(usize, u64), Bytes>,
     /// Requests to disks: (host, ticket).
     tickets: BTreeMap<(usize, u64), Bytes>,
-    /// What each host holds of the recorded key.
+    /// Each host's record of the recorded key.
     pub(super) disk_contents: BTreeMap<usize, DiskContent>,
 }
 
-/// What a disk holds of the recorded key.
+/// A disk's record of the recorded key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in super::super) struct DiskContent {
     /// In memory and visible to readers; lost by a crash.
@@ -50,14 +50,14 @@ pub(in super::super) enum SendOutcome {
 }
 
 impl Trace {
-    /// A client asks a node.
+    /// A client sends a request to a node.
     pub(in super::super) fn asked(&mut self, at: Moment, client: usize, to: usize, request: &Request) {
         let who = || format!("c{} -> {}", client + 1, host::name(to));
         let about = key_of_request(request).map_or(About::Chatter, |key| About::Key(key));
         self.tell(at, about, Topic::Asked, who, || show_request(request));
     }
 
-    /// A node answers a client, about `key` if it is known.
+    /// A node responds to a client. `key` is the request's key, if known.
     pub(in super::super) fn answered(
         &mut self,
         at: Moment,
@@ -71,7 +71,7 @@ impl Trace {
         self.tell(at, about, Topic::Answered, who, || show_answer(answer));
     }
 
-    /// A node sends another one a message.
+    /// A node sends a message to a peer.
     pub(in super::super) fn sent(
         &mut self,
         at: Moment,
@@ -102,7 +102,7 @@ impl Trace {
         });
     }
 
-    /// A node receives a message of another one.
+    /// A node receives a message from a peer.
     pub(in super::super) fn received(
         &mut self,
         at: Moment,
@@ -119,7 +119,7 @@ impl Trace {
         self.tell(at, about, Topic::Received, who, || show_message(message));
     }
 
-    /// A node asks its disk.
+    /// A node sends a request to its disk.
     pub(in super::super) fn disk_asked(&mut self, index: usize, ticket: Ticket, request: &DiskRequest) {
         if !self.records_keys() {
             return;
@@ -155,7 +155,7 @@ impl Trace {
         }
     }
 
-    /// A process ended: what was not durable is lost, or not known to be there.
+    /// A process exited. Anything that was not durable may have been lost.
     pub(in super::super) fn disk_closed(&mut self, index: usize) {
         self.reply_keys.tickets.retain(|(host, _), _| *host != index);
         self.reply_keys.requests.retain(|(host, _), _| *host != index);
@@ -165,12 +165,12 @@ impl Trace {
         }
     }
 
-    /// What each host holds of the recorded key, as far as it was observed.
+    /// Each host's last observed record of the recorded key.
     pub(in super::super) fn disk_contents(&self) -> Vec<(usize, DiskContent)> {
         self.reply_keys.disk_contents.iter().map(|(host, content)| (*host, content.clone())).collect()
     }
 
-    /// The key that a message concerns; for a reply that of the request, which `asker` sent.
+    /// The key that a message concerns. For a reply, this is the key of the request that `asker` sent.
     fn key_in(&self, asker: usize, message: &PeerMessage) -> Option<Bytes> {
         if let Some(key) = key_of(message) {
             return Some(key.clone());
@@ -206,7 +206,7 @@ impl DiskContent {
     }
 }
 
-/// The number that connects a request with its reply; `None` for messages without a reply.
+/// The id that links a request to its reply. `None` for messages that have no reply.
 fn number_of(message: &PeerMessage) -> Option<u64> {
     let request = match message {
         PeerMessage::Replicate { request, .. }

@@ -1,4 +1,4 @@
-//! A client that adds to counters, under some seeds, deletes them, and reads them.
+//! A client that increments, deletes and reads counters. Enabled for some seeds.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,16 +13,15 @@ use crate::protocol::rng::Rng;
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::{Answer, Code, Level, Outcome, Read, Request, Write};
 
-/// Separates these random numbers from all others, so that those do not depend on them.
+/// Selects this client's independent random stream.
 pub(super) const STREAM: u64 = 0x636f_756e;
 
-/// How long the client waits for an answer.
+/// How long the client waits for a response.
 const PATIENCE: Duration = Duration::from_millis(700);
 
-/// The most attempts of an addition.
+/// The maximum number of attempts per increment.
 const ATTEMPTS_MAX: u32 = 8;
 
-/// The client.
 pub(super) struct Adder {
     rng: Rng,
     requests: u64,
@@ -32,27 +31,28 @@ pub(super) struct Adder {
     is_stopped: bool,
 }
 
-/// The operation that is under way.
+/// The operation in flight.
 enum Awaited {
-    /// The counter, by its place in the history, and when the read was sent.
+    /// The counter's index in the history, and when the read was sent.
     Read(usize, Moment),
-    /// The place of the counter. A deletion has one attempt.
+    /// The counter's index. Deletes are not retried.
     Deletion(usize),
     Addition(Attempts),
 }
 
-/// The attempts of an addition. All that may have an effect go to one node, as those of the client library do.
+/// The attempts of an increment. As in the client library, all attempts that may take effect go to the same
+/// node.
 struct Attempts {
-    /// The place of the counter.
+    /// The counter's index in the history.
     counter: usize,
-    /// The place of the addition; `None` if it adds zero, which nobody can miss. Such additions fill the counter with
-    /// subtotals.
+    /// The increment's index. `None` for an increment by zero, which is not checked and only serves to fill
+    /// the counter with partial sums.
     addition: Option<usize>,
     host: usize,
     operation: OperationId,
-    /// The first request.
+    /// The id of the first request.
     first: u64,
-    /// The requests that may have an effect.
+    /// The requests that may take effect.
     in_doubt: BTreeSet<u64>,
     sent: u32,
 }
@@ -85,7 +85,7 @@ impl Adder {
         }
     }
 
-    /// The request of the next attempt.
+    /// Builds the request for the next attempt.
     fn attempt(&mut self, attempts: &mut Attempts, history: &History, hosts: usize) -> Request {
         if attempts.in_doubt.is_empty() && attempts.sent > 0 {
             attempts.host = self.rng.index(hosts);
@@ -114,7 +114,7 @@ impl Adder {
         }
     }
 
-    /// An addition that nobody will answer any more.
+    /// Stops waiting for the current increment and records its outcome.
     fn give_up(&mut self, now: Moment, history: &mut History) {
         if let Some(Awaited::Addition(attempts)) = self.awaited.take() {
             let is_unknown = !attempts.in_doubt.is_empty();
@@ -128,7 +128,7 @@ impl Adder {
     }
 }
 
-/// A delete without a context: it reads first, and deletes what it has read.
+/// A delete without a context. The coordinator reads the key and deletes what it finds.
 fn delete(key: Bytes, operation: OperationId) -> Request {
     Request::Write(Write {
         key,
@@ -195,7 +195,7 @@ impl Probe for Adder {
             }
         };
         self.awaited = Some(next);
-        // Nodes give up later than the client, which tries again meanwhile.
+        // The node's deadline outlasts the client's, so retries overlap with earlier attempts.
         let deadline_ms = 4 * PATIENCE.as_millis() as u32;
         actions.push(ClientAction::Ask { client, host, id: self.requests, deadline_ms, request });
         Some(cluster.now + PATIENCE)

@@ -1,14 +1,14 @@
-//! Runs in which listing a slot takes several pages.
+//! Forces slot listings to span several pages.
 //!
-//! Keys are spread over 16,384 slots, and a page holds hundreds of keys, so in most runs no slot has a second page,
-//! and bugs in paging are not found. Under some seeds the most used keys share two slots, and a disk returns a few
-//! keys at a time.
+//! Keys are spread over 16,384 slots and a page holds hundreds of keys, so normally no slot has a second page
+//! and paging bugs go unnoticed. For some seeds, the hottest keys therefore share two slots, and disks return
+//! only a few keys at a time.
 
 use bytes::Bytes;
 
 use crate::protocol::rng::Rng;
 
-/// Numbers of keys that fall into the slots of `k0` and `k1`, alternately.
+/// Key numbers that hash alternately to the slots of `k0` and `k1`.
 const CROWDED: [u32; 64] = [
     0, 1, 35_733, 9_049, 36_128, 23_238, 40_117, 32_224, 48_205, 37_636, 93_352, 46_513, 99_662, 61_223,
     103_539, 63_617, 105_996, 67_400, 108_364, 102_132, 112_483, 116_678, 115_271, 169_393, 129_818, 185_145,
@@ -18,13 +18,13 @@ const CROWDED: [u32; 64] = [
     413_435, 440_587, 452_410, 445_135, 468_635,
 ];
 
-/// Seeds in a thousand with crowded slots.
+/// The fraction of seeds with crowded slots.
 const CROWDED_PER_MILLE: u32 = 150;
 
-/// Separates these random numbers from all others, so that those do not depend on them.
+/// Selects an independent random stream.
 const STREAM: u64 = 0x7061_6765;
 
-/// The most keys that a disk lists at a time under this seed; `None` if slots are not crowded.
+/// The page size for this seed, or `None` if its slots are not crowded.
 pub(super) fn draw(seed: u64) -> Option<usize> {
     let mut rng = Rng::from_number(seed ^ STREAM);
     rng.chance(CROWDED_PER_MILLE).then(|| rng.between(1, 5) as usize)

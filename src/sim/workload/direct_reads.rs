@@ -1,4 +1,5 @@
-//! A client that reads directly from owners, under some seeds. It never falls back on a coordinator: other clients ask those.
+//! A client that reads directly from replicas. Enabled for some seeds. It never falls back to a coordinator,
+//! because the other clients cover that path.
 
 use std::time::Duration;
 
@@ -13,19 +14,19 @@ use crate::protocol::rng::Rng;
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::{Answer, DirectRead, Level, Request};
 
-/// Separates these random numbers from all others, so that those do not depend on them.
+/// Selects this client's independent random stream.
 pub(super) const STREAM: u64 = 0x6469_7265_6374;
 
-/// How long the client waits for the answers.
+/// How long the client waits for the replies.
 const PATIENCE: Duration = Duration::from_millis(300);
 
-/// Keys are drawn from so many of the latest writes, which some owner may have missed.
+/// Keys are chosen from this many recent writes, which some replica may have missed.
 const LATEST: usize = 10;
 
-/// Reads in a thousand that ask any nodes, as a client with an outdated topology would.
+/// The fraction of reads that go to arbitrary nodes, as if the client had a stale topology.
 const MISDIRECTED_PER_MILLE: u32 = 200;
 
-/// The client. Each read is a majority read in the history, so all checkers of reads see it.
+/// Each read is recorded in the history as a majority read, so all read checkers see it.
 pub(super) struct DirectReader {
     rng: Rng,
     requests: u64,
@@ -34,9 +35,9 @@ pub(super) struct DirectReader {
 }
 
 struct PendingRead {
-    /// Its place in the history.
+    /// Its index in the history.
     index: usize,
-    /// The number of its first request.
+    /// The id of its first request.
     first: u64,
     asked: usize,
     answers: Vec<Answer>,
@@ -62,7 +63,8 @@ impl DirectReader {
     }
 }
 
-/// As many hosts as are a majority of the key's owners, according to some node. One may be among them twice.
+/// Picks a majority of the key's replicas, according to a random node. A misdirected read gets the same
+/// number of arbitrary hosts, possibly with duplicates.
 pub(super) fn draw_majority(key: &[u8], cluster: &ClusterView<'_>, rng: &mut Rng) -> Option<Vec<usize>> {
     let view = rng.pick(cluster.hosts)?.process.as_ref()?.node.ring_view()?;
     let owners = view.ring().owners(Slot::of_key(key));

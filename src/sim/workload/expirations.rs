@@ -1,4 +1,5 @@
-//! A client that writes values which expire, under some seeds, and reads them before and after.
+//! A client that writes values with a TTL and reads them before and after they expire. Enabled for some
+//! seeds.
 
 use std::time::Duration;
 
@@ -12,20 +13,19 @@ use crate::protocol::rng::Rng;
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::{Answer, Level, Outcome, Read, Request, Write};
 
-/// Separates these random numbers from all others, so that those do not depend on them.
+/// Selects this client's independent random stream.
 pub(super) const STREAM: u64 = 0x6578_7069;
 
-/// How long the client waits for an answer.
+/// How long the client waits for a response.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// The longest time to live, in milliseconds.
 const TTL_MS_MAX: u64 = 20_000;
 
-/// The client.
 pub(super) struct Expirer {
     rng: Rng,
     requests: u64,
-    /// The value that the last request is about, by its place in the history, and when that was sent.
+    /// The last request's value, as an index into the history, and when the request was sent.
     awaited: Option<(usize, Moment)>,
     /// In the final phase, the next value to read.
     unread: Option<usize>,

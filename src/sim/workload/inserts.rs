@@ -1,4 +1,4 @@
-//! A client that sends bulk inserts, under some seeds: of new keys, and of keys that some client has used.
+//! A client that sends bulk inserts of both new and existing keys. Enabled for some seeds.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -15,23 +15,23 @@ use crate::protocol::time::Moment;
 use crate::protocol::wire::client::{Answer, Insert, Level, Request};
 use crate::protocol::wire::insert::Insertion;
 
-/// Separates these random numbers from all others, so that those do not depend on them.
+/// Selects this client's independent random stream.
 pub(super) const STREAM: u64 = 0x6275_6c6b;
 
-/// How long the client waits for an answer.
+/// How long the client waits for a response.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// The ids of its writes lie behind those of all other clients.
+/// The first write id, above those of all other clients.
 const FIRST_WRITE: u64 = 1_000_000_000;
 
-/// Keys that were used are drawn from so many of the latest operations, which some owner may have missed.
+/// Existing keys are chosen from this many recent operations, which some replica may have missed.
 const LATEST: usize = 20;
 
-/// The client. Each entry is a blind put in the history, so all checkers of writes see it.
+/// Each entry is recorded in the history as a blind put, so all write checkers see it.
 pub(super) struct Inserter {
     rng: Rng,
     requests: u64,
-    /// The places in the history of the entries of the last request, until it has ended.
+    /// The history indexes of the entries of the request in flight.
     awaited: Range<usize>,
     is_stopped: bool,
 }

@@ -1,4 +1,4 @@
-//! A client that lists the keys of the cluster, page by page, under some seeds.
+//! A client that lists the cluster's keys page by page. Enabled for some seeds.
 
 use std::time::Duration;
 
@@ -12,21 +12,19 @@ use crate::protocol::storage::op::KeyRange;
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::{Answer, ListKeys, ListedKeys, Request};
 
-/// Separates these random numbers from all others, so that those do not depend on them.
+/// Selects this client's independent random stream.
 pub(super) const STREAM: u64 = 0x6c69_7374;
 
 /// How long the client waits for a page.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// The client.
 pub(super) struct Lister {
     rng: Rng,
-    /// The number of the last request.
+    /// The id of the last request.
     requests: u64,
     awaited: Option<Awaited>,
     /// Where the next page begins.
     from: Bytes,
-    /// What it does.
     phase: Phase,
 }
 
@@ -38,9 +36,9 @@ struct Awaited {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// It lists one page after the other.
+    /// Listing pages continuously.
     Running,
-    /// It has to get every page once.
+    /// The final phase, in which one full listing must complete.
     Owed,
     Done,
 }

@@ -1,4 +1,5 @@
-//! Clients that exercise particular features, under some seeds, beside those that read and write.
+//! Probes: clients that exercise specific features alongside the ordinary readers and writers. Each is
+//! enabled for some seeds.
 
 use super::additions::Adder;
 use super::direct_reads::DirectReader;
@@ -14,17 +15,17 @@ use crate::protocol::rng::Rng;
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::Answer;
 
-/// Seeds in a thousand with a certain one of these clients.
+/// The fraction of seeds that enable any given probe.
 const PER_MILLE: u32 = 150;
 
-/// The seed of a client's own random numbers under this seed; `None` if the client is not there. Each kind of client has a
-/// `stream`, which separates its random numbers from all others, so that those do not depend on them.
+/// The probe's own seed, or `None` if this run does not enable the probe. Each kind of probe has its own
+/// `stream`, so that it does not affect any other random choices.
 pub(super) fn draw(seed: u64, stream: u64) -> Option<u64> {
     let mut rng = Rng::from_number(seed ^ stream);
     rng.chance(PER_MILLE).then(|| rng.bits())
 }
 
-/// The clients that a run has.
+/// The probes enabled for a run.
 pub(super) fn all(profile: &Profile) -> Vec<Box<dyn Probe>> {
     fn boxed(probe: impl Probe + 'static) -> Box<dyn Probe> {
         Box::new(probe)
@@ -41,9 +42,9 @@ pub(super) fn all(profile: &Profile) -> Vec<Box<dyn Probe>> {
     probes
 }
 
-/// Such a client. It has one operation under way at a time.
+/// A client that exercises a specific feature, with one operation in flight at a time.
 pub(super) trait Probe: Send {
-    /// Sends the next request. Returns when to wake the client again; `None` if it has ended.
+    /// Sends the next request. Returns the next wake-up time, or `None` if the client has finished.
     fn wake(
         &mut self,
         client: usize,
@@ -52,18 +53,18 @@ pub(super) trait Probe: Send {
         actions: &mut Vec<ClientAction>,
     ) -> Option<Moment>;
 
-    /// An answer arrived. Returns when to wake the client again; `None` if nothing waits for the answer.
+    /// Handles a response. Returns the next wake-up time, or `None` to leave the timer unchanged.
     fn answer(&mut self, id: u64, answer: Answer, now: Moment, history: &mut History) -> Option<Moment>;
 
-    /// From now on the cluster is healthy and has to answer.
+    /// From now on the cluster is healthy and must respond.
     fn begin_final_phase(&mut self, history: &mut History);
 
-    /// All other clients have ended the final phase.
+    /// Called when all other clients have finished the final phase.
     fn after_last_write(&mut self, _history: &mut History) {}
 
-    /// The faults are over: the client does nothing before the final phase.
+    /// The safety phase is over. The client stays idle until the final phase.
     fn stop(&mut self);
 
-    /// Whether the cluster owes it nothing any more.
+    /// Whether the client has no required operations left.
     fn is_idle(&self) -> bool;
 }

@@ -1,4 +1,4 @@
-//! The behaviour of the clients in one run, and the limits of the nodes.
+//! Client behaviour and node limits for one run.
 
 use std::time::Duration;
 
@@ -9,75 +9,74 @@ use super::{
 use crate::protocol::config::{HintConfig, Limits, NodeConfig, ReapConfig};
 use crate::protocol::rng::Rng;
 
-/// The behaviour of the clients in one run, and the limits of the nodes, drawn from the seed.
+/// Client behaviour and node limits for one run, derived from the seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::sim) struct Profile {
     pub(in crate::sim) keys: u32,
     /// The longest pause between two operations.
     pub(in crate::sim) think_max: Duration,
-    /// How long a client waits for an attempt before it makes another one.
+    /// How long a client waits for an attempt before retrying.
     pub(in crate::sim) attempt: Duration,
-    /// How long it waits for an operation in all.
+    /// How long it waits for an operation in total.
     pub(in crate::sim) patience: Duration,
-    /// The most attempts of an operation.
+    /// The maximum number of attempts per operation.
     pub(in crate::sim) attempts_max: u32,
-    /// Operations in a thousand with a level other than majority.
+    /// The fraction of operations with a consistency level other than majority.
     pub(in crate::sim) odd_level_per_mille: u32,
-    /// Reads in a thousand that are atomic.
+    /// The fraction of reads that are atomic.
     pub(in crate::sim) atomic_per_mille: u32,
-    /// Writes in a thousand for which hints count.
+    /// The fraction of writes that use a sloppy quorum.
     pub(in crate::sim) sloppy_per_mille: u32,
-    /// Weights: read, read-modify-write, blind put, put with a context kept from earlier, delete, delete without a
-    /// context, write with a context of another key or a damaged one.
+    /// Relative frequencies of: read, read-modify-write, blind put, put with an old context, delete, delete
+    /// without a context, and put with an invalid context.
     pub(in crate::sim) weights: [u64; 7],
-    /// The size limits of the nodes: under some seeds so low that clients reach them.
+    /// The nodes' size limits. Some seeds set them low enough for clients to hit.
     pub(in crate::sim) limits: Limits,
-    /// The most requests in progress at a node: under some seeds very few.
+    /// The limit on requests in flight per node. Very low for some seeds.
     pub(in crate::sim) requests_max: usize,
-    /// How long after the last operation on a key its deletion may be forgotten: under some seeds as soon as
+    /// How long a key must be idle before its tombstone can be garbage-collected. For some seeds, as short as
     /// retries allow.
     pub(in crate::sim) reap_rest: Duration,
-    /// The most bytes of hints at a node: under some seeds hardly any.
+    /// The limit on hint bytes per node. Very low for some seeds.
     pub(in crate::sim) hint_bytes_max: u64,
-    /// The deadline of an operation in the healed core of a cluster, with any number of attempts.
+    /// The deadline for an operation in the healed core, including all retries.
     pub(in crate::sim) core_deadline: Duration,
-    /// The most keys that a disk lists at a time, in runs with crowded slots: see
-    /// [`crowded_slots`](super::crowded_slots).
+    /// The disks' page size in runs with crowded slots; see [`crowded_slots`](super::crowded_slots).
     pub(in crate::sim) page_keys: Option<usize>,
-    /// The seed of a client that lists keys; `None` if there is none.
+    /// The seed of the listing client, if enabled.
     pub(in crate::sim) lister: Option<u64>,
-    /// The seed of a client that writes values which expire; `None` if there is none.
+    /// The seed of the TTL client, if enabled.
     pub(in crate::sim) expirer: Option<u64>,
-    /// Whether the clocks of the nodes agree well enough to check when values expire. Otherwise none does.
+    /// Whether the clocks agree well enough to check expiry. If not, no client uses TTLs.
     pub(in crate::sim) clocks_agree: bool,
-    /// The seed of a client that adds to counters; `None` if there is none.
+    /// The seed of the counter client, if enabled.
     pub(in crate::sim) adder: Option<u64>,
-    /// The seed of clients that write registers on conditions; `None` if there are none.
+    /// The seed of the CAS clients, if enabled.
     pub(in crate::sim) swappers: Option<u64>,
-    /// The seed of a client that watches all keys; `None` if there is none.
+    /// The seed of the watch client, if enabled.
     pub(in crate::sim) watcher: Option<u64>,
-    /// The seed of a client that sends bulk inserts; `None` if there is none.
+    /// The seed of the bulk-insert client, if enabled.
     pub(in crate::sim) inserter: Option<u64>,
-    /// The seed of a client that reads directly from owners; `None` if there is none.
+    /// The seed of the direct-read client, if enabled.
     pub(in crate::sim) direct_reader: Option<u64>,
-    /// The seed of clients that use all features on the same keys; `None` if there are none.
+    /// The seed of the clients that use all features on shared keys, if enabled.
     pub(in crate::sim) sharers: Option<u64>,
-    /// Whether the run waits until all deletions are forgotten, which takes minutes of virtual time.
+    /// Whether the run waits for all tombstones to be garbage-collected, which takes minutes of virtual time.
     pub(in crate::sim) awaits_reaps: bool,
 }
 
-/// Seeds in a thousand that wait until deletions are forgotten.
+/// The fraction of seeds that wait for tombstone GC.
 const REAPS_AWAITED_PER_MILLE: u32 = 100;
 
-/// Separates these random numbers from all others, so that those do not depend on them.
+/// Selects an independent random stream.
 const STREAM: u64 = 0x7265_6170;
 
 impl Profile {
-    /// Draws the behaviour of `clients` that together begin `rate` operations a second. Arguments that are `None`
-    /// are drawn.
+    /// Draws a profile for `clients` clients that start `rate` operations per second in total. Arguments that
+    /// are `None` are chosen at random.
     pub(in crate::sim) fn draw(rng: &mut Rng, keys: Option<u32>, rate: Option<u32>, clients: u32) -> Profile {
         let attempt = rng.between(200, 1_000);
-        // Few keys cause conflicts; with many keys the records of a cluster differ in many places.
+        // Few keys cause conflicts, while many keys make the replicas differ in many places.
         let most = *rng.pick(&[3, 40, 40, 1_000]).unwrap_or(&40);
         let drawn_keys = rng.between(1, most) as u32;
         let drawn_rate = *rng.pick(&[10, 30, 60, 150]).unwrap_or(&30);
@@ -134,7 +133,7 @@ impl Profile {
         profile
     }
 
-    /// Adds what a seed draws from random numbers of its own, so that everything else stays the same without it.
+    /// Adds the choices that use independent random streams, and so do not affect the other draws.
     pub(in crate::sim) fn with_own_draws(self, seed: u64) -> Profile {
         let awaits_reaps = Rng::from_number(seed ^ STREAM).chance(REAPS_AWAITED_PER_MILLE);
         Profile {
@@ -152,7 +151,7 @@ impl Profile {
         }
     }
 
-    /// Uses the default limits of the nodes.
+    /// Resets the node limits to their defaults.
     pub(in crate::sim) fn with_default_bounds(self) -> Profile {
         Profile {
             limits: Limits::default(),
@@ -163,7 +162,7 @@ impl Profile {
         }
     }
 
-    /// Writes the limits into the configuration of a node.
+    /// Applies the limits to a node's configuration.
     pub(in crate::sim) fn bound(&self, config: &mut NodeConfig) {
         config.limits = self.limits;
         config.replication.requests_max = self.requests_max;
@@ -176,5 +175,5 @@ impl Profile {
 /// The default deadline of an operation in the healed core.
 const CORE_DEADLINE: Duration = Duration::from_secs(5);
 
-/// The default limit of a node.
+/// A node's default limit on requests in flight.
 const NODE_REQUESTS_MAX: usize = 4_096;

@@ -1,7 +1,8 @@
-//! Clients that use all features on the same keys, under some seeds.
+//! Clients that use all features on the same keys. Enabled for some seeds.
 //!
-//! Each key gets two [features](Feature) and now and then more: with all of them at once, every key would be a register after a
-//! few operations. The clients often start at the same moment, so that their operations race while the key changes its kind.
+//! Each key gets two [features](Feature), occasionally more. With all of them at once, every key would become
+//! a register within a few operations. The clients often start at the same moment, so that their operations
+//! race while the key changes type.
 
 mod choice;
 
@@ -24,12 +25,12 @@ use crate::protocol::wire::client::{
 };
 use crate::protocol::wire::insert::Insertion;
 
-/// Separates these random numbers from all others, so that those do not depend on them.
+/// Selects these clients' independent random stream.
 pub(super) const STREAM: u64 = 0x7368_6172_6564;
 
 const CLIENTS: u64 = 3;
 
-/// How long a client waits for an answer before it retries.
+/// How long a client waits for a response before retrying.
 const PATIENCE: Duration = Duration::from_millis(700);
 
 const ATTEMPTS_MAX: u32 = 4;
@@ -37,7 +38,8 @@ const ATTEMPTS_MAX: u32 = 4;
 /// Operations start shortly after a multiple of this.
 const BEAT: Duration = Duration::from_millis(250);
 
-/// How long every third key rests halfway through its operations: long enough for tombstone GC under most seeds.
+/// How long every third key is left idle halfway through its operations. For most seeds this is long enough
+/// for tombstone GC.
 const REST: Duration = Duration::from_secs(14);
 
 pub(super) struct Sharer {
@@ -64,7 +66,7 @@ struct Pending {
     host: usize,
     first_request: u64,
     attempts: u32,
-    /// The requests that may have an effect.
+    /// The requests that may take effect.
     in_doubt: BTreeSet<u64>,
     /// Whether a refusal has shown that further attempts are pointless.
     is_refused: bool,
@@ -93,7 +95,8 @@ impl Sharer {
     fn begin(&mut self, cluster: &ClusterView<'_>, history: &mut History) -> Pending {
         let host = self.rng.index(cluster.hosts.len());
         let key = self.unread.unwrap_or_else(|| current_key(history, cluster.now));
-        // Planted bugs are searched with one seed for these clients, so the features depend on the rest of the run too.
+        // The planted-bug search fixes these clients' seed, so make the features depend on the rest of the
+        // run too.
         let began = history.shared_keys[0].operations.first().map_or(cluster.now, |first| first.started);
         let shared = &mut history.shared_keys[key];
         let (action, request) = if self.unread.is_some() {
@@ -190,13 +193,14 @@ impl Pending {
         matches!(self.request, Request::Write(_)) && self.attempts < ATTEMPTS_MAX && !self.is_refused
     }
 
-    /// The outcome if no further answer arrives.
+    /// The outcome if no further response arrives.
     fn outcome(&self) -> Outcome {
         if self.in_doubt.is_empty() { Outcome::NotApplied } else { Outcome::Unknown }
     }
 }
 
-/// The index of the first key that has room for an operation and does not rest. Adds a key if there is none.
+/// The index of the first key that has room for an operation and is not being left idle. Adds a key if there
+/// is none.
 fn current_key(history: &mut History, now: Moment) -> usize {
     let is_open = |(index, key): (usize, &SharedKey)| {
         let is_recent = key.operations.last().is_some_and(|last| now.since(last.started) < REST);
@@ -219,7 +223,7 @@ impl Probe for Sharer {
         actions: &mut Vec<ClientAction>,
     ) -> Option<Moment> {
         if self.requests == 0 {
-            // Planted bugs are searched with one seed for these clients, and different ones for the rest.
+            // The planted-bug search fixes these clients' seed, so mix in the time to vary them between runs.
             self.rng = Rng::from_number(self.rng.bits() ^ cluster.now.0);
         }
         if let Some(pending) = self.pending.as_ref().filter(|pending| !pending.may_retry()) {
@@ -233,7 +237,7 @@ impl Probe for Sharer {
         for (host, request) in self.attempt(&mut pending, cluster) {
             self.requests += 1;
             pending.in_doubt.insert(self.requests);
-            // Nodes give up later than the client, which retries meanwhile.
+            // The node's deadline outlasts the client's, so retries overlap with earlier attempts.
             let deadline_ms = 3 * PATIENCE.as_millis() as u32;
             actions.push(ClientAction::Ask { client, host, id: self.requests, deadline_ms, request });
         }

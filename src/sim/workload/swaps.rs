@@ -1,4 +1,4 @@
-//! Clients that write registers on conditions, and read them, under some seeds.
+//! Clients that read registers and update them with compare-and-set (CAS). Enabled for some seeds.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,33 +15,32 @@ use crate::protocol::rng::Rng;
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::{Answer, Level, Outcome, Read, ReadAnswer, Request, Write, Written};
 
-/// Separates these random numbers from all others, so that those do not depend on them.
+/// Selects these clients' independent random stream.
 pub(super) const STREAM: u64 = 0x7377_6170;
 
-/// How many of these clients there are.
 const CLIENTS: u64 = 3;
 
-/// How long a client waits for an answer before it tries again.
+/// How long a client waits for a response before retrying.
 const PATIENCE: Duration = Duration::from_millis(900);
 
 /// The longest time to live, in milliseconds. Most values are overwritten or read within that time.
 const TTL_MS_MAX: u64 = 5_000;
 
-/// The most attempts of an operation.
+/// The maximum number of attempts per operation.
 const ATTEMPTS_MAX: u32 = 6;
 
-/// How long the clients let some registers rest after a deletion.
+/// How long some registers are left idle after a delete.
 const REST: Duration = Duration::from_secs(5);
 
-/// Operations on a register before the clients go on to the next one; the final reads come on top.
+/// The number of operations on a register before the clients move to the next. Leaves room for the final
+/// reads.
 const OPERATIONS: usize = REGISTER_OPERATIONS_MAX - 2 * CLIENTS as usize;
 
-/// A client.
 pub(super) struct Swapper {
     rng: Rng,
     requests: u64,
     awaited: Option<Attempts>,
-    /// What it has seen last of the newest register.
+    /// The last value and version that the client saw of the newest register.
     seen: Option<(Bytes, u64)>,
     /// The context of the last read or write.
     context: Option<ContextToken>,
@@ -54,18 +53,18 @@ pub(super) struct Swapper {
 
 /// The attempts of an operation.
 struct Attempts {
-    /// The place of the register, and of the operation on it.
+    /// The index of the register in the history, and of the operation on the register.
     place: (usize, usize),
     request: Request,
     nonce: u64,
-    /// When the operation began, by the clock of the first node.
+    /// The operation id, dated by the node that got the first attempt.
     operation: Option<OperationId>,
-    /// The first request.
+    /// The id of the first request.
     first: u64,
     sent: u32,
-    /// The requests that may have an effect.
+    /// The requests that may take effect.
     in_doubt: BTreeSet<u64>,
-    /// What the key has instead, according to an attempt whose condition did not hold.
+    /// The key's current state, as reported by an attempt whose condition failed.
     found: Option<ReadAnswer>,
 }
 
@@ -96,7 +95,7 @@ impl Swapper {
             self.seen = None;
         }
         let register = self.unread.unwrap_or(history.registers.len() - 1);
-        // Some registers begin as plain values, or get one while the first write on a condition is under way.
+        // Some registers start as plain values, or get a plain write while the first CAS is in flight.
         let is_plain = |operation: &RegisterOperation| {
             matches!(operation.action, RegisterAction::Write { expects: None, .. })
         };
@@ -111,7 +110,7 @@ impl Swapper {
         let nonce = self.rng.bits();
         let (recorded, request) = match action {
             None => {
-                // The last reads bring all owners up to date.
+                // The final reads bring all replicas up to date.
                 let r = if self.unread.is_some() { Level::All } else { Level::Majority };
                 (RegisterAction::Read, Request::Read(Read { key, r, atomic: true }))
             }
@@ -160,7 +159,7 @@ impl Swapper {
         }
     }
 
-    /// A value that nobody else writes.
+    /// A unique value.
     fn value(&mut self) -> Bytes {
         Bytes::from(format!("{:016x}", self.rng.bits()))
     }
@@ -174,7 +173,7 @@ impl Swapper {
             };
             register.operations.iter().any(shows)
         };
-        // It takes plain writes as registers do, until all have forgotten that it is one.
+        // The key handles plain writes as a register only until tombstone GC makes it a plain key again.
         let is_surely_one =
             register.operations.iter().any(is_decided) && !register.operations.iter().any(ends);
         match self.seen.as_ref().filter(is_of_register).cloned() {
@@ -191,7 +190,7 @@ impl Swapper {
         }
     }
 
-    /// The operation has this result.
+    /// Ends the current operation with this result.
     fn end(&mut self, result: RegisterResult, now: Moment, history: &mut History) {
         let Some(attempts) = self.awaited.take() else { return };
         let operation = &mut history.registers[attempts.place.0].operations[attempts.place.1];
@@ -211,7 +210,7 @@ impl Swapper {
         }
     }
 
-    /// What is known of an operation that nobody will answer any more.
+    /// Stops waiting for the current operation and records what is known of its outcome.
     fn give_up(&mut self, now: Moment, history: &mut History) {
         let is_unknown = self.awaited.as_ref().is_some_and(|attempts| !attempts.in_doubt.is_empty());
         let result = if is_unknown { RegisterResult::Unknown } else { RegisterResult::NotApplied };
@@ -220,7 +219,7 @@ impl Swapper {
 
     fn written(&mut self, id: u64, written: Written, now: Moment, history: &mut History) {
         let Some(attempts) = &mut self.awaited else { return };
-        // A plain put beside other values is refused, whatever they are.
+        // A blind put to a register is refused whatever the current value is.
         let is_blind =
             matches!(&attempts.request, Request::Write(Write { condition: None, context: None, .. }));
         match (written.outcome, written.found.filter(|_| !is_blind)) {
@@ -251,7 +250,7 @@ impl Swapper {
 /// A write's condition, context and value.
 type Writing = (Option<Condition>, Option<ContextToken>, Option<Bytes>);
 
-/// Whether a write on a condition was done.
+/// Whether the operation is a successful CAS.
 fn is_decided(operation: &RegisterOperation) -> bool {
     let is_conditional = matches!(operation.action, RegisterAction::Write { expects: Some(_), .. });
     is_conditional && matches!(operation.result, RegisterResult::Done(_))
@@ -265,8 +264,8 @@ fn ends(operation: &RegisterOperation) -> bool {
     )
 }
 
-/// Whether the clients let the newest register rest: after a deletion, so that some registers are forgotten before they are
-/// written again.
+/// Whether the newest register should be left idle after a delete, so that some registers are
+/// garbage-collected before they are written again.
 fn rests(history: &History, now: Moment) -> bool {
     let Some(last) = history.registers.last().and_then(|register| register.operations.last()) else {
         return false;
@@ -293,7 +292,7 @@ impl Probe for Swapper {
         actions: &mut Vec<ClientAction>,
     ) -> Option<Moment> {
         if self.requests == 0 {
-            // Planted bugs are searched with one seed for these clients, and different ones for the rest.
+            // The planted-bug search fixes these clients' seed, so mix in the time to vary them between runs.
             self.rng = Rng::from_number(self.rng.bits() ^ cluster.now.0);
         }
         if self.awaited.as_ref().is_some_and(|attempts| attempts.sent >= ATTEMPTS_MAX) {
@@ -321,7 +320,7 @@ impl Probe for Swapper {
         attempts.in_doubt.insert(self.requests);
         let request = attempts.request.clone();
         self.awaited = Some(attempts);
-        // Nodes give up later than the client, which tries again meanwhile.
+        // The node's deadline outlasts the client's, so retries overlap with earlier attempts.
         let deadline_ms = 3 * PATIENCE.as_millis() as u32;
         actions.push(ClientAction::Ask { client, host, id: self.requests, deadline_ms, request });
         Some(cluster.now + PATIENCE)

@@ -1,4 +1,4 @@
-//! Clients that execute given tasks instead of choosing operations themselves.
+//! Clients that execute assigned tasks instead of choosing their own operations.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -11,18 +11,18 @@ use crate::protocol::rng::Rng;
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::{Code, Level, Request};
 
-/// Nodes refuse operations that begin this much later than their own time.
+/// Nodes refuse operations that are dated this far ahead of their node time.
 const FUTURE_REFUSED_AFTER: Duration = Duration::from_secs(10);
 
-/// The hosts that get the attempts of a client.
+/// Where a client sends its attempts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in super::super) enum Route {
-    /// To any host.
+    /// Any host.
     #[default]
     Anywhere,
-    /// Any of these.
+    /// Any of these hosts.
     Among(Vec<usize>),
-    /// These, one attempt each.
+    /// These hosts in order, one attempt each.
     InOrder(Vec<usize>),
 }
 
@@ -30,14 +30,14 @@ pub(in super::super) enum Route {
 pub(in super::super) struct CoreWorkload {
     /// The hosts that coordinate its requests.
     pub(in super::super) hosts: Vec<usize>,
-    /// Keys with a majority of healthy owners.
+    /// Keys with a majority of healthy replicas.
     pub(in super::super) keys: Vec<Bytes>,
 }
 
 /// An operation that a client has to execute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) enum Task {
-    /// Read with this level.
+    /// Read at this consistency level.
     Read(Level),
     /// Write with the context that the client holds.
     Put(Level),
@@ -48,7 +48,7 @@ pub(in super::super) enum Task {
 }
 
 impl Route {
-    /// The host of an attempt, which are counted from 0.
+    /// The host for an attempt. Attempts are numbered from 0.
     pub(super) fn host(&self, attempt: u32, hosts: usize, rng: &mut Rng) -> usize {
         match self {
             Route::Anywhere => rng.index(hosts),
@@ -72,12 +72,12 @@ impl Task {
 }
 
 impl Workload {
-    /// The most requests in progress at a node of this run.
+    /// This run's limit on requests in flight per node.
     pub(in super::super) fn requests_max(&self) -> usize {
         self.profile.requests_max
     }
 
-    /// Whether the run waits until deletions are forgotten.
+    /// Whether the run waits for tombstone GC to finish.
     pub(in super::super) fn awaits_reaps(&self) -> bool {
         self.profile.awaits_reaps
     }
@@ -87,19 +87,21 @@ impl Workload {
         self.history.operations.iter().map(|operation| operation.key.clone()).collect()
     }
 
-    /// Until then clients begin no operations of their own.
+    /// Stops clients from starting unscripted operations before `until`.
     pub(in super::super) fn pause_clients(&mut self, until: Moment) {
         self.idle_until = self.idle_until.max(until);
     }
 
-    /// All clients have ended the final phase, but those that have to see its last write.
+    /// Called when the final phase has ended for all clients except those that must observe its last write.
     pub(in super::super) fn after_last_write(&mut self) {
         self.probes.values_mut().for_each(|probe| probe.after_last_write(&mut self.history));
     }
 
-    /// Begins the final phase: for every key a client writes it once, reads it from all owners until they have
-    /// converged, and compares what they hold. All of it has to succeed. With `checks_anti_entropy`, the records are
-    /// first compared repeatedly, without a read, until they are equal, since a read would repair them.
+    /// Starts the final phase. Each key gets a client that may write it once, then reads it from all replicas
+    /// and compares their records until they converge. All of these operations must succeed.
+    ///
+    /// With `checks_anti_entropy`, the client first waits for the records to become equal without reading the
+    /// key, since a read would repair it.
     pub(in super::super) fn begin_final_phase(
         &mut self,
         now: Moment,
@@ -115,7 +117,7 @@ impl Workload {
         }
         for key in keys {
             let mut script = VecDeque::new();
-            // Only some keys: a write that resolves all siblings would hide earlier failures.
+            // Write only some keys, because a write that resolves all siblings would hide earlier failures.
             if rng.chance(500) {
                 script.extend([Step::Read(Level::Majority), Step::Put].map(|step| (key.clone(), step)));
             }
@@ -132,8 +134,8 @@ impl Workload {
         }
     }
 
-    /// Adds a client for every key that reads, writes and reads again through hosts of the core, each within a
-    /// deadline of its own.
+    /// Adds a client per key that reads, writes and reads again through the core. Each operation has its own
+    /// deadline.
     pub(in super::super) fn begin_core_phase(
         &mut self,
         part: CoreWorkload,
@@ -158,7 +160,8 @@ impl Workload {
         self.clients.len() - 1
     }
 
-    /// Lets such a client abandon its operation and begin this one, with as many attempts as the route has hosts.
+    /// Makes a directed client abandon its current operation and start `task`, with one attempt per host in
+    /// `route`.
     pub(in super::super) fn run_task(
         &mut self,
         client: usize,
@@ -178,21 +181,21 @@ impl Workload {
         self.begin_operation(client, cluster, actions);
     }
 
-    /// Whether the clocks of the nodes in the core differ so much that an operation which one of them dates lies in
-    /// the future of another.
+    /// Whether node times differ so much that an operation dated by one node is in the future for another.
     ///
-    /// The time of a node is the median of the clocks that it hears. When most clocks are wrong by hours, and half
-    /// of the nodes are heard by only some of the others, these medians differ, and nodes refuse operations from
-    /// their future, since those would make records forget the operations that they know. Only a second or later
-    /// attempt can be refused for this reason: the first one carries the time of the node that gets it, and nodes
-    /// to which it is forwarded do not check it again.
+    /// Node time is the median of the clocks that a node hears. If most clocks are off by hours and some
+    /// nodes are heard by only part of the cluster, the medians differ. Nodes refuse operations from the
+    /// future, because those would push the known operations out of a record's deduplication window. Only a
+    /// retry can be refused for this reason: the first attempt carries the time of the node that receives it,
+    /// and is not checked again when it is forwarded.
     pub(super) fn is_time_disputed(&self, client: usize, cluster: &ClusterView<'_>) -> bool {
         if self.clients[client].active.as_ref().is_none_or(|active| active.attempts <= 1) {
             return false;
         }
         let Client { route, active, must_succeed_by, .. } = &self.clients[client];
         let Route::Among(hosts) = route else {
-            // The operation was dated by a node with a wrong clock that had not heard the others yet.
+            // The operation may have been dated by a node with a wrong clock, before that node heard from the
+            // others.
             let Some(Request::Write(write)) = active.as_ref().map(|active| &active.request) else {
                 return false;
             };
@@ -204,15 +207,15 @@ impl Workload {
         earliest.zip(latest).is_some_and(|(earliest, latest)| latest > earliest.plus(FUTURE_REFUSED_AFTER))
     }
 
-    /// Whether a write that the cluster had to complete was refused by a limit that the seed drew very low: for a
-    /// minute, the ids of earlier operations alone can fill a record. With the default limits the write still has
-    /// to succeed.
+    /// Whether a required write was refused only because the seed chose very low limits. For up to a minute,
+    /// the ids of earlier operations alone can fill such a record. With the default limits, the write must
+    /// still succeed.
     pub(super) fn is_full(&self, client: usize, code: Code) -> bool {
         let is_cap = matches!(code, Code::RecordTooLarge | Code::TooManySiblings);
         is_cap && self.clients[client].must_succeed_by.is_some() && self.profile.limits != Limits::default()
     }
 
-    /// The cluster need not complete the current operation; the client continues with the next one.
+    /// Waives the current required operation, and moves the client on to the next.
     pub(super) fn drop_owed_operation(
         &mut self,
         client: usize,
@@ -223,7 +226,7 @@ impl Workload {
         self.start_over(client, now, actions);
     }
 
-    /// Whether a client waits for an answer.
+    /// Whether a client has an operation in flight.
     pub(in super::super) fn is_waiting(&self, client: usize) -> bool {
         self.clients.get(client).is_some_and(|client| client.active.is_some())
     }

@@ -1,4 +1,5 @@
-//! A client that watches all keys, under some seeds. Now and then it pauses, and resumes with nothing but its last checkpoint.
+//! A client that watches all keys. Enabled for some seeds. It occasionally pauses, and resumes from its last
+//! checkpoint with no other state.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,16 +16,15 @@ use crate::protocol::time::Moment;
 use crate::protocol::wire::changes::ChangePage;
 use crate::protocol::wire::client::{Answer, Level, Read, ReadAnswer, Request};
 
-/// Separates these random numbers from all others, so that those do not depend on them.
+/// Selects this client's independent random stream.
 pub(super) const STREAM: u64 = 0x0077_6174_6368;
 
-/// How long the client waits for an answer.
+/// How long the client waits for a response.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// The client.
 pub(super) struct Watcher {
     rng: Rng,
-    /// The number of the last request.
+    /// The id of the last request.
     requests: u64,
     state: WatchState,
     watched: Watched,
@@ -42,11 +42,12 @@ pub(super) struct Watcher {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Running,
-    /// Nobody writes any more: it reads the last changes.
+    /// Writes have stopped, and the client reads the remaining changes.
     CatchingUp,
-    /// It reads all keys, for the checker.
+    /// The client reads all keys for the checker.
     Comparing,
-    /// It reads the changes that its own reads have repaired, and reports the expiries that they have seen.
+    /// The client reads the changes caused by its own read repairs, and reports the expiries that those reads
+    /// saw.
     Ending,
     Stopped,
 }
@@ -116,12 +117,12 @@ impl Probe for Watcher {
             return None;
         }
         if self.requests == 0 {
-            // All runs of a planted bug use the same seed for this client, and should still resume at different times.
+            // The planted-bug search fixes this client's seed, so mix in the time to vary when it resumes.
             self.rng = Rng::from_number(self.rng.bits() ^ cluster.now.0);
         }
         self.requests += 1;
         let request = self.next_request();
-        // Like the client library, it polls now and then during a long run of reads.
+        // Like the client library, poll occasionally during a long series of reads.
         let is_poll = matches!(request, Request::PollChanges(_));
         self.is_poll_due = self.phase != Phase::Comparing && (is_poll || self.rng.chance(100));
         let (host, deadline_ms) = (self.rng.index(cluster.hosts.len()), PATIENCE.as_millis() as u32);
@@ -183,7 +184,7 @@ impl Probe for Watcher {
     }
 
     fn after_last_write(&mut self, history: &mut History) {
-        // The answer to a poll that is under way may lack the last writes.
+        // Discard any poll in flight, because its response may miss the last writes.
         self.requests += 1;
         (self.phase, self.is_poll_due) = (Phase::CatchingUp, true);
         history.watch = Some(Watched::default());

@@ -1,12 +1,15 @@
-//! Machines that start from an old copy of their disk: a restored backup, or two directories of one node that are
-//! used alternately.
+//! Machines that start from a stale copy of their disk: a restored backup, or two directories of one node
+//! that are used alternately.
 //!
-//! A copy is old if other nodes know more about the node than the copy holds. Either all of them have that written
-//! down, so that any of them can tell; or a running node relies on it: a client was told of a write that the copy
-//! lacks. If nobody alive relies on what a copy lacks, it cannot be detected; the documents name that as a separate
-//! fault. A node on an old copy has to stop before it votes for anything; its operator then puts the directory
-//! aside and recovers the node. If all nodes that rely on the missing writes have ended or cannot be reached when
-//! the node begins to vote, nothing is checked, and the simulated operator stops the node at that moment.
+//! A copy is detectably stale if other nodes know more about the node than the copy contains. Either all of
+//! them have a newer durable boot record for it, or a running node *relies* on a write that the copy is
+//! missing, because it reported that write to a client. If no running node relies on the missing data, the
+//! copy cannot be detected; this is a documented limitation.
+//!
+//! A node on a stale copy must exit before it becomes readable or votes. Its operator then moves the
+//! directory aside and recovers the node. If all nodes that rely on the missing writes are down or
+//! unreachable when the node becomes readable, nothing is checked, and the simulated operator stops the node
+//! at that point.
 
 use std::time::Duration;
 
@@ -22,19 +25,19 @@ use crate::protocol::membership::Recovered;
 use crate::protocol::storage::op::{Lsn, MetaKey};
 use crate::protocol::wire::boot::BootRecord;
 
-/// Faults in a thousand that are preceded by a copy of a disk.
+/// The probability that a disk is copied before a fault.
 const COPIES_PER_MILLE: u32 = 100;
 
-/// Stops in good order in a thousand that are followed by a copy of the disk.
+/// The probability that a disk is copied after a clean shutdown.
 const COPIED_WHEN_STOPPED_PER_MILLE: u32 = 300;
 
-/// Crashes in a thousand that come shortly after a copy of the disk, where disks are copied at all.
+/// The probability that a disk is copied shortly before a crash, in runs with the `backup` fault.
 const COPIED_BEFORE_CRASHES_PER_MILLE: u32 = 400;
 
-/// The time between that copy and the crash, in milliseconds; often shorter than the interval of heartbeats.
+/// The time between that copy and the crash. Often shorter than the heartbeat interval.
 const COPIED_BEFORE_MS: (u64, u64) = (5, 1_200);
 
-/// Starts in a thousand from an old copy, if there is one.
+/// The probability that a node starts from its stale copy, if it has one.
 const RESTORES_PER_MILLE: u32 = 400;
 
 /// A copy of a disk.
@@ -42,25 +45,25 @@ pub(in crate::sim) struct DiskCopy {
     pub(super) disk: Disk,
     /// The directory, the incarnation and the highest log position of the copy.
     at: (Incarnation, Incarnation, Lsn),
-    /// Who relies on writes that the node has acknowledged since the copy was made.
+    /// The dependencies on writes and votes that the node has acknowledged since the copy was made.
     pub(super) dependencies: Vec<Dependency>,
 }
 
-/// What a machine runs from, and who can detect it.
+/// Whether a machine runs from a stale copy, and how that can be detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::sim) enum CopyState {
     /// Its own disk.
     Original,
-    /// A copy that nobody alive can detect.
+    /// A copy that no running node can detect.
     Undetectable,
-    /// A copy that lacks writes on which a running node relies.
+    /// A copy that is missing writes which a running node relies on.
     LacksAcknowledged,
-    /// A copy of which all other nodes have written down that it is outdated.
+    /// A copy for which all other nodes have a newer durable boot record.
     KnownOutdated,
 }
 
 impl World {
-    /// Now and then copies the disk of a running node.
+    /// Occasionally copies the disk of a running node.
     pub(super) fn maybe_copy_disk(&mut self) {
         if !self.swarm.kinds.contains(&FaultKind::Backup) || !self.rng.chance(COPIES_PER_MILLE) {
             return;
@@ -69,7 +72,7 @@ impl World {
         self.copy_disk(index);
     }
 
-    /// Now and then copies the disk of a node that has stopped in good order.
+    /// Occasionally copies the disk of a node that has shut down cleanly.
     pub(super) fn maybe_copy_stopped_disk(&mut self, index: usize) {
         if self.swarm.kinds.contains(&FaultKind::Backup) && self.rng.chance(COPIED_WHEN_STOPPED_PER_MILLE) {
             self.copy_disk(index);
@@ -86,7 +89,7 @@ impl World {
         }
     }
 
-    /// A machine loses power, now and then shortly after its disk was copied.
+    /// Crashes a machine, sometimes shortly after copying its disk.
     pub(super) fn lose_power(&mut self, index: usize, down: Duration) {
         let is_copied = self.swarm.kinds.contains(&FaultKind::Backup)
             && self.hosts[index].process.is_some()
@@ -101,7 +104,7 @@ impl World {
         self.enqueue(at, Event::PowerLoss { host: index, boot, down });
     }
 
-    /// Before a start: now and then replaces the disk with an old copy.
+    /// Occasionally replaces the disk with a stale copy before a start.
     pub(super) fn maybe_restore_copy(&mut self, index: usize) {
         if self.in_safety_phase
             && self.may_lose_disk(index)
@@ -113,7 +116,8 @@ impl World {
         }
     }
 
-    /// What a machine would run from if its copy was restored, and who would rely on writes that the copy lacks.
+    /// The state that a machine would be in if its copy were restored, and the processes that rely on data
+    /// missing from the copy.
     pub(super) fn copy_state(&mut self, index: usize) -> (CopyState, Vec<(usize, u64)>) {
         let dependents = if self.is_copy_ahead(index) { Vec::new() } else { self.dependents(index) };
         match (self.is_copy_old(index), dependents.is_empty()) {
@@ -123,16 +127,16 @@ impl World {
         }
     }
 
-    /// Whether the copy is from a recovery that was broken off and that nobody has heard of, later than the current
-    /// directory. To the other nodes it is the next recovery of the node, and nothing that they know contradicts
-    /// it.
+    /// Whether the copy comes from an aborted recovery that no other node heard of, and is newer than the
+    /// current directory. To the other nodes it looks like the node's next recovery, and nothing that they
+    /// know contradicts that.
     fn is_copy_ahead(&self, index: usize) -> bool {
         let Some(copy) = &self.hosts[index].copy else { return false };
         let known = self.remembered(index).map(|boot_record| boot_record.directory).max();
         known.is_some_and(|known| known < copy.at.0)
     }
 
-    /// Whether all others have written down more of the node than its copy holds.
+    /// Whether all other nodes have a durable boot record for this node that is newer than its copy.
     pub(super) fn is_copy_old(&self, index: usize) -> bool {
         let Some(copy) = &self.hosts[index].copy else { return false };
         let is_beyond = |boot_record: &BootRecord| {
@@ -141,7 +145,7 @@ impl World {
         self.remembered(index).filter(is_beyond).count() == self.hosts.len() - 1
     }
 
-    /// The durable boot records that the other nodes keep of a node.
+    /// The durable boot records that the other nodes keep for this node.
     fn remembered(&self, index: usize) -> impl Iterator<Item = BootRecord> + '_ {
         let others = self.hosts.iter().enumerate().filter(move |(other, _)| *other != index);
         let id = self.hosts[index].id;
@@ -166,8 +170,8 @@ impl World {
             }
         });
         std::mem::swap(&mut self.hosts[index].disk, &mut copy.disk);
-        // The replaced disk may come back later, once the other nodes know of a later directory. It holds all that
-        // was in its own directory. If it is empty, anything newer makes it old.
+        // The replaced disk may come back later, once the other nodes know of a newer directory. It is
+        // complete for its own directory. If it is empty, any newer directory makes it stale.
         let begun = directory_incarnation(copy.disk.copy(&mut self.rng));
         let directories = self.remembered(index).map(|boot_record| boot_record.directory);
         let directory = directories.chain([begun]).max().unwrap_or_default();
@@ -184,7 +188,7 @@ impl World {
         self.workload.history.lost_disks.push((self.now, index));
     }
 
-    /// A node was told that its directory is an old copy, and has stopped.
+    /// A node was told that its directory is a stale copy, and has exited.
     pub(super) fn handle_denied(&mut self, index: usize) {
         let is_a_copy = self.hosts[index].copied != CopyState::Original;
         #[cfg(test)]
@@ -197,8 +201,9 @@ impl World {
         self.lose_disk(index);
     }
 
-    /// A second process of the node on `original` has confirmed the directory of the node on `index`. If that directory is an old
-    /// copy too, the two look like nodes that restart together, so only the remaining members can still detect it.
+    /// A second process of the node on `original` has confirmed the directory of the node on `index`. If that
+    /// directory is also a stale copy, the two look like nodes that restarted together, so only the remaining
+    /// members can detect it.
     pub(super) fn confirmed_by_duplicate(&mut self, index: usize, original: usize) {
         let host = &mut self.hosts[index];
         host.dependents.retain(|(by, _)| *by != original);
@@ -207,7 +212,7 @@ impl World {
         }
     }
 
-    /// Checks that a node on an old copy gets no vote.
+    /// Checks that a node on a stale copy neither becomes readable nor votes on the ring.
     pub(super) fn check_old_copy_detected(&mut self, index: usize) {
         let host = &self.hosts[index];
         let is_old = matches!(host.copied, CopyState::LacksAcknowledged | CopyState::KnownOutdated);
@@ -239,8 +244,9 @@ impl World {
         self.violations.push(Violation::general(Invariant::NoMalfunction, evidence));
     }
 
-    /// Whether a process still runs that relies on something, and could have told another process so since that one
-    /// started. Nobody asks a member that the copy does not know, because it joined later.
+    /// Whether the dependent process `(by, boot)` is still running, and could have reached the node on
+    /// `index` ever since that node started. A member that joined after the copy was made does not count,
+    /// because the node does not know to ask it.
     fn could_have_told(&self, index: usize, (by, boot): (usize, u64)) -> bool {
         let since = self.hosts[index].started_at;
         let is_known = |id: NodeId| {
@@ -254,8 +260,8 @@ impl World {
     }
 }
 
-/// The incarnation in which a closed directory began, as the next process will find it. It may be later than what
-/// the last process was told to be durable.
+/// The incarnation that created a closed directory, as the next process will read it. This may be newer than
+/// what was reported to the last process as durable.
 fn directory_incarnation(mut disk: Disk) -> Incarnation {
     let own = disk.open().ok().and_then(|meta| Recovered::parse(&meta).ok()?.own_boot_record);
     own.map(|own| own.claim().now.directory).unwrap_or_default()

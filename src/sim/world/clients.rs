@@ -1,4 +1,4 @@
-//! Requests of clients, and their answers.
+//! Client requests and responses.
 
 use std::time::Duration;
 
@@ -66,7 +66,7 @@ impl World {
         self.enqueue(self.now + delay, event);
     }
 
-    /// Checks that every node which an answer names has the write on disk.
+    /// Checks that every node named in a response has the write on disk.
     fn check_named_nodes(&mut self, from: usize, written: &Written) {
         let Written { dot: Some(dot), acks, hinted, .. } = written else { return };
         let Some(slot) = self.observer.key_of_write(*dot).map(|key| Slot::of_key(key)) else { return };
@@ -78,7 +78,7 @@ impl World {
             nodes.iter().filter_map(|node| self.ids.get(node).copied()).collect()
         };
         let owners = hosts(self.newest_view().unwrap_or(view).slot(slot).read_set());
-        // One that has lost the slot since may have handed the write over, and removed it.
+        // A node that has since given up the slot may have handed the write over and removed it.
         let still_owns =
             |node: &NodeId| self.newest_view().is_some_and(|newest| newest.slot(slot).is_owner(*node));
         let acks: Vec<NodeId> = acks.iter().copied().filter(still_owns).collect();

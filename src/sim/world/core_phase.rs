@@ -1,15 +1,16 @@
-//! The first half of the liveness phase: a random core of the cluster heals, the other nodes keep their faults.
+//! The first half of the liveness phase: a random majority (the *core*) heals, while the other nodes keep
+//! their faults.
 //!
 //! ```text
 //!      core: a majority, healed          rest: frozen
 //!   ┌──────────────────────────┐   ┌───────────────────────┐
-//!   │ n1 ◀────▶ n4 ◀────▶ n2   │──▶│ n3 down    n5 deaf    │    whatever is cut between the two stays cut,
-//!   └──────────────────────────┘   └───────────────────────┘    in one direction as likely as in both
+//!   │ n1 ◀────▶ n4 ◀────▶ n2   │──▶│ n3 down    n5 deaf    │    dropped links between the two stay dropped,
+//!   └──────────────────────────┘   └───────────────────────┘    in one direction or in both
 //! ```
 //!
-//! A cluster has to work with what is healthy: every key with a majority of its owners in the core, all with a vote
-//! for its slot, has to be served by every node of the core. Half-failed nodes make that hard: some are heard but
-//! do not receive, others are reached by only a part of the core.
+//! The cluster must work with the nodes that are healthy. Every node in the core must serve every key that
+//! has a majority of its replicas in the core and readable. Partly failed nodes make this hard: some can send
+//! but not receive, and others are reachable from only part of the core.
 
 use std::time::Duration;
 
@@ -25,41 +26,41 @@ use crate::protocol::id::NodeId;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::time::Moment;
 
-/// How long the core may take to detect which nodes are out of reach.
+/// The time that the core gets to detect unreachable nodes.
 const DETECTION: Duration = Duration::from_secs(10);
 
-/// How long all operations of the core together may take.
+/// The time limit for all operations in the core.
 const CORE_PHASE_MAX: Duration = Duration::from_secs(60);
 
-/// The most keys that are checked.
+/// The maximum number of keys to check.
 const KEYS_MAX: usize = 12;
 
-/// How far ahead of node time an operation may be said to start, in milliseconds.
+/// How far ahead of node time an operation may be dated.
 const STARTED_AHEAD_MS: u64 = 10_000;
 
-/// The state of a node outside of the core.
+/// The state of a node outside the core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum OutsideState {
     /// As the last faults left it.
     AsItIs,
     Down,
     Paused,
-    /// All links with the core are cut.
+    /// All its links to and from the core are dropped.
     Apart,
     Deaf,
     Mute,
-    /// A random set of its links with the core is cut, each direction by itself.
+    /// A random subset of its links to and from the core is dropped.
     Odd,
 }
 
 impl World {
     /// Ends the safety phase, heals a core, freezes the other nodes, and checks that the core serves.
     pub(super) fn run_core_phase(&mut self) {
-        // Before its founding a cluster rightly waits for all of its nodes.
+        // Until bootstrap completes, the cluster legitimately waits for all its nodes.
         let is_founded = self.hosts.iter().all(|host| host.has_served);
         let hosts = self.hosts.len();
-        // Node time follows the clocks of the members. If these are far apart, a change of the members may leave operations
-        // that have begun in the future.
+        // Node time follows the members' clocks. If those are far apart, a membership change can move it
+        // backwards, leaving operations in flight dated in the future.
         let may_time_jump = self.swarm.changes_ring() && !self.swarm.clocks_agree_within(STARTED_AHEAD_MS);
         if hosts < 3 || !is_founded || may_time_jump || !self.violations.is_empty() {
             return;
@@ -106,7 +107,7 @@ impl World {
         let to_core = core.iter().map(|&other| (index, other));
         match state {
             OutsideState::AsItIs => {}
-            // It starts again when everything heals.
+            // The node restarts when everything heals.
             OutsideState::Down => self.crash(index, Duration::ZERO, "crashes for good"),
             OutsideState::Paused => self.pause(index, CORE_PHASE_MAX * 10),
             OutsideState::Apart => self.network.cut(&from_core.chain(to_core).collect::<Vec<_>>()),
@@ -125,7 +126,7 @@ impl World {
         self.hosts[index].is_frozen = true;
     }
 
-    /// Used keys with a majority of their owners in the core; some of them if there are many.
+    /// The used keys that have a majority of their replicas in the core, or a sample if there are many.
     pub(super) fn keys_of(&mut self, core: &[usize]) -> Vec<Bytes> {
         let used = self.workload.keys();
         let Some(process) = core.first().and_then(|&index| self.hosts[index].process.as_ref()) else {
@@ -134,8 +135,8 @@ impl World {
         let Some(view) = process.node.ring_view() else { return Vec::new() };
         let has_majority = |key: &Bytes| {
             let slot = Slot::of_key(key);
-            // An owner that has lost the slot may need one outside of the core to get it back. Slots of other keys
-            // do not matter.
+            // A replica that lost this slot's data may need a node outside the core to rebuild it. The state
+            // of other slots does not matter.
             let is_inside =
                 |id: &&NodeId| self.ids.get(*id).is_some_and(|at| core.contains(at) && self.votes(*at, slot));
             let mut sets = view.slot(slot).quorum_sets();
@@ -143,8 +144,8 @@ impl World {
         };
         let mut keys: Vec<Bytes> = used.into_iter().filter(has_majority).collect();
         self.rng.shuffle(&mut keys);
-        // One client for each key, but no more than a node accepts at once: it would rightly answer that it is
-        // overloaded.
+        // Each key gets a client. Stay within a node's request limit, or it would legitimately report
+        // overload.
         keys.truncate(KEYS_MAX.min(self.workload.requests_max()));
         keys
     }

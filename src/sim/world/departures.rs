@@ -1,7 +1,7 @@
-//! Changes of the members, and nodes that have left the ring.
+//! Membership changes, and nodes that have left the ring.
 //!
-//! A machine whose node has left gets an empty disk. Its next node joins as a new one of the same name, so that at the
-//! end of a run every machine has a member again.
+//! When a node leaves, its machine gets an empty disk and rejoins as a new node with the same name. Every
+//! machine is therefore a member again by the end of the run.
 
 use super::super::host;
 use super::super::trace::About;
@@ -13,12 +13,12 @@ use crate::protocol::ring::Weight;
 use crate::protocol::ring::edit::{self, RingEdit};
 use crate::protocol::ring::version::VersionedRing;
 
-/// The most edits of one change.
+/// The maximum number of edits in one ring change.
 const EDITS_MAX: usize = 3;
 
 impl World {
-    /// A node cancels the change that is under way, or begins one: members leave, are removed as lost, or get another
-    /// weight.
+    /// Makes a node cancel the ring change in progress, or start one in which members leave, are removed as
+    /// lost, or change weight.
     pub(super) fn change_ring(&mut self, index: usize) {
         if !self.swarm.changes_ring() {
             return;
@@ -40,7 +40,7 @@ impl World {
         self.input(index, Input::ProposeRing(next));
     }
 
-    /// A node proposes to leave the ring, if enough members stay.
+    /// Makes a node propose to leave the ring, if enough members would remain.
     pub(super) fn leave(&mut self, index: usize) {
         let node = self.hosts[index].process.as_ref().map(|process| &process.node);
         let Some((id, ring)) = node.and_then(|node| Some((node.id(), node.ring()?.clone()))) else { return };
@@ -56,7 +56,7 @@ impl World {
     fn draw_edit(&mut self, ring: &VersionedRing, others: usize) -> Option<RingEdit> {
         let members = ring.members().as_slice();
         let member = &members[self.fault_rng.index(members.len())];
-        // As many stay as each key has owners, and as can go on if one of them is down.
+        // Keep enough members to hold all replicas, and to tolerate one failure.
         if members.len() > self.replicas.get().max(3) + others && self.fault_rng.chance(500) {
             return Some(RingEdit::Remove { node: member.node, is_lost: self.may_be_removed(member.node) });
         }
@@ -64,15 +64,15 @@ impl World {
         Some(RingEdit::Set { node: member.node, zone: None, weight: Some(weight) })
     }
 
-    /// Whether a node is down, and all that it held is on enough others.
+    /// Whether a node is down and enough other nodes have all its data.
     fn may_be_removed(&self, node: NodeId) -> bool {
         let host = self.ids.get(&node).copied();
         host.is_some_and(|host| self.hosts[host].process.is_none() && self.may_lose_disk(host))
     }
 
-    /// A node has left the ring, and ends.
+    /// Handles a node that has left the ring and exits.
     pub(super) fn retired(&mut self, index: usize, has_handed_over: bool) {
-        // A scenario says itself when a node starts again.
+        // In a scenario, the script decides when the node restarts.
         let down = if self.scenario_calls.is_some() { FOR_GOOD } else { self.down_time() };
         self.crash(index, down, "has left the ring, and ends");
         if has_handed_over {
@@ -83,12 +83,12 @@ impl World {
         self.forget_node(index);
     }
 
-    /// The next node of a machine is a new one.
+    /// Gives the machine's next node a new identity.
     pub(super) fn forget_node(&mut self, index: usize) {
         let host = &mut self.hosts[index];
         (host.needs_refill, host.has_served) = (false, false);
         host.copy = None;
-        // Otherwise the new node would insist on founding a cluster.
+        // Otherwise the new node would try to bootstrap a cluster.
         host.config.found = None;
         if let Some(id) = host.id.take() {
             self.ids.remove(&id);
@@ -96,7 +96,7 @@ impl World {
         self.starts.replaced(index);
     }
 
-    /// Whether a node that has lost its disk had not joined yet, so that nobody can tell it who it was.
+    /// Whether a node lost its disk before it had joined, so that no other node knows its identity.
     pub(super) fn was_never_known(&self, index: usize, id: NodeId) -> bool {
         let others = self.hosts.iter().enumerate().filter(|(other, _)| *other != index);
         let mut running = others.filter_map(|(_, host)| host.process.as_ref()).peekable();

@@ -1,13 +1,13 @@
-//! Which nodes rely on the disks of which others: a client was told that a write is on the disk of another node, or a
-//! member has voted on a version of the ring.
+//! Tracks which nodes rely on data on other nodes' disks. A node does so once it has told a client that
+//! another node has a write, or has received a member's vote on a ring version.
 //!
 //! ```text
-//! client ◀── committed ── coordinator               it relies on each node that the answer names
-//! client ◀── committed ── node ◀── Forwarded ── owner   the node relies on the owner that executed the write
-//!                         proposer ◀── Response ── voter    it relies on the voter
+//! client ◀── committed ── coordinator                     relies on each node named in the response
+//! client ◀── committed ── node ◀── Forwarded ── replica   the node relies on the replica that executed the write
+//!                         proposer ◀── Response ── voter  the proposer relies on the voter
 //! ```
 //!
-//! This is derived from the answers alone, not from what the nodes remember of each other.
+//! Dependencies are derived from the responses alone, not from what the nodes remember about each other.
 
 use super::super::disk::Disk;
 use super::World;
@@ -22,24 +22,23 @@ use crate::protocol::wire::client::{Answer, Outcome, Written};
 use crate::protocol::wire::peer::PeerMessage;
 use crate::protocol::wire::ring::RingMessage;
 
-/// A process relies on something on another host's disk.
+/// A process's dependency on data on another host's disk.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Dependency {
     by: usize,
-    /// The boot of that process. What it has not written down ends with it.
+    /// The boot number of that process. Anything that it has not persisted is lost when it exits.
     boot: u64,
     on: Reliance,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Reliance {
-    /// A write.
     Write(Dot),
-    /// What a member has promised or accepted.
+    /// A Paxos promise or acceptance.
     Vote(RingVote),
 }
 
-/// A member's vote on a version of the ring.
+/// A member's vote on a ring version.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RingVote {
     voter: NodeId,
@@ -47,7 +46,7 @@ pub(super) struct RingVote {
     ballot: Ballot,
 }
 
-/// The vote that an input tells a proposer of.
+/// The vote that this input delivers to a proposer, if any.
 pub(super) fn ring_vote(input: &Input) -> Option<RingVote> {
     let Input::Peer { from, message: PeerMessage::Ring(RingMessage::Response { version, response, .. }) } =
         input
@@ -62,7 +61,7 @@ pub(super) fn ring_vote(input: &Input) -> Option<RingVote> {
     }
 }
 
-/// The node that executed a forwarded request, if the input is its answer.
+/// The node that executed a forwarded request, if the input is its response.
 pub(super) fn passed_on_to(input: &Input) -> Option<NodeId> {
     match input {
         Input::Peer { from, message: PeerMessage::Forwarded { .. } } => Some(*from),
@@ -70,7 +69,7 @@ pub(super) fn passed_on_to(input: &Input) -> Option<NodeId> {
     }
 }
 
-/// A committed write in an output.
+/// The committed write that an output reports, if any.
 fn committed(output: &Output) -> Option<&Written> {
     match output {
         Output::Respond { answer: Answer::Written(written), .. }
@@ -82,7 +81,7 @@ fn committed(output: &Output) -> Option<&Written> {
 }
 
 impl World {
-    /// A node has answered: it relies on the nodes that told it that they have the write on disk.
+    /// Records that a node which reported a committed write relies on the nodes that acknowledged it.
     pub(super) fn record_dependencies(&mut self, by: usize, executor: Option<NodeId>, outputs: &[Output]) {
         if self.hosts.iter().all(|host| host.copy.is_none()) {
             return;
@@ -96,7 +95,7 @@ impl World {
         }
     }
 
-    /// A proposer has heard of a vote on a version of the ring.
+    /// Records that a proposer received a vote on a ring version.
     pub(super) fn record_ring_vote(&mut self, by: usize, vote: RingVote) {
         self.record_dependency(by, vote.voter, Reliance::Vote(vote));
     }
@@ -109,8 +108,8 @@ impl World {
         }
     }
 
-    /// Whether a node knows the latest process of another one. Until then, for one round trip, it cannot tell
-    /// acknowledgements of the two processes apart.
+    /// Whether node `one` knows the current process of `other`. Until it does, which takes one round trip, it
+    /// cannot distinguish that process's acknowledgements from its predecessor's.
     fn has_met(&self, one: usize, other: usize) -> bool {
         let (Some(process), Some(id)) = (&self.hosts[one].process, self.hosts[other].id) else {
             return false;
@@ -128,7 +127,7 @@ impl World {
         host.boot == boot && host.process.as_ref().is_some_and(|process| !process.is_stopping)
     }
 
-    /// The processes that rely on something which the copy of a machine's disk lacks.
+    /// The processes that rely on data missing from the copy of a machine's disk.
     pub(super) fn dependents(&mut self, index: usize) -> Vec<(usize, u64)> {
         let Some(copy) = self.hosts[index].copy.take() else { return Vec::new() };
         let counts = |dependency: &&Dependency| self.is_dependent_running(dependency.by, dependency.boot);
@@ -136,7 +135,7 @@ impl World {
         let mut dependents = Vec::new();
         if !dependencies.is_empty() {
             let mut disk = copy.disk.copy(&mut self.rng);
-            // A copy that does not open is refused anyway.
+            // A copy that cannot be opened is refused anyway.
             if let Ok(meta) = disk.open() {
                 let ring = SavedRing::parse(&meta).unwrap_or_default();
                 let lacks = |dependency: &&Dependency| match dependency.on {

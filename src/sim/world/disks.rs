@@ -1,4 +1,4 @@
-//! Requests of nodes to their disks, replies, and damage of disks.
+//! Disk requests, disk replies and injected corruption.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::protocol::ring::view::RingView;
 use crate::protocol::storage::op::{DiskReply, DiskRequest, Ticket};
 use crate::protocol::time::Moment;
 
-/// The number of records that are tried to find one that may be damaged.
+/// How many records are tried when looking for one that is safe to corrupt.
 const DAMAGE_CANDIDATES_MAX: usize = 8;
 
 impl World {
@@ -45,7 +45,7 @@ impl World {
         }
     }
 
-    /// Whether the node owns the slot from which it removes a record.
+    /// Whether the request removes a record from a slot that the node replicates.
     fn owns_removed(&self, index: usize, request: &DiskRequest) -> bool {
         let DiskRequest::Remove { slot, .. } = request else { return false };
         let Some(node) = self.hosts[index].process.as_ref().map(|process| &process.node) else {
@@ -54,8 +54,9 @@ impl World {
         node.ring_view().is_some_and(|view| view.slot(*slot).is_owner(node.id()))
     }
 
-    /// Removing a record from a slot that the node does not own removes a hint. A node under an old ring may have
-    /// the acknowledgement of an owner that has lost the slot since, and has handed its records over.
+    /// Notifies the observer if a removal is of a hint, i.e. from a slot that the node does not replicate.
+    /// Former replicas are excluded: a node with an old ring may have an acknowledgement from one that has
+    /// since handed its records over.
     fn hint_removal_requested(&mut self, index: usize, ticket: Ticket, slot: Slot) {
         let Some(newest) = self.newest_view() else { return };
         let Some(node) = self.hosts[index].process.as_ref().map(|process| &process.node) else { return };
@@ -67,7 +68,7 @@ impl World {
         }
     }
 
-    /// The owners of all slots under the newest version of the ring that a running node has.
+    /// The ring view with the newest version among the running nodes.
     pub(super) fn newest_view(&self) -> Option<&RingView> {
         let views = self.hosts.iter().filter_map(|host| host.process.as_ref()?.node.ring_view());
         views.max_by_key(|view| view.version())
@@ -98,7 +99,7 @@ impl World {
         }
     }
 
-    /// Whether nodes may crash; not during a founding that is to be free of faults.
+    /// Whether crashes are allowed now. They are not during a fault-free bootstrap.
     fn may_crash_node(&self) -> bool {
         self.in_safety_phase && (self.swarm.from_the_start || self.begun > Moment::default())
     }
@@ -124,8 +125,8 @@ impl World {
             return;
         }
         if std::mem::take(&mut self.hosts[index].sync_fails) {
-            // After a failed sync nobody knows what is on the disk: some systems drop the pages that they could not
-            // write. The node must end, and continue with what it finds at the next start.
+            // After a failed sync the disk's contents are unknown, because some systems drop the pages that
+            // they could not write. The node must exit, and recover from whatever it finds at the next start.
             let down = self.down_time();
             return self.crash(index, down, "cannot sync, and stops rather than guess");
         }
@@ -147,7 +148,7 @@ impl World {
 
     fn disk_replies(&mut self, index: usize, boot: u64, replies: Vec<DiskReply>) {
         for reply in replies {
-            // The node may have stopped at the previous reply.
+            // The previous reply may have made the node exit.
             if self.hosts[index].boot != boot || self.hosts[index].process.is_none() {
                 return;
             }
@@ -188,9 +189,9 @@ impl World {
         }
     }
 
-    /// Damages the store of a node. Only one node at a time, and only records that all other owners hold durably,
-    /// so that they can be restored. A bit flips at once; a record that disappears without a trace does so when the
-    /// store is opened.
+    /// Corrupts a random record in a node's store. To keep the record recoverable, this affects only one node
+    /// at a time, and only records that are durable on all other replicas. Either a bit flips immediately, or
+    /// the record silently disappears when the store is next opened.
     pub(super) fn damage_random_record(&mut self, index: usize) {
         if self.rng.chance(500) {
             self.hosts[index].loses = Loss::Some;
@@ -203,10 +204,10 @@ impl World {
         self.record_damaged(index, slot, &key, "is damaged");
     }
 
-    /// Flips a bit of the record of this key in the store of a node.
+    /// Flips a bit in a node's stored record of this key.
     pub(super) fn damage(&mut self, index: usize, key: &Bytes) -> Result<(), String> {
         let (slot, disk) = (Slot::of_key(key), &mut self.hosts[index].disk);
-        // The damage must be in the store only: a record in the log would be written to the store again.
+        // Flush first, or a copy of the record in the log would overwrite the corruption.
         disk.catch_up()?;
         disk.damage(slot, key);
         if !disk.is_rotten() {
@@ -216,7 +217,7 @@ impl World {
         Ok(())
     }
 
-    /// After a start has opened the disk: removes a record from the store, if that was planned.
+    /// Removes a record from a newly opened store, if a loss was planned.
     pub(super) fn maybe_lose_record(&mut self, index: usize) -> Result<(), String> {
         if !self.in_safety_phase {
             return Ok(());
@@ -225,7 +226,7 @@ impl World {
             Loss::Nothing => None,
             Loss::Some => self.pick_damageable_record(index),
             Loss::Of(key) => {
-                // A record in the log would be written to the store again.
+                // Flush first, or a copy of the record in the log would restore it.
                 self.hosts[index].disk.catch_up()?;
                 Some((Slot::of_key(&key), key))
             }
@@ -247,7 +248,7 @@ impl World {
         self.enqueue(at, Event::Scrub { host: index });
     }
 
-    /// A random record that may be damaged on this machine.
+    /// A random record that is safe to corrupt on this machine.
     pub(super) fn pick_damageable_record(&mut self, index: usize) -> Option<(Slot, Bytes)> {
         if self.hosts.iter().any(|host| host.disk.is_rotten()) {
             return None;
@@ -272,18 +273,19 @@ impl World {
         None
     }
 
-    /// The hosts of a slot's owners, if any running node knows them. A slot is rebuilt from these only, not from hints.
+    /// The hosts of a slot's replicas, if any running node knows them. A slot is rebuilt only from replicas,
+    /// not from hints.
     fn owner_hosts(&self, slot: Slot) -> Option<impl Iterator<Item = usize> + '_> {
         Some(self.newest_view()?.slot(slot).read_set().iter().filter_map(|id| self.ids.get(id).copied()))
     }
 
-    /// Runs the scrub of a node, and again every second until all damage is repaired.
+    /// Scrubs a node's disk, and repeats every second until all corruption is repaired.
     pub(super) fn disk_scrubs(&mut self, index: usize) {
         // While the host is paused or down the scrub waits.
         if self.hosts[index].process.is_some() && self.hosts[index].paused_until <= self.now {
             let boot = self.hosts[index].boot;
-            // The scrub needs a store that has caught up with its log, which may never happen by itself with few
-            // writes.
+            // The scrub needs the store to have caught up with the log. With few writes, that may never
+            // happen by itself.
             let disk = &mut self.hosts[index].disk;
             match disk.catch_up().and_then(|()| disk.scrub()) {
                 Ok(replies) => self.disk_replies(index, boot, replies),

@@ -1,17 +1,17 @@
-//! A second process with the identity of a running node, started from a copy of its directory.
+//! Clones: a second process with the identity of a running node, started from a copy of its directory.
 //!
 //! ```text
-//!  n2  ◀─────▶ n1, n3      the original continues, and has to
-//!  n2' ──────▶ n1, n3      sends its boot record; a node that relies on more than the copy holds objects, and n2' ends
+//!  n2  ◀─────▶ n1, n3      the original must keep running
+//!  n2' ──────▶ n1, n3      sends its boot record; a node that relies on data missing from the copy objects, and n2' exits
 //! ```
 //!
-//! Nodes that have heard of the second process send it the messages for the node, as the transport does: of two
-//! connections with one identity it uses that of the higher incarnation. So the original gets no answers from them
-//! while the second process runs.
+//! Once a node has heard from the clone, it sends the original's messages there. This mirrors the transport,
+//! which prefers the connection with the higher incarnation when two have the same identity. The original
+//! therefore gets no responses from such nodes while the clone runs.
 //!
-//! The copy is always one that other nodes can detect, as in [`backups`](super::backups): the second process has to
-//! end before it has a vote. If no such node is there, the simulated operator stops it at that moment. It has a
-//! good network.
+//! As in [`backups`](super::backups), the copy is always one that other nodes can detect, and the clone must
+//! exit before it becomes readable. If no node that could detect it is available, the simulated operator
+//! stops it at that point. The clone's network has no faults.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,20 +31,20 @@ use crate::protocol::time::Moment;
 use crate::protocol::wire::gossip::{Body, Gossip};
 use crate::protocol::wire::peer::PeerMessage;
 
-/// The delay of messages from and to the second process, in microseconds.
+/// The delay of messages to and from the second process.
 const DELAY_MICROS: (u64, u64) = (100, 2_000);
 
-/// The second process of a node, on a machine of its own.
+/// A clone or zombie: a second process of a node, on its own machine.
 pub(super) struct DuplicateProcess {
-    /// Tells it from earlier second processes.
+    /// Distinguishes this process from earlier clones and zombies.
     pub(super) number: u64,
     /// The host whose directory was copied, or whose node was recovered.
     pub(super) original: usize,
     pub(super) id: NodeId,
     pub(super) machine: Host,
-    /// The hosts that send it the messages for the node.
+    /// The hosts that send the node's messages to this process.
     met: BTreeSet<usize>,
-    /// Set for the old process of a recovered node, instead of a clone.
+    /// Set if this is a zombie rather than a clone.
     pub(super) zombie: Option<Zombie>,
 }
 
@@ -63,16 +63,16 @@ pub(super) enum DuplicateEvent {
     Wakes,
     DiskExecute,
     DiskSynced,
-    /// A request of a client; only zombies have one.
+    /// A client request. Only zombies have a client.
     Asked(Box<Input>),
     ClientActs,
 }
 
 impl World {
-    /// Starts a second process from a copy of the directory of a running node. If there is no copy yet that others
-    /// can detect, makes one for the next time.
+    /// Starts a clone from a copy of a running node's directory. If there is no detectably stale copy yet,
+    /// makes a copy for next time.
     pub(super) fn clone_node(&mut self, index: usize) {
-        // A single owner has nobody who could tell it.
+        // With a single replica, no peer could detect the clone.
         let has_peers = self.hosts.len() >= 3 && self.replicas.get() > 1;
         let is_founded = has_peers && self.hosts.iter().all(|host| host.has_served);
         if self.duplicate.is_some() || self.hosts[index].process.is_none() || !is_founded {
@@ -83,7 +83,7 @@ impl World {
             return self.copy_disk(index);
         };
         let mut disk = copy.disk.copy(&mut self.rng);
-        // A copy that does not open, or that has no identity yet, is no clone.
+        // Skip a copy that cannot be opened or has no identity yet.
         let Ok(meta) = disk.open() else { return };
         let Some(id) = self.hosts[index].id.filter(|_| meta.contains_key(&MetaKey::Identity)) else { return };
         self.note(About::All, || {
@@ -119,7 +119,8 @@ impl World {
         self.duplicates
     }
 
-    /// Returns the message, unless it goes to the second process because its sender has heard of that one.
+    /// Diverts a message to the second process if the sender has heard from that process. Otherwise returns
+    /// the message.
     pub(super) fn divert_to_duplicate(
         &mut self,
         from: usize,
@@ -127,7 +128,7 @@ impl World {
         to: &Destination,
         message: PeerMessage,
     ) -> Option<PeerMessage> {
-        // A zombie has the lower incarnation: it gets messages only while the recovered process is down.
+        // A zombie has the lower incarnation, so it gets messages only while the recovered process is down.
         let is_used = |duplicate: &DuplicateProcess| {
             let other = self.hosts[duplicate.original].process.as_ref();
             duplicate.zombie.is_none() || other.is_none_or(|process| !process.has_started)
@@ -273,7 +274,7 @@ impl World {
         }
     }
 
-    /// The second process is about to get a vote. Its further messages are dropped.
+    /// Checks a clone that is about to become readable. Its further messages are dropped.
     fn check_duplicate_vote(&mut self, duplicate: &DuplicateProcess) {
         let Host { copied, dependents, started_at, .. } = &duplicate.machine;
         let could_tell = |(by, boot): &&(usize, u64)| {

@@ -1,4 +1,4 @@
-//! Injects the single faults of a run, and ends them.
+//! Injects and ends the individual faults of a run.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use crate::protocol::input::Input;
 use crate::protocol::ring::version::RingVersion;
 use crate::protocol::time::Moment;
 
-/// How long exchanges may continue that began before all owners were equal.
+/// The time allowed for anti-entropy sessions that started before the replicas converged.
 const EXCHANGES_END_MAX: Duration = Duration::from_secs(5);
 
-/// How long no records may be sent after that: longer than the slowest cycle of exchanges.
+/// How long no records may be sent after that. Longer than the slowest anti-entropy cycle.
 const IDLE_EXCHANGES_SPAN: Duration = Duration::from_secs(35);
 
 /// The views and rings of the nodes are compared once per this many faults.
@@ -77,7 +77,7 @@ impl World {
         }
     }
 
-    /// Schedules the end of a cut, as a whole or in parts in random order.
+    /// Schedules a partition to heal, either all at once or piece by piece in random order.
     fn heal_after(&mut self, span: Duration, mut links: Vec<(usize, usize)>) {
         let pieces = if self.rng.chance(300) { 3 } else { 1 };
         self.rng.shuffle(&mut links);
@@ -89,7 +89,7 @@ impl World {
         }
     }
 
-    /// Stops a node in good order; it is killed if that takes too long.
+    /// Shuts a node down cleanly, and kills it if that takes too long.
     pub(super) fn stop(&mut self, host: usize, down: Duration) {
         let boot = self.hosts[host].boot;
         let Some(process) = &mut self.hosts[host].process else { return };
@@ -127,7 +127,7 @@ impl World {
         }
     }
 
-    /// Numbers a fault and returns whether to inject it: single faults can be left out.
+    /// Numbers a fault, and returns false if the options exclude it.
     pub(super) fn inject(&mut self, kind: FaultKind) -> bool {
         let Some(number) = self.fault_filter.admit(kind, self.now) else { return false };
         self.trace.event(self.now, b'f', kind as usize, u64::from(number));
@@ -166,7 +166,7 @@ impl World {
         self.enqueue(self.now + down, Event::Start { host: index });
     }
 
-    /// Checks that exchanges send no records when all owners are equal and nobody writes.
+    /// Checks that anti-entropy sends no records once the replicas have converged and writes have stopped.
     pub(super) fn check_exchanges_idle(&mut self) {
         let versions = |world: &World| -> Vec<Option<RingVersion>> {
             let nodes = world.hosts.iter().map(|host| host.process.as_ref().map(|process| &process.node));
@@ -177,12 +177,13 @@ impl World {
             processes.map(|process| process.node.exchanges().keys_sent).sum::<u64>()
         };
         while self.violations.is_empty() {
-            // Exchanges that began before all owners were equal may end.
+            // Let sessions that started before convergence finish.
             self.run_until(self.now + EXCHANGES_END_MAX, |_| false);
             let (ring, before) = (versions(self), moved(self));
             self.run_until(self.now + IDLE_EXCHANGES_SPAN, |_| false);
             if versions(self) != ring {
-                // A change that was accepted before everything healed has gone on, and new owners have copied their slots.
+                // A ring change accepted before healing has made progress, and new replicas have copied their
+                // slots.
                 self.check_ring_changes_end();
                 continue;
             }
@@ -202,7 +203,7 @@ impl World {
         Duration::from_micros(self.rng.between(10_000, longest.max(10_000)))
     }
 
-    /// Ends all faults and repairs everything, except for wrong clocks.
+    /// Ends all faults, except that clocks stay wrong.
     pub(super) fn heal(&mut self) {
         self.note(About::All, || "everything heals".to_owned());
         self.end_safety();

@@ -1,4 +1,4 @@
-//! The checks at the end of a run, when all is healed and all clients have been answered.
+//! The checks at the end of a run, once everything has healed and all clients have finished.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,18 +13,18 @@ use crate::protocol::id::NodeId;
 use crate::protocol::node::ResourceUsage;
 use crate::protocol::ring::slot::Slot;
 
-/// How long a node may have work in progress after the last answer: longer than any client waits.
+/// How long a node may have work in progress after the last response. Longer than any client's deadline.
 const REQUESTS_MAX: Duration = Duration::from_secs(60);
 
-/// How long it may take until all deletions are forgotten: twice the longest pause between two rounds of a slot
-/// plus the interval of sweeps.
+/// The time limit for garbage-collecting all tombstones: twice the longest pause between two GC rounds of a
+/// slot, plus the sweep interval.
 const REAPING_MAX: Duration = Duration::from_secs(480);
 
-/// How often the disks are searched for deletions meanwhile.
+/// How often the disks are scanned for tombstones meanwhile.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
 impl World {
-    /// Checks what no client would notice.
+    /// Checks the invariants that clients cannot observe.
     pub(super) fn run_final_checks(&mut self) {
         self.check_requests_ended();
         self.check_hints_known();
@@ -35,7 +35,7 @@ impl World {
         }
     }
 
-    /// Whether the run waits until deletions are forgotten.
+    /// Whether the run waits for tombstone GC to finish.
     pub(super) fn awaits_reaps(&self) -> bool {
         self.workload.awaits_reaps() && self.workload.history.retries_are_exact
     }
@@ -93,7 +93,7 @@ impl World {
             wall: host.clock.now(self.now).wall,
             client_time: host.client_time(self.now),
         });
-        // A node that does not run tells no time.
+        // A stopped node has no node time.
         if self.violations.is_empty() && self.hosts.iter().all(|host| host.process.is_some()) {
             self.violations.extend(common_time::check(&client_time.collect::<Vec<_>>()));
         }

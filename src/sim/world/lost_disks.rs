@@ -1,8 +1,8 @@
-//! Machines that lose their disk, and the recovery of their nodes.
+//! Disk loss and node recovery.
 //!
-//! The simulated operator follows the documentation: a node comes back under its own name, with what a majority of
-//! the other nodes knows of it; and no second disk is lost before the first node has got its records back, since
-//! with three replicas that may lose writes. With more replicas two disks may be lost at a time.
+//! The simulated operator follows the documentation. A node is recovered under its own name, from what a
+//! majority of the other nodes knows about it. With three replicas, a second disk is never lost before the
+//! first node has rebuilt, because that could lose writes. With more replicas, two disks may be lost at once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,19 +21,20 @@ use crate::protocol::ring::slot::Slot;
 use crate::protocol::slots::table::SlotStatus;
 use crate::protocol::storage::op::MetaKey;
 
-/// Starts in a thousand from a damaged log, where that happens at all.
+/// The probability that a node starts with a corrupt log, in runs with the `rot-log` fault.
 const LOGS_DAMAGED_PER_MILLE: u32 = 300;
 
 /// How long a recovery waits before it asks the other nodes again.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
-/// Whether a node votes on versions of the ring. Of three, two that have forgotten their votes cannot restore them.
+/// Whether a node can vote on ring versions. If two of three nodes forget their votes, neither can restore
+/// them.
 fn votes(host: &Host) -> bool {
     host.process.as_ref().is_some_and(|process| !process.node.has_forgotten_votes())
 }
 
 impl World {
-    /// Before a start: now and then deletes the disk.
+    /// Occasionally erases the disk before a start.
     pub(super) fn maybe_lose_disk(&mut self, index: usize) {
         if self.in_safety_phase
             && self.swarm.lost_disk_per_mille > 0
@@ -45,7 +46,7 @@ impl World {
         }
     }
 
-    /// Before a start: now and then flips a bit in the middle of the log.
+    /// Occasionally flips a bit in the middle of the log before a start.
     pub(super) fn maybe_damage_log(&mut self, index: usize) {
         if self.in_safety_phase
             && self.swarm.kinds.contains(&FaultKind::RotLog)
@@ -57,7 +58,7 @@ impl World {
         }
     }
 
-    /// Flips a bit in the middle of the log of a stopped machine. Returns whether that damages the log.
+    /// Flips a bit in the middle of a stopped machine's log. Returns whether the log is now corrupt.
     pub(super) fn damage_log(&mut self, index: usize) -> bool {
         let host = &mut self.hosts[index];
         let is_damaged = host.process.is_none() && host.disk.damage_log(&mut self.rng);
@@ -68,8 +69,9 @@ impl World {
         is_damaged
     }
 
-    /// Handles a directory that a node refuses. If its log was damaged, the operator does what the program says:
-    /// the disk counts as lost. Returns the state on the new disk; `None` if the old one was not damaged.
+    /// Handles a directory that a node refuses to open. If its log was corrupted on purpose, the operator
+    /// follows the error message and treats the disk as lost. Returns the new disk's metadata, or `None` if
+    /// the log was intact.
     pub(super) fn replace_damaged_disk(
         &mut self,
         index: usize,
@@ -83,7 +85,8 @@ impl World {
         self.hosts[index].disk.open().ok()
     }
 
-    /// Whether all records of this machine are on enough others: none of those has lost any.
+    /// Whether this machine can safely lose its disk: there are enough other replicas, and none of them is
+    /// missing data.
     pub(super) fn may_lose_disk(&self, index: usize) -> bool {
         let others = self.hosts.iter().enumerate().filter(|(other, _)| *other != index);
         self.hosts.len() >= 3
@@ -94,10 +97,12 @@ impl World {
             })
     }
 
-    /// Whether a machine may lose its disk although another one has not got its records back. With four or five
-    /// replicas it may: what a majority has acknowledged is on a third machine, and a majority of five nodes
-    /// remains to tell both who they were. Not while a node runs from an old copy or a damaged disk: the lost node
-    /// may be the one that would have detected it.
+    /// Like `may_lose_disk`, but with four or five replicas also allows a second loss while another node is
+    /// rebuilding. A write acknowledged by a majority is then still on a third machine, and a majority of
+    /// five nodes remains to recover both identities.
+    ///
+    /// A second loss is not allowed while any node runs from a stale copy or a corrupt disk, because the lost
+    /// node might be the one that would have detected it.
     fn may_lose_disk_too(&self, index: usize) -> bool {
         let others =
             || self.hosts.iter().enumerate().filter(|(other, _)| *other != index).map(|(_, host)| host);
@@ -114,7 +119,7 @@ impl World {
         self.may_lose_disk(index) || is_one_of_two
     }
 
-    /// Deletes the disk of a stopped machine.
+    /// Erases the disk of a stopped machine.
     pub(super) fn lose_disk(&mut self, index: usize) {
         self.note(About::All, || format!("{} has lost its disk", host::name(index)));
         self.replace_disk(index);
@@ -134,7 +139,7 @@ impl World {
         self.trace.disk_closed(index);
     }
 
-    /// The newest entry of a member, if enough of the other nodes can be asked.
+    /// A member's newest entry, if enough of the other nodes are available to report it.
     pub(super) fn known_to_others(&self, index: usize, id: NodeId) -> Option<Entry> {
         let others = self.hosts.iter().enumerate().filter(|(other, _)| *other != index);
         let running = others.filter_map(|(_, host)| host.process.as_ref());
@@ -148,7 +153,7 @@ impl World {
         Some(newest)
     }
 
-    /// The recovery has to wait for other nodes.
+    /// Retries a recovery that has to wait for other nodes.
     pub(super) fn retry_start_later(&mut self, index: usize) {
         if let Err(error) = self.hosts[index].disk.shut(&mut self.rng) {
             self.report_malfunction(index, &format!("cannot close its disk: {error}"));
@@ -156,7 +161,7 @@ impl World {
         self.enqueue(self.now + ASK_AGAIN, Event::Start { host: index });
     }
 
-    /// At the end every node has a vote for all of its slots.
+    /// Checks that by the end every node is readable for all its slots.
     pub(super) fn check_slots_refilled(&mut self) {
         if !self.violations.is_empty() {
             return;
@@ -172,7 +177,7 @@ impl World {
         }
     }
 
-    /// Whether a machine has a vote for a slot.
+    /// Whether a machine is readable ("votes") for a slot.
     pub(super) fn votes(&self, index: usize, slot: Slot) -> bool {
         let host = &self.hosts[index];
         let votes = |process: &Process| process.node.slots().status(slot) == SlotStatus::Votes;

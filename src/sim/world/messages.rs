@@ -18,16 +18,16 @@ use crate::protocol::wire::exchange::Exchange;
 use crate::protocol::wire::insert::InsertMessage;
 use crate::protocol::wire::peer::PeerMessage;
 
-/// The delay of a repeated message, in milliseconds: often longer than it takes to forget a deletion.
+/// The delay of a late duplicate. Often long enough for a tombstone to be garbage-collected.
 const ECHO_MS: (u64, u64) = (2_000, 90_000);
 
-/// One of this many messages is decoded again.
+/// One message in this many is encoded and decoded as a check.
 const DECODED_EVERY: u64 = 64;
 
 impl World {
     pub(super) fn send(&mut self, from: usize, to: Destination, message: PeerMessage) {
         let Some(process) = &self.hosts[from].process else { return };
-        // A node that gets a new actor later keeps its incarnation, and may go on sending.
+        // A node that switches to a new actor keeps its incarnation, and may keep sending.
         if let Some(violation) = self.starts.check_action(from, NodeAction::Send, process.has_started) {
             self.violations.push(violation);
             return;
@@ -48,11 +48,12 @@ impl World {
         if let Some(receiver) = self.hosts[to].id {
             self.observer.sent(from, receiver, self.now, &message, secret);
         }
-        // Only now: a second process answers, too, and what it answers was asked.
+        // Divert only after observing: a second process also replies, and the observer must have seen the
+        // request.
         let Some(message) = self.divert_to_duplicate(from, id, &destination, message) else { return };
         self.counts.messages += 1;
-        // A connection is between two processes: a message is lost if no process listens, or if the process has
-        // ended when it arrives.
+        // A connection belongs to two processes, so a message is lost if no process is listening, or if the
+        // receiver exits before it arrives.
         let is_heard = self.hosts[to].process.as_ref().is_some_and(|process| process.has_started);
         let mut arrivals = self.network.route(from, to, self.now, &mut self.rng);
         if self.schedule_loses(to, &message) {
@@ -95,8 +96,8 @@ impl World {
         }
     }
 
-    /// Now and then a message with records is delivered a second time, much later, as if another node had kept it
-    /// in a queue. Meanwhile a round of reaping may have ended.
+    /// Occasionally delivers a message that carries records a second time, much later, as if it had been
+    /// stuck in a queue. A GC round may have completed meanwhile.
     fn maybe_repeat_later(&mut self, host: usize, from: NodeId, to: usize, message: &PeerMessage) {
         let carries_records = matches!(
             message,
@@ -123,7 +124,7 @@ impl World {
         }
     }
 
-    /// After healing no late copies are delivered.
+    /// Delivers a late duplicate, unless the safety phase is over.
     pub(super) fn deliver_late_copy(&mut self, to: usize, from: NodeId, message: PeerMessage) {
         if self.in_safety_phase && self.hosts[to].process.as_ref().is_some_and(|process| process.has_started)
         {
@@ -173,7 +174,7 @@ impl World {
         }
     }
 
-    /// Planted bug: a message to an owner that does not listen goes to another node, which answers it.
+    /// Planted bug: a message for a replica that is down goes to another node, which replies to it.
     #[cfg(test)]
     fn substitute(&mut self, from: usize, to: usize, message: &PeerMessage) -> Option<usize> {
         use super::super::planted::Planted;
@@ -191,7 +192,7 @@ impl World {
         self.ids.get(&stranger).copied()
     }
 
-    /// Planted bugs: changes a message that arrives, or its sender.
+    /// Planted bugs: alters an incoming message or its sender.
     #[cfg(test)]
     fn alter_arrival(
         &mut self,

@@ -1,4 +1,4 @@
-//! Checks of the nodes themselves: their queues and their views.
+//! Checks on the nodes' queues and membership views.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use crate::protocol::wire::client::Request;
 /// How long after the final phase the views may differ.
 const ONE_VIEW_MAX: Duration = Duration::from_secs(30);
 
-/// How long after healing hints may remain: the longest pause between two attempts, and the time of the delivery.
+/// How long hints may remain after healing: the longest retry interval plus the delivery time.
 const HINTS_DRAIN_MAX: Duration = Duration::from_secs(60);
 
-/// The session and number of a request for a key.
+/// The session and id of a single-key client request.
 pub(super) fn asked(input: &Input) -> Option<(SessionId, u64)> {
     match input {
         Input::Client {
@@ -32,8 +32,8 @@ pub(super) fn asked(input: &Input) -> Option<(SessionId, u64)> {
 }
 
 impl World {
-    /// Checks the queues of a node after an input. `asked` is the request in the input, and how many the node had
-    /// in progress before.
+    /// Checks a node's queues after an input. `asked` is the input's client request, if any, with the number
+    /// of requests that were in flight before it.
     pub(super) fn check_queues(
         &mut self,
         index: usize,
@@ -61,12 +61,12 @@ impl World {
         }
     }
 
-    /// Waits for the delivery of hints after healing. Whether all were delivered is checked at the end.
+    /// Waits for hints to be delivered after healing. The final checks verify that none remain.
     pub(super) fn await_hints(&mut self) {
         self.run_until(self.now + HINTS_DRAIN_MAX, |world| world.hints().all(|(_, count)| count == 0));
     }
 
-    /// The number of hints that each node keeps. A node that still searches its disk for hints counts as keeping
+    /// The number of hints on each node. A node that is still scanning its disk for hints counts as having
     /// one.
     pub(super) fn hints(&self) -> impl Iterator<Item = (String, u64)> + '_ {
         let nodes = self.hosts.iter().enumerate();
@@ -83,13 +83,13 @@ impl World {
             .collect()
     }
 
-    /// Checks that equal views give equal rings. Rings are large, so they are compared when a node has got a new
-    /// one, and now and then.
+    /// Checks that equal views give equal rings. Rings are large, so this runs only occasionally, and when a
+    /// node starts serving.
     pub(super) fn compare_views(&mut self) {
         self.violations.extend(views_agree::check(&self.views()));
     }
 
-    /// Checks that after healing all views become equal by themselves.
+    /// Checks that all views converge after healing.
     pub(super) fn check_views_converge(&mut self) {
         let deadline = self.now + ONE_VIEW_MAX;
         while let Some(violation) = views_agree::check_healed(&self.views()) {

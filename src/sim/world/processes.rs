@@ -1,4 +1,4 @@
-//! Node processes: how they start, the notices that they send, and how they stop.
+//! Starts and stops node processes, and handles their notices.
 
 use std::time::Duration;
 
@@ -39,12 +39,12 @@ impl World {
         if let Err(error) = self.maybe_lose_record(index) {
             return self.report_malfunction(index, &format!("cannot feed its store: {error}"));
         }
-        // A member that finds nothing on its disk has lost it.
+        // A member with an empty disk has lost its data.
         let known = match self.hosts[index].id.filter(|_| !meta.contains_key(&MetaKey::Identity)) {
             None => None,
             Some(id) => match self.known_to_others(index, id) {
                 Some(known) => {
-                    // A copy that was made before anything was durable is empty, like a lost disk.
+                    // A copy made before anything was durable is empty, like a lost disk.
                     self.hosts[index].copied = CopyState::Original;
                     Some(known)
                 }
@@ -121,10 +121,11 @@ impl World {
                 let down = self.down_time();
                 self.note(About::All, || format!("{} says {notice:?}", host::name(index)));
                 self.crash(index, down, "ends, since a later life of its node was heard of");
-                // The operator follows the message: puts the directory aside and recovers the node.
+                // The operator follows the error message: moves the directory aside and recovers the node.
                 return self.lose_disk(index);
             }
-            // Not every member knows yet that the last node of this name has left. The operator tries again.
+            // Some members do not know yet that the previous node with this name has left. The operator
+            // retries.
             Notice::NameTaken { .. } if self.swarm.changes_ring() => {
                 let down = self.down_time();
                 return self.crash(index, down, "ends, since its name is taken");

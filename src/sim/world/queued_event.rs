@@ -1,4 +1,4 @@
-//! The events of a run, and their order: by time, and at equal times in the order in which they were scheduled.
+//! The events of a run. They are ordered by time, with ties broken by scheduling order.
 
 use std::time::Duration;
 
@@ -8,7 +8,6 @@ use crate::protocol::time::Moment;
 use crate::protocol::wire::client::{Answer, Request};
 use crate::protocol::wire::peer::PeerMessage;
 
-/// What happens.
 pub(super) enum Event {
     Deliver {
         to: usize,
@@ -34,7 +33,7 @@ pub(super) enum Event {
         host: usize,
         boot: u64,
     },
-    /// The disk compares its store with its log, and finds damage.
+    /// The disk scrubs its store for corruption.
     Scrub {
         host: usize,
     },

@@ -1,4 +1,5 @@
-//! Takes snapshots of a simulated cluster as its time passes. It only reads, so the run is the same without it.
+//! Takes snapshots of a simulated cluster at regular intervals. Recording is read-only, so it does not affect
+//! the run.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,10 +27,10 @@ const INTERVAL: Duration = Duration::from_millis(200);
 /// The longest run, in virtual time.
 const SPAN_MAX: Duration = Duration::from_secs(3_600);
 
-/// The most snapshots that differ from the one before.
+/// The maximum number of frames. Unchanged snapshots do not count.
 const FRAMES_MAX: usize = 5_000;
 
-/// The most keys that are watched.
+/// The maximum number of keys to track.
 const KEYS_MAX: usize = 16;
 
 /// The frames of a run so far.
@@ -37,16 +38,17 @@ const KEYS_MAX: usize = 16;
 pub(in crate::sim) struct Recorder {
     pub(in crate::sim) frames: Vec<Frame>,
     pub(in crate::sim) rings: Rings,
-    /// Why the recorder has broken the run off.
+    /// Why the recorder aborted the run, if it did.
     pub(in crate::sim) error: Option<String>,
-    /// Before the step with this number, the cluster runs on for so long.
+    /// A step number, and how long the cluster keeps running before that step.
     pub(in crate::sim) pause: Option<(usize, Duration)>,
     progress: Arc<Progress>,
     actors: ActorNames,
     keys: Vec<(String, Bytes)>,
-    /// By node and key, the last value seen, and its record unless it is damaged. Large ones take long to check.
+    /// Caches the last stored value per node and key, and its record unless corrupt, because large values are
+    /// slow to verify.
     decoded: BTreeMap<(String, Bytes), (StoredValue, Option<Record>)>,
-    /// Time 0 of the frames. None is taken before it is known.
+    /// Time zero for the frames. No frame is taken until it is set.
     origin: Option<Moment>,
     step: usize,
     due: Moment,
@@ -59,7 +61,7 @@ impl Recorder {
 }
 
 impl World {
-    /// Runs a seed as [`run`](World::run) does and watches one key. Gives the recorder back with its frames.
+    /// Like [`run`](World::run), but tracks one key and also returns the recorder with its frames.
     pub(in crate::sim) fn record(mut self, key: Bytes, recorder: Recorder) -> (Report, Recorder) {
         let keys = vec![(String::from_utf8_lossy(&key).into_owned(), key)];
         self.recorder = Some(Recorder { keys, origin: Some(self.now), ..recorder });
@@ -68,7 +70,7 @@ impl World {
         (self.report(), recorder)
     }
 
-    /// Takes the last frame before a step of a scenario that began at `origin`.
+    /// Takes the last frame before a scenario step. `origin` is the scenario's start time.
     pub(super) fn record_step(&mut self, number: usize, origin: Moment, mut keys: Vec<(String, Bytes)>) {
         let Some(recorder) = &mut self.recorder else { return };
         keys.truncate(KEYS_MAX);
@@ -82,7 +84,7 @@ impl World {
         }
     }
 
-    /// Takes a frame if it is time for one, and breaks off a run that is cancelled or too long.
+    /// Takes a frame if one is due, and aborts a run that is cancelled or too long.
     pub(super) fn record_if_due(&mut self) {
         let Some(recorder) = self.recorder.as_mut().filter(|recorder| recorder.due <= self.now) else {
             return;
@@ -99,7 +101,7 @@ impl World {
         } else {
             return self.take_frame(false);
         };
-        // Every phase of a run ends at the first violation.
+        // A violation is the way to stop a run in any phase.
         self.violations.push(Violation::general(Invariant::NoMalfunction, error.clone()));
         recorder.error = Some(error);
     }
@@ -163,7 +165,7 @@ impl World {
     fn node_snapshot(&self, host: &Host, name: String) -> NodeSnapshot {
         let Some(node) = host.process.as_ref().map(|process| &process.node) else {
             let mut rings = self.hosts.iter().filter_map(|host| host.process.as_ref()?.node.ring());
-            // A host forgets the id of a node that has ended as no member.
+            // A host forgets its node's id when the node exits after leaving the ring.
             let has_left = host.id.is_none_or(|id| rings.any(|ring| ring.is_retired(id)));
             let process = if has_left { ProcessState::Left } else { ProcessState::Down };
             return NodeSnapshot { name, process, ..NodeSnapshot::default() };

@@ -36,7 +36,7 @@ pub(super) use calls::Calls;
 /// The extra time of a slow disk, in thousandths of the usual one.
 const SLOWNESS: u64 = 100_000;
 
-/// How long a killed or paused node stays so by itself; the scenario ends it earlier.
+/// The duration of a kill or pause: effectively for ever, until the scenario ends it.
 pub(super) const FOR_GOOD: Duration = Duration::from_secs(1 << 40);
 
 /// Runs a scenario on a new simulated cluster.
@@ -49,7 +49,7 @@ pub(in crate::sim) fn simulate(
     SimTarget::new(scenario, &options(scenario, seed, recording)).run(scenario, say)
 }
 
-/// Runs a scenario as [`simulate`] does, and gives the recorder back with its frames.
+/// Like [`simulate`], but also returns the recorder with its frames.
 pub(in crate::sim) fn record(scenario: &Scenario, seed: u64, recorder: Recorder) -> (Outcome, Recorder) {
     let mut target = SimTarget::new(scenario, &options(scenario, seed, Recording::Nothing));
     target.world.recorder = Some(recorder);
@@ -57,7 +57,7 @@ pub(in crate::sim) fn record(scenario: &Scenario, seed: u64, recorder: Recorder)
     (outcome, target.world.end_recording())
 }
 
-/// Options that leave nothing to the seed that the scenario may decide.
+/// Options for a scenario. They fix everything that the scenario controls, so that the seed cannot vary it.
 fn options(scenario: &Scenario, seed: u64, recording: Recording) -> Options {
     let ring = scenario.changes_members().then_some(FaultKind::Ring);
     Options {
@@ -77,7 +77,7 @@ struct SimTarget {
     began: Moment,
     faults: LinkFaults,
     names: Vec<String>,
-    /// What it wants changed about the members.
+    /// The membership changes that the scenario has requested.
     wanted: RingRequest,
 }
 
@@ -85,7 +85,7 @@ impl SimTarget {
     fn new(scenario: &Scenario, options: &Options) -> SimTarget {
         let mut world = World::new(options);
         world.scenario_calls = Some(Calls::default());
-        // A node that has to put its directory aside is back soon, whatever the seed draws.
+        // A node whose directory is moved aside should come back quickly, whatever the seed.
         world.swarm.span_max = Duration::from_secs(1);
         let founders = usize::from(scenario.nodes);
         for (index, host) in world.hosts.iter_mut().enumerate() {
@@ -172,7 +172,7 @@ impl SimTarget {
         }
     }
 
-    /// Waits until these hosts have started again and serve, as a lab does.
+    /// Waits for these hosts to restart, as a lab does.
     fn await_service(&mut self, hosts: &[usize]) -> Result<(), String> {
         let boots: Vec<u64> = hosts.iter().map(|host| self.world.hosts[*host].boot).collect();
         let deadline = self.world.now + RECOVERY_MAX;
@@ -378,7 +378,7 @@ impl ScenarioTarget for SimTarget {
     }
 
     fn next_reply(&mut self, until: Option<Duration>) -> Option<(usize, Reply)> {
-        // Every request ends at its deadline at the latest.
+        // Every request ends by its deadline, so this cannot wait for ever.
         let deadline = until.map_or(Moment::NEVER, |until| self.began + until);
         self.world.run_until(deadline, World::has_reply);
         let (number, answer, at, attempts) = self.world.scenario_calls.as_mut()?.done.pop_front()?;

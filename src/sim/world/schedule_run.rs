@@ -1,4 +1,4 @@
-//! Executes the steps of a schedule, each when its trigger has occurred.
+//! Executes schedules step by step, waiting for their triggers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,22 +18,23 @@ use crate::protocol::storage::op::{DiskReply, DiskRequest, Ticket};
 use crate::protocol::wire::peer::PeerMessage;
 use crate::protocol::wire::ring::RingMessage;
 
-/// Schedules in a thousand that are about ring changes, where the ring changes.
+/// The fraction of schedules that are about ring changes, in runs with the `ring` fault.
 const RING_SCHEDULES_PER_MILLE: u32 = 700;
 
-/// Schedules in a thousand that are for five owners, where a key has as many.
+/// The fraction of schedules that need five replicas, if the key has that many.
 const FIVE_OWNERS_PER_MILLE: u32 = 100;
 
 /// How long a schedule waits for a trigger.
 const TRIGGER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long it waits for the next stage of a ring change. The stage may last until a cut of the schedule heals.
+/// How long it waits for the next stage of a ring change. The schedule's own partition may hold that stage
+/// up.
 const RING_TRIGGER_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// How long it waits until a deletion is forgotten, or a lost disk is refilled.
+/// How long it waits for tombstone GC or a rebuild.
 const LONG_TRIGGER_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The longest duration of a crash or pause by a schedule, whatever happens to the schedule.
+/// A crash or pause caused by a schedule ends after this time, even if the schedule never ends it.
 const FAULT_SPAN_MAX: Duration = Duration::from_secs(120);
 
 /// The extra delay of a clogged link.
@@ -51,20 +52,20 @@ pub(super) struct ScheduleRun {
     next_step: usize,
     trigger: Option<Trigger>,
     clients: Vec<usize>,
-    /// Requests to disks to write or remove the key that are not applied yet.
+    /// Pending disk requests that write or remove the key.
     tickets: BTreeSet<(usize, Ticket)>,
     cuts: Vec<Vec<(usize, usize)>>,
     clogs: Vec<(usize, usize)>,
-    /// The messages to lose, and the hosts to which they go.
+    /// The kinds of message to drop, and their destinations.
     losses: Vec<(Content, Vec<usize>)>,
     slow: Vec<usize>,
 }
 
 impl World {
-    /// Begins a random schedule on some key, unless one is in progress or the cluster is too small.
+    /// Starts a random schedule, unless one is in progress or the cluster is too small.
     pub(super) fn begin_schedule(&mut self) {
         let number = self.schedules + 1;
-        // Now and then a key that all clients use.
+        // Sometimes use a key that all clients use.
         let key = match self.rng.chance(300) {
             true => Bytes::from_static(b"k0"),
             false => Bytes::from(format!("f{number}")),
@@ -109,7 +110,7 @@ impl World {
         self.resume_schedule(number, 0);
     }
 
-    /// The hosts that do not own a key, in the order in which they would come to own it.
+    /// The hosts that are not replicas of a key, in preference-list order.
     fn fallback_hosts(&self, key: &Bytes) -> Vec<usize> {
         let view = self.hosts.iter().find_map(|host| host.process.as_ref()?.node.ring_view());
         let fallback_nodes = view.into_iter().flat_map(|view| view.fallback_nodes(Slot::of_key(key)));
@@ -129,10 +130,10 @@ impl World {
         Some(Roles { owners, others })
     }
 
-    /// Continues with a step, if the schedule still waits at it.
+    /// Continues at `next_step`, if the schedule is still waiting there.
     pub(super) fn resume_schedule(&mut self, number: u64, next_step: usize) {
         let Some(schedule_run) = &mut self.schedule_run else { return };
-        // The timeout of an earlier step, or of another schedule.
+        // Ignore the timeout of an earlier step or another schedule.
         if schedule_run.number != number || schedule_run.next_step != next_step {
             return;
         }
@@ -178,7 +179,7 @@ impl World {
         }
     }
 
-    /// Whether the trigger needs no wait.
+    /// Whether the trigger's condition already holds.
     fn has_happened(&self, trigger: Trigger, client: Option<usize>) -> bool {
         match trigger {
             Trigger::Answered(_) => client.is_none_or(|client| !self.workload.is_waiting(client)),
@@ -266,7 +267,7 @@ impl World {
         self.note(About::All, || format!("figure {} ends", schedule_run.number));
     }
 
-    /// Whether the schedule in progress loses a message to this host.
+    /// Whether the current schedule drops this message.
     pub(super) fn schedule_loses(&self, to: usize, message: &PeerMessage) -> bool {
         let content = match message {
             PeerMessage::Ring(RingMessage::Versions { .. } | RingMessage::Snapshot { .. }) => Content::Ring,
@@ -282,13 +283,13 @@ impl World {
         let Some(schedule_run) = &mut self.schedule_run else { return };
         if schedule_run.trigger == Some(trigger) {
             let (schedule, step) = (schedule_run.number, schedule_run.next_step);
-            // Later than the current event: the checkers take operations that end and begin at one moment for
-            // concurrent.
+            // Resume just after the current event. The checkers treat an operation that starts at the moment
+            // another ends as concurrent with it.
             self.enqueue(self.now + Duration::from_micros(1), Event::ScheduleStep { schedule, step });
         }
     }
 
-    /// A client may have been answered.
+    /// Fires `Trigger::Answered` if this client belongs to the schedule and its operation has ended.
     pub(super) fn trigger_client(&mut self, client: usize) {
         let Some(schedule_run) = &self.schedule_run else { return };
         let number = schedule_run.clients.iter().position(|&client_counts| client_counts == client);
@@ -306,7 +307,7 @@ impl World {
         }
     }
 
-    /// The trigger that a disk reply is.
+    /// The trigger that a disk reply fires, if any.
     pub(super) fn trigger_of_reply(&mut self, index: usize, reply: &DiskReply) -> Option<Trigger> {
         let schedule_run = self.schedule_run.as_mut()?;
         match reply {
@@ -331,7 +332,7 @@ impl World {
         }
     }
 
-    /// The trigger that an arriving message is.
+    /// The trigger that an incoming message fires, if any.
     pub(super) fn trigger_of_message(&self, to: usize, message: &PeerMessage) -> Option<Trigger> {
         match (&self.schedule_run, message) {
             (Some(schedule_run), PeerMessage::Replicate { key, .. }) if schedule_run.key == *key => {

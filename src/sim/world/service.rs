@@ -1,4 +1,4 @@
-//! Checks whether the nodes serve.
+//! Checks that the nodes serve requests and that ring changes finish.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::check::invariants::{Invariant, Violation};
 use crate::protocol::node::Node;
 use crate::protocol::ring::version::RingStage;
 
-/// How long after healing ring changes may take, with the pauses between two attempts.
+/// The time limit for ring changes after healing, including the pauses between retries.
 const RING_CHANGES_MAX: Duration = Duration::from_secs(240);
 
 impl World {
@@ -16,19 +16,19 @@ impl World {
         (0..self.hosts.len()).all(|host| self.serves(host))
     }
 
-    /// Whether a node serves, or need not: a frozen host is ignored.
+    /// Whether a node is serving, or is not required to. Frozen hosts are exempt.
     pub(super) fn serves(&self, host: usize) -> bool {
-        // A node without its disk rightly waits for nodes that know it.
+        // A node that lost its disk legitimately waits for nodes that know its identity.
         let waits = |id| self.hosts[host].needs_refill && self.known_to_others(host, id).is_none();
         let is_waiting = self.hosts[host].process.is_none() && self.hosts[host].id.is_some_and(waits);
         let host = &self.hosts[host];
         is_waiting || host.is_frozen || host.process.as_ref().is_some_and(|process| process.node.is_serving())
     }
 
-    /// Whether no ring change is under way or proposed, and every node is a member.
+    /// Whether no ring change is in progress or proposed, and every node is a member.
     fn is_ring_settled(&self) -> bool {
         let nodes = self.hosts.iter().map(|host| host.process.as_ref().map(|process| &process.node));
-        // A node that restores its vote may find a proposal that others have accepted, and goes on with it.
+        // A node that is restoring its vote may find a proposal that others accepted, and complete it.
         let is_quiet = |node: &&Node| !node.is_proposing_ring() && !node.has_forgotten_votes();
         let mut rings = nodes.map(|node| node.filter(is_quiet)?.ring());
         rings.all(|ring| {
@@ -38,8 +38,8 @@ impl World {
         })
     }
 
-    /// Whether so many members have forgotten their votes that the others cannot restore them: then the ring stays
-    /// as it is. A node restores its vote from a majority of the other members.
+    /// Whether so many members have forgotten their Paxos votes that the votes cannot be restored, which
+    /// leaves the ring stuck. Restoring a vote takes a majority of the other members.
     pub(super) fn has_lost_votes_for_ever(&self) -> bool {
         let nodes = || self.hosts.iter().filter_map(|host| Some(&host.process.as_ref()?.node));
         let Some(newest) = nodes().filter_map(Node::ring).max_by_key(|ring| ring.version()) else {
@@ -50,7 +50,7 @@ impl World {
         nodes().filter(votes).count() <= others / 2
     }
 
-    /// Waits until all ring changes have ended, and all newcomers have joined.
+    /// Checks that all ring changes finish and all new nodes join.
     pub(super) fn check_ring_changes_end(&mut self) {
         if !self.swarm.changes_ring() {
             return;
@@ -63,7 +63,7 @@ impl World {
                     return format!("{} has none", host::name(index));
                 };
                 let (version, stage) = (ring.version().0, ring.stage().name());
-                // Requests fail between nodes that know different generations.
+                // Requests fail between nodes that disagree on amnesia generations.
                 let generations: Vec<u32> =
                     ring.all_members().map(|member| node.membership().durable_amnesia_of(member)).collect();
                 format!("{} has version {version}, {stage}, generations {generations:?}", host::name(index))

@@ -1,4 +1,4 @@
-//! Tests of the simulation: panics of nodes, the core phase, full and failing disks, copies and zombies.
+//! Tests for node panics, the core phase, full and failing disks, stale copies and zombies.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::check::invariants::Invariant;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::storage::op::{DamageKind, DiskReply};
 
-/// A cluster without faults that serves, with clients at work.
+/// A fault-free cluster that is serving active clients.
 fn at_work(seed: u64, nodes: u16) -> World {
     let options = Options {
         nodes: Some(nodes),
@@ -112,12 +112,12 @@ fn copied_a_moment_ago(seed: u64) -> World {
 /// A running machine that has acknowledged a write after its disk was copied.
 fn relied_on_a_moment_ago(seed: u64) -> World {
     let mut world = at_work(seed, 3);
-    // Other nodes must be able to answer in time: on a drawn network that may take four seconds.
+    // Other nodes must be able to respond in time, and a random network may delay messages by four seconds.
     world.network = Network::new(3, NetworkConditions::good());
-    // The frequency of writes is drawn, and writes from before the copy may be acknowledged after it.
+    // The write rate is random, and writes from before the copy may be acknowledged after it.
     for _ in 0..30 {
         world.copy_disk(0);
-        // Shorter than the interval of heartbeats.
+        // Shorter than the heartbeat interval.
         for _ in 0..18 {
             world.go_on(Duration::from_millis(50));
             if !world.dependents(0).is_empty() {
@@ -201,7 +201,7 @@ fn panic_is_a_violation_and_other_seeds_still_run() {
         let planted = Some(PlantMode::Alone(Planted::Panics));
         super::super::run(&Options { planted, duration: Duration::from_secs(1), ..Options::new(seed) })
     };
-    // In some runs of one second nothing is written.
+    // Some one-second runs write nothing.
     let reports: Vec<Report> = (1..=9).map(run).filter(|report| !report.is_ok()).take(3).collect();
     assert_eq!(reports.len(), 3);
     for report in &reports {
@@ -209,7 +209,7 @@ fn panic_is_a_violation_and_other_seeds_still_run() {
         assert_eq!(violation.invariant, Invariant::NoMalfunction);
         assert!(violation.evidence.starts_with("the node on n"), "{violation}");
         assert!(violation.evidence.ends_with("panicked: planted for a test"), "{violation}");
-        // What had happened by then is told.
+        // The report covers the events up to the panic.
         assert!(report.counts.events > 0 && report.failure.is_some() && !report.is_ok());
     }
     // The evidence names the node that panicked.
@@ -226,7 +226,7 @@ fn healed_core_serves_while_other_nodes_keep_their_faults() {
         world.swarm.kinds =
             [FaultKind::Crash, FaultKind::Pause, FaultKind::Partition, FaultKind::OneWay, FaultKind::Odd]
                 .into();
-        // A node outside of the core has failed before.
+        // Inject some faults before the core phase.
         world.crash(0, Duration::from_secs(3_600), "crashes");
         world.network.cut(&[(1, 2), (2, 1), (3, 4)]);
         world.go_on(Duration::from_secs(1));
@@ -296,7 +296,7 @@ fn full_disks_refuse_writes_but_serve_reads() {
     for host in 0..3 {
         world.hosts[host].disk.is_full = true;
     }
-    // Operations from before may still have been executed.
+    // Let operations that started earlier finish.
     world.go_on(Duration::from_secs(3));
     let span = Duration::from_secs(5);
     world.go_on(span);
@@ -339,7 +339,7 @@ fn gossip_does_not_grow_with_late_and_duplicated_messages() {
         ..NetworkConditions::good()
     };
     world.network = Network::new(7, NetworkConditions { duplicate_per_mille: 500, ..late });
-    // A one-way cut, so that there is always a node to suspect and to refute.
+    // A one-way partition, so that there is always a suspicion to raise and refute.
     world.network.cut(&[(0, 1)]);
     let mut said = Vec::new();
     for _ in 0..5 {

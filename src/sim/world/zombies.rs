@@ -1,17 +1,18 @@
-//! Zombies: old processes that continue to run although their node was recovered on another machine.
+//! Zombies: old processes that keep running after their node has been recovered on another machine.
 //!
 //! ```text
-//!  n3 (old)  ┊ cut ┊  n1, n2      continues, and answers the client on its side
-//!                     n1, n2 ◀──▶ n3, recovered on another disk
-//!  n3 (old) ──────▶   n1, n2      after the cut n3 (old) is told of the recovered process, and ends
+//!  n3 (old)  ┊ partition ┊  n1, n2      keeps running, and serves the client on its side
+//!                           n1, n2 ◀──▶ n3, recovered on another disk
+//!  n3 (old) ────────────▶   n1, n2      after healing, n3 (old) learns of the recovered process and exits
 //! ```
 //!
-//! The other nodes send the messages for the node to the recovered process, as the transport does: of two
-//! connections with one identity it uses that of the higher incarnation. On the connection of the old process they
-//! only send [`Membership::later_process`](crate::protocol::membership::Membership::later_process). While the
-//! recovered process is down they talk to the old one.
+//! The other nodes send the node's messages to the recovered process. This mirrors the transport, which
+//! prefers the connection with the higher incarnation when two have the same identity. To the old process
+//! they send only [`Membership::later_process`](crate::protocol::membership::Membership::later_process),
+//! except while the recovered process is down.
 //!
-//! Writes that the old process alone acknowledged during the cut count as lost with its disk when it ends.
+//! Writes that only the old process acknowledged during the partition count as lost with its disk when it
+//! exits.
 
 use std::time::Duration;
 
@@ -30,40 +31,41 @@ use crate::protocol::time::Moment;
 use crate::protocol::wire::client::{Answer, Level, Read, Request};
 use crate::protocol::wire::peer::PeerMessage;
 
-/// Separates the random numbers of this fault from all others, so that those do not depend on them.
+/// Selects this fault's independent random stream.
 const STREAM: u64 = 0x7a6f_6d62;
 
-/// The time between two moments at which the fault may occur, in milliseconds.
+/// The time between two opportunities for this fault.
 const PAUSE_MS: (u64, u64) = (2_000, 30_000);
 
-/// How long the old process is cut off, in milliseconds; longer if its node has not been recovered by then.
+/// The duration of the partition. It is extended until the node has been recovered.
 const CUT_MS: (u64, u64) = (500, 30_000);
 
-/// The time between two operations of the client on its side, in milliseconds.
+/// The time between two operations of the zombie's client.
 const THINK_MS: (u64, u64) = (50, 1_000);
 
-/// How often a host tells a process on an outdated connection of the later one.
+/// How often a host tells a zombie about the recovered process.
 const TOLD_EVERY: Duration = Duration::from_secs(1);
 
-/// The state of an old process of a recovered node.
+/// The state of a zombie.
 pub(super) struct Zombie {
     cut_until: Moment,
     is_cut: bool,
-    /// The client that reaches this process only.
+    /// The client that can reach only this process.
     client: usize,
-    /// When each host has last told it of the later process.
+    /// When each host last told it about the recovered process.
     last_told: Vec<Option<Moment>>,
-    /// The first host that it met after the cut and that knows of the later process: host, boot and time.
+    /// The first host that it reached after the partition and that knows of the recovery, as (host, boot,
+    /// time).
     met: Option<(usize, u64, Moment)>,
 }
 
-/// The random numbers that decide when this fault occurs.
+/// The random number generator that decides when this fault occurs.
 pub(super) fn stream(seed: u64) -> Rng {
     Rng::from_number(seed ^ STREAM)
 }
 
 impl World {
-    /// Schedules the next moment at which a running machine may be declared lost, if this fault is on.
+    /// Schedules the next opportunity to declare a running machine lost, if this fault is enabled.
     pub(super) fn enqueue_zombie(&mut self) {
         if self.swarm.kinds.contains(&FaultKind::Zombie) {
             let pause = Duration::from_millis(self.zombie_rng.between(PAUSE_MS.0, PAUSE_MS.1));
@@ -94,8 +96,8 @@ impl World {
             && self.may_lose_disk(index)
     }
 
-    /// Cuts a running machine off from all others, and from all clients but one. Its operator takes it for lost and
-    /// recovers its node on another machine after `down`.
+    /// Partitions a running machine from all other nodes, and from all clients but one. The operator assumes
+    /// that it is lost, and recovers its node on another machine after `down`.
     pub(super) fn declare_lost(&mut self, index: usize, cut: Duration, down: Duration) {
         let host = &mut self.hosts[index];
         let (Some(id), Some(process)) = (host.id, host.process.take()) else { return };
@@ -120,14 +122,14 @@ impl World {
         let number = self.next_duplicate(index);
         let mut duplicate = DuplicateProcess::new(number, index, id, machine);
         duplicate.zombie = Some(zombie);
-        // Its open disk requests continue.
+        // Its pending disk requests continue.
         for event in [DuplicateEvent::DiskExecute, DuplicateEvent::DiskSynced, DuplicateEvent::ClientActs] {
             self.enqueue_for_duplicate(number, event);
         }
         self.execute_outputs_of_duplicate(duplicate, Vec::new());
     }
 
-    /// The client on the side of the old process begins an operation, mostly a write at level one.
+    /// Starts an operation of the zombie's client, usually a write at consistency level one.
     pub(super) fn zombie_client_acts(&mut self) {
         let Some(DuplicateProcess { number, original, zombie: Some(zombie), .. }) = &self.duplicate else {
             return;
@@ -151,7 +153,7 @@ impl World {
         });
     }
 
-    /// Returns the request, unless it comes from the client that reaches the old process only.
+    /// Diverts a request to the zombie if it comes from the zombie's client. Otherwise returns the request.
     pub(super) fn divert_to_zombie(
         &mut self,
         client: usize,
@@ -165,7 +167,8 @@ impl World {
         let Some(number) = self.duplicate.as_ref().filter(is_near).map(|duplicate| duplicate.number) else {
             return Some(request);
         };
-        // A read of one owner would return values from before the cut, whatever all owners have acknowledged since.
+        // A read at level one would return values from before the partition, even if all replicas have since
+        // acknowledged newer ones.
         let is_stale = matches!(&request, Request::Read(Read { r: Level::One, .. }));
         if !is_stale {
             let session = SessionId(client as u64);
@@ -175,7 +178,7 @@ impl World {
         None
     }
 
-    /// The old process answers its client.
+    /// The zombie responds to its client.
     pub(super) fn zombie_responds(&mut self, from: usize, session: SessionId, id: u64, answer: Answer) {
         let client = session.0 as usize;
         let key = self.workload.key_of(client, id).cloned();
@@ -184,7 +187,8 @@ impl World {
         self.enqueue(self.now + Duration::from_micros(500), event);
     }
 
-    /// Whether the old process reaches a host. If so, that host tells it of the later process.
+    /// Whether a second process can reach a host. If it is a zombie, the host tells it about the recovered
+    /// process.
     pub(super) fn zombie_reaches(&mut self, duplicate: &mut DuplicateProcess, to: usize) -> bool {
         let Some(zombie) = &mut duplicate.zombie else { return true };
         let is_back =
@@ -223,7 +227,7 @@ impl World {
         true
     }
 
-    /// Checks that the old process ends soon after it has met a node that knows of the later one.
+    /// Checks that a zombie exits soon after it reaches a node that knows of the recovery.
     pub(super) fn check_zombie_ends(&mut self, duplicate: &mut DuplicateProcess) {
         let Some(zombie) = &mut duplicate.zombie else { return };
         let Some((by, boot, since)) = zombie.met else { return };
@@ -241,7 +245,7 @@ impl World {
         self.violations.extend(one_process::check(&name, &host::name(by), self.now.since(since)));
     }
 
-    /// The old process has ended, and its disk is lost.
+    /// Records that a zombie's disk is lost when it exits.
     pub(super) fn record_zombie_disk_loss(&mut self, duplicate: &DuplicateProcess) {
         if duplicate.zombie.is_some() {
             self.workload.history.lost_disks.push((self.now, duplicate.original));

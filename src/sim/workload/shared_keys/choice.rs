@@ -47,7 +47,7 @@ fn pairs(features: &[Feature]) -> Vec<[Feature; 2]> {
     all.filter(|[one, other]| one < other).collect()
 }
 
-/// The last read that a client had answered.
+/// A client's last successful read.
 pub(super) struct LastRead {
     /// The index of the key in the history, and of the read on the key.
     pub(super) key: usize,
@@ -55,7 +55,8 @@ pub(super) struct LastRead {
     pub(super) answer: ReadAnswer,
 }
 
-/// The next operation on a key, and its request. `node_time` is what the first node that gets it believes `now` to be.
+/// Chooses the next operation on a key and builds its request. `node_time` is the time of the node that gets
+/// the first attempt.
 pub(super) fn draw(
     features: &[Feature],
     shared: &SharedKey,
@@ -106,7 +107,8 @@ pub(super) fn draw(
     if feature == Feature::Expiry
         || features.contains(&Feature::Expiry) && feature != Feature::Put && rng.chance(400)
     {
-        // Short times end while the key is in use, and long ones outlast the slack that the checker gives clocks.
+        // Short TTLs expire while the key is in use. Long ones exceed the checker's allowance for clock
+        // error.
         let longest_ms = if rng.chance(600) { 1_000 } else { 8_000 };
         write.ttl = Some(Duration::from_millis(rng.between(50, longest_ms)));
     }
@@ -116,13 +118,14 @@ pub(super) fn draw(
 
 /// The feature of the next write; `None` for a read.
 fn draw_feature(features: &[Feature], shared: &SharedKey, rng: &mut Rng) -> Option<Feature> {
-    // A key becomes a register only once. For races with that, most such keys start as a plain value that all clients read.
+    // A key becomes a register only once. To race with that, most CAS keys start as a plain value that all
+    // clients read.
     let starts_plain = match shared.operations.first() {
         _ if !features.contains(&Feature::CompareAndSet) => false,
         None => rng.chance(800),
         Some(first) => matches!(first.action, SharedAction::Put { replaces: Replaces::Nothing, .. }),
     };
-    // By the number of operations that each client has done.
+    // Match on the number of operations per client so far.
     match shared.operations.len() / CLIENTS as usize {
         _ if starts_plain && shared.operations.is_empty() => {
             Some(if features.contains(&Feature::Expiry) { Feature::Expiry } else { Feature::Put })

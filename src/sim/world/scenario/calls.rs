@@ -14,27 +14,27 @@ use crate::protocol::wire::client::{
     Answer, Code, DirectRead, Outcome as Written, Problem, Request, Written as WriteAnswer,
 };
 
-/// After this time without an answer an attempt is repeated, while the first one may still be answered; as in the
-/// client library.
+/// An attempt with no response after this time is retried, although it may still succeed. The client library
+/// does the same.
 const RETRY_AFTER: Duration = Duration::from_millis(1_500);
 
-/// The first pause after a refusal, and the longest.
+/// The initial and maximum backoff after a refusal.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
 
-/// The open requests of a scenario.
+/// A scenario's requests in flight.
 #[derive(Default)]
 pub(in super::super) struct Calls {
     open: BTreeMap<usize, Call>,
-    /// For each direct read, how many nodes were asked, and their answers so far.
+    /// For each direct read, the number of nodes asked and their replies so far.
     direct: BTreeMap<usize, (usize, Vec<Answer>)>,
-    /// The links on which messages with records are delivered a second time, and how much later.
+    /// The links that redeliver messages carrying records, with the delay.
     pub(super) echoes: BTreeMap<(usize, usize), Duration>,
     pub(super) done: VecDeque<(usize, Answer, Moment, u32)>,
     numbers: u64,
 }
 
 impl Calls {
-    /// Ends the direct read of this number, if there is one, with the answers that it has.
+    /// Ends direct read `number`, if it exists, with the replies received so far.
     fn end_direct_read(&mut self, number: usize, now: Moment) {
         if let Some((_, answers)) = self.direct.remove(&number) {
             self.done.push_back((number, direct_answer(agreed(answers)), now, 1));
@@ -44,19 +44,19 @@ impl Calls {
 
 /// A request with all of its attempts.
 struct Call {
-    /// The hosts that get the attempts, in order and repeatedly.
+    /// The hosts to send attempts to, in round-robin order.
     hosts: Vec<usize>,
     request: Request,
     until: Moment,
     attempts: u32,
     failures: u32,
-    /// The numbers of the attempts without an answer.
+    /// The request ids of the attempts in flight.
     awaited: BTreeSet<u64>,
-    /// Whether an attempt may have had an effect.
+    /// Whether an attempt may have taken effect.
     in_doubt: bool,
     /// When the next attempt is made; [`Moment::NEVER`] if there is none.
     next_at: Moment,
-    /// What failed attempts have told so far.
+    /// The combined results of the failed attempts so far.
     partial_answer: WriteAnswer,
 }
 
@@ -88,7 +88,7 @@ impl World {
         self.call_wakes(number);
     }
 
-    /// Asks each of these hosts once; the first one for the values.
+    /// Sends a direct read to each host. Only the first is asked for the values.
     pub(super) fn call_directly(&mut self, number: usize, hosts: &[usize], deadline: Duration, key: &Bytes) {
         let Some(calls) = &mut self.scenario_calls else { return };
         calls.direct.insert(number, (hosts.len(), Vec::new()));
@@ -99,7 +99,7 @@ impl World {
         self.enqueue(self.now + deadline, Event::ClientWake { client: number });
     }
 
-    /// A timer of a request expired: makes the next attempt or ends the request.
+    /// Handles a request's timer by making the next attempt or ending the request.
     pub(in super::super) fn call_wakes(&mut self, number: usize) {
         let (now, client_times): (Moment, Vec<WallTime>) =
             (self.now, self.hosts.iter().map(|host| host.client_time(self.now)).collect());
@@ -134,7 +134,7 @@ impl World {
         self.enqueue(next_at.min(until), Event::ClientWake { client: number });
     }
 
-    /// An attempt was answered.
+    /// Handles the response to an attempt.
     pub(in super::super) fn call_answered(&mut self, number: usize, id: u64, answer: Answer) {
         let now = self.now;
         let Some(calls) = &mut self.scenario_calls else { return };
@@ -180,7 +180,7 @@ impl World {
         self.enqueue(at, Event::ClientWake { client: number });
     }
 
-    /// Ends a request without a good answer, with what is known about it.
+    /// Ends a failed request, reporting what is known of its outcome.
     fn call_ends(&mut self, number: usize) {
         let now = self.now;
         let Some(calls) = &mut self.scenario_calls else { return };
@@ -196,7 +196,7 @@ impl World {
         calls.done.push_back((number, answer, now, call.attempts));
     }
 
-    /// The delay of the second delivery of messages on this link, if the scenario repeats them.
+    /// The redelivery delay on this link, if the scenario has set one.
     pub(in super::super) fn scenario_echo(&self, from: usize, to: usize) -> Option<Duration> {
         self.scenario_calls.as_ref().and_then(|calls| calls.echoes.get(&(from, to)).copied())
     }
@@ -206,7 +206,7 @@ impl World {
     }
 }
 
-/// Whether a further attempt, later or through another node, may succeed.
+/// Whether a retry, later or through another node, may succeed.
 fn may_pass(code: Code) -> bool {
     matches!(
         code,

@@ -11,17 +11,18 @@ use crate::protocol::ring::edit::RingEdit;
 use crate::protocol::ring::version::{RingStage, RingVersion, VersionedRing};
 use crate::protocol::wire::client::{Health, Request};
 
-/// How long a command waits until the change has begun. If it has not, `wait` goes on requesting it.
+/// How long a command waits for the ring change to start. After that, `wait` keeps requesting it.
 const BEGIN_MAX: Duration = Duration::from_secs(5);
 
-/// How often a change is requested: the node that leads ring changes forgets it after some seconds.
+/// How often the request is repeated, because the node that leads ring changes forgets it after a few
+/// seconds.
 const REPEAT_EVERY: Duration = Duration::from_secs(1);
 
-/// The number of these requests. They are not among those of the steps, so nobody waits for their answers.
+/// The client number for these requests. It belongs to no step, so their responses are ignored.
 const REQUEST_NUMBER: usize = 999_998;
 
 impl World {
-    /// Whether all nodes that run are members and know it, and none of them joins or leaves.
+    /// Whether all running nodes are members and have the newest ring, and no node is joining or leaving.
     fn is_ring_at_rest(&self) -> bool {
         let Some(newest) = self.newest_ring() else { return true };
         let is_at_rest = |process: &Process| {
@@ -52,14 +53,14 @@ impl World {
         self.all_see_each_other() && self.is_ring_at_rest()
     }
 
-    /// Whether all nodes serve that found the cluster.
+    /// Whether all initial members are serving.
     pub(super) fn founders_serve(&self) -> bool {
         (0..self.hosts.len())
             .filter(|host| self.hosts[*host].config.found.is_some())
             .all(|host| self.serves(host))
     }
 
-    /// The newest version of the ring that a running node has.
+    /// The newest ring version among the running nodes.
     fn newest_ring(&self) -> Option<&VersionedRing> {
         let rings = self.hosts.iter().filter_map(|host| host.process.as_ref()?.node.ring());
         rings.max_by_key(|ring| ring.version())
@@ -67,7 +68,7 @@ impl World {
 }
 
 impl SimTarget {
-    /// Carries out a command that changes the members. It returns once the change has begun.
+    /// Executes a membership command. Returns once the ring change has started.
     pub(super) fn change_members(&mut self, command: &Command) -> Result<(), String> {
         let edits = match command {
             Command::Add(name) => vec![RingEdit::Add { node: self.start_new(name.as_deref(), true)? }],
@@ -111,7 +112,7 @@ impl SimTarget {
             let repeat_at = self.world.now + REPEAT_EVERY;
             while self.world.now < repeat_at && !has_begun(&self.world) {
                 if !self.world.violations.is_empty() {
-                    // Time stands still from then on.
+                    // Virtual time stops at a violation.
                     return Err("the run was broken off".to_owned());
                 }
                 self.world.run_until(self.world.now + Duration::from_millis(10), |_| false);
@@ -120,7 +121,7 @@ impl SimTarget {
         Ok(())
     }
 
-    /// Waits until all nodes that run see each other, and members have joined and left.
+    /// Waits until all running nodes see each other, and all joins and departures are complete.
     pub(super) fn wait(&mut self, span: Duration) -> Result<(), String> {
         let deadline = self.world.now + span;
         loop {
@@ -146,7 +147,7 @@ impl SimTarget {
         }
     }
 
-    /// Whether a node takes part in the cluster, even if it is down now.
+    /// Whether a node is a member of the cluster, even if it is down.
     pub(super) fn is_member(&self, host: usize) -> bool {
         let is_retired = |id| self.world.newest_ring().is_some_and(|ring| ring.is_retired(id));
         self.world.hosts[host].id.is_some_and(|id| !is_retired(id))
@@ -173,7 +174,8 @@ impl SimTarget {
         self.world.hosts[host].process.as_ref().map(|process| process.node.id())
     }
 
-    /// Starts a node that is not in the cluster. `joins` is false for one that waits for a command.
+    /// Starts a node that is not in the cluster. If `joins` is false, the node waits to be added by a
+    /// command.
     fn start_new(&mut self, name: Option<&str>, joins: bool) -> Result<NodeId, String> {
         let host = self.names.iter().position(|known| Some(known.as_str()) == name);
         let host = host.ok_or("a scenario names its nodes")?;

@@ -6,7 +6,7 @@ use std::path::Path;
 use super::super::super::planted::{PlantMode, Planted, number_of};
 use super::*;
 
-/// Scenarios of `tests/scenarios`, each with the planted bug that it has to notice.
+/// Scenarios in `tests/scenarios`, each with a planted bug that it must detect.
 const RULES: &[(&str, Planted)] = &[
     ("unseen_siblings", Planted::ContextOfSiblings),
     ("rotten_record", Planted::ActorKept),
@@ -46,7 +46,7 @@ const RULES: &[(&str, Planted)] = &[
     ("split_brain", Planted::LaterClockWins),
 ];
 
-/// Bugs that no search looks for, since they show in a scenario only. They have no number.
+/// Bugs that only a scenario detects. They are not part of the random search, and have no number.
 const SCENARIO_ONLY: &[(&str, Planted)] = &[
     ("majority_lost", Planted::GivenUpWaitedFor),
     ("owner_misses_two_changes", Planted::EarlierGainsForgotten),
@@ -56,7 +56,8 @@ const SCENARIO_ONLY: &[(&str, Planted)] = &[
     ("crash_after_a_digest_read", Planted::DigestConfirmedBeforeDurable),
 ];
 
-/// A scenario has to notice its bug under one of these: the seed decides, for instance, which bit of a log flips.
+/// A scenario must detect its bug with at least one of these seeds. The seed decides, for example, which bit
+/// of a log flips.
 const SEEDS: std::ops::Range<u64> = 1..9;
 
 fn outcome(name: &str, bug: Planted, seed: u64) -> Outcome {
@@ -78,8 +79,8 @@ fn scenario_fails_without_its_rule() {
     }
 }
 
-/// The comment of a scenario has a line `# Fails with planted bugs: 2, 32b`, which lists exactly those that
-/// [`RULES`] pairs with it.
+/// A scenario's comment has a line such as `# Fails with planted bugs: 2, 32b`, which must match [`RULES`]
+/// exactly.
 #[test]
 fn scenarios_list_the_planted_bugs_that_they_notice() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");

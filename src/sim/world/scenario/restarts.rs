@@ -7,11 +7,11 @@ use crate::protocol::wire::client::{Answer, Level, Outcome as Written};
 /// How often a coordinator is killed; the nodes take turns.
 const RESTARTS: usize = 2_000;
 
-/// The most entries in the context: 64 actors of operations within the last minute; eleven more, which are not
-/// worth a round of reaping; and ten that are added until a round ends.
+/// The maximum context size: 64 actors with operations in the last minute, 11 more that are not worth a GC
+/// round, and 10 that are added before a round completes.
 const ENTRIES_MAX: usize = 64 + 11 + 10;
 
-/// Three nodes that all own the key.
+/// Three nodes that are all replicas of the key.
 fn target() -> SimTarget {
     let scenario = Scenario::parse("nodes 3\nat 1s get cart\n").unwrap();
     let mut target = SimTarget::new(&scenario, &options(&scenario, 1, Recording::Nothing));
@@ -87,7 +87,7 @@ fn context_stays_short_through_two_thousand_restarts() {
         assert!(entries <= ENTRIES_MAX, "{entries} entries after {number} restarts");
         target.go_on(Duration::from_secs(1));
     }
-    // When no retries are possible any more, the context becomes short.
+    // Once the retry window has passed, the context shrinks.
     target.rewrite(RESTARTS, "n1");
     target.go_on(Duration::from_secs(180));
     assert!(target.entries() <= 11, "{} entries at the end", target.entries());
