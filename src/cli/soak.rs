@@ -343,7 +343,7 @@ impl ResultJson {
     fn of(report: &SoakReport, kept: Option<&Path>) -> ResultJson {
         let violation = |timeline: crate::lab::soak::violation_timeline::ViolationTimeline| ViolationJson {
             invariant: timeline.violation.invariant.number(),
-            name: timeline.violation.invariant.name(),
+            name: timeline.violation.invariant.json_name(),
             key: timeline.violation.key.as_ref().map(|key| String::from_utf8_lossy(key).into_owned()),
             evidence: timeline.violation.evidence.clone(),
             story: timeline.lines.iter().map(ToString::to_string).collect(),
@@ -366,7 +366,7 @@ impl ResultJson {
             longest_without_success_ms: millis(report.gaps.of_all),
             longest_of_one_client_ms: millis(report.gaps.of_one),
             keys_read_at_the_end: report.evidence.history.final_reads.len(),
-            judged: invariants::CHECKERS.iter().map(|(invariant, _)| invariant.name()).collect(),
+            judged: invariants::CHECKERS.iter().map(|(invariant, _)| invariant.json_name()).collect(),
             remarks: report.nemesis_report.remarks.clone(),
             violations: report.timelines().into_iter().map(violation).collect(),
             evidence: kept.map(|dir| dir.display().to_string()),

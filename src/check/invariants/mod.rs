@@ -218,6 +218,46 @@ impl Invariant {
             Invariant::SharedKeys => "features that share a key keep their guarantees",
         }
     }
+
+    /// The name in the JSON output of `sim` and `soak`. Programs match on it, so it must not be reworded.
+    #[must_use]
+    pub fn json_name(self) -> &'static str {
+        match self {
+            Invariant::NoMalfunction => "a node neither panics nor spins and starts from its own disk",
+            Invariant::NoLostWrite => "no acknowledged write is lost",
+            Invariant::ExactSiblings => "exact siblings",
+            Invariant::HonestContexts => "a context covers only what was merged or seen superseded",
+            Invariant::Canonical => "equal records have equal bytes",
+            Invariant::HintsDrain => "hints drain",
+            Invariant::RepairOnlyAdds => "repair only adds",
+            Invariant::ViewsAgree => "views agree",
+            Invariant::DurableReads => "what was read is durable",
+            Invariant::Bounds => "everything stays under its cap",
+            Invariant::OneDotOneValue => "one dot names one value",
+            Invariant::Convergence => "owners converge",
+            Invariant::NoResurrection => "what was superseded stays superseded",
+            Invariant::RegularReads => "strict quorums are regular",
+            Invariant::AtomicReads => "after an atomic read nobody sees less",
+            Invariant::Outcomes => "what was not applied is nowhere",
+            Invariant::Incarnations => "incarnations rise before the first dot or message",
+            Invariant::Liveness => "a healthy cluster serves",
+            Invariant::Determinism => "a seed has one trace",
+            Invariant::DeletionsForgotten => "what was deleted is forgotten",
+            Invariant::RequestsEnd => "every request ends",
+            Invariant::HintsKnown => "a node knows its hints",
+            Invariant::HonestAnswers => "whoever an answer names has the write on disk",
+            Invariant::ZonesSpread => "replicas are spread over the zones",
+            Invariant::CommonTime => "no single clock decides what time it is",
+            Invariant::OneProcess => "a process ends when its node was recovered elsewhere",
+            Invariant::ListedKeys => "a listing has every key once",
+            Invariant::Expiry => "a value is there until it expires",
+            Invariant::Counters => "an addition counts once",
+            Invariant::Registers => "registers are linearizable",
+            Invariant::Watches => "a watch misses no change",
+            Invariant::Inserts => "an insert writes new keys only",
+            Invariant::SharedKeys => "features that share a key keep their guarantees",
+        }
+    }
 }
 
 /// An invariant violation, with the evidence.

@@ -114,7 +114,7 @@ pub(super) fn json(totals: &Totals, pace: Pace) -> TotalsJson<'_> {
         judged: totals
             .checked
             .iter()
-            .map(|(invariant, count)| (format!("{} {}", invariant.number(), invariant.name()), *count))
+            .map(|(invariant, count)| (format!("{} {}", invariant.number(), invariant.json_name()), *count))
             .collect(),
         wall_seconds: pace.elapsed.as_secs_f64(),
         simulated_seconds_per_core_second: pace.simulated_per_core_second,
