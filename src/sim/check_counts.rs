@@ -14,24 +14,24 @@ pub type CheckCounts = BTreeMap<Invariant, u64>;
 pub fn unit(invariant: Invariant) -> &'static str {
     match invariant {
         Invariant::NoLostWrite => "committed writes",
-        Invariant::OneDotOneValue => "values written and shown",
+        Invariant::OneDotOneValue => "values written or read",
         Invariant::ExactSiblings | Invariant::Convergence => "keys compared",
-        Invariant::NoResurrection | Invariant::DurableReads => "reads of all owners",
+        Invariant::NoResurrection | Invariant::DurableReads => "reads of all replicas",
         Invariant::AtomicReads => "atomic reads",
         Invariant::RegularReads => "answered reads",
-        Invariant::HintsDrain => "hints dropped",
+        Invariant::HintsDrain => "hints removed",
         Invariant::Outcomes => "writes not applied",
         Invariant::Incarnations => "starts",
-        Invariant::Liveness => "operations owed",
+        Invariant::Liveness => "required operations",
         Invariant::Determinism => "runs compared",
-        Invariant::HonestAnswers => "nodes named by answers",
-        Invariant::DeletionsForgotten => "runs that waited for it",
-        Invariant::OneProcess => "old processes",
-        Invariant::ListedKeys => "pages of keys",
-        Invariant::Expiry => "reads of values that expire",
+        Invariant::HonestAnswers => "nodes named in responses",
+        Invariant::DeletionsForgotten => "runs that waited for GC",
+        Invariant::OneProcess => "zombie processes",
+        Invariant::ListedKeys => "listing pages",
+        Invariant::Expiry => "reads of values with a TTL",
         Invariant::Counters => "reads of counters",
         Invariant::Registers => "operations on registers",
-        Invariant::Inserts => "entries of inserts",
+        Invariant::Inserts => "bulk insert entries",
         Invariant::SharedKeys => "operations on shared keys",
         _ => "runs",
     }
@@ -150,7 +150,7 @@ mod tests {
             Invariant::HintsDrain,
             Invariant::Determinism,
         ] {
-            assert!(counts.get(&invariant) > Some(&0), "{invariant:?} was given no {}", unit(invariant));
+            assert!(counts.get(&invariant) > Some(&0), "{invariant:?} examined no {}", unit(invariant));
         }
     }
 }

@@ -89,8 +89,8 @@ impl Selection<'_> {
         let until = if until == Moment::NEVER { until } else { until + Duration::from_millis(20) };
         let faults = lines.iter().filter(|line| line.topic == Topic::Fault && line.at <= until).count();
         let is_in = |line: &&Line| {
-            let is_start = ["starts", "says Started", "says Serving"].contains(&line.text.as_str());
-            if is_start && (line.at < begun || line.text == "says Started") {
+            let is_start = ["starts", "reports Started", "reports Serving"].contains(&line.text.as_str());
+            if is_start && (line.at < begun || line.text == "reports Started") {
                 return false;
             }
             let from = match line.topic {
@@ -107,7 +107,7 @@ impl Selection<'_> {
         let late: BTreeSet<String> = lines
             .iter()
             .filter(|line| line.topic == Topic::Sent)
-            .filter_map(|line| line.text.split_once(", under way").map(|(text, _)| text.to_owned()))
+            .filter_map(|line| line.text.split_once(", delayed by").map(|(text, _)| text.to_owned()))
             .collect();
         let mut entries: Vec<Entry> = Vec::new();
         for line in lines {
@@ -139,7 +139,7 @@ impl Selection<'_> {
                 Action::Write { id, .. } if self.named.first() == Some(id) => roles(self.violation.invariant),
                 Action::Write { id, .. } if self.named.contains(id) => ("", ""),
                 Action::Read { .. } | Action::Compare if Some(operation.ended) == until => {
-                    ("", "here it shows")
+                    ("", "the violation is visible here")
                 }
                 // The first operation of a violation that names no write.
                 _ if self.named.is_empty() && Some(operation.invoked) == from => ("", ""),
@@ -211,10 +211,10 @@ impl Selection<'_> {
 /// The notes for the request and the response of the offending write.
 fn roles(invariant: Invariant) -> (&'static str, &'static str) {
     match invariant {
-        Invariant::NoLostWrite => ("the write that is going to be lost", "committed, and so to be kept"),
-        Invariant::RegularReads => ("the write that is going to be missed", "committed, and so to be read"),
-        Invariant::Outcomes => ("the write that never happened", "so it has to be nowhere"),
-        Invariant::NoResurrection => ("the value that is going to come back", ""),
+        Invariant::NoLostWrite => ("the write that is later lost", "committed, so it must be kept"),
+        Invariant::RegularReads => ("the write that a read later misses", "committed, so it must be visible"),
+        Invariant::Outcomes => ("the write reported as not applied", "so it must never appear"),
+        Invariant::NoResurrection => ("the value that later reappears", ""),
         _ => ("", ""),
     }
 }
@@ -243,7 +243,7 @@ fn folded(away: &mut Vec<Entry>) -> Option<Entry> {
     let parts = [
         (count(&[Topic::Sent, Topic::Received]), "message"),
         (count(&[Topic::Asked]), "request"),
-        (count(&[Topic::Answered]), "answer"),
+        (count(&[Topic::Answered]), "response"),
         (count(&[Topic::Disk]), "disk event"),
         (count(&[Topic::Fault]), "fault"),
         (count(&[Topic::Other]), "other"),
@@ -297,13 +297,13 @@ impl fmt::Display for FailureTrace {
             }
         }
         if !self.held.is_empty() {
-            writeln!(f, "\nheld in the end:")?;
+            writeln!(f, "\nfinal state of each node:")?;
             for (node, text) in &self.held {
                 writeln!(f, "  {node:<4} {text}")?;
             }
         }
         if !self.shown.is_empty() {
-            writeln!(f, "\nlast shown to clients:")?;
+            writeln!(f, "\nmost recent reads:")?;
             for line in &self.shown {
                 writeln!(f, "  {line}")?;
             }

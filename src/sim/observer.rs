@@ -319,7 +319,7 @@ impl Observer {
         opened: ContextSecret<'_>,
     ) {
         if let Some((key, since, evidence)) = self.hosts[host].reads.answered(origin, answer, opened) {
-            let evidence = format!("a read was answered wrongly: {evidence}");
+            let evidence = format!("wrong read response: {evidence}");
             self.report(Invariant::ExactSiblings, host, &key, (since, now), &evidence);
         }
     }
@@ -358,7 +358,7 @@ impl Observer {
                     replica.durable = Rc::default();
                 }
                 if *replica.applied != RecordSummary::default() {
-                    let evidence = "it answers that the key is absent, although it held a record of it";
+                    let evidence = "its disk reports the key as absent, although it held a record";
                     let since = replica.since;
                     self.report_of(Invariant::HonestContexts, host, key, (since, now), evidence);
                 }

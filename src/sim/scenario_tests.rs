@@ -19,10 +19,7 @@ fn failed_expectations_are_reported() {
     assert!(!outcome.is_ok());
     assert_eq!(
         outcome.failures,
-        [
-            "line 3: expect not applied, but it was: committed by 2",
-            "line 5: expect values v w, but it was: v"
-        ]
+        ["line 3: expect not applied, but got: committed by 2", "line 5: expect values v w, but got: v"]
     );
     assert!(outcome.lines.iter().any(|line| line.contains("FAILED  expect values v w")), "{outcome:#?}");
     assert!(outcome.violations.is_empty());
@@ -45,7 +42,7 @@ fn expectations_for_the_lab_are_skipped() {
 #[test]
 fn impossible_step_ends_the_scenario() {
     let outcome = run("at 1s kill n1\nat 2s kill n1\nat 3s put k v");
-    assert_eq!(outcome.failures, ["line 2: kill n1: n1 does not run"]);
+    assert_eq!(outcome.failures, ["line 2: kill n1: n1 is not running"]);
     assert!(!outcome.lines.iter().any(|line| line.contains("put k v")));
 }
 

@@ -108,34 +108,34 @@ type Schedule = fn(&Roles, &mut Rng) -> Vec<Step>;
 /// The general schedules, with their names in the trace. They need at least [`OWNERS_MIN`] replicas.
 pub(super) const SCHEDULES: [(&str, Schedule); 17] = [
     ("the coordinator dies when one replica has the write", coordinator_dies),
-    ("one owner after the other is cut off", owners_in_turn),
-    ("a write sleeps through a delete", delayed_write),
-    ("a repair sleeps through a delete", delayed_repair),
-    ("a zombie wakes", zombie),
-    ("a retry elsewhere, and the first coordinator returns", retry_elsewhere),
-    ("writes on both sides of a cut", writes_in_both_partitions),
+    ("each replica is partitioned in turn", owners_in_turn),
+    ("a delayed write arrives after a delete", delayed_write),
+    ("a delayed read repair arrives after a delete", delayed_repair),
+    ("a paused coordinator resumes after a delete", zombie),
+    ("a write is retried elsewhere, then the first coordinator returns", retry_elsewhere),
+    ("writes on both sides of a partition", writes_in_both_partitions),
     ("a rolling restart", rolling_restart),
-    ("a crash, and another one while it starts", crash_while_starting),
-    ("a whole repair", last_repaired_owner),
-    ("all owners crash", all_owners_crash),
-    ("a delete meets an older write", delete_meets_write),
-    ("an unknown write comes to light", unanswered_write),
-    ("a whole round of reaping", repair::reap_and_recreate),
-    ("a hint comes home after the delete", repair::late_hint),
-    ("a lost disk, and another owner goes when it is whole", repair::refilled_owner),
-    ("an old copy of a disk", repair::old_copy),
+    ("repeated crashes during startup", crash_while_starting),
+    ("a repaired replica is the only one running", last_repaired_owner),
+    ("all replicas crash", all_owners_crash),
+    ("a write with a context from before a delete", delete_meets_write),
+    ("a write with an unknown outcome becomes visible", unanswered_write),
+    ("a key is recreated after tombstone GC", repair::reap_and_recreate),
+    ("a hint is delivered after a delete", repair::late_hint),
+    ("a replica rebuilds, then another one crashes", repair::refilled_owner),
+    ("a replica restarts from a stale backup", repair::old_copy),
 ];
 
 /// Schedules for five replicas.
 pub(super) const SCHEDULES_OF_FIVE: [(&str, Schedule); 1] =
-    [("an owner loses a write that it has acknowledged", repair::acknowledged_and_lost)];
+    [("a replica loses a write that it has acknowledged", repair::acknowledged_and_lost)];
 
 /// Schedules for runs in which the ring changes.
 pub(super) const RING_SCHEDULES: [(&str, Schedule); 4] = [
-    ("a write after the next owner has copied the key", ring_changes::write_after_the_copying),
-    ("former owners stay behind", ring_changes::former_owners_stay_behind),
-    ("a coordinator has missed the joint stage", ring_changes::coordinator_stays_behind),
-    ("owners that are copied have missed the joint stage", ring_changes::sources_stay_behind),
+    ("a write after the new replica has copied the key", ring_changes::write_after_the_copying),
+    ("old replicas miss the end of a ring change", ring_changes::former_owners_stay_behind),
+    ("a coordinator misses the joint stage", ring_changes::coordinator_stays_behind),
+    ("the source replicas miss the joint stage", ring_changes::sources_stay_behind),
 ];
 
 /// Schedules for runs with both ring changes and restored backups.
@@ -144,7 +144,7 @@ pub(super) const RING_SCHEDULES_WITH_COPIES: [(&str, Schedule); 5] = [
     RING_SCHEDULES[1],
     RING_SCHEDULES[2],
     RING_SCHEDULES[3],
-    ("a voter comes back from a copy", ring_changes::voter_comes_back_from_a_copy),
+    ("a voter restarts from a stale backup", ring_changes::voter_comes_back_from_a_copy),
 ];
 
 const MAJORITY: Level = Level::Majority;
@@ -530,7 +530,7 @@ mod tests {
                 for (place, step) in steps.iter().enumerate() {
                     let Step::Await(Trigger::Answered(client)) = step else { continue };
                     let asked = |step: &Step| matches!(step, Step::Request(by, ..) if by == client);
-                    assert!(steps[..place].iter().any(asked), "{name}: client {client} was asked nothing");
+                    assert!(steps[..place].iter().any(asked), "{name}: client {client} has no request");
                 }
             }
         }

@@ -203,7 +203,7 @@ pub(super) fn show_message(message: &PeerMessage) -> String {
             let held = record.as_ref().map_or("nothing".to_owned(), show_record);
             format!("fetched{} {held}", number(*request))
         }
-        PeerMessage::Equal(equal) => format!("fetched{} the same", number(equal.request)),
+        PeerMessage::Equal(equal) => format!("fetched{} same hash", number(equal.request)),
         PeerMessage::Refused { request, reason } => format!("refused{} {reason:?}", number(*request)),
         PeerMessage::Forward { request, ask, .. } => {
             format!("forward{} {}", number(*request), show_request(ask))
@@ -217,10 +217,10 @@ pub(super) fn show_message(message: &PeerMessage) -> String {
         }
         PeerMessage::Hinted { request, .. } => format!("hinted{}", number(*request)),
         PeerMessage::AskHints { request, slots } => {
-            format!("any hints of {} slots?{}", slots.len(), number(*request))
+            format!("any hints for {} slots?{}", slots.len(), number(*request))
         }
         PeerMessage::NoHints { request, slots } => {
-            format!("no hints of {} slots{}", slots.len(), number(*request))
+            format!("no hints for {} slots{}", slots.len(), number(*request))
         }
         PeerMessage::Exchange(exchange) => show_exchange(exchange),
         PeerMessage::Reap(reap) => show_reap(reap),
@@ -260,31 +260,31 @@ fn show_reap(reap: &Reap) -> String {
     match reap {
         Reap::Propose { slot, epoch, keys, .. } => {
             let names: Vec<_> = keys.iter().map(|(key, _)| show_key(key)).collect();
-            format!("reap {} of slot {slot} in round {}?", names.join(" "), epoch.0)
+            format!("propose GC of {} in slot {slot}, round {}", names.join(" "), epoch.0)
         }
         Reap::Agreed { slot, epoch, equal, .. } => {
             let held = equal.iter().filter(|equal| **equal).count();
-            format!("agreed to round {} of slot {slot}, {held} of {} held", epoch.0, equal.len())
+            format!("agreed to GC round {} of slot {slot}, {held} of {} held", epoch.0, equal.len())
         }
         Reap::Declined { slot, epoch, why, .. } => {
-            format!("declined round {} of slot {slot}: {why:?}", epoch.0)
+            format!("declined GC round {} of slot {slot}: {why:?}", epoch.0)
         }
         Reap::Commit { slot, epoch, removed, compacted, .. } => {
             let names: Vec<_> = removed.iter().chain(compacted).map(|(key, _)| show_key(key)).collect();
-            format!("commit round {} of slot {slot}: {}", epoch.0, names.join(" "))
+            format!("commit GC round {} of slot {slot}: {}", epoch.0, names.join(" "))
         }
-        Reap::Done { slot, epoch } => format!("done with round {} of slot {slot}", epoch.0),
-        Reap::Ask { request, slot } => format!("why is slot {slot} not reaped?{}", number(*request)),
-        Reap::Told { request, wait } => format!("it waits: {wait:?}{}", number(*request)),
+        Reap::Done { slot, epoch } => format!("finished GC round {} of slot {slot}", epoch.0),
+        Reap::Ask { request, slot } => format!("why is GC of slot {slot} waiting?{}", number(*request)),
+        Reap::Told { request, wait } => format!("GC is waiting: {wait:?}{}", number(*request)),
     }
 }
 
 /// Formats an anti-entropy message.
 fn show_exchange(exchange: &Exchange) -> String {
     match exchange {
-        Exchange::Compare { id, ranges, .. } => format!("compare #{} {} arcs", id.0, ranges.len()),
+        Exchange::Compare { id, ranges, .. } => format!("compare #{} {} ranges", id.0, ranges.len()),
         Exchange::Compared { id, differing, .. } => format!("compared #{} {} differ", id.0, differing.len()),
-        Exchange::Offer { id, ranges, .. } => format!("offer #{} {} arcs", id.0, ranges.len()),
+        Exchange::Offer { id, ranges, .. } => format!("offer #{} {} ranges", id.0, ranges.len()),
         Exchange::Records { items, .. } => {
             let items: Vec<String> = items
                 .iter()
@@ -292,19 +292,19 @@ fn show_exchange(exchange: &Exchange) -> String {
                 .collect();
             format!("records {}", items.join(", "))
         }
-        Exchange::Answered { id, lacking, .. } => format!("answered #{} {} lacking", id.0, lacking.len()),
-        Exchange::Refused { id, reason } => format!("refused to exchange #{} {reason:?}", id.0),
+        Exchange::Answered { id, lacking, .. } => format!("offer reply #{} {} missing", id.0, lacking.len()),
+        Exchange::Refused { id, reason } => format!("refused anti-entropy #{} {reason:?}", id.0),
         Exchange::Nudge { slots } => format!("nudge about {slots:?}"),
-        Exchange::CompareSlots { id, slots, .. } => format!("weigh #{} {} slots", id.0, slots.len()),
+        Exchange::CompareSlots { id, slots, .. } => format!("compare slots #{} {} slots", id.0, slots.len()),
         Exchange::SlotsCompared { id, differing, voteless, .. } => {
-            format!("weighed #{} {} differ, {} without a vote", id.0, differing.len(), voteless.len())
+            format!("slots compared #{} {} differ, {} not readable", id.0, differing.len(), voteless.len())
         }
         Exchange::PullRecords { id, slot, held, .. } => {
-            format!("draw #{} slot {slot}, {} held", id.0, held.len())
+            format!("pull #{} slot {slot}, {} held", id.0, held.len())
         }
         Exchange::PulledRecords { id, items, is_whole, .. } => {
-            let whole = if *is_whole { "" } else { ", not to be relied on" };
-            format!("drawn #{} {} records{whole}", id.0, items.len())
+            let whole = if *is_whole { "" } else { ", possibly incomplete" };
+            format!("pulled #{} {} records{whole}", id.0, items.len())
         }
     }
 }
@@ -417,28 +417,28 @@ pub(super) fn show_disk_reply(reply: &DiskReply) -> String {
             use crate::protocol::causality::Applied;
             match applied {
                 Applied::Changed { record, amnesia } => {
-                    let amnesia = if *amnesia { ", and shows that something was forgotten" } else { "" };
+                    let amnesia = if *amnesia { ", which reveals lost writes" } else { "" };
                     format!("disk: applied, {} (entry {}){amnesia}", show_record(record), lsn.0)
                 }
-                Applied::Unchanged { record } => format!("disk: nothing new, {}", show_record(record)),
-                Applied::Adopted { record, .. } => format!("disk: done before, {}", show_record(record)),
+                Applied::Unchanged { record } => format!("disk: unchanged, {}", show_record(record)),
+                Applied::Adopted { record, .. } => format!("disk: already applied, {}", show_record(record)),
                 Applied::Refused(refusal) => format!("disk: refused, {refusal}"),
             }
         }
         DiskReply::Read { stored, .. } => match stored {
-            Stored::Absent => "disk: reads nothing".to_owned(),
+            Stored::Absent => "disk: key not found".to_owned(),
             Stored::Present(record) => format!("disk: reads {}", show_record(record)),
-            Stored::Lost => "disk: reads that the record is lost".to_owned(),
+            Stored::Lost => "disk: record lost".to_owned(),
         },
         DiskReply::ReadHash { found: Some(found), .. } => {
             format!("disk: reads hash {:08x}", found.hash.0 as u32)
         }
-        DiskReply::ReadHash { found: None, .. } => "disk: reads that the record is lost".to_owned(),
+        DiskReply::ReadHash { found: None, .. } => "disk: record lost".to_owned(),
         DiskReply::Removed { lsn, is_gone: true, .. } => format!("disk: removed (entry {})", lsn.0),
-        DiskReply::Removed { .. } => "disk: not removed, since it has changed".to_owned(),
-        DiskReply::MetaApplied { lsn, .. } => format!("disk: state replaced, durable with {}", lsn.0),
+        DiskReply::Removed { .. } => "disk: not removed, because the record has changed".to_owned(),
+        DiskReply::MetaApplied { lsn, .. } => format!("disk: metadata updated (entry {})", lsn.0),
         DiskReply::Sums { first, last, sums, .. } => {
-            format!("disk: sums of {} slots from {first} to {last}", sums.len())
+            format!("disk: checksums of {} slots from {first} to {last}", sums.len())
         }
         DiskReply::Listed { page, .. } => {
             format!("disk: lists {} keys", page.as_ref().map_or(0, |page| page.entries.len()))
@@ -450,15 +450,15 @@ pub(super) fn show_disk_reply(reply: &DiskReply) -> String {
         DiskReply::KeysListed { page, .. } => {
             format!("disk: lists {} keys of all slots", page.as_ref().map_or(0, |page| page.keys.len()))
         }
-        DiskReply::History { .. } => "disk: reads its history".to_owned(),
+        DiskReply::History { .. } => "disk: reads the change history".to_owned(),
         DiskReply::ReadMany { found, .. } => format!("disk: read {} keys", found.len()),
-        DiskReply::Mended { dropped, .. } => format!("disk: a slot is mended, {dropped} records dropped"),
+        DiskReply::Mended { dropped, .. } => format!("disk: dropped {dropped} corrupt records from a slot"),
         DiskReply::DamageFound { slots, why } => {
             let wrong = match why {
-                DamageKind::Damaged => "a record cannot be read",
-                DamageKind::Mismatch => "not what its sum says",
+                DamageKind::Damaged => "unreadable record",
+                DamageKind::Mismatch => "slot checksum mismatch",
             };
-            format!("disk: doubts {} slots: {wrong}", slots.len())
+            format!("disk: corruption in {} slots: {wrong}", slots.len())
         }
         DiskReply::Durable { through } => format!("disk: durable through {}", through.0),
     }

@@ -239,7 +239,7 @@ impl World {
         }
         if !self.swarm.from_the_start {
             self.run_until(self.now + FOUNDING_MAX, World::all_serve);
-            self.check_service("without any fault", FOUNDING_MAX);
+            self.check_service("in a fault-free bootstrap", FOUNDING_MAX);
         }
         self.begun = self.now;
         self.workload.begin(self.now, &mut self.actions);
@@ -358,7 +358,7 @@ impl World {
             let (last, count) = self.events_this_milli;
             self.events_this_milli = (millisecond, if last == millisecond { count + 1 } else { 0 });
             if count as usize > EVENTS_PER_MILLI_MAX * self.hosts.len() {
-                let what = "the world does not get on: too much happens in one millisecond";
+                let what = "virtual time is not advancing: too many events in one millisecond";
                 self.violations.push(Violation::general(Invariant::NoMalfunction, what));
             }
             let host = event.host();
@@ -374,7 +374,8 @@ impl World {
     fn panicked(&mut self, host: Option<usize>, panic: &(dyn Any + Send)) {
         let message = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
         let message = message.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
-        let whose = host.map_or("the world".to_owned(), |host| format!("the node on {}", host::name(host)));
+        let whose =
+            host.map_or("the simulator".to_owned(), |host| format!("the node on {}", host::name(host)));
         self.note(About::All, || format!("{whose} panics: {message}"));
         self.violations
             .push(Violation::general(Invariant::NoMalfunction, format!("{whose} panicked: {message}")));
@@ -451,7 +452,7 @@ impl World {
             Event::DuplicateProcess { number, event } => self.handle_duplicate_event(number, event),
             Event::StopTimeout { host, boot, down } => {
                 if self.hosts[host].boot == boot && self.hosts[host].process.is_some() {
-                    self.crash(host, down, "is killed since it does not stop");
+                    self.crash(host, down, "is killed after a shutdown timeout");
                 }
             }
         }
@@ -510,7 +511,7 @@ impl World {
         let (last, count) = host.wakes_this_milli;
         host.wakes_this_milli = (millisecond, if last == millisecond { count + 1 } else { 0 });
         if count > WAKES_PER_MILLI_MAX {
-            return self.report_malfunction(index, "asks to be woken without end");
+            return self.report_malfunction(index, "keeps requesting immediate wake-ups");
         }
         if process.node.next_deadline() <= host.clock.now(self.now).monotonic {
             self.trace.event(self.now, b'w', index, 0);

@@ -111,7 +111,7 @@ fn damage_is_found_by_reads_or_scrub_and_can_be_repaired() {
             let replies = ask(&mut disk, read());
             let is_absent =
                 |reply: &DiskReply| matches!(reply, DiskReply::Read { stored: Stored::Absent, .. });
-            assert!(!replies.iter().any(is_absent), "what is lost is never absent");
+            assert!(!replies.iter().any(is_absent), "a lost record must not be reported as absent");
             // A log entry that has not been flushed yet may hide the loss.
             reported.extend(doubted(replies));
         }

@@ -27,7 +27,7 @@ fn message_is_shown_once_and_repeats_are_counted() {
         line(3, Topic::Sent, "n1 -> n3", "replicate #1 k [v1], lost"),
         line(5, Topic::Sent, "n1 -> n3", "replicate #1 k [v1], lost"),
         line(7, Topic::Sent, "n1 -> n3", "replicate #1 k [v1], lost"),
-        line(8, Topic::Sent, "n1 -> n2", "replicate #2 k [v2], under way for 900 ms"),
+        line(8, Topic::Sent, "n1 -> n2", "replicate #2 k [v2], delayed by 900 ms"),
         line(900_008, Topic::Received, "n2 <- n1", "replicate #2 k [v2]"),
     ];
     let entries = selection(&violation, &history).merge_repeats(lines);
@@ -72,12 +72,12 @@ fn trace_of_a_planted_bug_marks_the_write_and_the_read() {
     });
     let fails =
         |report: &Report| report.violations.first().is_some_and(|v| v.invariant == Invariant::Outcomes);
-    let report = reports.find(fails).expect("it is found");
+    let report = reports.find(fails).expect("some seed detects the bug");
     let text = report.to_string();
     println!("{text}");
     let marks: Vec<&str> = text.lines().filter(|line| line.starts_with('>')).collect();
-    assert!(marks.iter().any(|line| line.contains("<== the write that never happened")), "{text}");
-    assert!(marks.iter().any(|line| line.contains("<== here it shows")), "{text}");
-    assert!(text.contains("held in the end:") && text.contains("last shown to clients:"), "{text}");
+    assert!(marks.iter().any(|line| line.contains("<== the write reported as not applied")), "{text}");
+    assert!(marks.iter().any(|line| line.contains("<== the violation is visible here")), "{text}");
+    assert!(text.contains("final state of each node:") && text.contains("most recent reads:"), "{text}");
     assert!(text.lines().count() < LINES_MAX + 60, "{text}");
 }

@@ -54,10 +54,10 @@ pub(super) fn one_way(order: &[usize], rng: &mut Rng) -> Shape {
     let is_deaf = rng.chance(500);
     let pairs = some.iter().flat_map(|&s| others.iter().map(move |&o| if is_deaf { (o, s) } else { (s, o) }));
     let what = match (is_deaf, size) {
-        (true, 1) => "is deaf".to_owned(),
-        (false, 1) => "is mute".to_owned(),
-        (true, _) => format!("do not hear {}", names(others)),
-        (false, _) => format!("are not heard by {}", names(others)),
+        (true, 1) => "cannot receive".to_owned(),
+        (false, 1) => "cannot send".to_owned(),
+        (true, _) => format!("cannot receive from {}", names(others)),
+        (false, _) => format!("cannot send to {}", names(others)),
     };
     Shape { text: format!("{} {what}", names(some)), links: pairs.collect() }
 }

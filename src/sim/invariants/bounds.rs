@@ -75,14 +75,10 @@ impl Caps {
             return Some(format!("it has {amount} bytes of hints; at most {cap} are allowed"));
         }
         let amounts = [
-            ("requests under way", resource_usage.requests, self.requests),
-            (
-                "requests to the disk and replies that wait for it",
-                resource_usage.disk_waiters,
-                self.disk_waiters,
-            ),
-            ("members in its book", resource_usage.members, self.members),
-            ("outputs of one input", outputs, self.outputs),
+            ("requests in flight", resource_usage.requests, self.requests),
+            ("requests and replies waiting for the disk", resource_usage.disk_waiters, self.disk_waiters),
+            ("entries in its member list", resource_usage.members, self.members),
+            ("outputs for one input", outputs, self.outputs),
         ];
         let (what, amount, cap) = amounts.into_iter().find(|(_, amount, cap)| amount > cap)?;
         Some(format!("it has {amount} {what}; at most {cap} are allowed"))
@@ -98,7 +94,7 @@ impl Caps {
         let is_beyond = |(_, amount, cap): &(&str, usize, usize)| *amount > *cap * self.owners;
         if let Some((what, amount, cap)) = amounts.into_iter().find(is_beyond) {
             return Some(format!(
-                "its record has {amount} {what}; each of {} coordinators refuses to go beyond {cap}",
+                "its record has {amount} {what}; each of its {} coordinators allows at most {cap}",
                 self.owners
             ));
         }
@@ -108,7 +104,7 @@ impl Caps {
         let (all, cap) = (sizes().sum::<usize>(), sizes().max()?.max(self.record_bytes));
         (all > cap.saturating_mul(self.owners)).then(|| {
             format!(
-                "its record has {all} bytes of siblings; each of {} coordinators leaves {cap} at most",
+                "its record has {all} bytes of siblings; each of its {} coordinators allows at most {cap}",
                 self.owners
             )
         })
@@ -120,7 +116,7 @@ impl Caps {
     pub fn check_admission(&self, under_way: usize, was_answered: bool) -> Option<String> {
         (under_way >= self.requests && !was_answered).then(|| {
             format!(
-                "it had {under_way} requests under way, of {} allowed, and took one more or dropped it",
+                "it had {under_way} requests in flight (limit {}), but did not refuse another",
                 self.requests
             )
         })
@@ -147,7 +143,7 @@ pub fn check_answer(answer: &Answer) -> Option<String> {
         written.outcome == Outcome::NotApplied && written.context.is_none() && written.dot.is_none();
     (is_cap && !is_clean).then(|| {
         format!(
-            "a write was refused for {}, yet answered as {:?} with the dot {:?} and {} context",
+            "a write was refused with {}, but the response is {:?} with dot {:?} and {} context",
             code.name(),
             written.outcome,
             written.dot,
@@ -183,7 +179,7 @@ mod tests {
         ] {
             assert!(caps().check(beyond, 10).is_some(), "{beyond:?}");
         }
-        assert!(caps().check(full, 5_000).is_some_and(|reported| reported.contains("outputs of one input")));
+        assert!(caps().check(full, 5_000).is_some_and(|reported| reported.contains("outputs for one input")));
     }
 
     #[test]

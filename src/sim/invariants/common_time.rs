@@ -34,7 +34,7 @@ pub fn check(nodes: &[NodeTimes]) -> Option<Violation> {
     let is_off = |node: &&NodeTimes| u128::from(node.client_time.0.abs_diff(median)) > TOLERANCE.as_millis();
     let NodeTimes { node, client_time, .. } = nodes.iter().find(is_off)?;
     let off = Duration::from_millis(client_time.0.abs_diff(median));
-    let evidence = format!("the time that {node} tells is {off:?} away from the median of all clocks");
+    let evidence = format!("the node time of {node} is {off:?} away from the median of all clocks");
     Some(Violation::general(Invariant::CommonTime, evidence))
 }
 

@@ -12,9 +12,8 @@ use crate::check::invariants::{Invariant, Violation};
 #[must_use]
 pub fn check(tombstones: &[(String, usize)]) -> Option<Violation> {
     let kept = tombstones.iter().filter(|(_, count)| *count > 0);
-    let kept: Vec<String> = kept.map(|(node, count)| format!("{node} keeps {count}")).collect();
-    let evidence =
-        || format!("deletions are not forgotten although all owners are back: {}", kept.join(", "));
+    let kept: Vec<String> = kept.map(|(node, count)| format!("{node} has {count}")).collect();
+    let evidence = || format!("tombstones remain although all replicas are back: {}", kept.join(", "));
     (!kept.is_empty()).then(|| Violation::general(Invariant::DeletionsForgotten, evidence()))
 }
 
@@ -27,6 +26,6 @@ mod tests {
         let (one, two) = ("n1".to_owned(), "n2".to_owned());
         assert_eq!(check(&[(one.clone(), 0), (two.clone(), 0)]), None);
         let violation = check(&[(one, 0), (two, 3)]).unwrap();
-        assert!(violation.evidence.ends_with("n2 keeps 3"), "{violation}");
+        assert!(violation.evidence.ends_with("n2 has 3"), "{violation}");
     }
 }

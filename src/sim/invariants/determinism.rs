@@ -6,7 +6,7 @@ use crate::check::invariants::{Invariant, Violation};
 #[must_use]
 pub fn check(first: u64, second: u64) -> Option<Violation> {
     (first != second).then(|| {
-        let evidence = format!("the first run has the trace {first:016x}, the second one {second:016x}");
+        let evidence = format!("the first run has trace hash {first:016x}, the second {second:016x}");
         Violation::general(Invariant::Determinism, evidence)
     })
 }

@@ -24,7 +24,7 @@ impl ForwardCounts {
         let times = self.times.entry((write.operation, write.attempt)).or_default();
         *times += 1;
         (*times == TIMES_MAX).then(|| {
-            let evidence = format!("attempt {} of a write was passed on {times} times", write.attempt);
+            let evidence = format!("attempt {} of a write was forwarded {times} times", write.attempt);
             Violation {
                 key: Some(write.key.clone()),
                 ..Violation::general(Invariant::NoMalfunction, evidence)

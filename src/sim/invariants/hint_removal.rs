@@ -12,7 +12,7 @@ pub fn check_removal<'a>(
     owners: impl IntoIterator<Item = (String, Option<&'a RecordSummary>)>,
 ) -> Option<String> {
     let lacking = owners.into_iter().find(|(_, held)| writes_of_key.lacks(*held, hint));
-    lacking.map(|(owner, _)| format!("it drops a hint although {owner}, an owner, does not have it on disk"))
+    lacking.map(|(owner, _)| format!("it removed a hint that replica {owner} does not have on disk"))
 }
 
 #[cfg(test)]
@@ -39,8 +39,11 @@ mod tests {
         assert!(removal([None, Some(&hint), Some(&hint)]).is_some());
         let mut reaped = writes_of_key.clone();
         reaped.compacted(&less);
-        assert!(removal_after(&reaped, [None, Some(&hint), Some(&hint)]).is_some(), "another write went");
-        assert!(reaped.reaped(Some(&summary(&[(1, 1)]))).is_some(), "it was no deletion");
+        assert!(
+            removal_after(&reaped, [None, Some(&hint), Some(&hint)]).is_some(),
+            "another write was collected"
+        );
+        assert!(reaped.reaped(Some(&summary(&[(1, 1)]))).is_some(), "it was not a tombstone");
         assert_eq!(removal_after(&reaped, [None, Some(&hint), Some(&less)]), None);
     }
 }

@@ -14,8 +14,7 @@ use crate::check::invariants::{Invariant, Violation};
 pub fn check(unknown: &[(String, Vec<Bytes>)]) -> Option<Violation> {
     let (node, keys) = unknown.iter().find(|(_, keys)| !keys.is_empty())?;
     let first = String::from_utf8_lossy(&keys[0]);
-    let evidence =
-        format!("{node} has hints on its disk that it does not know of: {}, {first} first", keys.len());
+    let evidence = format!("{node} has untracked hints on its disk: {}, starting with {first}", keys.len());
     Some(Violation::general(Invariant::HintsKnown, evidence))
 }
 
@@ -28,6 +27,8 @@ mod tests {
         let (one, two) = ("n1".to_owned(), "n2".to_owned());
         assert_eq!(check(&[(one.clone(), vec![]), (two.clone(), vec![])]), None);
         let violation = check(&[(one, vec![]), (two, vec![Bytes::from_static(b"k7")])]).unwrap();
-        assert!(violation.evidence.starts_with("n2 has") && violation.evidence.ends_with("1, k7 first"));
+        assert!(
+            violation.evidence.starts_with("n2 has") && violation.evidence.ends_with("1, starting with k7")
+        );
     }
 }

@@ -41,10 +41,10 @@ pub fn check(
         return None;
     }
     let what = match named {
-        Named::Ack => "as an owner that has the write",
-        Named::Hinted => "as one that keeps the write for an owner",
+        Named::Ack => "as a replica that has the write",
+        Named::Hinted => "as a hint holder for the write",
     };
-    Some(format!("an answer names {node} {what} {}, which is not on its disk", writes_of_key.name(dot)))
+    Some(format!("a response names {node} {what} {}, which is not on its disk", writes_of_key.name(dot)))
 }
 
 #[cfg(test)]
@@ -64,7 +64,7 @@ mod tests {
             assert!(check_one(named, Some(&without), false).is_some_and(|told| told.contains("names n1")));
             assert!(check_one(named, None, false).is_some());
         }
-        assert!(check_one(Named::Ack, None, true).is_some(), "an owner is no stand-in");
-        assert_eq!(check_one(Named::Hinted, None, true), None, "it was brought home");
+        assert!(check_one(Named::Ack, None, true).is_some(), "a replica is not a hint holder");
+        assert_eq!(check_one(Named::Hinted, None, true), None, "the hint was delivered");
     }
 }

@@ -158,7 +158,7 @@ impl KeyWrites {
         self.ballot_dots.extend(state.dots.iter().filter(|dot| dot.at.0 == ballot.round));
         let unknown =
             state.dots.iter().copied().chain(state.context.iter()).find(|dot| !self.is_known(*dot))?;
-        Some(format!("the register state of {ballot:?} names {unknown}, which is no write of this key"))
+        Some(format!("the register state of {ballot:?} names {unknown}, which is not a write of this key"))
     }
 
     fn is_known(&self, dot: Dot) -> bool {
@@ -190,7 +190,7 @@ impl KeyWrites {
         self.forgotten.extend(dead);
         let is_value = |dot: &&Dot| self.writes.get(dot).is_some_and(ExecutedWrite::stays);
         let value = summary.dots.iter().find(is_value)?;
-        Some(format!("a round of reaping removed {}, which was never deleted", self.name(*value)))
+        Some(format!("tombstone GC removed {}, which was never deleted", self.name(*value)))
     }
 
     /// Records that a GC round compacted a context, which forgets only the dots of dead values.
@@ -220,7 +220,7 @@ impl KeyWrites {
             is_value && !before.holds(**dot) && self.certified.contains(dot)
         };
         let back = after.dots.iter().find(is_back)?;
-        Some(format!("it holds {}, which a round of reaping has made everybody forget", self.name(*back)))
+        Some(format!("it holds {}, which was already garbage-collected", self.name(*back)))
     }
 
     /// Whether `held` is missing any part of `wanted` that has not been garbage-collected.
@@ -248,7 +248,7 @@ impl KeyWrites {
         if after.has_lower_ballots(before) {
             let ballots = |record: &RecordSummary| (record.promised, record.accepted);
             return Some(format!(
-                "it had the ballots {:?} of a register, and has {:?} now",
+                "its register ballots went backwards from {:?} to {:?}",
                 ballots(before),
                 ballots(after)
             ));
@@ -271,7 +271,7 @@ impl KeyWrites {
         // The result of a GC round may survive a crash before the node has reported it as durable.
         if !after.context.dominates(&before.context) && self.lacks(Some(after), before) {
             let lost = before.context.iter().find(|dot| !after.context.covers(*dot))?;
-            return Some(format!("it had seen {} and does not know of it any more", self.name(lost)));
+            return Some(format!("it had seen {}, which its context no longer covers", self.name(lost)));
         }
         let is_back = |dot: &&Dot| !before.holds(**dot) && before.context.covers(**dot);
         if let Some(back) = after.dots.iter().find(is_back) {
@@ -279,7 +279,7 @@ impl KeyWrites {
         }
         let unexplained = |dot: Dot| !after.holds(dot) && !self.is_explained(dot, after);
         if let Some(dropped) = before.dots.iter().find(|dot| unexplained(**dot)) {
-            return Some(self.without_reason("ceased to hold", *dropped));
+            return Some(self.without_reason("dropped", *dropped));
         }
         for newest in after.context.iter() {
             let known = before.context.get(newest.actor);
@@ -287,7 +287,7 @@ impl KeyWrites {
                 continue;
             }
             if !self.is_known(newest) {
-                return Some(format!("its context names {newest}, which is no write of this key"));
+                return Some(format!("its context names {newest}, which is not a write of this key"));
             }
             let first = Dot { actor: newest.actor, at: Timestamp(known.0 + 1) };
             let mut claimed = self.writes.range(first..=newest).map(|(dot, _)| *dot);
@@ -334,10 +334,7 @@ impl KeyWrites {
     }
 
     fn without_reason(&self, what: &str, dot: Dot) -> String {
-        format!(
-            "it {what} {}, and no write that it has seen came from a client whose context covered that",
-            self.name(dot)
-        )
+        format!("it {what} {}, without having seen a write whose context covered it", self.name(dot))
     }
 
     /// Formats a dot with its value.
@@ -345,7 +342,7 @@ impl KeyWrites {
     pub fn name(&self, dot: Dot) -> String {
         match self.writes.get(&dot).map(|write| &write.value) {
             Some(Some(value)) => format!("{} ({dot})", String::from_utf8_lossy(value)),
-            Some(None) if self.writes[&dot].adds => format!("an addition ({dot})"),
+            Some(None) if self.writes[&dot].adds => format!("an increment ({dot})"),
             Some(None) => format!("a deletion ({dot})"),
             None => dot.to_string(),
         }
@@ -389,7 +386,7 @@ mod tests {
         // Only the actor's second write is present, but its context covers the first.
         let bare = record(&[(2, 2)]);
         assert!(reported(&writes_of_key, &Record::default(), &bare).contains("covers but never held v1"));
-        assert!(reported(&writes_of_key, &record(&[(1, 1)]), &bare).contains("ceased to hold v1"));
+        assert!(reported(&writes_of_key, &record(&[(1, 1)]), &bare).contains("dropped v1"));
     }
 
     #[test]
@@ -419,7 +416,7 @@ mod tests {
     fn reports_shrinking_context_reappearing_value_and_unknown_dot() {
         let writes_of_key = writes_of_key(&[(1, &[]), (2, &[1])]);
         let (first, second) = (record(&[(1, 1)]), written(&record(&[(1, 1)]), &put(2, Some(2), 2, &[1])));
-        assert!(reported(&writes_of_key, &second, &first).contains("does not know of it any more"));
+        assert!(reported(&writes_of_key, &second, &first).contains("its context no longer covers"));
         let both = record(&[(1, 1), (2, 2)]);
         assert!(
             reported(&writes_of_key, &second, &both).contains("holds v1 ("),
@@ -428,7 +425,7 @@ mod tests {
         );
         assert!(
             reported(&writes_of_key, &first, &record(&[(1, 1), (300, 3)]))
-                .contains("is no write of this key")
+                .contains("is not a write of this key")
         );
         assert_eq!(writes_of_key.name(dot(9)), dot(9).to_string());
     }
@@ -440,7 +437,7 @@ mod tests {
         let plain = written(&Record::default(), &late);
         let mut writes_of_key = KeyWrites::default();
         writes_of_key.add_write(ExecutedWrite::from(&late));
-        assert!(reported(&writes_of_key, &Record::default(), &plain).contains("is no write of this key"));
+        assert!(reported(&writes_of_key, &Record::default(), &plain).contains("is not a write of this key"));
         assert_eq!(writes_of_key.add_state(&RecordSummary::of(&state)), None);
         assert_eq!(reported(&writes_of_key, &Record::default(), &plain), "");
     }
@@ -456,9 +453,9 @@ mod tests {
             ""
         );
         let without_value = promised(&Record::default(), 705);
-        assert!(reported(&writes_of_key, &plain, &without_value).contains("does not know of it any more"));
-        assert!(reported(&writes_of_key, &state, &promise).contains("it had the ballots"));
-        assert!(reported(&writes_of_key, &promise, &plain).contains("it had the ballots"));
+        assert!(reported(&writes_of_key, &plain, &without_value).contains("its context no longer covers"));
+        assert!(reported(&writes_of_key, &state, &promise).contains("ballots went backwards"));
+        assert!(reported(&writes_of_key, &promise, &plain).contains("ballots went backwards"));
         let other = voted(&Record::default(), 705, 8);
         assert!(reported(&writes_of_key, &state, &other).contains("without a new ballot"));
         let invented = RecordSummary::of(&voted(&record(&[(102, 2)]), 706, 9));

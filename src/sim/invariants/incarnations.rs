@@ -58,7 +58,7 @@ impl Starts {
             }
             Some((_, before)) if was_lost && before > incarnation => return None,
             Some((_, before)) if before >= incarnation => format!(
-                "node {id} started with incarnation {incarnation} although it had {before} the last time"
+                "node {id} started with incarnation {incarnation}, although its previous one was {before}"
             ),
             _ => return None,
         };
@@ -70,7 +70,7 @@ impl Starts {
     pub fn check_action(&self, host: usize, action: NodeAction, is_durable: bool) -> Option<Violation> {
         (!is_durable).then(|| {
             let evidence = format!(
-                "the node on host {} does this before its incarnation and actor are durable: {action:?}",
+                "the node on host {} acted before its incarnation and actor were durable: {action:?}",
                 host + 1
             );
             Violation::general(Invariant::Incarnations, evidence)

@@ -19,11 +19,8 @@ impl Dots {
     /// Records that the node on `host` issued a dot.
     pub fn issued(&mut self, host: usize, dot: Dot) -> Option<Violation> {
         let before = self.issued.insert(dot, host)?;
-        let evidence = format!(
-            "{dot} was issued by the node on host {} and again by that on host {}",
-            before + 1,
-            host + 1
-        );
+        let evidence =
+            format!("{dot} was issued by the node on host {} and again on host {}", before + 1, host + 1);
         Some(Violation::general(Invariant::OneDotOneValue, evidence))
     }
 
@@ -42,13 +39,13 @@ impl Dots {
                 Some((named, _)) if named == key && record.subtotal(sibling.dot).is_some() => continue,
                 Some((named, value)) => {
                     format!(
-                        "{} names {value:?} of key {named:?} and {:?} of key {key:?}",
+                        "{} identifies both {value:?} of key {named:?} and {:?} of key {key:?}",
                         sibling.dot, sibling.value
                     )
                 }
                 // The dots of registers are ballots.
                 None if !self.issued.contains_key(&sibling.dot) && !record.is_register() => {
-                    format!("{} names {:?}, but nobody issued it", sibling.dot, sibling.value)
+                    format!("{} identifies {:?}, but no node issued it", sibling.dot, sibling.value)
                 }
                 None => {
                     self.names.insert(sibling.dot, (key.clone(), sibling.value.clone()));

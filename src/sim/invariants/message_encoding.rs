@@ -18,7 +18,7 @@ fn decode(frame: &[u8]) -> Result<PeerMessage, DecodeError> {
     match Frame::open(ProtocolVersion::V2, frame)? {
         Frame::Version1(message) => codec::decode(message),
         Frame::Added { kind, body, .. } => {
-            let unknown = || Err(DecodeError::new("its kind is unknown"));
+            let unknown = || Err(DecodeError::new("unknown message kind"));
             PeerMessage::decode_added(kind, body).unwrap_or_else(unknown)
         }
     }
@@ -28,9 +28,9 @@ fn decode(frame: &[u8]) -> Result<PeerMessage, DecodeError> {
 #[must_use]
 pub fn check_message(message: &PeerMessage, bytes: &[u8]) -> Option<Violation> {
     let evidence = match decode(bytes) {
-        Err(error) => format!("a node cannot read what another one says ({error}): {message:?}"),
-        Ok(other) if other != *message => format!("{message:?} was sent and {other:?} arrives"),
-        Ok(other) if encode(&other) != bytes => format!("{message:?} has two forms in bytes"),
+        Err(error) => format!("a message cannot be decoded ({error}): {message:?}"),
+        Ok(other) if other != *message => format!("{message:?} decodes as {other:?}"),
+        Ok(other) if encode(&other) != bytes => format!("{message:?} has two different encodings"),
         Ok(_) => return None,
     };
     Some(Violation::general(Invariant::Canonical, evidence))
@@ -55,7 +55,7 @@ mod tests {
         assert_eq!(check_message(&fetched(1), &bytes), None);
         assert!(
             check_message(&fetched(2), &bytes)
-                .is_some_and(|violation| violation.evidence.contains("arrives"))
+                .is_some_and(|violation| violation.evidence.contains("decodes as"))
         );
         assert!(check_message(&fetched(1), &bytes[1..]).is_some());
     }

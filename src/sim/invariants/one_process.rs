@@ -23,7 +23,8 @@ pub fn is_later(known: &Entry, own: &Entry) -> bool {
 pub fn check(node: &str, member: &str, since: Duration) -> Option<Violation> {
     (since > ENDS_WITHIN).then(|| {
         let evidence = format!(
-            "the old process of {node} lives on {since:?} after it met {member}, which knows that {node} was recovered elsewhere"
+            "the old process of {node} is still running {since:?} after it reached {member}, which \
+             knows that {node} was recovered elsewhere"
         );
         Violation::general(Invariant::OneProcess, evidence)
     })

@@ -37,13 +37,13 @@ impl Replies {
     pub fn check(&self, answer: &ReadAnswer, context: Option<&VersionVector>) -> Option<String> {
         let names: BTreeSet<NodeId> = answer.replies.iter().copied().collect();
         if names.len() != answer.replies.len() || names.len() < self.needed {
-            return Some(format!("{} replies are needed and {:?} are counted", self.needed, answer.replies));
+            return Some(format!("{} replies are needed, but it counted {:?}", self.needed, answer.replies));
         }
         let mut records = Vec::new();
         for name in names {
             match self.records.get(&name) {
                 Some((_, record)) => records.extend(record),
-                None => return Some(format!("a reply of {name} is counted that never came")),
+                None => return Some(format!("it counted a reply from {name} that never arrived")),
             }
         }
         let found = Merged::of(&records);
@@ -59,7 +59,7 @@ impl Replies {
             let held: Vec<String> =
                 self.records.iter().map(|(node, (_, record))| held(*node, record.as_ref())).collect();
             return Some(format!(
-                "the client is shown {}, but {} follows from what the repliers held: {}",
+                "it returned {}, but the replies merge to {}: {}",
                 list(&answer.values),
                 list(&least),
                 held.join("; ")
@@ -68,15 +68,14 @@ impl Replies {
         let is_deleted = least.is_empty() && !found.surely.is_empty();
         if found.perhaps.is_empty() && answer.deleted != is_deleted {
             return Some(format!(
-                "deleted: {} is said, but the repliers held {}",
+                "it returned deleted: {}, but the replies merge to {}",
                 answer.deleted,
                 list(&least)
             ));
         }
         let expected = (!records.is_empty()).then_some(&seen);
-        (context != expected).then(|| {
-            format!("the client is given the context {context:?}, but its repliers had seen {expected:?}")
-        })
+        (context != expected)
+            .then(|| format!("it returned the context {context:?}, but the replies merge to {expected:?}"))
     }
 }
 
@@ -147,7 +146,7 @@ fn shown<'a>(siblings: impl Iterator<Item = &'a Sibling>) -> Vec<Sibling> {
 fn held(node: NodeId, record: Option<&Record>) -> String {
     let Some(record) = record else { return format!("{node} nothing") };
     let seen: Vec<String> = record.context().iter().map(|dot| dot.to_string()).collect();
-    format!("{node} {} having seen {}", list(record.siblings()), seen.join(" "))
+    format!("{node} {} with context {}", list(record.siblings()), seen.join(" "))
 }
 
 fn list(siblings: &[Sibling]) -> String {
@@ -216,12 +215,12 @@ mod tests {
             spoil(&mut answer);
             replies.check(&answer, context.as_ref()).unwrap_or_default()
         };
-        assert!(wrong(&|answer| answer.values.clear()).contains("is shown []"));
+        assert!(wrong(&|answer| answer.values.clear()).contains("returned []"));
         assert!(wrong(&|answer| answer.values.extend(old.siblings().to_vec())).contains("=v1"));
         assert!(wrong(&|answer| answer.values = old.siblings().to_vec()).contains("=v1"));
         assert!(wrong(&|answer| answer.deleted = true).contains("deleted: true"));
         assert!(wrong(&|answer| answer.replies = vec![NodeId(1)]).contains("2 replies are needed"));
-        assert!(wrong(&|answer| answer.replies[0] = NodeId(9)).contains("never came"));
+        assert!(wrong(&|answer| answer.replies[0] = NodeId(9)).contains("never arrived"));
         assert!(wrong(&|answer| answer.replies[0] = answer.replies[1]).contains("2 replies are needed"));
     }
 

@@ -31,14 +31,14 @@ pub fn check(
         (after.promised, after.accepted, after.closed),
     );
     if found != expected {
-        return Some(format!("a change of its record made the ballots {found:?} instead of {expected:?}"));
+        return Some(format!("a record update produced the ballots {found:?} instead of {expected:?}"));
     }
     // The newest register state replaces plain values and older states.
     let sources: Vec<_> = sources.iter().filter(|source| source.accepted == accepted).collect();
     let is_known = |dot: Dot| sources.iter().any(|source| source.holds(dot));
     let made_up = |dot: &&Dot| !is_known(**dot) && write.is_none_or(|write| write.dot != **dot);
     if let Some(dot) = after.dots.iter().find(made_up) {
-        return Some(format!("a change of its record made the sibling {dot}, which no side of it had held"));
+        return Some(format!("a record update produced the sibling {dot}, which none of its inputs held"));
     }
     let mut context = VersionVector::new();
     sources.iter().for_each(|source| context.join(&source.context));
@@ -48,7 +48,7 @@ pub fn check(
     }
     (context != after.context).then(|| {
         format!(
-            "a change of its record made the context {}, although both sides together had seen {}",
+            "a record update produced the context {}, but its inputs merge to {}",
             list(&after.context),
             list(&context)
         )
@@ -95,13 +95,13 @@ impl ExpectedWrites {
 
     /// The node issued a dot.
     pub fn issued(&mut self, dot: Dot) -> Option<String> {
-        self.idle.replace(dot).map(|idle| format!("it issued {idle} without a write to use it for"))
+        self.idle.replace(dot).map(|idle| format!("it issued {idle} without a write that uses it"))
     }
 
     /// The node sends a write to its disk.
     pub fn executed(&mut self, dot: Dot, operation: OperationId) -> Option<String> {
         if self.idle.take() != Some(dot) {
-            return Some(format!("it writes under {dot}, which it did not issue for that"));
+            return Some(format!("it wrote under {dot}, which it had not issued for this write"));
         }
         self.tallies.entry(operation).or_default().executed += 1;
         self.check_tally(operation)
@@ -119,7 +119,7 @@ impl ExpectedWrites {
         let asked = tally.by_clients + tally.by_nodes.len();
         (tally.executed + tally.passed_on.len() > asked).then(|| {
             format!(
-                "it was asked for {asked} attempts of {operation:?}, but executed {} and passed on {}",
+                "it was asked for {asked} attempts of {operation:?}, but executed {} and forwarded {}",
                 tally.executed,
                 tally.passed_on.len()
             )
@@ -142,15 +142,15 @@ mod tests {
         let more = RecordSummary::of(&a.merged(&b).merged(&record(&[(203, 3)])));
         assert!(
             check(&[&one, &other], None, &more)
-                .is_some_and(|reported| reported.contains("no side of it had held"))
+                .is_some_and(|reported| reported.contains("none of its inputs held"))
         );
         let mut wider = merged.clone();
         wider.context.note(dot(203));
         assert!(
             check(&[&one, &other], None, &wider)
-                .is_some_and(|reported| reported.contains("made the context"))
+                .is_some_and(|reported| reported.contains("produced the context"))
         );
-        assert!(check(&[&one, &other], None, &one).is_some(), "and one that forgets a side");
+        assert!(check(&[&one, &other], None, &one).is_some(), "a merge that ignores one input");
     }
 
     #[test]
@@ -195,7 +195,7 @@ mod tests {
         assert_eq!(expected_writes.executed(dot(1), OPERATION), None);
         expected_writes.asked_by(NodeId(2), RequestId(5), 1, OPERATION);
         assert_eq!(expected_writes.passed_on(RequestId(9), OPERATION), None);
-        assert_eq!(expected_writes.passed_on(RequestId(9), OPERATION), None, "to the next owner");
+        assert_eq!(expected_writes.passed_on(RequestId(9), OPERATION), None, "to the next replica");
         expected_writes.asked_by(NodeId(2), RequestId(5), 1, OPERATION);
         assert_eq!(expected_writes.issued(dot(2)), None);
         let reported = expected_writes.executed(dot(2), OPERATION).unwrap_or_default();

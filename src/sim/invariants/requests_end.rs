@@ -19,7 +19,7 @@ pub fn is_at_rest(resource_usage: ResourceUsage) -> bool {
 pub fn check(nodes: &[(String, ResourceUsage)]) -> Option<Violation> {
     let (node, resource_usage) = nodes.iter().find(|(_, resource_usage)| !is_at_rest(*resource_usage))?;
     let evidence = format!(
-        "{node} has {} requests under way, and {} things wait for its disk, long after the last client was answered",
+        "{node} has {} requests in flight and {} waiting for its disk, long after the last response",
         resource_usage.requests, resource_usage.disk_waiters
     );
     Some(Violation::general(Invariant::RequestsEnd, evidence))
@@ -37,7 +37,7 @@ mod tests {
         let idle = ResourceUsage { members: 5, ..ResourceUsage::default() };
         assert_eq!(check_one(idle), None);
         let reported = check_one(ResourceUsage { requests: 1, ..idle }).unwrap().evidence;
-        assert!(reported.starts_with("n2 has 1 requests under way"), "{reported}");
+        assert!(reported.starts_with("n2 has 1 requests in flight"), "{reported}");
         assert!(check_one(ResourceUsage { disk_waiters: 1, ..idle }).is_some());
     }
 }

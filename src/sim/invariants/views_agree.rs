@@ -81,7 +81,7 @@ pub fn check(views: &[View]) -> Option<Violation> {
     let (one, other) =
         served.find(|(one, other)| one.ring != other.ring && one.status() == other.status())?;
     let evidence = format!(
-        "{} and {} have equal entries of {} members, but their rings differ ({:016x?} and {:016x?})",
+        "{} and {} have the same entries for {} members, but their rings differ ({:016x?} and {:016x?})",
         one.name,
         other.name,
         one.ring_members.len(),
@@ -103,14 +103,14 @@ pub fn check_healed(views: &[View]) -> Option<Violation> {
             let differing = view.members.iter().zip(&first.members).find(|(one, other)| one != other);
             let told = match differing {
                 Some(((one, _), (other, _))) => format!(
-                    "of {} the entries (incarnation, version) {:?} and {:?}",
+                    "the entry of {} has (incarnation, version) {:?} and {:?}",
                     one.name,
                     one.age(),
                     other.age()
                 ),
                 None => format!("{} and {} members", view.members.len(), first.members.len()),
             };
-            return Some(format!("{} and {} do not tell the same: {told}", view.name, first.name));
+            return Some(format!("{} and {} have different views: {told}", view.name, first.name));
         }
         (view.ring.is_none() || view.ring != first.ring)
             .then(|| format!("{} and {} have different rings, or none", view.name, first.name))
@@ -175,7 +175,7 @@ mod tests {
         };
         assert_eq!(spoilt(&|_| {}), "");
         assert!(spoilt(&|view| view.members[0].1 = Health::Suspect).contains("n1 is Suspect"));
-        assert!(spoilt(&|view| view.members[0].0.version = 3).contains("do not tell the same"));
+        assert!(spoilt(&|view| view.members[0].0.version = 3).contains("have different views"));
         assert!(spoilt(&|view| drop(view.members.pop())).contains("1 and 2 members"));
         assert!(spoilt(&|view| view.ring = None).contains("different rings"));
     }

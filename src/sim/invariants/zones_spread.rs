@@ -19,7 +19,7 @@ pub fn check<'a>(zones: usize, keys: impl IntoIterator<Item = (&'a Bytes, Vec<us
         let evidence = || {
             let key = String::from_utf8_lossy(key);
             format!(
-                "the {owners} owners of {key} are in {distinct} of {zones} zones, and could be in {wanted}"
+                "the {owners} replicas of {key} are in {distinct} of {zones} zones, but could be in {wanted}"
             )
         };
         (distinct < wanted).then(|| Violation::general(Invariant::ZonesSpread, evidence()))

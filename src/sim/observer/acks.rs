@@ -43,7 +43,7 @@ impl Observer {
             if found < required {
                 let name = self.key_writes[key].name(dot);
                 let evidence = format!(
-                    "it answers that {required} owners have the inserted {name}, which is on {found} disks"
+                    "it committed the insert of {name}, which is on {found} of {required} required disks"
                 );
                 self.report_of(Invariant::HonestAnswers, host, key, (now, now), &evidence);
             }

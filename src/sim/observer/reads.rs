@@ -236,7 +236,7 @@ fn wrong_with(
     let context =
         match read.context.as_ref().zip(opened).map(|(token, secret)| token.open(key, secret)).transpose() {
             Ok(context) => context,
-            Err(error) => return Some(format!("the context in the answer does not open: {error}")),
+            Err(error) => return Some(format!("its context is invalid: {error}")),
         };
     let mut told: Vec<String> = Vec::new();
     for active in these {

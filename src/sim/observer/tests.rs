@@ -294,7 +294,7 @@ fn duplicated_read_request_checks_only_the_first_answer() {
     };
     let origin = Origin::Node(NodeId(2), RequestId(9));
     scene.observer.answered(0, origin, Moment(2), &answer(true, &none), None);
-    assert_eq!(scene.reported(), [], "it is the answer of the second read");
+    assert_eq!(scene.reported(), [], "the response belongs to the second read");
     scene.observer.answered(0, origin, Moment(2), &answer(true, &record(&[(1, 1)])), None);
     assert_eq!(scene.reported(), []);
 }

@@ -13,7 +13,7 @@ fn failing(planted: Planted) -> (Options, Invariant) {
         let report = super::super::run_checked(&options);
         report.violations.first().filter(|v| is_it(v.invariant)).map(|v| (options, v.invariant))
     });
-    found.unwrap_or_else(|| panic!("{planted:?} does not show"))
+    found.unwrap_or_else(|| panic!("{planted:?} is not detected"))
 }
 
 fn shrunk(planted: Planted) -> Shrunk {
@@ -51,7 +51,7 @@ fn search_is_deterministic_and_bounded() {
     let twice = [(); 2].map(|()| shrink(&options, 25, &mut |_| ControlFlow::Continue(())).expect("it fails"));
     assert_eq!(twice[0].report.options, twice[1].report.options);
     assert_eq!(twice[0].runs, twice[1].runs);
-    assert!(twice[0].runs <= 25 + 5, "{} runs: those asked for, and the tidying", twice[0].runs);
+    assert!(twice[0].runs <= 25 + 5, "{} runs exceed the limit plus the final tidying", twice[0].runs);
 }
 
 #[test]
@@ -81,6 +81,6 @@ fn delta_debugging_finds_the_necessary_items() {
             wanted.iter().all(|item| rest.contains(item))
         });
         assert_eq!(found, wanted);
-        assert!(asked < 400, "{asked} questions for {wanted:?}");
+        assert!(asked < 400, "{asked} tests for {wanted:?}");
     }
 }

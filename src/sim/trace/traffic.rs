@@ -94,7 +94,7 @@ impl Trace {
                 SendOutcome::Lost => ", lost".to_owned(),
                 SendOutcome::Unheard => format!(", lost: {} is down", host::name(to)),
                 SendOutcome::Arrives(arrival) if arrival.0 > at.0 + LATE_MICROS => {
-                    format!(", under way for {} ms", (arrival.0 - at.0) / 1_000)
+                    format!(", delayed by {} ms", (arrival.0 - at.0) / 1_000)
                 }
                 SendOutcome::Arrives(_) => String::new(),
             };

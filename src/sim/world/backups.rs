@@ -164,9 +164,12 @@ impl World {
             let known: Vec<String> = dependents.iter().map(|(by, _)| host::name(*by)).collect();
             match copied {
                 CopyState::LacksAcknowledged => {
-                    format!("{name} gets back an old copy of its disk; {} count on more", known.join(", "))
+                    format!(
+                        "{name} is restored from a stale backup, missing data relied on by {}",
+                        known.join(", ")
+                    )
                 }
-                _ => format!("{name} gets back an old copy of its disk"),
+                _ => format!("{name} is restored from a stale backup"),
             }
         });
         std::mem::swap(&mut self.hosts[index].disk, &mut copy.disk);
@@ -194,10 +197,11 @@ impl World {
         #[cfg(test)]
         let is_a_copy = is_a_copy || self.planted.restores_backups();
         if !is_a_copy {
-            return self.report_malfunction(index, "was denied although it runs from its own directory");
+            return self
+                .report_malfunction(index, "was rejected as a stale copy, but runs from its own directory");
         }
         let down = self.down_time();
-        self.crash(index, down, "ends, since others remember more of it");
+        self.crash(index, down, "exits because its directory is stale");
         self.lose_disk(index);
     }
 
@@ -227,20 +231,20 @@ impl World {
         }
         let dependent = host.dependents.iter().find(|dependent| self.could_have_told(index, **dependent));
         let why = match (host.copied, dependent) {
-            (CopyState::KnownOutdated, _) => "nobody has noticed".to_owned(),
-            (_, Some((by, _))) => format!("{} counts on what that lacks and was not heard", host::name(*by)),
+            (CopyState::KnownOutdated, _) => "no node has noticed".to_owned(),
+            (_, Some((by, _))) => format!("{} relies on missing data but was ignored", host::name(*by)),
             (_, None) if self.scenario_calls.is_some() => return,
             (_, None) => {
                 let down = self.down_time();
                 self.crash(
                     index,
                     down,
-                    "is stopped by its operator, who alone knows that it runs from a copy",
+                    "is stopped by the operator, because no node can detect its stale copy",
                 );
                 return self.lose_disk(index);
             }
         };
-        let evidence = format!("{} runs from an old copy, and {why}", host::name(index));
+        let evidence = format!("{} runs from a stale copy, and {why}", host::name(index));
         self.violations.push(Violation::general(Invariant::NoMalfunction, evidence));
     }
 

@@ -71,7 +71,7 @@ impl World {
         let (core, rest) = order.split_at(hosts - outside);
         self.note(About::All, || {
             let names: Vec<String> = core.iter().map(|&index| host::name(index)).collect();
-            format!("{} heal; the others stay as they are", names.join(", "))
+            format!("{} heal; the other nodes keep their faults", names.join(", "))
         });
         self.end_safety();
         self.repair(core);
@@ -79,7 +79,7 @@ impl World {
             self.freeze(index, core);
         }
         self.run_until(self.now + RECOVERY_MAX, World::all_serve);
-        self.check_service("after its core healed", RECOVERY_MAX);
+        self.check_service("after the core healed", RECOVERY_MAX);
         self.run_until(self.now + DETECTION, |_| false);
         let keys = self.keys_of(core);
         let mut rng = self.rng.fork();
@@ -102,13 +102,13 @@ impl World {
         ];
         states.extend(drawn.into_iter().filter(|(_, is_on)| *is_on).map(|(state, _)| state));
         let state = states[self.rng.index(states.len())];
-        self.note(About::All, || format!("{} from here on: {state:?}", host::name(index)));
+        self.note(About::All, || format!("{} stays outside the core: {state:?}", host::name(index)));
         let from_core = core.iter().map(|&other| (other, index));
         let to_core = core.iter().map(|&other| (index, other));
         match state {
             OutsideState::AsItIs => {}
             // The node restarts when everything heals.
-            OutsideState::Down => self.crash(index, Duration::ZERO, "crashes for good"),
+            OutsideState::Down => self.crash(index, Duration::ZERO, "crashes until everything heals"),
             OutsideState::Paused => self.pause(index, CORE_PHASE_MAX * 10),
             OutsideState::Apart => self.network.cut(&from_core.chain(to_core).collect::<Vec<_>>()),
             OutsideState::Deaf => self.network.cut(&from_core.collect::<Vec<_>>()),

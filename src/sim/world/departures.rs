@@ -74,7 +74,7 @@ impl World {
     pub(super) fn retired(&mut self, index: usize, has_handed_over: bool) {
         // In a scenario, the script decides when the node restarts.
         let down = if self.scenario_calls.is_some() { FOR_GOOD } else { self.down_time() };
-        self.crash(index, down, "has left the ring, and ends");
+        self.crash(index, down, "exits after leaving the ring");
         if has_handed_over {
             self.replace_disk(index);
         } else {

@@ -92,10 +92,10 @@ impl World {
                     && self.inject(FaultKind::CrashApplied)
                 {
                     let down = self.down_time();
-                    self.crash(index, down, "crashes after applying, before anything is durable");
+                    self.crash(index, down, "crashes after applying a write, before the sync");
                 }
             }
-            Err(error) => self.report_malfunction(index, &format!("cannot work on its disk: {error}")),
+            Err(error) => self.report_malfunction(index, &format!("cannot execute disk requests: {error}")),
         }
     }
 
@@ -128,7 +128,7 @@ impl World {
             // After a failed sync the disk's contents are unknown, because some systems drop the pages that
             // they could not write. The node must exit, and recover from whatever it finds at the next start.
             let down = self.down_time();
-            return self.crash(index, down, "cannot sync, and stops rather than guess");
+            return self.crash(index, down, "exits after a failed sync");
         }
         match self.hosts[index].disk.sync(&mut self.rng) {
             Ok(replies) => {
@@ -196,12 +196,12 @@ impl World {
         if self.rng.chance(500) {
             self.hosts[index].loses = Loss::Some;
             return self.note(About::All, || {
-                format!("the store of {} is going to be opened without a record", host::name(index))
+                format!("the store of {} will lose a record at the next start", host::name(index))
             });
         }
         let Some((slot, key)) = self.pick_damageable_record(index) else { return };
         self.hosts[index].disk.damage(slot, &key);
-        self.record_damaged(index, slot, &key, "is damaged");
+        self.record_damaged(index, slot, &key, "is corrupted");
     }
 
     /// Flips a bit in a node's stored record of this key.
@@ -211,9 +211,9 @@ impl World {
         disk.catch_up()?;
         disk.damage(slot, key);
         if !disk.is_rotten() {
-            return Err(format!("the disk of {} holds nothing of it", host::name(index)));
+            return Err(format!("the disk of {} has no record of this key", host::name(index)));
         }
-        self.record_damaged(index, slot, key, "is damaged");
+        self.record_damaged(index, slot, key, "is corrupted");
         Ok(())
     }
 
@@ -233,7 +233,7 @@ impl World {
         };
         if let Some((slot, key)) = lost {
             self.hosts[index].disk.lose(slot, &key);
-            self.record_damaged(index, slot, &key, "is gone");
+            self.record_damaged(index, slot, &key, "is lost");
         }
         Ok(())
     }
@@ -242,7 +242,7 @@ impl World {
         self.observer.record_damaged(index, key);
         self.note(About::All, || {
             let key = String::from_utf8_lossy(key);
-            format!("what the store of {} holds of {key} in slot {slot} {what}", host::name(index))
+            format!("the record of {key} (slot {slot}) on {} {what}", host::name(index))
         });
         let at = self.now + Duration::from_millis(self.rng.between(100, 10_000));
         self.enqueue(at, Event::Scrub { host: index });

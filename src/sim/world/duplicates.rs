@@ -97,7 +97,7 @@ impl World {
         let node = match Node::start(config.clone(), &meta, end, now, rng, &mut outputs) {
             Ok(node) => node,
             Err(error) => {
-                return self.report_malfunction(index, &format!("does not start from a copy: {error}"));
+                return self.report_malfunction(index, &format!("failed to start from a copy: {error}"));
             }
         };
         let mut machine = Host::new(config, clock, disk);
@@ -183,7 +183,7 @@ impl World {
             Err(error) => {
                 return self.report_malfunction(
                     duplicate.original,
-                    &format!("cannot work on a copy of its disk: {error}"),
+                    &format!("cannot use a copy of its disk: {error}"),
                 );
             }
         };
@@ -227,7 +227,7 @@ impl World {
                 }
                 Output::Notice(Notice::Denied { .. } | Notice::Fenced { .. } | Notice::Stopped) => {
                     self.duplicate = Some(duplicate);
-                    return self.end_duplicate("is told by others that there is another one, and ends");
+                    return self.end_duplicate("learns of the other process and exits");
                 }
                 Output::Respond { session, id, answer } => {
                     self.zombie_responds(duplicate.original, session, id, answer);
@@ -282,20 +282,18 @@ impl World {
         };
         let why = match (copied, dependents.iter().find(could_tell)) {
             (CopyState::KnownOutdated, _) if self.is_copy_old(duplicate.original) => {
-                "nobody has noticed".to_owned()
+                "no node has noticed".to_owned()
             }
-            (_, Some((by, _))) => format!("{} counts on what that lacks and was not heard", host::name(*by)),
+            (_, Some((by, _))) => format!("{} relies on missing data but was ignored", host::name(*by)),
             (_, None) => {
                 let name = host::name(duplicate.original);
                 return self.note(About::All, || {
-                    format!(
-                        "the second process of {name} is stopped by its operator, who alone knows what it is"
-                    )
+                    format!("the operator stops the second process of {name}, which no node can detect")
                 });
             }
         };
         let name = host::name(duplicate.original);
-        let evidence = format!("a second process of {name} gets a vote from a copy of its disk, and {why}");
+        let evidence = format!("a clone of {name} became readable on a stale copy of its disk, and {why}");
         self.violations.push(Violation::general(Invariant::NoMalfunction, evidence));
     }
 

@@ -35,7 +35,7 @@ impl World {
             Fault::Stop { host, down } => self.stop(host, down),
             Fault::Pause { host, span } => self.pause(host, span),
             Fault::Cut { shape, links, span } => {
-                self.note(About::All, || format!("cut for {span:?}: {shape}"));
+                self.note(About::All, || format!("partition for {span:?}: {shape}"));
                 self.network.cut(&links);
                 self.heal_after(span, links);
             }
@@ -58,7 +58,7 @@ impl World {
                 self.enqueue(self.now + span, Event::EndFault(ending));
             }
             Fault::SyncError { host } => {
-                self.note(About::All, || format!("the next sync of {} is going to fail", host::name(host)));
+                self.note(About::All, || format!("the next sync of {} will fail", host::name(host)));
                 self.hosts[host].sync_fails = true;
             }
             Fault::FullDisk { host, span } => {
@@ -67,7 +67,7 @@ impl World {
                 self.enqueue(self.now + span, Event::EndFault(FaultEnd::FullDisk { host }));
             }
             Fault::Idle { span } => {
-                self.note(About::All, || format!("the clients fall silent for {span:?}"));
+                self.note(About::All, || format!("the clients pause for {span:?}"));
                 self.workload.pause_clients(self.now + span);
             }
             Fault::Schedule => self.begin_schedule(),
@@ -94,7 +94,7 @@ impl World {
         let boot = self.hosts[host].boot;
         let Some(process) = &mut self.hosts[host].process else { return };
         if !std::mem::replace(&mut process.is_stopping, true) {
-            self.note(About::All, || format!("{} is told to stop", host::name(host)));
+            self.note(About::All, || format!("{} is asked to shut down", host::name(host)));
             let event = Event::StopTimeout { host, boot, down };
             self.enqueue(self.now + Duration::from_secs(10), event);
             self.input(host, Input::Stop);
@@ -139,7 +139,7 @@ impl World {
     pub(super) fn end_fault(&mut self, ending: FaultEnd) {
         match ending {
             FaultEnd::Cut(links) => {
-                self.note(About::All, || "a cut heals, or a part of it".to_owned());
+                self.note(About::All, || "a partition heals, fully or in part".to_owned());
                 self.network.heal(&links);
             }
             FaultEnd::Clog(link) => self.network.unclog(link),
@@ -159,7 +159,7 @@ impl World {
         self.hosts[index].sync_fails = false;
         self.held_events[index].clear();
         self.note(About::All, || {
-            format!("{} {how}, for {down:?}; what it was writing: {outcome:?}", host::name(index))
+            format!("{} {how}; down for {down:?}, unsynced log group: {outcome:?}", host::name(index))
         });
         #[cfg(test)]
         self.planted.crashed(&mut self.hosts[index].disk, &mut self.rng);
@@ -190,7 +190,7 @@ impl World {
             let more = moved(self) - before;
             if more > 0 {
                 let evidence = format!(
-                    "{more} records were sent between owners that were equal for {EXCHANGES_END_MAX:?}"
+                    "{more} records were sent between replicas that had been equal for {EXCHANGES_END_MAX:?}"
                 );
                 self.violations.push(Violation::general(Invariant::Convergence, evidence));
             }
@@ -215,7 +215,7 @@ impl World {
     pub(super) fn end_safety(&mut self) {
         self.in_safety_phase = false;
         self.schedule_run = None;
-        self.end_duplicate("is stopped by its operator");
+        self.end_duplicate("is stopped by the operator");
         self.workload.stop();
     }
 

@@ -64,7 +64,7 @@ impl World {
         let is_damaged = host.process.is_none() && host.disk.damage_log(&mut self.rng);
         if is_damaged {
             host.log_is_damaged = true;
-            self.note(About::All, || format!("the log of {} is damaged", host::name(index)));
+            self.note(About::All, || format!("the log of {} is corrupted", host::name(index)));
         }
         is_damaged
     }
@@ -171,7 +171,7 @@ impl World {
             let trust = process.node.slots();
             let left = trust.incomplete().len() + trust.unconfirmed().len();
             if left > 0 {
-                let evidence = format!("{} still has no vote for {left} of its slots", host::name(index));
+                let evidence = format!("{} is still not readable for {left} slots", host::name(index));
                 self.violations.push(Violation::general(Invariant::Liveness, evidence));
             }
         }

@@ -129,7 +129,7 @@ impl World {
         if self.in_safety_phase && self.hosts[to].process.as_ref().is_some_and(|process| process.has_started)
         {
             let about = key_of(&message).map_or(About::Chatter, |key| About::Key(key));
-            self.note(about, || format!("{} is told once more, long after it was sent:", host::name(to)));
+            self.note(about, || format!("{} receives a late duplicate:", host::name(to)));
             let boot = self.hosts[to].boot;
             self.deliver(to, boot, from, message);
         }

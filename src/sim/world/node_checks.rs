@@ -97,7 +97,7 @@ impl World {
                 return;
             }
             if self.now >= deadline {
-                let evidence = format!("{ONE_VIEW_MAX:?} after the end of all work {}", violation.evidence);
+                let evidence = format!("{ONE_VIEW_MAX:?} after the final phase, {}", violation.evidence);
                 self.violations.push(Violation { evidence, ..violation });
                 return;
             }

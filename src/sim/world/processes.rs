@@ -37,7 +37,7 @@ impl World {
         };
         self.hosts[index].log_is_damaged = false;
         if let Err(error) = self.maybe_lose_record(index) {
-            return self.report_malfunction(index, &format!("cannot feed its store: {error}"));
+            return self.report_malfunction(index, &format!("cannot flush its memtable: {error}"));
         }
         // A member with an empty disk has lost its data.
         let known = match self.hosts[index].id.filter(|_| !meta.contains_key(&MetaKey::Identity)) {
@@ -82,7 +82,7 @@ impl World {
             }
             Err(error) => {
                 self.outputs = outputs;
-                self.report_malfunction(index, &format!("does not start: {error}"));
+                self.report_malfunction(index, &format!("failed to start: {error}"));
             }
         }
     }
@@ -119,8 +119,8 @@ impl World {
             }
             Notice::Fenced { .. } => {
                 let down = self.down_time();
-                self.note(About::All, || format!("{} says {notice:?}", host::name(index)));
-                self.crash(index, down, "ends, since a later life of its node was heard of");
+                self.note(About::All, || format!("{} reports {notice:?}", host::name(index)));
+                self.crash(index, down, "exits because its node was recovered elsewhere");
                 // The operator follows the error message: moves the directory aside and recovers the node.
                 return self.lose_disk(index);
             }
@@ -128,14 +128,14 @@ impl World {
             // retries.
             Notice::NameTaken { .. } if self.swarm.changes_ring() => {
                 let down = self.down_time();
-                return self.crash(index, down, "ends, since its name is taken");
+                return self.crash(index, down, "exits because its name is taken");
             }
             Notice::NameTaken { .. } => {
-                let text = format!("{} is taken for a new node of its own name", host::name(index));
+                let text = format!("was told that its own name, {}, is taken", host::name(index));
                 return self.report_malfunction(index, &text);
             }
             Notice::Denied { .. } => {
-                self.note(About::All, || format!("{} says {notice:?}", host::name(index)));
+                self.note(About::All, || format!("{} reports {notice:?}", host::name(index)));
                 return self.handle_denied(index);
             }
             Notice::Retired { has_handed_over } => return self.retired(index, *has_handed_over),
@@ -143,7 +143,7 @@ impl World {
                 self.trigger(Trigger::of_stage(index, ring.stage()));
                 let (version, stage) = (ring.version().0, ring.stage().name());
                 return self.note(About::All, || {
-                    format!("{} has version {version} of the ring, which is {stage}", host::name(index))
+                    format!("{} has ring version {version} ({stage})", host::name(index))
                 });
             }
             Notice::Health { .. }
@@ -155,11 +155,11 @@ impl World {
             Notice::Issued(_) | Notice::Health { .. } => About::Chatter,
             _ => About::All,
         };
-        self.note(about, || format!("{} says {notice:?}", host::name(index)));
+        self.note(about, || format!("{} reports {notice:?}", host::name(index)));
     }
 
     pub(super) fn stopped(&mut self, index: usize) {
-        self.note(About::All, || format!("{} has stopped in good order", host::name(index)));
+        self.note(About::All, || format!("{} has shut down cleanly", host::name(index)));
         self.maybe_copy_stopped_disk(index);
         if let Err(error) = self.hosts[index].disk.shut(&mut self.rng) {
             self.report_malfunction(index, &format!("cannot close its disk: {error}"));

@@ -93,10 +93,11 @@ impl World {
         let span = self.now.since(Moment::default());
         recorder.progress.simulated_ms.store(millis(span), Ordering::Relaxed);
         let error = if recorder.progress.is_cancelled.load(Ordering::Relaxed) {
-            "the run was cancelled for another one".to_owned()
+            "the run was cancelled because another one started".to_owned()
         } else if span > SPAN_MAX || recorder.frames.len() >= FRAMES_MAX {
             format!(
-                "the run is too long to show: an hour and {FRAMES_MAX} changes are the most; `starling sim` has no limit"
+                "the run is too long to show: the limit is one hour or {FRAMES_MAX} changes; use \
+                 `starling sim`, which has no limit"
             )
         } else {
             return self.take_frame(false);
@@ -142,7 +143,7 @@ impl World {
                 *decoded = decode();
             }
             Some(match &decoded.1 {
-                None => Held::unknown("its record is damaged".to_owned()),
+                None => Held::unknown("its record is corrupt".to_owned()),
                 Some(record) => Held::of(
                     &record.shown_at(host.client_time(self.now)),
                     &recorder.actors,

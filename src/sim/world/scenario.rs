@@ -153,7 +153,7 @@ impl SimTarget {
     fn pause(&mut self, host: usize) -> Result<(), String> {
         let is_running = self.world.hosts[host].process.is_some();
         if !is_running || self.world.hosts[host].paused_until > self.world.now {
-            return Err(format!("{} does not run", host::name(host)));
+            return Err(format!("{} is not running", host::name(host)));
         }
         self.world.pause(host, FOR_GOOD);
         Ok(())
@@ -185,7 +185,7 @@ impl SimTarget {
                 return Ok(());
             }
             if self.world.now >= deadline || !self.world.violations.is_empty() {
-                return Err("a node does not start".to_owned());
+                return Err("a node failed to start".to_owned());
             }
             self.world.run_until(self.world.now + Duration::from_millis(1), |_| false);
         }
@@ -212,7 +212,7 @@ impl ScenarioTarget for SimTarget {
     }
 
     fn command(&mut self, command: &Command) -> Result<(), String> {
-        self.world.note(About::All, || format!("the script: {command:?}"));
+        self.world.note(About::All, || format!("scenario: {command:?}"));
         match command {
             Command::Partition(groups) => self.faults.partition(groups),
             Command::Fault(links, change) => self.faults.change(links, *change, &self.names),
@@ -223,7 +223,7 @@ impl ScenarioTarget for SimTarget {
             Command::Kill(names) => {
                 for host in self.hosts(names) {
                     if self.world.hosts[host].process.is_none() {
-                        return Err(format!("{} does not run", host::name(host)));
+                        return Err(format!("{} is not running", host::name(host)));
                     }
                     self.world.crash(host, FOR_GOOD, "is killed");
                 }
@@ -242,7 +242,7 @@ impl ScenarioTarget for SimTarget {
             Command::Restore(names) => {
                 for host in self.hosts(names) {
                     if self.world.hosts[host].copy.is_none() {
-                        return Err(format!("there is no copy of the disk of {}", host::name(host)));
+                        return Err(format!("there is no backup of {}", host::name(host)));
                     }
                     if self.world.hosts[host].process.is_some() {
                         self.world.crash(host, FOR_GOOD, "is killed");
@@ -267,7 +267,9 @@ impl ScenarioTarget for SimTarget {
             | Command::Remove(_)
             | Command::GiveUp(_)
             | Command::Replace(..) => self.change_members(command)?,
-            Command::Status | Command::Stop => return Err("a script does not do that".to_owned()),
+            Command::Status | Command::Stop => {
+                return Err("this command is not available in a scenario".to_owned());
+            }
         }
         self.apply_faults();
         Ok(())
@@ -294,7 +296,7 @@ impl ScenarioTarget for SimTarget {
                         DiskState::Damaged => {
                             let name = host::name(host);
                             return Err(format!(
-                                "{name} runs, or its log has nothing that a start would miss"
+                                "cannot corrupt the log: {name} is running, or its log is too short"
                             ));
                         }
                     }
@@ -310,7 +312,7 @@ impl ScenarioTarget for SimTarget {
                 let key = Bytes::copy_from_slice(key);
                 for host in self.hosts(names) {
                     if self.world.hosts[host].disk.holds_durably(&key).is_none() {
-                        return Err(format!("the disk of {} holds nothing of it", host::name(host)));
+                        return Err(format!("the disk of {} has no record of this key", host::name(host)));
                     }
                     self.world.hosts[host].loses = Loss::Of(key.clone());
                 }

@@ -93,7 +93,9 @@ impl World {
         let clients = (0..client_counts.max().unwrap_or(0))
             .map(|_| self.workload.add_directed_client(&mut self.rng))
             .collect();
-        self.note(About::All, || format!("figure {number} begins, on {}: {name}", trace::show_key(&key)));
+        self.note(About::All, || {
+            format!("scripted sequence {number} starts on {}: {name}", trace::show_key(&key))
+        });
         self.schedule_run = Some(ScheduleRun {
             number,
             key,
@@ -253,7 +255,7 @@ impl World {
 
     fn wake_up(&mut self, host: usize) {
         if self.hosts[host].paused_until > self.now {
-            self.note(About::All, || format!("{} wakes", host::name(host)));
+            self.note(About::All, || format!("{} resumes", host::name(host)));
             self.resume_by(host, self.now);
         }
     }
@@ -264,7 +266,7 @@ impl World {
         for host in schedule_run.slow {
             self.hosts[host].slowness -= SLOWNESS;
         }
-        self.note(About::All, || format!("figure {} ends", schedule_run.number));
+        self.note(About::All, || format!("scripted sequence {} ends", schedule_run.number));
     }
 
     /// Whether the current schedule drops this message.

@@ -60,7 +60,7 @@ impl World {
             let rings = self.hosts.iter().enumerate().map(|(index, host)| {
                 let node = host.process.as_ref().map(|process| &process.node);
                 let Some((node, ring)) = node.and_then(|node| Some((node, node.ring()?))) else {
-                    return format!("{} has none", host::name(index));
+                    return format!("{} has no ring", host::name(index));
                 };
                 let (version, stage) = (ring.version().0, ring.stage().name());
                 // Requests fail between nodes that disagree on amnesia generations.
@@ -70,7 +70,7 @@ impl World {
             });
             let rings: Vec<String> = rings.collect();
             let evidence =
-                format!("ring changes do not end within {RING_CHANGES_MAX:?}: {}", rings.join(", "));
+                format!("ring changes did not finish within {RING_CHANGES_MAX:?}: {}", rings.join(", "));
             self.violations.push(Violation::general(Invariant::Liveness, evidence));
         }
     }

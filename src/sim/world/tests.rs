@@ -125,7 +125,7 @@ fn relied_on_a_moment_ago(seed: u64) -> World {
             }
         }
     }
-    panic!("seed {seed}: nobody has written anything")
+    panic!("seed {seed}: nothing was written")
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn recent_copy_is_detected_by_nodes_that_rely_on_missing_writes() {
         assert_eq!(
             world.hosts[0].copied,
             CopyState::LacksAcknowledged,
-            "seed {seed}: not all have written down more"
+            "seed {seed}: not every node has a newer boot record"
         );
         world.start(0);
         world.run_until(world.now + Duration::from_secs(1), |world| world.counts.disks_lost > 0);
@@ -174,7 +174,7 @@ fn zombie_ends_and_the_recovered_node_continues() {
         let written = world.workload.history.operations.iter().filter(|op| is_of_zombie(op)).count();
         assert!(written > 0, "seed {seed}: the old process has acknowledged nothing");
         world.go_on(Duration::from_secs(4));
-        assert!(world.duplicate.is_none(), "seed {seed}: it lives on");
+        assert!(world.duplicate.is_none(), "seed {seed}: the zombie is still running");
         world.run_until(world.now + Duration::from_secs(20), |world| !world.hosts[0].needs_refill);
         assert!(
             world.serves(0) && !world.hosts[0].needs_refill,
@@ -309,7 +309,7 @@ fn full_disks_refuse_writes_but_serve_reads() {
     }
     world.go_on(span);
     assert!(world.within(span).filter(is_write).any(is_committed));
-    assert!(world.hosts.iter().all(|host| host.boot == 1), "a full disk ends no node");
+    assert!(world.hosts.iter().all(|host| host.boot == 1), "a full disk must not stop a node");
     assert_eq!(world.report().violations, []);
 }
 

@@ -107,7 +107,7 @@ impl World {
         host.copy = None;
         self.held_events[index].clear();
         self.note(About::All, || {
-            format!("{} is cut off for {cut:?}, and taken for lost although it runs", host::name(index))
+            format!("{} is partitioned for {cut:?} and declared lost, but keeps running", host::name(index))
         });
         self.observer.became_zombie(index);
         self.lose_disk(index);

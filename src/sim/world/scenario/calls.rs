@@ -185,7 +185,7 @@ impl World {
         let now = self.now;
         let Some(calls) = &mut self.scenario_calls else { return };
         let Some(call) = calls.open.remove(&number) else { return };
-        let silent = || Problem::new(Code::Timeout, "no answer in time");
+        let silent = || Problem::new(Code::Timeout, "timed out waiting for a response");
         let problem = call.partial_answer.problem.clone().unwrap_or_else(silent);
         let answer = match &call.request {
             Request::Write(_) | Request::Insert(_) if call.in_doubt || !call.awaited.is_empty() => {

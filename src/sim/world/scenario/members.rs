@@ -75,10 +75,9 @@ impl SimTarget {
             Command::Leave(names) => {
                 let edit = |host| match self.id_if_running(host) {
                     Some(node) => Ok(RingEdit::Remove { node, is_lost: false }),
-                    None => Err(format!(
-                        "{} does not run, so it cannot hand over what it holds",
-                        host::name(host)
-                    )),
+                    None => {
+                        Err(format!("{} is not running, so it cannot hand over its data", host::name(host)))
+                    }
                 };
                 self.hosts(names).into_iter().map(edit).collect::<Result<_, _>>()?
             }
@@ -89,14 +88,14 @@ impl SimTarget {
                 };
                 let edit = |host: usize| match (self.id_if_running(host), self.world.hosts[host].id) {
                     (None, Some(node)) => Ok(edit_of(node)),
-                    _ => Err(format!("{} runs, or is no member", host::name(host))),
+                    _ => Err(format!("{} is running, or is not a member", host::name(host))),
                 };
                 self.hosts(names).into_iter().map(edit).collect::<Result<_, _>>()?
             }
             Command::Replace(old, new) => {
                 let host = self.hosts(std::slice::from_ref(old)).into_iter().next();
                 let member = host.and_then(|host| self.world.hosts[host].id);
-                let member = member.ok_or_else(|| format!("{old} is no member"))?;
+                let member = member.ok_or_else(|| format!("{old} is not a member"))?;
                 let is_lost = host.and_then(|host| self.id_if_running(host)).is_none();
                 vec![RingEdit::Replace { old: member, new: self.start_new(new.as_deref(), false)?, is_lost }]
             }
@@ -113,7 +112,7 @@ impl SimTarget {
             while self.world.now < repeat_at && !has_begun(&self.world) {
                 if !self.world.violations.is_empty() {
                     // Virtual time stops at a violation.
-                    return Err("the run was broken off".to_owned());
+                    return Err("the run was aborted".to_owned());
                 }
                 self.world.run_until(self.world.now + Duration::from_millis(10), |_| false);
             }
@@ -134,9 +133,9 @@ impl SimTarget {
             }
             if self.world.now >= deadline || !self.world.violations.is_empty() {
                 let what = if self.world.all_see_each_other() {
-                    "the members still change"
+                    "a membership change is still in progress"
                 } else {
-                    "not all nodes that run see each other"
+                    "not all running nodes see each other"
                 };
                 return Err(format!("after {} s {what}", span.as_secs()));
             }
@@ -178,13 +177,13 @@ impl SimTarget {
     /// command.
     fn start_new(&mut self, name: Option<&str>, joins: bool) -> Result<NodeId, String> {
         let host = self.names.iter().position(|known| Some(known.as_str()) == name);
-        let host = host.ok_or("a scenario names its nodes")?;
+        let host = host.ok_or("a new node in a scenario needs a name")?;
         if self.is_member(host) {
-            return Err(format!("{} is in the cluster already", host::name(host)));
+            return Err(format!("{} is already in the cluster", host::name(host)));
         }
         self.world.hosts[host].config.joins = joins;
         self.world.enqueue(self.world.now, Event::Start { host });
         self.await_service(&[host])?;
-        self.id_if_running(host).ok_or_else(|| format!("{} does not run", host::name(host)))
+        self.id_if_running(host).ok_or_else(|| format!("{} is not running", host::name(host)))
     }
 }

@@ -73,9 +73,9 @@ fn outcome(name: &str, bug: Planted, seed: u64) -> Outcome {
 fn scenario_fails_without_its_rule() {
     for (name, bug) in RULES.iter().chain(SCENARIO_ONLY) {
         let outcome = SEEDS.map(|seed| outcome(name, *bug, seed)).find(|outcome| !outcome.is_ok());
-        let outcome = outcome.unwrap_or_else(|| panic!("{name} does not notice {bug:?}"));
+        let outcome = outcome.unwrap_or_else(|| panic!("{name} does not detect {bug:?}"));
         let broken = outcome.violations.iter().map(ToString::to_string);
-        println!("{name} notices {bug:?}: {:?}", outcome.failures.iter().cloned().chain(broken).next());
+        println!("{name} detects {bug:?}: {:?}", outcome.failures.iter().cloned().chain(broken).next());
     }
 }
 
