@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use super::format::{Change, Leaf, MessageKind, SegmentItem, scan_segment};
@@ -15,7 +16,8 @@ const FIRST_TREE_PAGE: u64 = 2;
 /// The result of an inspection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) struct Inspection {
-    /// Whether durable data is unreadable or missing. A torn write at the end of the log is not corruption.
+    /// Whether opening the database would lose data. A torn write at the end of the log is not corruption, unless sled
+    /// would read past it.
     pub(in super::super) is_corrupt: bool,
     /// The position of the first torn write. Later messages must be ignored, because they may depend on the lost ones.
     pub(in super::super) end: u64,
@@ -35,6 +37,9 @@ struct Findings {
     checkpoint: Option<u64>,
     /// For each page, the position of the first message that defines it.
     pages: BTreeMap<u64, u64>,
+    /// Spans in which some page is incomplete: from a message whose blob is missing to the message that replaces the page.
+    /// sled deletes the blobs of replaced pages, so such a span does harm only if the log ends inside it.
+    incomplete: Vec<Range<u64>>,
 }
 
 /// Inspects a database's files without changing them. An error means that they could not be read. Unless
@@ -67,13 +72,23 @@ pub(in super::super) fn inspect(
     let is_checkpoint_lost = covers.is_some()
         && found.checkpoint.is_none()
         && (is_full_inspection || !found.holes.is_empty() || !log.headerless.is_empty());
-    let end = breaks().filter(|at| *at >= durable && !is_checkpoint_lost).min().unwrap_or(u64::MAX);
+    let may_be_torn = |at: &u64| *at >= durable && !is_checkpoint_lost;
+    let mut end = breaks().filter(may_be_torn).min().unwrap_or(u64::MAX);
+    // A power cut can keep a message and lose its blob. sled would skip that message and apply the ones that depend on it.
+    let mut is_blob_lost = false;
+    for span in found.incomplete.iter().rev() {
+        if span.start < end && end <= span.end {
+            is_blob_lost = true;
+            end = Some(span.start).filter(may_be_torn).unwrap_or(end);
+        }
+    }
     let pages = found.pages.iter().filter(|(_, defined_at)| **defined_at < end).map(|(page, _)| *page);
     let is_page_missing = is_full_inspection && pages.zip(FIRST_TREE_PAGE..).any(|(page, next)| page != next);
     let is_corrupt = snapshot.is_none()
         || log.has_corrupt_header
         || is_checkpoint_lost
         || is_page_missing
+        || is_blob_lost
         || breaks().any(|at| at < durable);
     Ok(Inspection { is_corrupt, end })
 }
@@ -81,6 +96,7 @@ pub(in super::super) fn inspect(
 /// Reads the segments starting at position `from`.
 fn scan(log: &LogFile, from: u64, covers: Option<Covers<'_>>) -> Result<Findings, Unreadable> {
     let (mut found, mut segment) = (Findings::default(), Vec::new());
+    let mut incomplete_since = BTreeMap::new();
     for &(position, offset) in log.segments.iter().filter(|(position, _)| *position >= from) {
         found.holes.extend(found.tail.take());
         log.read_segment(offset, &mut segment)?;
@@ -93,7 +109,8 @@ fn scan(log: &LogFile, from: u64, covers: Option<Covers<'_>>) -> Result<Findings
             }
         });
         for (at, message) in messages {
-            if matches!(message.kind, MessageKind::Page | MessageKind::Free) {
+            let replaces_page = matches!(message.kind, MessageKind::Page | MessageKind::Free);
+            if replaces_page {
                 found.pages.entry(message.page).or_insert(at);
             }
             let inline = &segment[message.body];
@@ -101,12 +118,20 @@ fn scan(log: &LogFile, from: u64, covers: Option<Covers<'_>>) -> Result<Findings
             let body = match &blob {
                 None => inline,
                 Some(Body::Whole(body)) => body,
-                Some(Body::Missing) => continue,
+                Some(Body::Missing) => {
+                    if message.kind != MessageKind::NoPage {
+                        incomplete_since.entry(message.page).or_insert(at);
+                    }
+                    continue;
+                }
                 Some(Body::Damaged) => {
                     found.holes.push(at);
                     continue;
                 }
             };
+            if replaces_page && let Some(since) = incomplete_since.remove(&message.page) {
+                found.incomplete.push(since..at);
+            }
             if found.checkpoint.is_none()
                 && covers.is_some_and(|covers| sets_covering_key(message.kind, body, covers))
             {
@@ -114,6 +139,8 @@ fn scan(log: &LogFile, from: u64, covers: Option<Covers<'_>>) -> Result<Findings
             }
         }
     }
+    found.incomplete.extend(incomplete_since.into_values().map(|since| since..u64::MAX));
+    found.incomplete.sort_unstable_by_key(|span| span.start);
     Ok(found)
 }
 

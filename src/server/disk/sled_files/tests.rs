@@ -208,3 +208,28 @@ fn large_values_on_the_last_page_are_not_reported_as_damage() {
         assert!(!is_corrupt(folder.path(), run), "run {run}");
     }
 }
+
+#[test]
+fn log_ends_before_a_message_whose_blob_was_lost() {
+    let folder = tempfile::tempdir().unwrap();
+    let checkpointed = write_randomly(folder.path(), 1, 1, 50);
+    let mut store = SledStore::open(folder.path(), 1 << 20, 1).unwrap();
+    store.replace(&[replacement(1_000, Some(vec![1; 3 << 20]))], Lsn(1)).unwrap();
+    store.replace(&[replacement(1_001, Some(vec![2; 10]))], Lsn(1)).unwrap();
+    store.close().unwrap();
+    assert!(!is_corrupt(folder.path(), 1));
+
+    let blobs = fs::read_dir(folder.path().join("blobs")).unwrap();
+    blobs.for_each(|blob| fs::remove_file(blob.unwrap().path()).unwrap());
+    let covers = |key: &[u8], value: &[u8]| key == APPLIED_LSN_KEY && *value == 1_u64.to_be_bytes();
+    let inspection = inspect(folder.path(), SEGMENT_BYTES as u64, true, Some(&covers)).unwrap();
+    assert!(inspection.is_corrupt);
+    let mut found = Contents::new();
+    salvage::<Unreadable>(folder.path(), SEGMENT_BYTES as u64, inspection.end, &mut |key, value| {
+        found.insert(key, value);
+        Ok(())
+    })
+    .unwrap();
+    found.retain(|key, _| !key.starts_with(&[0xff]));
+    assert!(found == checkpointed);
+}
