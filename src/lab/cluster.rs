@@ -296,7 +296,7 @@ impl Lab {
                 Ok(Status { waiting_for: None, .. }) => {}
                 Ok(Status { waiting_for: Some(what), .. }) => {
                     return Err(Incomplete::NotYet(format!(
-                        "waiting for {name}, which is waiting for {what}"
+                        "waiting for {name}, which is not serving yet: {what}"
                     )));
                 }
                 Err(_) => return Err(Incomplete::NotYet(format!("waiting for {name} to respond"))),

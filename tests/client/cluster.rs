@@ -99,9 +99,9 @@ fn connect_needs_one_seed_and_fails_with_the_problem_of_each() {
     let error = block_on(Client::connect(options)).unwrap_err();
     let text = error.to_string();
     for words in [
-        format!("nobody answers at {nobody_address}"),
+        format!("no response from {nobody_address}"),
         format!("{}: ", strangers.address(0)),
-        "signed by another authority".to_owned(),
+        "signed by an untrusted CA".to_owned(),
     ] {
         assert!(text.contains(&words), "{text:?} should say {words:?}");
     }
@@ -122,7 +122,8 @@ fn connect_does_not_wait_for_a_frozen_seed() {
     let error = block_on(Client::connect(options)).unwrap_err();
     // Any of three timeouts may fire first: the handshake's, the request's or the overall one.
     let text = error.to_string();
-    let ends = ["no answer within 0.3 s", "nobody answers at", "accepted the connection and never answered"];
+    let ends =
+        ["no response within 0.3 s", "no response from", "accepted the connection but did not respond"];
     assert!(ends.iter().any(|end| text.contains(end)), "{text}");
 }
 
@@ -136,7 +137,7 @@ fn connect_reports_a_certificate_of_another_authority() {
     let credentials = starling::client::Credentials::from_pem(&both, &foreign.chain, &foreign.key).unwrap();
     let error =
         block_on(Client::connect(ConnectOptions::new([cluster.address(0)], credentials))).unwrap_err();
-    assert!(error.to_string().contains("refused this side's certificate"), "{error}");
+    assert!(error.to_string().contains("rejected our certificate"), "{error}");
 }
 
 #[test]
@@ -148,7 +149,10 @@ fn via_sends_all_requests_to_one_node() {
     }
     assert_eq!(block_on(client.topology()).unwrap().node, NodeId(4));
     let error = block_on(Client::connect(cluster.options().via(name("n9")))).unwrap_err();
-    assert!(error.to_string().contains("no node n9 in the cluster: it has n1, n2, n3, n4, n5"), "{error}");
+    assert!(
+        error.to_string().contains("no node n9 in the cluster; its nodes are n1, n2, n3, n4, n5"),
+        "{error}"
+    );
 }
 
 #[test]

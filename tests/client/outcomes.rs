@@ -140,7 +140,7 @@ fn check_outcome(
             assert!(!all_refused || !all_arrived, "{replies:?}: {arrived:?}");
             // The message must not present the last attempt's outcome as that of the whole write.
             let text = error.to_string();
-            let of_the_write = text.split(" attempts ended with: ").next().unwrap();
+            let of_the_write = text.split(" attempts failed: ").next().unwrap();
             assert!(of_the_write.contains("not known") && !of_the_write.contains("nothing was"), "{text}");
         }
     }
@@ -215,7 +215,7 @@ fn silent_node_is_awaited_briefly_if_owners_are_missing() {
     let first =
         poll("the first attempt", || cluster.writes().into_iter().find(|(_, write)| write.attempt == 1));
     let silent = name(&format!("n{}", first.0 + 1));
-    assert_eq!(written.problem.unwrap().message, format!("{silent} did not answer"));
+    assert_eq!(written.problem.unwrap().message, format!("{silent} did not respond"));
 }
 
 #[test]

@@ -77,7 +77,7 @@ fn update_under_endless_contention_ends_as_committed_with_conflict() {
     let UpdateError::Unmerged(unmerged) = &error else { panic!("{error}") };
     assert_eq!(unmerged.reason, UnmergedReason::Contention(5));
     assert_eq!(unmerged.receipt.siblings, 2);
-    assert!(error.to_string().contains("is committed, and is not to be repeated"), "{error}");
+    assert!(error.to_string().contains("is committed (do not retry it)"), "{error}");
     assert_eq!(cluster.writes().len(), 5);
 }
 

@@ -91,7 +91,7 @@ impl TestLab {
         eventually("the lab starts", || {
             let said = std::fs::read_to_string(lab.place.path("said")).unwrap_or_default();
             assert!(lab.child.try_wait().unwrap().is_none(), "the lab ended: {said}");
-            said.contains("talk to them")
+            said.contains("store data:")
         });
         lab
     }

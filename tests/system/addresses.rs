@@ -120,7 +120,8 @@ fn founders_with_the_same_name_are_reported_by_all_waiting_nodes() {
         eventually("it says so", || node.log().contains("two nodes are called n1 (at 127.0.0.1:"));
         let waiting_for = waiting_for(&place, address);
         assert!(
-            waiting_for.contains("give one of them another --name") && waiting_for.contains(&addresses[2]),
+            waiting_for.contains("give one of them a different --name")
+                && waiting_for.contains(&addresses[2]),
             "{waiting_for}"
         );
     }
@@ -141,7 +142,8 @@ fn founders_that_cannot_reach_each_other_are_reported() {
     let words = format!("n1 (at {one}) and n3 (at {three})");
     let is_founded = || reaches_members(&place, two, 3) && waiting_for(&place, two) == "null";
     eventually("founded, or told", || {
-        is_founded() || [&n1, &n2, &n3].iter().all(|node| node.log().contains("do not hear each other"))
+        is_founded()
+            || [&n1, &n2, &n3].iter().all(|node| node.log().contains("nodes cannot reach each other"))
     });
     if !is_founded() {
         assert!(n2.log().contains(&words) || n2.log().contains("n3 (at"), "{}", n2.log());
@@ -159,7 +161,7 @@ fn node_and_client_ignore_an_unresolved_seed_if_they_have_others() {
     let node = ["--data", &data, "--name", "n2", "--listen", &two, "--seed", unknown, "--seed", &one];
     let n2 = place.node(&node);
     eventually("it joins", || reaches_members(&place, &one, 2));
-    wait_for_log(&n2, &format!("{unknown} has no address"));
+    wait_for_log(&n2, &format!("cannot resolve {unknown}"));
     drop(n2);
     // A node with data needs no seeds.
     let _n2 = place.node(&node[..8]);
@@ -167,8 +169,8 @@ fn node_and_client_ignore_an_unresolved_seed_if_they_have_others() {
     // A client also ignores the unresolved name.
     let both = format!("{unknown},{one}");
     let get = place.run(&["get", "k", "--connect", &both]).ok();
-    assert!(get.err.contains(unknown) && get.err.contains("going on with the other addresses"), "{get:?}");
-    place.run(&["get", "k", "--connect", unknown]).failed(2, "is no HOST:PORT");
+    assert!(get.err.contains(unknown) && get.err.contains("continuing with the other addresses"), "{get:?}");
+    place.run(&["get", "k", "--connect", unknown]).failed(2, "as HOST:PORT");
 }
 
 #[test]
@@ -178,7 +180,7 @@ fn node_with_only_unresolved_seeds_founds_no_cluster() {
     let seed = ["--seed", "no-such-host.invalid:7400"];
     let _node = place.node(&[&["--data", &data, "--name", "n1", "--listen", &own], &seed[..]].concat());
     eventually("it says what it waits for", || {
-        waiting_for(&place, &own).contains("seeds have no address yet")
+        waiting_for(&place, &own).contains("seed host names have not resolved yet")
     });
 }
 
@@ -187,8 +189,8 @@ fn unreachable_advertised_address_is_reported() {
     let place = Place::new();
     let (own, data, nowhere) = (free_address_text(), place.text("data"), free_address_text());
     let node = place.node(&["--data", &data, "--name", "n1", "--listen", &own, "--advertise", &nowhere]);
-    wait_for_log(&node, "nobody seems to reach this node");
-    assert!(node.log().contains(&format!("nobody answers at {nowhere}")), "{}", node.log());
+    wait_for_log(&node, "this node appears to be unreachable");
+    assert!(node.log().contains(&format!("no response from {nowhere}")), "{}", node.log());
 }
 
 #[test]
@@ -215,7 +217,7 @@ fn diallers_of_a_stopping_node_get_the_reason() {
     signal(pid(&nodes[0]), "-TERM");
     eventually("it says that it stops", || {
         let refused = block_on(Client::connect(options())).err().map(|error| error.to_string());
-        refused.is_some_and(|error| error.contains("refused the link: the node is stopping"))
+        refused.is_some_and(|error| error.contains("refused the connection: the node is stopping"))
     });
     nodes[1..].iter().for_each(|node| signal(pid(node), "-CONT"));
     eventually("it ends", || !runs(pid(&nodes[0])));
@@ -245,17 +247,17 @@ fn pre_stop_hook_holds_a_rollout_while_a_pod_is_down_or_advertises_a_stale_addre
     };
     assert_eq!(on_n2(&cluster, &hook("2m")).ok().out, "n2 can be stopped\n");
     on_n2(&cluster, "members ok-to-stop n9").failed(1, "no node of that name");
-    cluster.members(&["ok-to-stop"]).failed(2, "name the node");
+    cluster.members(&["ok-to-stop"]).failed(2, "specify the node");
 
     cluster.nodes.truncate(2);
-    verdict_is(&cluster, "verdict: degraded - 2 of 3 nodes up; n3 does not answer");
-    on_n2(&cluster, &hook("1ms")).failed(1, "n3 does not answer");
+    verdict_is(&cluster, "verdict: degraded - 2 of 3 nodes up; n3 is not responding");
+    on_n2(&cluster, &hook("1ms")).failed(1, "n3 is not responding");
 
     // n3 dials its peers, so it is ready. But a restarted peer could not find it.
     let stale = std::mem::replace(&mut cluster.addresses[2], free_address_text());
     let n3 = cluster.start(2, &["--advertise", &stale]);
     eventually("n2 reaches n3", || reaches_members(&cluster.place, &cluster.addresses[1], 3));
-    on_n2(&cluster, &hook("1ms")).failed(1, "n3 does not answer");
+    on_n2(&cluster, &hook("1ms")).failed(1, "n3 is not responding");
 
     drop(n3);
     let _n3 = cluster.start(2, &[]);

@@ -173,7 +173,7 @@ fn value_comes_from_a_file_or_from_standard_input() {
     run(&["put", "k2", "--file", &place.text("none")], "").failed(1, "cannot open");
     run(&["put", "k2", "--file", &place.text("")], "").failed(1, "cannot read");
     let endless = ["put", "k2", "--file", "/dev/zero"];
-    run(&endless, "").failed(1, "too long");
+    run(&endless, "").failed(1, "too large for a value");
     assert_eq!(run(&["get", "k2", "--json"], "").ok().json()["values"], json!([]));
 }
 
@@ -204,12 +204,12 @@ fn connection_settings_come_from_the_environment_and_a_file() {
         assert!(code == Some(2) && said.contains(reason), "{reason:?}: {code:?} {said}");
     };
     refused(&[("STARLING_CONNECT", &address), ("STARLING_CA", "ca.pem")], "STARLING_CERT is missing");
-    refused(&[("STARLING_CONNECT", &address), ("STARLING_LAB", "lab")], "exclude each other");
+    refused(&[("STARLING_CONNECT", &address), ("STARLING_LAB", "lab")], "are mutually exclusive");
     write("conect = 'a:1'");
     refused(&[], "client.toml");
     refused(&[], "conect");
     write("key = '-----BEGIN PRIVATE KEY-----'");
-    refused(&[], "holds a private key");
+    refused(&[], "contains a private key");
     place.run(&["get", "k", "--lab", &place.text("none")]).failed(1, "there is no lab in");
 }
 
@@ -370,7 +370,7 @@ fn import_reports_invalid_lines_and_repeating_it_changes_nothing() {
     let import = ["import", &tsv, "--resume", &progress, "--connect", &address];
     assert!(place.run(&import).ok().out.starts_with("2 records, 2 written"));
     assert!(place.run(&import).ok().out.starts_with("0 records"), "nothing is left to do");
-    place.run(&["import", &place.text("none"), "--connect", &address]).failed(1, "cannot be read");
+    place.run(&["import", &place.text("none"), "--connect", &address]).failed(1, "cannot read");
 }
 
 #[test]

@@ -78,7 +78,7 @@ fn sync_failure_that_sled_only_logs_stops_the_node() {
         node.log()
     );
     target.start(&[]);
-    target.await_log("the disk has failed in the last run");
+    target.await_log("the disk failed during the last run");
     assert_eq!(target.run(&["get", "before"]).ok().out.trim(), "1");
 }
 

@@ -127,16 +127,20 @@ fn errors_are_reported_once_with_their_position_and_the_rest_is_loaded() {
             "line 2, column 25: trailing comma",
         ),
         ("deep.json", "[\n {\"key\":\"a\",\n  \"value\":{}}\n]", "line 3, column 11: the value is an object"),
-        ("cut.json", "[{\"key\":\"a\",\"value\":\"1\"},\n", "the rest of it is missing"),
+        ("cut.json", "[{\"key\":\"a\",\"value\":\"1\"},\n", "end of file inside the array"),
         ("map.json", "{\"price\":\"12.50\",\"size\":\"XL\"}", "jq -c 'to_entries[]'"),
         ("wide.csv", "key,value\na,1\nb,Hello, world\n", "line 3: 3 columns instead of 2"),
+        ("quote.csv", "key,value\na,1\nb,\"x\nc,3\n", "line 3, column 3: unterminated quoted cell"),
         (
-            "quote.csv",
-            "key,value\na,1\nb,\"x\nc,3\n",
-            "line 3, column 3: the quote that begins this cell has no end",
+            "stray.csv",
+            "key,value\nb,\"x\"y\na,1\n",
+            "line 2, column 6: unexpected text after the closing quote",
         ),
-        ("stray.csv", "key,value\nb,\"x\"y\na,1\n", "line 2, column 6: text behind the quote"),
-        ("long.tsv", &format!("{}\na\t1\n", "x".repeat(17 << 20)), "line 1: longer than 16 MiB"),
+        (
+            "long.tsv",
+            &format!("{}\na\t1\n", "x".repeat(17 << 20)),
+            "line 1: the record exceeds the limit of 16 MiB",
+        ),
     ] {
         let ran = test.import(name, content.as_bytes(), &[]).failed(1, why);
         let summary = ran.json();
@@ -151,7 +155,7 @@ fn errors_are_reported_once_with_their_position_and_the_rest_is_loaded() {
 
     for (name, content, why) in [
         ("ids.csv", &b"id,name,price\n1,a,2\n"[..], "--columns 1,2"),
-        ("book.xlsx", b"PK\x03\x04xxxx", "save its sheet as CSV"),
+        ("book.xlsx", b"PK\x03\x04xxxx", "save the sheet as CSV"),
         ("packed.xz", b"\xfd7zXZ\0xx", "xz -dc FILE | starling import -"),
     ] {
         let ran = test.import(name, content, &[]).failed(1, why);
@@ -159,7 +163,7 @@ fn errors_are_reported_once_with_their_position_and_the_rest_is_loaded() {
     }
     let packed = gzip(&latin);
     let cut = test.import("cut.gz", &packed[..packed.len() - 12], &["--encoding", "latin1"]);
-    assert!(!cut.failed(1, "cannot be read further").json()["stopped_at_line"].is_null());
+    assert!(!cut.failed(1, "cannot read the rest of").json()["stopped_at_line"].is_null());
 }
 
 #[test]
@@ -183,14 +187,14 @@ fn resumed_import_skips_only_loaded_records() {
     assert_eq!((records(&grown), test.get("g2")), (1, json!(["25 red\tx"])), "{grown:#?}");
 
     let other = test.import("s.tsv", b"s1\tone\ns2\ttwo\ns3\tthree\ns4\tfour\ns5\tfive\n", &resume).ok();
-    assert!(records(&other) == 5 && other.err.contains("another file"), "{other:#?}");
+    assert!(records(&other) == 5 && other.err.contains("different input file"), "{other:#?}");
     let encoded = test.import("s.tsv", b"s1\tone\n", &["--base64", "--resume", &progress]);
-    assert!(encoded.err.contains("read in another way"), "{encoded:#?}");
+    assert!(encoded.err.contains("different format options"), "{encoded:#?}");
 
     // Earlier releases stored only a position.
     test.place.write("progress", b"7\n");
     let old = test.import("t.tsv", b"t1\tone\nt2\ttwo\n", &resume).ok();
-    assert!(records(&old) == 2 && old.err.contains("begins at the start"), "{old:#?}");
+    assert!(records(&old) == 2 && old.err.contains("Importing from the beginning"), "{old:#?}");
     test.place.write("progress", b"my\tdata\n");
     test.import("t.tsv", b"t1\tone\n", &resume).failed(1, "would be overwritten");
     assert_eq!(std::fs::read(&progress).unwrap(), b"my\tdata\n");
@@ -218,7 +222,7 @@ fn resumed_import_skips_only_loaded_records() {
     // Progress of an import into another cluster is not used.
     let elsewhere = ImportTest::new();
     let there = elsewhere.import("u.json", array.as_bytes(), &resume).ok();
-    assert!(records(&there) == 2 && there.err.contains("another cluster"), "{there:#?}");
+    assert!(records(&there) == 2 && there.err.contains("different cluster"), "{there:#?}");
 }
 
 #[test]
@@ -244,8 +248,8 @@ fn import_ends_when_the_cluster_accepts_nothing() {
     signal(test.node.child.id().into(), "-CONT");
     let errors = String::from_utf8(ended.stderr).unwrap();
     assert_eq!(ended.status.code(), Some(1), "{errors}");
-    assert!(errors.contains("others wait for the cluster: "), "{errors}");
-    assert!(errors.contains("the cluster has taken no record for"), "{errors}");
+    assert!(errors.contains("others are waiting for the cluster: "), "{errors}");
+    assert!(errors.contains("the cluster has not accepted a record for"), "{errors}");
     let summary: Value = serde_json::from_slice(&ended.stdout).unwrap();
     assert_eq!(summary["written"], 1, "{summary}");
     assert!(summary["failed"].as_u64().unwrap() > 0 && !summary["stopped_at_line"].is_null(), "{summary}");
@@ -312,8 +316,8 @@ fn expiry_columns_are_used_and_other_columns_and_padding_are_reported() {
         ("b.csv", "key,value,ttl\nk,v,60\n", "", "the column \"ttl\" is ignored; only expires_at_ms"),
         ("b.csv", "key,value,Value\nk,v,w\n", "", "the column \"Value\" is ignored"),
         ("b.csv", "k,x,v\n", "--columns 1,3", "column 2 is ignored"),
-        ("b.csv", "Title\nlost,\nkey,value\nk,v\n", "", "above the heading: \"lost\""),
-        ("b.csv", "key,value\nk,v\nkey,value\n", "", "line 3: this looks like a repeated heading"),
+        ("b.csv", "Title\nlost,\nkey,value\nk,v\n", "", "above the header: \"lost\""),
+        ("b.csv", "key,value\nk,v\nkey,value\n", "", "line 3: this looks like a repeated header"),
         (
             "b.csv",
             "key,value,expires_at_ms\nk,v,4102444800\n",

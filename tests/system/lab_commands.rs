@@ -115,7 +115,9 @@ fn faults_survive_restarts_and_pauses() {
     let place = Place::new();
     let lab = Detached::start(&place, "3");
     place.run(&["put", "k", "v", "--w", "all", "--lab", &lab.dir]).ok();
-    place.run(&["lab", "--dir", &lab.dir, "--nodes", "3", "--detach"]).failed(1, "a lab is running in");
+    place
+        .run(&["lab", "--dir", &lab.dir, "--nodes", "3", "--detach"])
+        .failed(1, "a lab is already running in");
 
     lab.command("kill n2").ok();
     let killed = &lab.status()[1];
@@ -133,7 +135,10 @@ fn faults_survive_restarts_and_pauses() {
     lab.command("pause n3").ok();
     assert_eq!(lab.status()[2]["process"], "paused");
     let healed = lab.command("heal").ok().json();
-    assert!(healed["said"].to_string().contains("n3: paused, will be told when it is resumed"), "{healed}");
+    assert!(
+        healed["said"].to_string().contains("n3: paused; the change applies when it is resumed"),
+        "{healed}"
+    );
     lab.command("resume n3").ok();
     lab.command("wait").ok();
     assert_eq!(lab.get("k", &["--r", "all"]).ok().json()["values"], serde_json::json!(["v"]));
@@ -259,10 +264,10 @@ fn prompt_accepts_any_case_and_spacing() {
     let ran = place.run_with(&["lab", "--dir", &dir, "--nodes", "2", "--replicas", "2"], script).ok();
     assert!(ran.out.contains("color: #ff0000  (") && ran.out.contains("color: red  ("), "{ran:#?}");
     let ran = place.run_with(&["lab", "--dir", &dir], "stauts\n").failed(1, "did you mean status?");
-    assert!(!ran.err.contains("without a unit"), "{ran:#?}");
+    assert!(!ran.err.contains("has no unit"), "{ran:#?}");
     let script = "#it's a comment\nheal #let's go on\nring #note\nput color #123456 # isn't it\nget color\n";
     let ran = place.run_with(&["lab", "--dir", &dir], script).ok();
-    assert!(ran.out.contains("all faults are removed") && ran.out.contains("#123456"), "{ran:#?}");
+    assert!(ran.out.contains("removed all network faults") && ran.out.contains("#123456"), "{ran:#?}");
 }
 
 #[test]
@@ -275,15 +280,12 @@ fn fails_if_output_cannot_be_written() {
         let mut lab = place.command(&[&["lab", "--dir", &dir], arguments].concat());
         let ran = lab.stdin(script).stdout(full).output().unwrap();
         assert_eq!(ran.status.code(), Some(1), "{ran:?}");
-        assert!(
-            String::from_utf8_lossy(&ran.stderr).contains("standard output cannot be written"),
-            "{ran:?}"
-        );
+        assert!(String::from_utf8_lossy(&ran.stderr).contains("cannot write to standard output"), "{ran:?}");
     }
     let mut unreadable = place.command(&["lab", "--dir", &dir]);
     let ran = unreadable.stdin(std::fs::File::open(place.path("lab")).unwrap()).output().unwrap();
     assert_eq!(ran.status.code(), Some(1), "{ran:?}");
-    assert!(String::from_utf8_lossy(&ran.stderr).contains("standard input cannot be read"), "{ran:?}");
+    assert!(String::from_utf8_lossy(&ran.stderr).contains("cannot read standard input"), "{ran:?}");
 }
 
 #[test]
@@ -313,7 +315,7 @@ fn members_of_a_lab_are_replaced_leave_and_come_back() {
     let lab = Detached::start(&place, "3");
     place.run(&["put", "k", "v", "--w", "all", "--lab", &lab.dir]).ok();
     lab.command("leave n4").failed(1, "there is no node");
-    lab.command("remove n2").failed(1, "n2 runs: `leave n2`");
+    lab.command("remove n2").failed(1, "n2 is running: `leave n2`");
     lab.command("replace n2").ok();
     lab.command("wait").ok();
     let processes = || {
@@ -322,7 +324,7 @@ fn members_of_a_lab_are_replaced_leave_and_come_back() {
         status.iter().map(process).collect::<Vec<_>>()
     };
     assert_eq!(processes(), ["n1: running", "n2: left", "n3: running", "n4: running"]);
-    lab.command("restart n2").failed(1, "`add n2` starts a new node of this name");
+    lab.command("restart n2").failed(1, "`add n2` starts a new node with this name");
     assert_eq!(lab.get("k", &["--r", "all", "--via", "n4"]).ok().json()["values"], serde_json::json!(["v"]));
 
     // The next start of the lab knows who is there.

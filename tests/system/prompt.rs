@@ -92,12 +92,12 @@ fn ctrl_c_discards_input_after_the_interrupted_command() {
         lab.type_keys(format!("{begin}get k deadline=10m\rkill n1\rput k v{end}"));
         lab.is_at_work();
         lab.type_keys(CTRL_C);
-        lab.see("interrupted before there was an answer");
+        lab.see("interrupted while waiting for the response");
     }
     lab.ask("status", "paused");
     lab.ask("resume n1", "n1");
     lab.ask("get k", "k: absent");
-    assert_eq!(lab.count("the rest of what was pasted is not run"), 1, "{}", lab.all());
+    assert_eq!(lab.count("discarded the remaining pasted commands"), 1, "{}", lab.all());
     lab.see("lab> ");
     lab.type_keys(CTRL_D);
     assert!(lab.ends().success());
@@ -126,7 +126,7 @@ fn invalid_utf8_drops_the_line_and_keeps_the_lab() {
     let mut lab = lab(&place);
     lab.see("lab> ");
     lab.type_keys(b"put k f\xfcr");
-    lab.see("no UTF-8");
+    lab.see("not valid UTF-8");
     lab.ask("get k", "k: absent");
     lab.ask("put k für", "k: committed");
     lab.see("lab> ");
@@ -190,7 +190,7 @@ fn input_typed_or_pasted_ahead_is_kept() {
     lab.see("fruit: committed at n1  context=");
     lab.see("fruit: apple  (n1 replied)");
     lab.ask("lab> get a", "a: 1");
-    assert_eq!(lab.count("is no command"), 0, "{}", lab.all());
+    assert_eq!(lab.count("unknown command"), 0, "{}", lab.all());
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn terminal_is_restored_however_a_shell_is_left() {
         shell.type_keys(CTRL_C);
         shell.see("starling> ");
         shell.type_keys(b"\xff");
-        shell.see("no UTF-8");
+        shell.see("not valid UTF-8");
         shell.see("starling> ");
         shell.type_keys(CTRL_C);
         shell.see("press Ctrl-C again");

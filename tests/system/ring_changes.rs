@@ -54,7 +54,7 @@ fn member_that_joined_later_recovers_from_a_lost_disk_and_the_ring_goes_on_chang
     let mut unmounted = cluster.start(3, &[]);
     eventually("the node without its disk ends", || unmounted.child.try_wait().unwrap().is_some());
     let log = unmounted.log();
-    assert!(log.contains("has a member n4 already") && log.contains("--recover"), "{log}");
+    assert!(log.contains("already has a member named n4") && log.contains("--recover"), "{log}");
 
     cluster.nodes[3] = cluster.start(3, &["--recover"]);
     eventually("the node has its slots back", || {
@@ -90,7 +90,7 @@ fn member_that_leaves_hands_over_its_data_and_ends() {
     assert!(left.err.contains("records to copy"), "the plan goes to stderr without a terminal: {}", left.err);
     assert_eq!(cluster.owners(), ["n1", "n3", "n4"]);
     let log = cluster.await_superseded(1);
-    assert!(log.contains("n2 has left the cluster, and the other members have all that it held"), "{log}");
+    assert!(log.contains("n2 has left the cluster and handed over all of its data"), "{log}");
     let (written, failed) = writers.stop();
     assert!(failed.is_empty(), "{failed:?}");
     all_are_there(&client, &written);
@@ -109,7 +109,7 @@ fn lost_member_is_removed_and_another_one_replaced() {
     let keys = write_keys(&client, 500, Level::Majority);
     cluster.add();
     cluster.await_owners();
-    cluster.members(&["remove", "n3"]).failed(1, "n3 runs: `starling members leave n3`");
+    cluster.members(&["remove", "n3"]).failed(1, "n3 is still running: use `starling members leave n3`");
     cluster.nodes[2].child.kill().unwrap();
     cluster.nodes[2].child.wait().unwrap();
     eventually("the others notice", || cluster.members(&["leave", "n3", "--dry-run"]).code == Some(1));
@@ -117,14 +117,14 @@ fn lost_member_is_removed_and_another_one_replaced() {
     assert_eq!(cluster.owners(), ["n1", "n2", "n4"]);
     cluster.nodes[2] = cluster.start(2, &[]);
     let log = cluster.await_superseded(2);
-    assert!(log.contains("n3 has left the cluster") && log.contains("took it for lost"), "{log}");
+    assert!(log.contains("n3 has left the cluster") && log.contains("removed as lost"), "{log}");
 
     cluster.addresses.push(free_address().to_string());
     let node = cluster.start(4, &["--join", "manual"]);
     cluster.nodes.push(node);
     eventually("n5 is known", || cluster.members(&["replace", "n4=n5", "--dry-run"]).code == Some(0));
     assert_eq!(cluster.owners(), ["n1", "n2", "n4"], "it waits for a command");
-    eventually("it says so", || cluster.nodes[4].log().contains("`starling members add` admits it"));
+    eventually("it says so", || cluster.nodes[4].log().contains("run `starling members add` to admit it"));
 
     // The change cannot proceed while the new node is suspended.
     let fifth = Pid::from_raw(cluster.nodes[4].child.id() as i32);
@@ -156,15 +156,12 @@ fn cluster_of_one_gets_a_second_member_by_command_and_loses_it_again() {
         cluster.nodes[1].log().contains("two new nodes have to join together")
     });
     let added = cluster.members(&["add", "n2"]).ok();
-    assert!(added.err.contains("with two members both have to be up"), "{}", added.err);
+    assert!(added.err.contains("with two members, both must be up"), "{}", added.err);
     assert_eq!(cluster.owners(), ["n1", "n2"]);
     cluster.members(&["leave", "n1", "n2"]).failed(1, "at least one member");
     cluster.nodes[1].child.kill().unwrap();
     eventually("a dead member of two cannot be removed", || {
-        cluster
-            .members(&["remove", "n2"])
-            .err
-            .contains("2 members have to agree to a change, and 1 can be reached")
+        cluster.members(&["remove", "n2"]).err.contains("needs 2 members to agree, but only 1 can be reached")
     });
     cluster.restart(1);
     eventually("n2 is back", || cluster.members(&["leave", "n2", "--dry-run"]).code == Some(0));
@@ -190,10 +187,12 @@ fn last_member_goes_on_alone_when_all_others_are_given_up() {
     let give_up = ["remove", "n2", "n3", "--data-lost"];
     cluster
         .members(&["remove", "n2", "--data-lost"])
-        .failed(1, "n3 cannot: start them first, or name them as well");
-    cluster.members(&give_up).failed(1, "--data-lost asks first: add --yes");
+        .failed(1, "Cannot reach n3: start them first, or remove them too");
+    cluster
+        .members(&give_up)
+        .failed(1, "--data-lost needs confirmation, and there is no terminal: add --yes");
     let shown = cluster.members(&[&give_up[..], &["--dry-run"]].concat()).ok();
-    assert!(shown.out.contains("100% of all keys may lose their last writes"), "{}", shown.out);
+    assert!(shown.out.contains("100% of all keys may lose their latest writes"), "{}", shown.out);
     let done = cluster.members(&[&give_up[..], &["--yes"]].concat()).ok();
     assert!(done.out.contains("the ring has 1 member "), "{}", done.out);
     let client = cluster.client();

@@ -135,17 +135,15 @@ fn exit_code_tells_the_result_of_a_scenario() {
     let place = Place::new();
     let good = place.write("good", b"nodes 3\nat 1s put k v\nexpect committed\n");
     let ran = place.run(&["sim", "--scenario", &good]).ok();
-    assert!(ran.out.contains("1 expectations held; the judges found nothing"), "{ran:#?}");
+    assert!(ran.out.contains("expectations: 1 met; no invariant violations"), "{ran:#?}");
     let ran = place.run(&["sim", "--scenario", &good, "--trace", "key=k"]).ok();
     assert!(ran.out.contains("replicate #"), "{ran:#?}");
     let json = place.run(&["sim", "--scenario", &good, "--json"]).ok().json();
     assert_eq!((&json["ok"], &json["held"]), (&true.into(), &1.into()));
     let bad = place.write("bad", b"nodes 3\nat 1s put k v\nexpect unknown\n");
-    place.run(&["sim", "--scenario", &bad]).failed(1, "line 3: expect unknown, but it was: committed by 2");
+    place.run(&["sim", "--scenario", &bad]).failed(1, "line 3: expect unknown, but got: committed by 2");
     let wrong = place.write("wrong", b"at 1s put k v\nat 1s fly n1\n");
-    place
-        .run(&["sim", "--scenario", &wrong])
-        .failed(1, "wrong: line 2, column 7: \"fly\" is nothing that can be done");
+    place.run(&["sim", "--scenario", &wrong]).failed(1, "wrong: line 2, column 7: \"fly\" is not a command");
     let clocks = place.write("clocks", b"# x\nonly in sim\nat 1s clock n1 +1h\n");
-    place.run(&["lab", "--scenario", &clocks]).failed(1, "only for the simulator, as its line 2 says");
+    place.run(&["lab", "--scenario", &clocks]).failed(1, "only for the simulator (line 2)");
 }

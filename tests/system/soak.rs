@@ -143,9 +143,9 @@ fn assert_program_reports_a_violation(place: &Place, dir: &str) {
     assert_eq!(ran.code, Some(1), "{ran:?}");
     let key = String::from_utf8(key.to_vec()).unwrap();
     for told in [
-        format!("no acknowledged write is lost) is broken on key {key}"),
+        format!("no acknowledged write is lost) is violated on key {key}"),
         "put v".to_owned(),
-        "shown nothing".to_owned(),
+        "returned nothing".to_owned(),
     ] {
         assert!(ran.out.contains(&told), "{told:?} is not in {}", ran.out);
     }
@@ -171,6 +171,6 @@ fn interrupted_soak_still_checks_and_cleans_up() {
     assert!(soak.wait().unwrap().success());
     let said = std::fs::read_to_string(place.path("said")).unwrap();
     assert!(said.starts_with("starling soak --seed 1 --seconds 600 --nodes 3"), "{said}");
-    assert!(said.contains("nothing was violated"), "{said}");
+    assert!(said.contains("no violations"), "{said}");
     assert!(lab().is_none(), "the temporary directory is gone");
 }

@@ -297,7 +297,7 @@ fn an_import_survives_a_kill_and_each_key_is_served_on_the_side_of_its_majority(
         eventually("the minority says why", || {
             let answer = lab.get(key, refused, "majority");
             assert_eq!(answer["outcome"], "unavailable", "{answer}");
-            answer["error"]["message"].as_str().unwrap().contains("of the key's 3 owners are needed")
+            answer["error"]["message"].as_str().unwrap().contains("need 2 of the key's 3 replicas")
         });
         // A busy machine may miss the short deadline, but a response must never be wrong.
         let is_served = |via, r| {

@@ -319,9 +319,9 @@ fn links_without_a_greeting_are_closed_with_a_reason() {
         let malformed = raw.connection(server.local_address()).await.unwrap();
         malformed.open_bi().await.unwrap().0.write_all(b"GET / HTTP/1.1").await.unwrap();
         let reason = idle.closed().await.to_string();
-        assert!(reason.contains("not opened in time"), "{reason}");
+        assert!(reason.contains("timed out waiting for the greeting"), "{reason}");
         let reason = malformed.closed().await.to_string();
-        assert!(reason.contains("begins with an empty frame"), "{reason}");
+        assert!(reason.contains("must begin with an empty frame"), "{reason}");
         assert_serves(&server).await;
     });
 }
@@ -401,7 +401,7 @@ fn connect_fails_after_the_timeout_when_no_node_answers() {
             .unwrap_err();
         let waited = Duration::from_millis(300);
         assert_eq!(error, ConnectError::NobodyAnswers { address, waited });
-        assert!(error.to_string().contains("is the node running"), "{error}");
+        assert!(error.to_string().contains("check that the node is running"), "{error}");
     });
 }
 
@@ -413,7 +413,7 @@ fn certificates_of_another_authority_are_rejected_by_both_sides() {
         let stranger = client_of(&OTHER_AUTHORITY, EndpointOptions::default());
         let error = stranger.connect(server.local_address(), Protocol::Client).await.unwrap_err();
         assert!(matches!(error, ConnectError::TheirCertificate { .. }), "{error:?}");
-        assert!(error.to_string().contains("another authority"), "{error}");
+        assert!(error.to_string().contains("untrusted CA"), "{error}");
         // This one trusts the server, but has a certificate that the server does not trust.
         let raw = raw::RawEndpoint::new(
             &OTHER_AUTHORITY.issue_client("shop", Role::Admin).unwrap(),
@@ -439,7 +439,7 @@ fn untrusted_dialler_gets_an_error_about_its_own_certificate() {
         let client = Endpoint::bind(ANY_PORT, &credentials, EndpointOptions::dialling_only()).unwrap();
         let error = client.connect(server.local_address(), Protocol::Client).await.unwrap_err();
         assert!(matches!(error, ConnectError::OurCertificate { .. }), "{error:?}");
-        assert!(error.to_string().contains("another authority"), "{error}");
+        assert!(error.to_string().contains("untrusted CA"), "{error}");
     });
 }
 

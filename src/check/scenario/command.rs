@@ -405,9 +405,9 @@ mod tests {
             assert!(parse(written).is_ok(), "{written}");
         }
         for (line, said) in [
-            ("delay 50 10ms", "50 without a unit was taken as 50 ms"),
-            ("wait 30", "30 without a unit was taken as 30 s"),
-            ("wait 60000", "60000 without a unit was taken as 60000 ms"),
+            ("delay 50 10ms", "50 has no unit; assuming 50 ms"),
+            ("wait 30", "30 has no unit; assuming 30 s"),
+            ("wait 60000", "60000 has no unit; assuming 60000 ms"),
         ] {
             let mut assumed = Vec::new();
             let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
@@ -429,11 +429,11 @@ mod tests {
             ("cut n1 n2", "is not a link"),
             ("cut n1 > n1", "no link to itself"),
             ("delay", "missing a duration"),
-            ("delay soon", "no span of time"),
+            ("delay soon", "not a valid duration"),
             ("delay 2h", "the maximum is 1h"),
             ("delay 9999999s", "the maximum is 1h"),
-            ("loss 101%", "no share"),
-            ("loss x", "no share"),
+            ("loss 101%", "not a valid percentage"),
+            ("loss x", "not a valid percentage"),
             ("wait 1s 2s", "unexpected argument"),
         ] {
             let error = parse(line).unwrap_err();

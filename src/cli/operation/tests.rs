@@ -81,20 +81,20 @@ fn invalid_operations_are_refused_with_a_reason() {
         ("get", "usage: get KEY"),
         ("get k v", "has no option \"v\""),
         ("get k w=one", "has no option \"w=one\""),
-        ("put k v w=most", "no number of owners"),
-        ("put k v w=0", "no number of owners"),
+        ("put k v w=most", "not a consistency level"),
+        ("put k v w=0", "not a consistency level"),
         ("put k v w", "needs a value"),
         ("get k --r", "needs a value"),
-        ("get k deadline=soon", "no span of time"),
+        ("get k deadline=soon", "not a valid duration"),
         ("put k v ttl=60", "unit"),
-        ("put k v ttl=0s", "delete the key instead"),
+        ("put k v ttl=0s", "the TTL must be greater than zero"),
         ("delete k ttl=1s", "has no option"),
-        ("increment k 1.5", "no whole number"),
+        ("increment k 1.5", "not an integer"),
         ("increment k 1 sloppy strict", "not both"),
-        (r#"{"op":"increment","key":"k","value":"many"}"#, "no whole number"),
+        (r#"{"op":"increment","key":"k","value":"many"}"#, "not an integer"),
         ("get k atomic=perhaps", "true or false"),
-        ("delete k context=%", "context is damaged"),
-        ("get k via=a/b", "no name"),
+        ("delete k context=%", "invalid context"),
+        ("get k via=a/b", "not a valid node name"),
         (r#"{"op":"get"}"#, "missing field `key`"),
         (r#"{"op":"put","key":"k"}"#, "needs a \"value\""),
         (r#"{"op":"get","key":"k","value":"v"}"#, "takes no \"value\""),
@@ -121,7 +121,7 @@ fn words_are_case_insensitive_and_deadlines_may_contain_a_blank() {
     assert_eq!(line("get k deadline=0.5 s r=one"), line("get k deadline=500ms r=one"));
     assert_eq!(line("get k --deadline 2 s").unwrap().options.deadline, Some(Duration::from_secs(2)));
     let assumed = line("get k deadline=1500").unwrap().options.assumed;
-    assert_eq!(assumed, ["1500 without a unit was taken as 1500 ms"]);
+    assert_eq!(assumed, ["1500 has no unit; assuming 1500 ms"]);
 }
 
 #[test]

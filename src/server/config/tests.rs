@@ -155,7 +155,7 @@ fn invalid_settings_are_rejected_with_a_reason() {
         ("data='/d'\n[exchange]\nkeys_per_second=0", "at least 1"),
         ("data='/d'\n[hints]\nreplay_batch=0", "at least 1"),
         ("data='/d'\n[hints]\nbytes_max=5\nbytes_per_target_max=6", "at most bytes_max"),
-        ("data='/d'\nname='a b'", "no name for a node"),
+        ("data='/d'\nname='a b'", "not a valid node name"),
         ("data='/d'\nlisten='127.0.0.1:0'", "--name"),
         ("data='/d'\nzone=''", "zone"),
         ("data='/d'\nweight=0", "weight"),
@@ -170,9 +170,9 @@ fn invalid_settings_are_rejected_with_a_reason() {
         ("data='/d'\n[limits]\nkey_bytes_max=0", "at least 1"),
         ("data='/d'\n[limits]\nsiblings_max=0", "at least 1"),
         ("data='/d'\n[limits]\ncontext_entries_max=15", "at least 16"),
-        ("data='/d'\n[limits]\nrecord_bytes_max=5000000", "up to 7 owners may each add as much"),
-        ("data='/d'\n[limits]\nvalue_bytes_max=2000000", "no request can carry them"),
-        ("data='/d'\n[limits]\nrecord_bytes_max=3000", "one value of value_bytes_max = 1048576 has to fit"),
+        ("data='/d'\n[limits]\nrecord_bytes_max=5000000", "up to 7 replicas can each add that much"),
+        ("data='/d'\n[limits]\nvalue_bytes_max=2000000", "to fit in one request"),
+        ("data='/d'\n[limits]\nrecord_bytes_max=3000", "room for one value of value_bytes_max = 1048576"),
     ] {
         let error = resolved(text).unwrap_err();
         assert!(error.contains(reason), "{text}: {error}");

@@ -148,7 +148,7 @@ fn refusing_endpoint_gives_the_reason_and_keeps_open_links() {
         there.refuse("the node is stopping");
         for protocol in [Protocol::Peer, Protocol::Client] {
             let error = here.connect(there.local_address(), protocol).await.unwrap_err();
-            assert!(error.to_string().ends_with("refused the link: the node is stopping"), "{error}");
+            assert!(error.to_string().ends_with("refused the connection: the node is stopping"), "{error}");
         }
         assert_eq!(dialled[0].sender.close_reason(), None);
     });

@@ -24,7 +24,7 @@ fn node_of_another_authority_cannot_join() {
     let (data, own) = (elsewhere.text("data"), free_address().to_string());
     let stranger =
         elsewhere.node(&["--data", &data, "--name", "n2", "--listen", &own, "--seed", &target.address]);
-    wait_for_log(&stranger, "signed by another authority");
+    wait_for_log(&stranger, "signed by an untrusted CA");
     wait_for_log(&stranger, &target.address);
     assert_eq!(target.run(&["members", "--json"]).ok().json_lines().len(), 1);
     target.assert_unharmed();
@@ -35,7 +35,7 @@ fn client_of_another_authority_is_refused() {
     let mut target = TestNode::start();
     let elsewhere = Place::new();
     let get = elsewhere.run(&["get", "kept", "--connect", &target.address]);
-    get.failed(1, "signed by another authority");
+    get.failed(1, "signed by an untrusted CA");
     let foreign = Authority::create("other").unwrap().issue_client("me", Role::Admin).unwrap();
     let options = ConnectOptions::new([target.address()], foreign.credentials().unwrap());
     assert!(matches!(block_on(Client::connect(options)), Err(ConnectError::NoNode(_))));
@@ -72,7 +72,7 @@ fn unusable_credential_files_are_named() {
 fn client_certificate_cannot_use_the_peer_protocol() {
     let mut target = TestNode::start();
     let refusal = block_on(dial(&target.credentials(Role::Admin), target.address(), Protocol::Peer));
-    assert!(refusal.contains("only nodes speak starling-peer"), "{refusal}");
+    assert!(refusal.contains("only nodes may use starling-peer"), "{refusal}");
     target.assert_unharmed();
 }
 
@@ -96,7 +96,7 @@ fn reader_cannot_write() {
     for write in [reader.put_with(&seen, "mine"), reader.put_blind("kept", "mine"), reader.delete("kept")] {
         let error = block_on(write.into_future()).unwrap_err();
         assert!(matches!(error, WriteError::NotApplied { .. }), "{error}");
-        assert!(error.to_string().contains("role is reader, and this needs the role writer"), "{error}");
+        assert!(error.to_string().contains("writer role, but the certificate's role is reader"), "{error}");
     }
     target.assert_unharmed();
 }
@@ -109,6 +109,6 @@ fn writer_cannot_administer() {
     let writer = block_on(Client::connect(options)).unwrap();
     let name = starling::protocol::ring::entry::Name::new("n1").unwrap();
     let error = block_on(writer.admin(&name, AdminRequest::Stop)).unwrap_err();
-    assert!(error.to_string().contains("role is writer, and this needs the role admin"), "{error}");
+    assert!(error.to_string().contains("admin role, but the certificate's role is writer"), "{error}");
     target.assert_unharmed();
 }

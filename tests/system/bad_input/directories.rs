@@ -31,13 +31,13 @@ fn start_fails_on_a_damaged_directory_without_changing_it() {
             "the name of the log",
             |target| target.place.path("data/format"),
             |bytes| bytes[20] = if bytes[20] == b'0' { b'1' } else { b'0' },
-            "format is damaged",
+            "format is corrupt",
         ),
         (
             "the name of the store",
             |target| target.place.path("data/current"),
             |bytes| *bytes = b"store-7 0123\n".to_vec(),
-            "current is damaged",
+            "current is corrupt",
         ),
     ];
     let mut target = TestNode::start();
@@ -90,7 +90,7 @@ fn unreadable_sector_fails_one_start_and_loses_nothing() {
         let output = node.output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(1), "{file} {at}: {said}");
-        for words in ["Input/output error", "The data is as it was", RECOVERY_FLAG] {
+        for words in ["Input/output error", "The data was not changed", RECOVERY_FLAG] {
             assert!(said.contains(words), "{file} {at}: {said}");
         }
         assert!(fs::read(&store).unwrap() == good, "{file} {at}: the store was changed");

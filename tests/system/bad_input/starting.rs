@@ -19,7 +19,7 @@ fn unknown_setting_error_lists_the_known_ones() {
         ),
         (format!("data = '{data}'\n[dsk]\n"), ["unknown field `dsk`", "`disk`", "line 2"]),
         (format!("data = '{data}'\nweight = 'two'\n"), ["invalid type", "u16", "line 2"]),
-        ("data = \n".to_owned(), ["line 1", "node.toml", "not understood"]),
+        ("data = \n".to_owned(), ["line 1", "node.toml", "invalid configuration file"]),
     ] {
         let config = place.write("node.toml", text.as_bytes());
         let ran = place.run(&["node", "--config", &config]).failed(1, &config);
@@ -40,7 +40,7 @@ fn invalid_settings_fail_before_the_node_starts() {
         (&["--found", "0"], "found: "),
         (&["--weight", "0"], "weight: "),
         (&["--replicas", "0"], "replicas: "),
-        (&["--cert", "x.pem"], "go together"),
+        (&["--cert", "x.pem"], "specify all three"),
     ] {
         let ran = place.run(&[&["node", "--data", &data], arguments].concat());
         ran.failed(1, words);
@@ -82,7 +82,7 @@ fn assert_start_fails_with_data_of(mut target: TestNode, arguments: &[&str], wor
 
 #[test]
 fn start_fails_with_data_of_another_node() {
-    let words = "the data belongs to node n1, not to n2: start it as n1, or give n2 a directory of its own";
+    let words = "the data belongs to node n1, not to n2: start it as n1, or give n2 its own data directory";
     assert_start_fails_with_data_of(TestNode::start(), &["--name", "n2"], words);
 }
 
@@ -131,7 +131,7 @@ fn node_reports_an_unreachable_seed_and_waits_for_it() {
     let place = Place::new();
     let (seed, own, data) = (free_address_text(), free_address_text(), place.text("late"));
     let late = place.node(&["--data", &data, "--name", "n2", "--listen", &own, "--seed", &seed]);
-    wait_for_log(&late, &format!("nobody answers at {seed}"));
+    wait_for_log(&late, &format!("no response from {seed}"));
     let status = place.run(&["status", "--json", "--connect", &own]).ok().json();
     assert_eq!(status["serving"], serde_json::json!(false), "{status}");
     let get = place.run(&["get", "k", "--deadline", "1s", "--connect", &own]);
@@ -141,7 +141,7 @@ fn node_reports_an_unreachable_seed_and_waits_for_it() {
     eventually("the late one joins", || {
         place.run(&["members", "--json", "--connect", &seed]).out.lines().count() == 2
     });
-    let count = late.log().matches(&format!("nobody answers at {seed}")).count();
+    let count = late.log().matches(&format!("no response from {seed}")).count();
     assert_eq!(count, 1, "once, not at every attempt:\n{}", late.log());
 }
 
@@ -157,7 +157,7 @@ fn surplus_founder_is_told_to_start_without_found() {
     eventually("the cluster", || place.run(&["put", "k", "v", "--connect", &one]).code == Some(0));
     let (three, data) = (free_address_text(), place.text("n3"));
     let surplus = found("n3", &three, &one);
-    let words = "was founded without this node; start it without --found";
+    let words = "was bootstrapped without this node; restart it without --found";
     wait_for_log(&surplus, words);
     assert!(place.run(&["status", "--connect", &three]).ok().out.contains(words), "its status says so too");
     place.run(&["get", "k", "--deadline", "1s", "--connect", &three]).failed(1, words);

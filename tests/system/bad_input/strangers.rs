@@ -130,7 +130,7 @@ fn connection_without_a_stream_is_closed() {
         closed(&connection.unwrap()).await
     });
     assert_eq!(code, u64::from(CloseCode::TOO_SLOW.0), "{reason}");
-    assert!(reason.contains("not opened in time"), "{reason}");
+    assert!(reason.contains("timed out waiting for the greeting"), "{reason}");
     target.assert_unharmed();
 }
 
@@ -183,7 +183,7 @@ fn malformed_frame_closes_the_connection() {
         });
         let LinkError::ClosedThere { code, reason } = ended else { panic!("{bytes}: {ended}") };
         assert_eq!(code, CloseCode::VIOLATION);
-        assert!(reason.contains("no request of this version"), "{reason}");
+        assert!(reason.contains("malformed request frame"), "{reason}");
     }
     target.assert_unharmed();
 }
@@ -206,7 +206,7 @@ fn peer_without_a_valid_hello_is_refused() {
         }
     });
     assert!(matches!(ended, LinkError::ClosedThere { code: CloseCode::VIOLATION, .. }), "{ended}");
-    target.wait_for_log("refused a peer: the first message was no hello");
+    target.wait_for_log("refused a peer: the first message was not a valid hello");
     target.assert_unharmed();
 }
 

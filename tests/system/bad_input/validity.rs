@@ -86,17 +86,17 @@ fn validity_errors_name_the_times_and_the_expired_part() {
         (
             &good,
             (2 * DAY, 9 * DAY),
-            ["the certificate is not valid yet: it begins at", "clock"],
+            ["the certificate is not valid yet: it is valid from", "clock"],
             "starling cert",
         ),
         (
             &good,
             (-9 * DAY, -60),
-            ["the certificate has expired: it ended at", "`starling cert`"],
+            ["the certificate has expired: it was valid until", "`starling cert`"],
             "not valid yet",
         ),
-        (&ended, VALID, ["the authority has expired: it ended at", "a new authority"], "the certificate has"),
-        (&early, VALID, ["the authority is not valid yet: it begins at", "clock"], "expired"),
+        (&ended, VALID, ["the CA has expired: it was valid until", "a new CA"], "the certificate has"),
+        (&early, VALID, ["the CA is not valid yet: it is valid from", "clock"], "expired"),
     ] {
         let place = Place::new();
         let node = node_flags(&place, "127.0.0.1:0", &authority.pem, &authority.issue("n1", own));
@@ -172,11 +172,11 @@ fn links_outlive_an_expired_certificate_but_no_new_ones_open() {
     });
     let [theirs, ours, authority] = assert_refused.each_ref().map(ToString::to_string);
     assert!(matches!(assert_refused[0], ConnectError::TheirCertificate { .. }), "{theirs}");
-    assert!(theirs.contains("has expired: it ended at"), "{theirs}");
+    assert!(theirs.contains("has expired: it was valid until"), "{theirs}");
     assert!(matches!(assert_refused[1], ConnectError::OurCertificate { .. }), "{ours}");
-    assert!(ours.contains("the certificate has expired: it ended at"), "{ours}");
+    assert!(ours.contains("the certificate has expired: it was valid until"), "{ours}");
     assert!(matches!(assert_refused[2], ConnectError::OurCertificate { .. }), "{authority}");
-    assert!(authority.contains("the authority has expired: it ended at"), "{authority}");
+    assert!(authority.contains("the CA has expired: it was valid until"), "{authority}");
     assert!(dial(&good_client, &good_node).is_ok());
 
     for (link, accepted) in &mut open {

@@ -98,7 +98,7 @@ fn counter_is_a_number_for_every_other_command() {
     assert_eq!(visits(&cluster, &[]), -8);
 
     run(&cluster, &["put", "name", "Ada"]).ok();
-    run(&cluster, &["increment", "name"]).failed(1, "no whole number");
+    run(&cluster, &["increment", "name"]).failed(1, "not an integer");
     run(&cluster, &["put", "token", "1", "--ttl", "1h"]).ok();
     run(&cluster, &["increment", "token"]).failed(1, "expires");
     assert_eq!(run(&cluster, &["increment", "visits", "1.5"]).code, Some(2));

@@ -67,14 +67,14 @@ fn conditions_decide_and_from_then_on_plain_writes_replace_only_what_was_read() 
     let cluster = Cluster::of(1);
     run(&cluster, &["put", "plain", "old"]).ok();
     let refused = run(&cluster, &["put", "plain", "new", "--if-absent"]).failed(4, "not done");
-    assert!(refused.err.contains("the key has old"), "{refused:?}");
+    assert!(refused.err.contains("the current value is old"), "{refused:?}");
     run(&cluster, &["put", "plain", "still plain"]).ok();
 
     assert!(run(&cluster, &["put", "leader", "n1", "--if-absent"]).ok().out.contains("version="));
     for plain in [&["put", "leader", "n2"][..], &["increment", "leader"]] {
-        run(&cluster, plain).failed(1, "the key is written on conditions");
+        run(&cluster, plain).failed(1, "the key is a CAS register");
     }
-    run(&cluster, &["put", "leader", "n2", "--if-value", "n3"]).failed(4, "the key has n1");
+    run(&cluster, &["put", "leader", "n2", "--if-value", "n3"]).failed(4, "the current value is n1");
     run(&cluster, &["put", "leader", "n2", "--if-value", "n1", "--ttl", "1h"]).ok();
     assert_eq!(run(&cluster, &["get", "leader"]).ok().out, "n2\n");
     let refused: Value = run(&cluster, &["delete", "leader", "--if-value", "n1", "--json"]).json();
@@ -166,7 +166,7 @@ fn commands_under_one_lease_run_one_after_the_other() {
     assert!(!crate::program::runs(pid));
 
     run(&cluster, &["put", "plain", "x"]).ok();
-    run(&cluster, &["lease", "plain", "--", "true"]).failed(125, "is no lease");
+    run(&cluster, &["lease", "plain", "--", "true"]).failed(125, "is not a lease");
     run(&cluster, &["lease", "job", "--", "/no/such/program"]).failed(127, "cannot run");
 }
 

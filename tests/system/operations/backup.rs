@@ -85,7 +85,7 @@ fn every_record_reaches_a_cluster_of_another_size_despite_writes_and_kills() {
     wait(restored.increment("visits", 1)).unwrap();
     assert_eq!(wait(restored.get("visits")).unwrap().values(), ["8"]);
     assert!(wait(restored.put_if("leader", Condition::Value("n1".into()), "n2")).unwrap().is_done());
-    target.run(&["backup", dir]).failed(1, "another cluster");
+    target.run(&["backup", dir]).failed(1, "different cluster");
     target.run(&["restore", dir, "--overwrite"]).ok();
     assert!(contents(&restored) == expected);
 }
@@ -112,7 +112,7 @@ fn restore_goes_back_to_any_backup_only_as_far_as_told_and_refuses_damage() {
     cluster.run("backup @part --prefix s").ok();
     cluster.run("restore @part --prune").ok();
     assert_eq!(contents(&client), third);
-    cluster.run("restore @b --number 1").failed(1, "changed: has other values");
+    cluster.run("restore @b --number 1").failed(1, "changed: differs from the backup");
     assert_eq!(contents(&client), first.clone().into_iter().chain(third.clone()).collect());
     for (number, expected) in [(3, &third), (1, &first)] {
         cluster.run(&format!("restore @b --number {number} --overwrite --prune")).ok();
@@ -123,7 +123,7 @@ fn restore_goes_back_to_any_backup_only_as_far_as_told_and_refuses_damage() {
     let second = cluster.place.path("b/000002-incremental.jsonl.gz");
     fs::write(&second, fs::read(&second).unwrap().split_last().unwrap().1).unwrap();
     for line in ["restore @b --overwrite", "backup @b --check", "backup @b"] {
-        cluster.run(line).failed(1, "000002-incremental.jsonl.gz is damaged");
+        cluster.run(line).failed(1, "000002-incremental.jsonl.gz is corrupt");
     }
     fs::remove_file(second).unwrap();
     cluster.run("restore @b --overwrite").failed(1, "backup 2, which is missing");
@@ -142,12 +142,16 @@ fn concurrent_values_keep_their_expiries_and_do_not_undo_a_merge() {
     assert!(std::io::read_to_string(flate2::read::GzDecoder::new(file)).unwrap().contains(",null]}"));
 
     wait(cluster.client().update("k", |_| "brief")).unwrap();
-    cluster.run("restore @b").failed(1, "k: has other values");
+    cluster.run("restore @b").failed(1, "k: differs from the backup");
     for line in ["put k x --if-value brief", "delete z"] {
         cluster.run(line).ok();
     }
     assert!(
-        cluster.run("restore @b --overwrite").failed(1, "on conditions").out.contains("1 added, 1 refused")
+        cluster
+            .run("restore @b --overwrite")
+            .failed(1, "uses conditional writes")
+            .out
+            .contains("1 added, 1 refused")
     );
 }
 

@@ -44,7 +44,8 @@ fn every_kind_of_key_is_deleted_after_a_confirmation_except_held_leases() {
     }
     http.send("DELETE /v1/keys?prefix=old:", &[], "").is(400, "confirm");
     http.send("DELETE /v1/keys?confirm", &[], "").is(400, "the prefix is empty");
-    http.send("DELETE /v1/keys?prefix=old:&confirm", &[("If-Match", "*")], "").is(400, "no condition");
+    http.send("DELETE /v1/keys?prefix=old:&confirm", &[("If-Match", "*")], "")
+        .is(400, "cannot have a condition");
     assert_eq!(wait(client.delete_prefix("")).unwrap_err().problem.code, Code::BadRequest);
     http.send("DELETE /v1/keys?prefix=old:&confirm&dry_run", &[], "").is(200, r#"{"count":1104}"#);
     assert_eq!(cluster.run("delete --all --yes --dry-run --json").ok().json(), json!({"count": 1106}));

@@ -82,23 +82,23 @@ fn bad_requests_say_why_and_change_nothing() {
     let cluster = Cluster::start(1, "");
     let http = cluster.http(0);
     for (line, headers, status, why) in [
-        ("PUT /v1/keys/k?tll=1s", &[][..], 400, "it takes ttl"),
+        ("PUT /v1/keys/k?tll=1s", &[][..], 400, "this request accepts ttl"),
         ("PUT /v1/keys/k?ttl=10", &[], 400, "ttl: "),
         ("PUT /v1/keys/k?w=some", &[], 400, "one, majority, all"),
         ("PUT /v1/keys/k?deadline=1h", &[], 400, "60s"),
-        ("PUT /v1/keys/k?blind", &[("If-Match", "*")], 400, "only one of"),
-        ("PUT /v1/keys/k", &[("If-Match", "W/\"1\"")], 400, "one ETag"),
+        ("PUT /v1/keys/k?blind", &[("If-Match", "*")], 400, "mutually exclusive"),
+        ("PUT /v1/keys/k", &[("If-Match", "W/\"1\"")], 400, "single strong ETag"),
         ("PUT /v1/keys/k", &[("Starling-Context", "AAAA")], 400, "context_damaged"),
-        ("PUT /v1/keys/k", &[("Content-Encoding", "gzip")], 400, "stored as it is"),
+        ("PUT /v1/keys/k", &[("Content-Encoding", "gzip")], 400, "stored verbatim"),
         ("PUT /v1/keys/k", &[("Origin", "https://other.example")], 403, "http.origins"),
         (&format!("PUT /v1/keys/{}", "k".repeat(4_097)), &[], 400, "bad_key"),
         ("POST /v1/keys/k", &[], 405, "GET, PUT, DELETE"),
         ("PUT /v1/value", &[], 400, "?key=KEY"),
         ("PUT /v1/value?key=", &[], 400, "the key is empty"),
-        ("PUT /v1/keys/k?key=other", &[], 400, "no parameter"),
+        ("PUT /v1/keys/k?key=other", &[], 400, "unknown parameter"),
         ("GET /v1/keys/", &[], 400, "the key is empty"),
         ("PUT /k", &[], 404, "/v1/keys/KEY"),
-        ("GET /v1/watch?after=x", &[], 400, "cursor is damaged"),
+        ("GET /v1/watch?after=x", &[], 400, "invalid cursor"),
     ] {
         http.send(line, headers, "value").is(status, why);
     }

@@ -42,7 +42,7 @@ fn valid_files_take_effect_and_others_change_nothing() {
     eventually("the floor is in force", || cluster.run("status").out.contains("refuses writes"));
     cluster.write("n1.toml", "");
     std::fs::copy(cluster.place.path("n2.pem"), cluster.place.path("n1.pem")).unwrap();
-    status_says(&cluster, &["does not belong to the certificate"]);
+    status_says(&cluster, &["does not match the certificate"]);
     eventually("the node takes writes", || put().code == Some(0));
     assert!(!cluster.nodes[0].log().contains("999999999999999999\""), "only errors were logged then");
 }

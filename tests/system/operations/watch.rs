@@ -71,7 +71,7 @@ fn every_version_is_reported_through_a_kill_a_rolling_restart_and_ring_changes()
         lab.command(step).ok();
         writer.goes_on();
         if step == "kill n2" {
-            lab.command("rolling-restart").failed(1, "n2 does not run");
+            lab.command("rolling-restart").failed(1, "n2 is not running");
         } else if step == "add" {
             drop(watching);
             writer.goes_on();

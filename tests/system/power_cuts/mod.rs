@@ -113,7 +113,7 @@ impl Recording {
         let (mut failures, mut salvaged) = (Vec::new(), 0);
         for checked in self.check(cuts, None) {
             match checked {
-                Ok(log) => salvaged += usize::from(log.contains("copying what can be read")),
+                Ok(log) => salvaged += usize::from(log.contains("salvaging its readable records")),
                 Err(problem) => failures.push(format!("{}, seed {seed}, {problem}", profile.name)),
             }
         }

@@ -136,8 +136,7 @@ pub(super) fn check(place: &Place, history: &History, cut: u64) -> Result<String
     let (node, client) = start(place, "image", &[])?;
     let checked = block_on(futures_lite::future::or(check_keys(&client, history, cut), async {
         // Without this, each read of a slot that has lost records would wait for its deadline.
-        while !node.log().contains("does not hold what the log says") && !node.log().contains("--accept-loss")
-        {
+        while !node.log().contains("corrupt or missing records") && !node.log().contains("--accept-loss") {
             async_std::task::sleep(Duration::from_millis(50)).await;
         }
         Err("slots have lost records".to_owned())

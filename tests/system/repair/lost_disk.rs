@@ -130,7 +130,7 @@ fn outdated_process_of_a_recovered_node_stops_when_it_resumes() {
     poll("the end of the old process", || lab.pid_of("n2").is_none().then_some(()));
     assert_eq!(recovered.try_wait().unwrap(), None, "the recovered process goes on");
     let log = std::fs::read_to_string(lab.dir().join("n2/log")).unwrap();
-    assert!(log.contains("recover here and stop the other one"), "{log}");
+    assert!(log.contains("stop the other process and restart this one with --recover"), "{log}");
     poll("a write by all owners", || {
         block_on(async { client.put_blind(key(2), "after").w(Level::All).await }).ok()
     });
@@ -152,7 +152,7 @@ fn node_without_its_disk_is_no_new_member() {
     let mut log = String::new();
     refused.stderr.take().unwrap().read_to_string(&mut log).unwrap();
     assert!(!refused.wait().unwrap().success());
-    assert!(log.contains("has a member n3 already") && log.contains("--recover"), "{log}");
+    assert!(log.contains("already has a member named n3") && log.contains("--recover"), "{log}");
     assert_eq!(block_on(client.topology()).unwrap().members.len(), 3, "the others have not heard of it");
 
     // Files left by the failed start do not prevent recovery.

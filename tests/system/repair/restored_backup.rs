@@ -48,7 +48,7 @@ fn a_restored_backup_is_found_out_and_the_node_comes_back_from_the_others() {
     assert!(after.0 > before.0, "a new incarnation");
     poll("a whole n2", || count(&client, "n2", "slots_refilling").filter(|slots| *slots == 0));
     let log = std::fs::read_to_string(lab.dir().join("n2/log")).unwrap();
-    assert!(log.contains("remembers more of this node than its data directory holds"), "{log}");
+    assert!(log.contains("the data directory is stale"), "{log}");
     let aside = lab.dir().join("n2/data.lost-1");
     assert!(aside.is_dir(), "what was restored is still there");
 
@@ -101,7 +101,7 @@ fn backup_from_before_a_recovery_is_given_up_for_the_others_data() {
         put(&client, lose);
     }
     let log = std::fs::read_to_string(lab.dir().join("n2/log")).unwrap();
-    assert!(log.contains("came back without its disk somewhere else"), "{log}");
+    assert!(log.contains("was recovered by another process"), "{log}");
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn restored_backup_without_recover_flag_fails_and_changes_nothing() {
     let log = lab.dir().join("n2/log");
     let error = poll("the end of n2", || {
         let log = std::fs::read_to_string(&log).unwrap();
-        log.lines().find(|line| line.contains("remembers more of this node")).map(str::to_owned)
+        log.lines().find(|line| line.contains("has seen a later state of this node")).map(str::to_owned)
     });
     assert!(error.contains("--recover"), "{error}");
     poll("no n2", || lab.pid_of("n2").is_none().then_some(()));
@@ -139,7 +139,7 @@ fn cloned_process_is_denied_and_the_original_continues() {
     poll("the end of the clone", || clone.try_wait().unwrap());
     let clone = clone.wait_with_output().unwrap();
     let said = String::from_utf8_lossy(&clone.stdout) + String::from_utf8_lossy(&clone.stderr);
-    assert!(said.contains("remembers more of this node"), "{said}");
+    assert!(said.contains("has seen a later state of this node"), "{said}");
     assert_eq!(clone.status.code(), Some(3), "systemd is not to start it again");
 
     assert_eq!(lab.pid_of("n2"), Some(original));

@@ -46,7 +46,7 @@ fn halves_disagree_during_a_cut_and_meet_after_it() {
     browser.click("#load-switch");
     let key = watch_key(&lab, &browser, "n1", "n2");
     put(&browser, "milk", 0, "all");
-    browser.sees("#key-state", "owners agree");
+    browser.sees("#key-state", "replicas agree");
 
     browser.drag("mouse", "#cluster", (0.2, 0.2), (0.9, 0.7));
     sees_success(&browser, "partition n1,n2 | n3,n4,n5");
@@ -70,13 +70,13 @@ fn halves_disagree_during_a_cut_and_meet_after_it() {
     browser.sees("#key-answer", "milk");
     put(&browser, "bread", 3, "majority");
     browser.sees("#copies [data-node=n1]", "apple by n1 n1@");
-    browser.sees("#key-changes", "replaced milk by bread");
-    browser.sees("#key-state", "owners differ");
+    browser.sees("#key-changes", "replaced milk with bread");
+    browser.sees("#key-state", "replicas differ");
     pictures::take(&browser, "partition");
 
     click_command(&browser, &[], "heal");
     browser.sees("#agreement", "all agree");
-    browser.sees("#key-state", "owners agree on 2 siblings");
+    browser.sees("#key-state", "replicas agree on 2 siblings");
     browser.sees("#key-changes", "merged concurrent writes: apple | bread");
     eventually("the hint is delivered", || browser.text("#copies [data-node=n2]").is_empty());
     stop_load(&browser);
@@ -158,7 +158,7 @@ fn page_reports_a_lost_write_a_missing_token_and_the_end_of_the_lab() {
     browser.sees("#writes .bad", "lost");
 
     browser.open(lab.address.split('#').next().unwrap());
-    browser.sees("#problem", "lacks the lab's token");
+    browser.sees("#problem", "access token in this URL is missing");
     drop(lab);
-    browser.sees("#problem", "The lab does not answer");
+    browser.sees("#problem", "The lab is not responding");
 }

@@ -31,7 +31,7 @@ fn tours_play_and_branch_and_seeds_move_along_their_time() {
     sees_success(&browser, "sim> get cart as you");
     browser.sees("#key-answer", "apple");
     browser.fill("#line", &format!("kill n1{ENTER}"));
-    browser.sees("#log .bad", "n1 does not run");
+    browser.sees("#log .bad", "n1 is not running");
     browser.devtools(
         "Browser.setDownloadBehavior",
         json!({"behavior": "allow", "downloadPath": lab.place.text("")}),

@@ -42,7 +42,7 @@ fn only_the_own_page_with_the_token_commands_the_lab() {
     }
     let command = |line: &str| send(server, "POST /api/command", &[host, token], line);
     assert!(command(&format!("put k --file {}", lab.place.write("own", b"v"))).contains("cannot read files"));
-    assert!(command(&"x".repeat((2 << 20) + 1)).contains("2 MiB at most"));
+    assert!(command(&"x".repeat((2 << 20) + 1)).contains("limited to 2 MiB"));
     assert!(command("get k").contains("k: absent"));
     let forwarded = ["Host: localhost:8000", "Origin: http://localhost:8000", token];
     assert!(send(server, "POST /api/command", &forwarded, "put k v").contains("committed"));
@@ -57,7 +57,7 @@ fn page_is_switched_on_by_a_command_or_in_a_detached_lab() {
     let dir = place.text("lab");
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = listener.local_addr().unwrap().port().to_string();
-    place.run(&["lab", "--dir", &dir, "--web", &taken]).failed(1, "name another port");
+    place.run(&["lab", "--dir", &dir, "--web", &taken]).failed(1, "choose another port");
     assert!(!place.path("lab").exists());
 
     let script = place.run_with(&["lab", "--dir", &dir, "--nodes", "1"], "web\nstop\n").ok();
