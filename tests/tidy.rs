@@ -38,10 +38,6 @@ fn code(text: &str) -> impl Iterator<Item = (usize, &str)> {
         .filter(|(_, l)| !l.is_empty())
 }
 
-fn is_test(path: &str) -> bool {
-    path.contains("/tests") || path.ends_with("laws.rs") || path.contains("/laws/")
-}
-
 fn complain(found: &[String]) {
     assert!(found.is_empty(), "{} findings:\n{}", found.len(), found.join("\n"));
 }
