@@ -1,6 +1,6 @@
 //! The repository checks itself: what the compiler does not see of its own rules.
 //!
-//! Layers, who may name which library, file length, what may lie at the top level, unfinished work.
+//! Layers, who may name which library, what may lie at the top level, unfinished work.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "within the limits")]
+    #[should_panic(expected = "exceeds the size limit")]
     fn what_could_never_be_read_again_is_not_written() {
         let _ = encode(&bytes::Bytes::from(vec![0; DECODED_BYTES_MAX as usize]));
     }

@@ -185,7 +185,7 @@ fn node_with_another_name_at_a_known_address_is_refused() {
     let client = block_on(Client::connect(options)).unwrap();
     assert!(block_on(client.status(&name("n1"))).is_ok());
     let error = block_on(client.status(&name("n2"))).unwrap_err();
-    assert!(error.to_string().contains("is node n1 of cluster test now"), "{error}");
+    assert!(error.to_string().contains("now belongs to node n1 of cluster test"), "{error}");
 }
 
 #[test]
