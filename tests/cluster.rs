@@ -80,7 +80,7 @@ async fn client(authority: &Authority, seeds: Vec<SocketAddr>) -> Client {
 }
 
 #[test]
-fn three_nodes_found_a_cluster_and_keep_values() {
+fn three_nodes_bootstrap_a_cluster_and_keep_values() {
     async_std::task::block_on(async {
         let dir = tempfile::tempdir().unwrap();
         let authority = Authority::create("test").unwrap();

@@ -64,7 +64,7 @@ fn functions(folder: &Path, found: &mut BTreeSet<String>) {
 }
 
 #[test]
-fn files_that_documents_name_are_there() {
+fn files_named_in_docs_exist() {
     let mut missing = Vec::new();
     let mut seen = 0;
     let mut documents = pages("docs/design");
@@ -106,7 +106,7 @@ fn proofs(document: &str) -> Vec<String> {
 }
 
 #[test]
-fn tests_that_documents_name_as_proofs_are_there() {
+fn tests_cited_in_docs_exist() {
     let mut functions_found = BTreeSet::new();
     for folder in ["src", "tests"] {
         functions(&root().join(folder), &mut functions_found);
@@ -125,7 +125,7 @@ fn scenarios() -> BTreeSet<String> {
 }
 
 #[test]
-fn scenarios_on_the_page_of_patterns_exist() {
+fn scenarios_on_the_patterns_page_exist() {
     let text = read("docs/patterns.md");
     let rows = text.lines().filter(|line| line.starts_with("| ")).skip(2);
     let named: BTreeSet<String> = rows.filter_map(|row| row.rsplit(" | ").nth(1)).flat_map(quoted).collect();
@@ -198,7 +198,7 @@ fn the_architecture_lists_all_modules() {
 
 /// Every Rust example on these pages is an excerpt of a file that the tests compile or run.
 #[test]
-fn programs_in_the_documents_are_pieces_of_tested_files() {
+fn rust_examples_in_docs_are_excerpts_of_tested_files() {
     for (page, source) in
         [("README.md", "tests/examples/read_modify_write.rs"), ("docs/client.md", "tests/client/manual.rs")]
     {
@@ -230,7 +230,7 @@ fn fields(value: &serde_json::Value, found: &mut BTreeSet<String>) {
 
 #[cfg(feature = "cli")]
 #[test]
-fn the_page_on_metrics_lists_the_fields_of_status() {
+fn metrics_page_lists_all_status_fields() {
     let text = read("docs/metrics.md");
     // The Prometheus metrics earlier on the page are checked in `tests/system/operations`.
     let (_, text) = text.split_once("\n## Status\n").unwrap();
@@ -265,7 +265,7 @@ fn anchors(text: &str) -> BTreeSet<String> {
 
 /// `tests/tidy.rs` checks the links that have no anchor.
 #[test]
-fn links_to_headings_lead_to_one() {
+fn links_to_headings_resolve() {
     let mut documents = vec!["README.md".to_owned()];
     documents.extend(pages("docs"));
     documents.extend(pages("docs/design"));

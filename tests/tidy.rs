@@ -191,7 +191,7 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 #[test]
-fn layers_point_downwards() {
+fn protocol_modules_depend_only_on_lower_layers() {
     let mut found = Vec::new();
     for (folder, allowed) in LAYERS {
         let allowed: BTreeSet<&str> = allowed.iter().copied().collect();
@@ -223,7 +223,7 @@ const WORLDS: &[(&str, &[&str])] = &[
 ];
 
 #[test]
-fn worlds_meet_only_at_the_protocol() {
+fn top_level_modules_use_only_allowed_dependencies() {
     let mut found = Vec::new();
     for (folder, allowed) in WORLDS {
         if !root().join(folder).exists() {
@@ -248,7 +248,7 @@ fn worlds_meet_only_at_the_protocol() {
 }
 
 #[test]
-fn libraries_stay_where_they_can_be_replaced() {
+fn third_party_crates_are_confined_to_their_modules() {
     // A library, and the only places that may name it.
     let rules: &[(&str, &[&str])] = &[
         ("bincode", &["src/protocol/codec.rs"]),
@@ -298,7 +298,7 @@ fn unsafe_code_is_allowed_in_one_place() {
 }
 
 #[test]
-fn the_pure_worlds_use_no_platform_floats() {
+fn deterministic_modules_use_no_platform_dependent_floats() {
     // Their last digits differ from machine to machine, and rings and simulations must not.
     let banned =
         [".ln()", ".exp()", ".sqrt()", ".powf(", ".powi(", ".log2()", ".log10()", ".sin()", ".cos()"];
@@ -335,7 +335,7 @@ fn nothing_is_left_unfinished() {
 }
 
 #[test]
-fn the_top_level_is_as_agreed() {
+fn repository_root_has_only_expected_entries() {
     let allowed = [
         "Cargo.toml",
         "Cargo.lock",
@@ -359,7 +359,7 @@ fn the_top_level_is_as_agreed() {
 }
 
 #[test]
-fn links_between_documents_lead_somewhere() {
+fn links_between_documents_resolve() {
     let mut open = vec![root().join("docs"), root().join("README.md")];
     let mut found = Vec::new();
     let mut seen = 0;

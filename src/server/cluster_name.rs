@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn check_fails_for_another_cluster_than_the_first() {
+    fn check_rejects_a_changed_cluster_name() {
         let folder = tempfile::tempdir().unwrap();
         check(folder.path(), "prod").unwrap();
         check(folder.path(), "prod").unwrap();

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secret_persists_with_mode_0600_and_is_replaced_when_damaged() {
+    fn secret_persists_with_mode_0600_and_is_replaced_when_corrupt() {
         let folder = tempfile::tempdir().unwrap();
         let first = load_or_create(folder.path()).unwrap();
         assert_eq!(load_or_create(folder.path()).as_ref(), Some(&first));

@@ -401,7 +401,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn concurrent_first_uses_create_one_authority() {
+    fn concurrent_first_uses_create_one_ca() {
         let dir = tempfile::tempdir().unwrap();
         let home = dir.path().join("config").join("authority");
         let barrier = Barrier::new(16);
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn create_or_load_loads_an_authority_that_another_process_created() {
+    fn create_or_load_loads_a_ca_that_another_process_created() {
         let dir = tempfile::tempdir().unwrap();
         let home = dir.path().join("authority");
         let other = Authority::create("test").unwrap();
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_of_a_loaded_authority_verify_under_the_saved_one() {
+    fn certificates_from_a_reloaded_ca_verify_against_the_original() {
         let dir = tempfile::tempdir().unwrap();
         let home = dir.path().join("authority");
         let made = Authority::create("test").unwrap();
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn save_never_overwrites_and_load_explains_damage() {
+    fn save_never_overwrites_and_load_explains_corruption() {
         let dir = tempfile::tempdir().unwrap();
         let home = dir.path().join("authority");
         Authority::create("test").unwrap().save(&home).unwrap();

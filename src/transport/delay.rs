@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn full_line_drops_and_counts_and_dropped_line_releases_its_socket() {
+    fn delay_line_counts_overflows_and_releases_its_socket_on_drop() {
         let (line, faults, raw) = line();
         let contents = vec![0; 60_000];
         let to = "127.0.0.1:9".parse().unwrap();

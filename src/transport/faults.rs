@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn fates_match_the_configured_probabilities() {
+    fn fault_rates_match_the_configured_probabilities() {
         let fault = Fault {
             loss_per_mille: 300,
             duplicate_per_mille: 100,
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn same_seed_gives_same_fates() {
+    fn same_seed_injects_the_same_faults() {
         let fault = Fault { loss_per_mille: 500, jitter_ms: 9, ..Fault::default() };
         assert_eq!(fates(fault), fates(fault));
     }

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn mangled_pem_texts_are_read() {
+    fn mangled_pem_is_parsed() {
         let issued = Authority::create("test").unwrap().issue_node("c", "n1").unwrap();
         for text in [&issued.chain, &issued.key] {
             for (how, bytes) in mangled(text) {

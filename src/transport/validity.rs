@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn days_left_count_down_and_is_ending_covers_the_last_days() {
+    fn days_left_count_down_and_imminent_expiry_is_flagged() {
         let in_days = |whole: i64, left: i64| lifetime(now() + (left - whole) * DAY, now() + left * DAY + 60);
         assert_eq!([1, 0, -1].map(|left| in_days(100, left).days_left()), [1, 0, -1]);
         assert!(in_days(730, 29).is_ending() && !in_days(730, 31).is_ending());

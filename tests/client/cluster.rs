@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn requests_are_spread_over_the_owners_of_the_key() {
+fn requests_are_spread_over_the_replicas_of_the_key() {
     let cluster = Cluster::start(5, |_, _| Reaction::Answer(value("v")));
     let client = cluster.client();
     for key in ["a", "b", "c"] {
@@ -85,7 +85,7 @@ fn changed_ring_is_refreshed_at_once() {
 }
 
 #[test]
-fn connect_needs_one_seed_and_fails_with_the_problem_of_each() {
+fn connect_needs_one_working_seed_or_reports_every_seed_error() {
     let cluster = Cluster::start(2, |_, _| Reaction::Answer(value("v")));
     let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let nobody_address = nobody.local_addr().unwrap();
@@ -128,7 +128,7 @@ fn connect_does_not_wait_for_a_frozen_seed() {
 }
 
 #[test]
-fn connect_reports_a_certificate_of_another_authority() {
+fn connect_reports_a_certificate_from_another_ca() {
     let cluster = Cluster::start(1, |_, _| Reaction::Silence);
     // The client trusts the cluster's CA, but its own certificate comes from another one.
     let (ours, other) = (cluster.authority.certificate_pem(), Authority::create("test").unwrap());
@@ -213,7 +213,7 @@ fn queries_and_admin_requests_go_to_the_named_node() {
 }
 
 #[test]
-fn closed_client_fails_running_and_later_requests() {
+fn closed_client_fails_in_flight_and_later_requests() {
     let cluster = Cluster::start(1, |_, _| Reaction::Silence);
     let client = cluster.client();
     block_on(async {
@@ -231,7 +231,7 @@ fn closed_client_fails_running_and_later_requests() {
 }
 
 #[test]
-fn new_credentials_replace_a_connection_after_its_last_answer() {
+fn new_credentials_replace_a_connection_after_its_last_response() {
     let cluster = Cluster::start(1, |_, _| Reaction::Later(SHORT, value("v")));
     let client = cluster.client();
     let waiting = async_std::task::spawn(client.get("k").attempts(1).into_future());

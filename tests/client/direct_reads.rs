@@ -100,7 +100,7 @@ fn read(get: Get) -> Reading {
 }
 
 #[test]
-fn one_owner_sends_the_values_and_another_the_hash() {
+fn one_replica_sends_the_values_and_another_the_hash() {
     let setup = Setup::new(NO_HEDGING);
     let (reading, requests) = setup.watch(setup.get());
     assert_eq!(reading.values(), ["direct"]);
@@ -118,7 +118,7 @@ fn one_owner_sends_the_values_and_another_the_hash() {
 }
 
 #[test]
-fn other_kinds_of_reads_have_a_coordinator() {
+fn only_plain_majority_reads_are_direct() {
     let setup = Setup::new(NO_HEDGING);
     let get = || setup.get();
     for get in
@@ -131,7 +131,7 @@ fn other_kinds_of_reads_have_a_coordinator() {
 }
 
 #[test]
-fn reads_have_a_coordinator_while_more_writes_are_under_way() {
+fn reads_use_a_coordinator_while_more_writes_than_reads_are_in_flight() {
     let setup = Setup::new(NO_HEDGING);
     let begin_write = || {
         let mut write = setup.client.put_blind("ignored", "v").into_future();
@@ -145,7 +145,7 @@ fn reads_have_a_coordinator_while_more_writes_are_under_way() {
 }
 
 #[test]
-fn coordinator_is_asked_at_once_if_owners_differ_decline_or_hang_up() {
+fn read_falls_back_at_once_if_replicas_differ_decline_or_disconnect() {
     for owners in [[1, 2, 3].map(Owner::Has), [Owner::Declines; 3], [Owner::HangsUp; 3]] {
         let setup = Setup::new(NO_HEDGING);
         setup.set(owners);
@@ -157,7 +157,7 @@ fn coordinator_is_asked_at_once_if_owners_differ_decline_or_hang_up() {
 }
 
 #[test]
-fn owners_that_decline_are_left_alone_for_a_while() {
+fn direct_reads_back_off_when_replicas_decline() {
     let setup = Setup::new(NO_HEDGING);
     setup.set([Owner::Declines; 3]);
     poll("a read without a direct attempt", || {
@@ -169,7 +169,7 @@ fn owners_that_decline_are_left_alone_for_a_while() {
 }
 
 #[test]
-fn silent_owner_is_not_asked_to_coordinate_the_read_that_waits_for_it() {
+fn fallback_read_avoids_the_silent_replica() {
     let setup = Setup::new(Duration::from_millis(250));
     setup.set([Owner::IsSilent, Owner::Has(1), Owner::Has(1)]);
     let is_direct_to_silent =
@@ -182,7 +182,7 @@ fn silent_owner_is_not_asked_to_coordinate_the_read_that_waits_for_it() {
 }
 
 #[test]
-fn late_answers_of_the_owners_still_count() {
+fn late_replies_from_replicas_still_count() {
     let setup = Setup::new(Duration::from_millis(20));
     setup.set([Owner::IsSlow; 3]);
     assert_eq!(read(setup.client.get("ignored")).values(), ["direct"]);

@@ -7,7 +7,7 @@ use starling::protocol::wire::insert::{Inserted, Insertion};
 use super::*;
 
 #[test]
-fn insert_with_an_unknown_outcome_is_repeated_as_the_same_operation() {
+fn insert_with_an_unknown_outcome_is_retried_as_the_same_operation() {
     let store = ScriptedStore::default();
     let cluster = Cluster::start(3, move |_, frame| {
         let Request::Insert(insert) = &frame.request else { return Reaction::Answer(store.answer(frame)) };

@@ -170,7 +170,7 @@ fn unknown_write_reports_known_dot_and_acks() {
 }
 
 #[test]
-fn without_waiting_for_owners_each_node_is_tried_once() {
+fn each_node_is_tried_once_when_not_waiting_for_replicas() {
     let cluster = Cluster::start(3, |_, frame| match &frame.request {
         Request::Read(_) => Reaction::Answer(refused(Code::Unavailable, "n4 and n5 cannot be reached")),
         _ => Reaction::Answer(not_applied(Code::Unavailable)),
@@ -187,7 +187,7 @@ fn without_waiting_for_owners_each_node_is_tried_once() {
 }
 
 #[test]
-fn sent_write_is_awaited_even_if_owners_are_missing() {
+fn sent_write_is_awaited_even_if_replicas_are_missing() {
     let cluster = Cluster::start(3, |_, frame| match write_of(frame).attempt {
         1 => Reaction::Later(Duration::from_millis(2_200), committed(1)),
         _ => Reaction::Answer(not_applied(Code::Unavailable)),
@@ -201,7 +201,7 @@ fn sent_write_is_awaited_even_if_owners_are_missing() {
 }
 
 #[test]
-fn silent_node_is_awaited_briefly_if_owners_are_missing() {
+fn silent_node_is_awaited_briefly_if_replicas_are_missing() {
     let cluster = Cluster::start(3, |_, frame| match &frame.request {
         Request::Write(Write { attempt: 1, .. }) => Reaction::Silence,
         _ => Reaction::Answer(not_applied(Code::Unavailable)),
@@ -219,7 +219,7 @@ fn silent_node_is_awaited_briefly_if_owners_are_missing() {
 }
 
 #[test]
-fn late_answer_of_a_silent_coordinator_counts() {
+fn late_response_from_a_silent_coordinator_counts() {
     let cluster = Cluster::start(3, |_, frame| match write_of(frame).attempt {
         1 => Reaction::Later(Duration::from_secs(2), committed(1)),
         _ => Reaction::Silence,
@@ -236,7 +236,7 @@ fn late_answer_of_a_silent_coordinator_counts() {
 }
 
 #[test]
-fn request_ends_at_its_deadline() {
+fn request_times_out_at_its_deadline() {
     let cluster = Cluster::start(3, |_, _| Reaction::Silence);
     let client = cluster.dialled_client(cluster.options());
     let Err(ReadError::Unavailable(problem)) = block_on(client.get("k").deadline(SHORT).into_future()) else {
@@ -275,7 +275,7 @@ fn oversized_value_is_refused_without_closing_the_connection() {
 }
 
 #[test]
-fn writes_beyond_what_a_slow_cluster_takes_are_never_sent_and_not_applied() {
+fn throttled_writes_are_never_sent_and_report_not_applied() {
     let cluster = Cluster::start(3, |_, _| Reaction::Silence);
     let client = cluster.client();
     block_on(async {
@@ -295,7 +295,7 @@ fn writes_beyond_what_a_slow_cluster_takes_are_never_sent_and_not_applied() {
 }
 
 #[test]
-fn only_increments_below_all_replicas_default_to_a_sloppy_quorum() {
+fn only_increments_with_w_below_n_default_to_a_sloppy_quorum() {
     let store = ScriptedStore::default();
     let cluster = Cluster::start(3, move |_, frame| Reaction::Answer(store.answer(frame)));
     let client = cluster.client();

@@ -44,7 +44,7 @@ fn read_is_retried_while_the_key_is_unavailable() {
 }
 
 #[test]
-fn slow_read_is_hedged_and_the_first_answer_wins() {
+fn slow_read_is_hedged_and_the_first_response_wins() {
     let slow: Arc<AtomicUsize> = Arc::new(AtomicUsize::new(usize::MAX));
     let slow_node = Arc::clone(&slow);
     let cluster = Cluster::start(3, move |node, _| {
@@ -72,7 +72,7 @@ fn slow_read_is_hedged_and_the_first_answer_wins() {
 }
 
 #[test]
-fn many_requests_share_a_connection_and_a_dropped_one_harms_none() {
+fn dropping_a_request_does_not_affect_others_on_its_connection() {
     let cluster = Cluster::start(1, |_, frame| match &frame.request {
         Request::Read(read) if read.key.starts_with(b"slow") => Reaction::Silence,
         Request::Read(read) => {
@@ -108,7 +108,7 @@ fn many_requests_share_a_connection_and_a_dropped_one_harms_none() {
 }
 
 #[test]
-fn listing_without_a_key_so_far_returns_the_place_that_it_has_reached() {
+fn listing_that_times_out_without_keys_returns_its_cursor() {
     let cluster = Cluster::start(3, |_, frame| match &frame.request {
         Request::ListKeys(ask) if ask.range.from.is_empty() => {
             Reaction::Answer(Answer::Keys(ListedKeys { through: Some("m".into()), ..ListedKeys::default() }))

@@ -89,7 +89,7 @@ async fn read_until_direct(client: &Client, check: impl Fn(Reading)) {
 }
 
 #[test]
-fn direct_reads_never_show_what_a_stale_owner_has() {
+fn direct_reads_never_return_values_from_a_stale_replica() {
     block_on(async {
         let dir = tempfile::tempdir().unwrap();
         let authority = Authority::create("test").unwrap();

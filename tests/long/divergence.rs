@@ -121,7 +121,7 @@ fn tell(what: &str, all: &[Done], is_put: bool, windows: [(Instant, Instant); 2]
 }
 
 #[test]
-fn restarted_node_becomes_equal_under_load() {
+fn restarted_node_converges_under_load() {
     let lab = TestLab::start(3);
     let client = lab.client();
     let began = Instant::now();

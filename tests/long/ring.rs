@@ -145,7 +145,7 @@ fn growing_and_shrinking_a_cluster_step_by_step() {
 /// the minimum. Excess movement is measured relative to all data, since the minimum itself can be close to
 /// zero.
 #[test]
-fn no_membership_makes_a_change_costly() {
+fn data_movement_is_near_minimal_for_random_memberships() {
     let (mut excess_worst, mut excess_sum, mut overload_worst) = (0.0_f64, 0.0, 0.0_f64);
     let seeds = 600;
     for seed in 0..seeds {

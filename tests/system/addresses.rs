@@ -108,7 +108,7 @@ fn node_is_reached_at_another_address_when_the_first_is_lost() {
 }
 
 #[test]
-fn founders_with_the_same_name_are_reported_by_all_waiting_nodes() {
+fn initial_members_with_the_same_name_are_reported_by_all_waiting_nodes() {
     let place = Place::new();
     let addresses = [free_address_text(), free_address_text(), free_address_text()];
     let nodes: Vec<Node> = ["n1", "n2", "n1"]
@@ -128,7 +128,7 @@ fn founders_with_the_same_name_are_reported_by_all_waiting_nodes() {
 }
 
 #[test]
-fn founders_that_cannot_reach_each_other_are_reported() {
+fn initial_members_that_cannot_reach_each_other_are_reported() {
     let place = Place::new();
     let addresses = [free_address_text(), free_address_text(), free_address_text()];
     let [one, two, three] = &addresses;
@@ -174,7 +174,7 @@ fn node_and_client_ignore_an_unresolved_seed_if_they_have_others() {
 }
 
 #[test]
-fn node_with_only_unresolved_seeds_founds_no_cluster() {
+fn node_with_only_unresolved_seeds_does_not_bootstrap() {
     let place = Place::new();
     let (own, data) = (free_address_text(), place.text("data"));
     let seed = ["--seed", "no-such-host.invalid:7400"];

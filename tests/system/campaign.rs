@@ -99,7 +99,7 @@ fn no_seed_breaks_an_invariant() {
 
 /// Members join, leave and change weight while nodes crash, disks are lost and the network partitions.
 #[test]
-fn requests_go_on_through_versions_of_the_ring() {
+fn invariants_hold_during_ring_changes() {
     let kinds = [
         "ring",
         "crash",

@@ -450,7 +450,7 @@ fn node_that_cannot_start_says_why() {
 }
 
 #[test]
-fn only_certificates_of_the_cluster_authority_are_accepted() {
+fn only_certificates_from_the_cluster_ca_are_accepted() {
     let place = Place::new();
     let (authority, certs) = (place.text("authority"), place.text("certs"));
     place.run(&["cert", "authority", "--dir", &authority, "--name", "prod"]).ok();

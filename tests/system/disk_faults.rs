@@ -83,7 +83,7 @@ fn sync_failure_that_sled_only_logs_stops_the_node() {
 }
 
 #[test]
-fn node_leaves_the_last_inodes_alone_and_recovers_when_there_are_more() {
+fn node_keeps_an_inode_reserve_and_recovers_when_inodes_are_freed() {
     let mut target = FaultyNode::new("");
     let value = target.place.write("value", &[b'v'; 40_000]);
     target.place.write("inodes", b"500");

@@ -226,7 +226,7 @@ fn resumed_import_skips_only_loaded_records() {
 }
 
 #[test]
-fn import_ends_when_the_cluster_accepts_nothing() {
+fn import_stops_when_the_cluster_accepts_no_writes() {
     let test = ImportTest::new();
     let lines: String = (0..10_000).map(|n| format!("k{n}\tv\n")).collect();
     let mut child = test
@@ -279,7 +279,7 @@ fn interrupted_import_prints_its_summary() {
 }
 
 #[test]
-fn new_keys_go_in_bulk_and_no_key_gets_a_sibling() {
+fn new_keys_are_bulk_inserted_and_no_key_gets_a_sibling() {
     let test = ImportTest::new();
     let run = |arguments: &[&str]| test.place.run(&[arguments, &["--connect", &test.address]].concat()).ok();
     for (key, value) in [("k1", "old"), ("k2", "v"), ("k3", "deleted")] {

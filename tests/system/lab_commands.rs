@@ -49,7 +49,7 @@ impl Drop for Detached<'_> {
 }
 
 #[test]
-fn lab_runs_commands_from_standard_input_and_ends_with_it() {
+fn lab_runs_commands_from_stdin_and_exits_at_eof() {
     let place = Place::new();
     let dir = place.text("lab");
     let script = "# a comment\nput k 'v 1'\nget k\nstatus\nring k\nmembers n2\nhelp\nstop\n";
@@ -154,7 +154,7 @@ fn faults_survive_restarts_and_pauses() {
 }
 
 #[test]
-fn file_of_a_put_is_looked_for_where_the_command_runs() {
+fn put_resolves_its_file_against_the_callers_directory() {
     let place = Place::new();
     let lab = Detached::start(&place, "1");
     place.write("value", b"from a file");
@@ -193,7 +193,7 @@ fn command_to_a_suspended_lab_times_out() {
 }
 
 #[test]
-fn signal_stops_a_lab_in_good_order() {
+fn signal_stops_a_lab_gracefully() {
     let place = Place::new();
     let dir = place.text("lab");
     let mut child = place
@@ -229,7 +229,7 @@ fn taken_port_is_replaced() {
 }
 
 #[test]
-fn lab_restarts_nodes_after_its_program_was_replaced() {
+fn lab_restarts_nodes_after_its_binary_was_replaced() {
     let place = Place::new();
     let (program, dir) = (place.path("starling"), place.text("lab"));
     // A file that this process has open for writing is inherited by the children of other tests, and cannot be run meanwhile.

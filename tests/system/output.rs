@@ -84,7 +84,7 @@ fn unread(command: &mut Command, out: bool, err: bool) -> Option<i32> {
 }
 
 #[test]
-fn commands_with_closed_output_end_without_a_panic() {
+fn commands_with_closed_output_exit_without_a_panic() {
     /// The exit code of a panic.
     const PANIC: i32 = 101;
     let place = Place::new();
@@ -105,7 +105,7 @@ fn commands_with_closed_output_end_without_a_panic() {
 }
 
 #[test]
-fn lab_with_closed_output_ends_and_removes_its_directory() {
+fn lab_with_closed_output_exits_and_removes_its_directory() {
     let place = Place::new();
     let temporary = place.path("temporary");
     std::fs::create_dir(&temporary).unwrap();

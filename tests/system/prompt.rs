@@ -26,7 +26,7 @@ fn leaves_nothing(place: &Place, children: &[u64]) {
 }
 
 #[test]
-fn terminal_is_restored_however_a_lab_is_left() {
+fn terminal_is_restored_however_the_user_quits_a_lab() {
     let place = Place::new();
     for leave in ["stop\r", "exit\r", "QUIT\r", CTRL_D] {
         let mut lab = lab(&place);
@@ -159,7 +159,7 @@ fn terminal_is_restored_when_a_signal_or_command_ends_the_lab() {
 }
 
 #[test]
-fn lab_survives_resizing_and_ends_when_the_window_is_closed() {
+fn lab_survives_resizing_and_exits_when_the_window_is_closed() {
     let place = Place::new();
     let mut lab = lab(&place);
     lab.see("lab> ");
@@ -194,7 +194,7 @@ fn input_typed_or_pasted_ahead_is_kept() {
 }
 
 #[test]
-fn terminal_is_restored_however_a_shell_is_left() {
+fn terminal_is_restored_however_the_user_quits_a_shell() {
     let place = Place::new();
     let (_node, address) = place.lone_node();
     let shell = |place: &Place| AtTerminal::run(place, &["shell", "--connect", &address]);

@@ -7,7 +7,7 @@ use nix::unistd::Pid;
 use starling::client::Level;
 
 #[test]
-fn newcomers_take_over_their_share_and_no_request_fails_for_it() {
+fn new_nodes_acquire_their_slots_without_failed_requests() {
     let mut cluster = Cluster::found();
     let client = cluster.client();
     let writers = Writers::start(&client);
@@ -27,7 +27,7 @@ fn newcomers_take_over_their_share_and_no_request_fails_for_it() {
 }
 
 #[test]
-fn join_survives_kill_9_of_the_newcomer_and_of_a_founder() {
+fn join_survives_kill_9_of_the_new_node_and_an_initial_member() {
     let mut cluster = Cluster::found();
     let client = cluster.client();
     let writers = Writers::start(&client);
@@ -41,7 +41,7 @@ fn join_survives_kill_9_of_the_newcomer_and_of_a_founder() {
 }
 
 #[test]
-fn member_that_joined_later_recovers_from_a_lost_disk_and_the_ring_goes_on_changing() {
+fn joined_member_recovers_from_a_lost_disk_and_ring_changes_continue() {
     let mut cluster = Cluster::found();
     let client = cluster.client();
     cluster.add();
@@ -70,7 +70,7 @@ fn member_that_joined_later_recovers_from_a_lost_disk_and_the_ring_goes_on_chang
 }
 
 #[test]
-fn member_that_leaves_hands_over_its_data_and_ends() {
+fn leaving_member_hands_off_its_data_and_exits() {
     let mut cluster = Cluster::found();
     let client = cluster.client();
     cluster.add();
@@ -147,7 +147,7 @@ fn lost_member_is_removed_and_another_one_replaced() {
 }
 
 #[test]
-fn cluster_of_one_gets_a_second_member_by_command_and_loses_it_again() {
+fn single_node_cluster_adds_and_removes_a_second_member_by_command() {
     let mut cluster = Cluster::of(1);
     let client = cluster.client();
     let keys = write_keys(&client, 100, Level::Majority);
@@ -171,7 +171,7 @@ fn cluster_of_one_gets_a_second_member_by_command_and_loses_it_again() {
 }
 
 #[test]
-fn last_member_goes_on_alone_when_all_others_are_given_up() {
+fn last_member_continues_after_all_others_are_force_removed() {
     let mut cluster = Cluster::found();
     let keys = write_keys(&cluster.client(), 200, Level::All);
     for lost in [1, 2] {

@@ -131,7 +131,7 @@ fn scenarios_hold_on_real_processes() {
 }
 
 #[test]
-fn exit_code_tells_the_result_of_a_scenario() {
+fn exit_code_reports_the_result_of_a_scenario() {
     let place = Place::new();
     let good = place.write("good", b"nodes 3\nat 1s put k v\nexpect committed\n");
     let ran = place.run(&["sim", "--scenario", &good]).ok();

@@ -162,7 +162,7 @@ impl Drop for Shell {
 }
 
 #[test]
-fn the_commands_of_the_tutorial_print_what_it_shows() {
+fn tutorial_commands_print_the_documented_output() {
     let steps = steps(include_str!("../../docs/tutorial.md"));
     assert!(steps.len() > 30, "only {} commands found: the test would prove nothing", steps.len());
     let mut shell = Shell::new();
@@ -270,7 +270,7 @@ fn import_and_kill(lab: &Lab, index: &BTreeMap<String, String>) -> Value {
 /// and two of their three replicas on the small side of a partition must be served on the side with a
 /// majority of their replicas, and only there.
 #[test]
-fn an_import_survives_a_kill_and_each_key_is_served_on_the_side_of_its_majority() {
+fn import_survives_a_kill_and_each_key_is_served_on_its_majority_side() {
     let lab = Lab::start();
     let index = index();
     let summary = import_and_kill(&lab, &index);

@@ -9,7 +9,7 @@ fn node_with_faults(name: &str, seed: u64) -> (Endpoint, Arc<Faults>) {
 }
 
 #[test]
-fn no_frame_is_lost_when_a_cut_heals_within_the_idle_timeout() {
+fn no_frame_is_lost_when_a_partition_heals_within_the_idle_timeout() {
     run(async {
         let ((a, faults), b) = (node_with_faults("n1", 1), node("n2"));
         let (mut dialled, accepted) = connect_pair(&a, &b, Protocol::Peer).await;
@@ -38,7 +38,7 @@ fn no_frame_is_lost_when_a_cut_heals_within_the_idle_timeout() {
 }
 
 #[test]
-fn one_way_cut_closes_the_link_after_the_idle_timeout() {
+fn one_way_partition_closes_the_link_after_the_idle_timeout() {
     run(async {
         let faults = Arc::new(Faults::new(Rng::from_number(1)));
         let options = EndpointOptions {
@@ -56,7 +56,7 @@ fn one_way_cut_closes_the_link_after_the_idle_timeout() {
 }
 
 #[test]
-fn only_the_restarted_node_resets_links_of_its_killed_process() {
+fn stateless_reset_requires_the_same_secret() {
     run(async {
         let faults = Arc::new(Faults::new(Rng::from_number(1)));
         let with = |secret| EndpointOptions {

@@ -406,7 +406,7 @@ fn connect_fails_after_the_timeout_when_no_node_answers() {
 }
 
 #[test]
-fn certificates_of_another_authority_are_rejected_by_both_sides() {
+fn certificates_from_another_ca_are_rejected_by_both_sides() {
     run(async {
         let server = node("n1");
         // This client does not trust the server's certificate.

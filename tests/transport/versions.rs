@@ -5,7 +5,7 @@ use starling::protocol::wire::envelope::ProtocolVersion;
 use super::*;
 
 #[test]
-fn links_have_the_newest_version_of_both_sides() {
+fn links_negotiate_the_newest_common_version() {
     run(async {
         let up_to = |newest_version| EndpointOptions { newest_version, ..EndpointOptions::default() };
         let (old, new) = (ProtocolVersion::V1, ProtocolVersion::V2);

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn file_is_read_as_editors_save_it_and_errors_reveal_nothing() {
+    fn parser_tolerates_bom_and_whitespace_and_errors_leak_no_secret() {
         let text = format!("\u{feff}# new\r\n {} \r\n\r\nFounding", "aB".repeat(32));
         assert_eq!(parse(&text), Ok(vec![Some(ClusterSecret::new([0xab; 32])), None]));
         for (text, why) in [("", "0 secrets"), (&"ab".repeat(31), "line 1"), (&"ü".repeat(32), "line 1")] {

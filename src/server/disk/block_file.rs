@@ -233,7 +233,7 @@ mod tests {
     use crate::protocol::rng::Rng;
 
     #[test]
-    fn changed_address_is_refused_or_encodes_to_its_bytes() {
+    fn mutated_address_is_rejected_or_round_trips() {
         let address = Address { offset: 0x100, length: 0x203, checksum: 0x0807_0605_0403_0201 };
         let good = address.encode();
         assert_eq!(good, *b"\xfd\0\x01\0\0\0\0\0\0\x03\x02\0\0\x01\x02\x03\x04\x05\x06\x07\x08");

@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn raised_format_survives_and_never_falls() {
+    fn format_version_persists_and_never_decreases() {
         let folder = tempfile::tempdir().unwrap();
         let mut directory = Directory::open(folder.path()).unwrap();
         let log = directory.log;

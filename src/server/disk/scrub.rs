@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn piece_has_at_least_one_slot() {
+    fn scrub_step_covers_at_least_one_slot() {
         let scrub = Scrub::new(true, 1, Instant::now());
         let (first, last) = scrub.next_piece(u64::MAX).unwrap();
         assert_eq!((first.get(), last.get()), (0, 0));

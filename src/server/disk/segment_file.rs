@@ -130,7 +130,7 @@ mod tests {
     use crate::protocol::rng::Rng;
 
     #[test]
-    fn pieces_of_any_length_follow_each_other_in_a_recycled_file() {
+    fn appends_of_any_length_are_contiguous_in_a_recycled_file() {
         let (recycled, mut rng) = (tempfile::NamedTempFile::new().unwrap(), Rng::from_number(1));
         std::fs::write(&recycled, [0xff; 10_001]).unwrap();
         let mut file = SegmentFile::new(recycled.reopen().unwrap(), 300_001).unwrap();
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn write_that_the_device_takes_for_misaligned_goes_through_the_page_cache() {
+    fn write_rejected_as_misaligned_falls_back_to_the_page_cache() {
         let named = tempfile::NamedTempFile::new().unwrap();
         let mut file = SegmentFile::new(named.reopen().unwrap(), 1).unwrap();
         write(&file.file, &mut file.is_direct, b"odd", 1).unwrap();

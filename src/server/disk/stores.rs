@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_current_file_is_detected() {
+    fn corrupt_current_file_is_detected() {
         let folder = tempfile::tempdir().unwrap();
         let stores = Stores::new(folder.path(), LogId(5));
         stores.set_current(StoreNumber(12)).unwrap();

@@ -245,7 +245,7 @@ fn updates_are_refused_while_the_backlog_exceeds_its_limit() {
 }
 
 #[test]
-fn a_store_that_lost_records_is_found_out_slot_by_slot() {
+fn lost_records_are_detected_per_slot() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = open(folder.path());
     for number in 0..200 {
@@ -277,12 +277,12 @@ fn a_store_that_lost_records_is_found_out_slot_by_slot() {
 /// sled opens most corrupt files without an error but with some or all keys missing, and fails to open the
 /// rest.
 #[test]
-fn store_damage_affects_only_the_damaged_slots() {
+fn store_corruption_affects_only_the_corrupt_slots() {
     check_store_damage(0, "store/db", 30, Some(100));
 }
 
 #[test]
-fn damage_of_blocks_or_their_addresses_affects_only_their_slots() {
+fn corrupt_blocks_or_addresses_affect_only_their_slots() {
     check_store_damage(1, "store/blocks", 12, Some(13));
     // The addresses of all these records fit in a few sled pages.
     check_store_damage(1, "store/db", 6, None);
@@ -356,7 +356,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn open_fails_when_store_is_missing_or_log_is_damaged() {
+fn open_fails_when_store_is_missing_or_log_is_corrupt() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = open(folder.path());
     for number in 0..50 {
@@ -599,7 +599,7 @@ fn store_files_are_rewritten_at_the_first_start_after_a_disk_failure() {
 
 /// This happens after corruption that inspection cannot detect, such as a page that sled itself has lost.
 #[test]
-fn store_that_failed_on_its_contents_is_salvaged_at_the_next_start() {
+fn store_that_failed_from_corruption_is_salvaged_at_the_next_start() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = open(folder.path());
     for number in 0..300 {
@@ -644,7 +644,7 @@ fn corrupt_store_is_kept_unless_the_copy_is_complete() {
 }
 
 #[test]
-fn damaged_store_without_its_log_is_not_changed() {
+fn corrupt_store_without_its_log_is_not_changed() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = open(folder.path());
     for number in 0..300 {

@@ -41,7 +41,7 @@ fn panic_in_handle_fails_the_node_and_blocks_further_inputs() {
 }
 
 #[test]
-fn sleeping_timer_does_not_keep_the_driver_alive_and_ends_with_it() {
+fn sleeping_timer_does_not_keep_the_driver_alive_and_exits_with_it() {
     let folder = tempfile::tempdir().unwrap();
     let driver = driver(&folder);
     let weak = Arc::downgrade(&driver);

@@ -46,7 +46,7 @@ fn link_serials_are_never_reused() {
 }
 
 #[test]
-fn both_nodes_keep_the_link_opened_by_the_lower_id_unless_it_was_given_up() {
+fn both_nodes_keep_the_link_opened_by_the_lower_id_unless_it_was_abandoned() {
     async_std::task::block_on(async {
         let (here, _there, dialled, _accepted) = linked(2).await;
         let kept = |own: u64, old: (u64, u64), new: (u64, u64), later: Duration| {
@@ -155,7 +155,7 @@ fn refusing_endpoint_gives_the_reason_and_keeps_open_links() {
 }
 
 #[test]
-fn superfluous_link_is_used_when_the_other_one_is_lost() {
+fn redundant_link_takes_over_when_the_active_link_is_lost() {
     async_std::task::block_on(async {
         let (here, _there, dialled, _accepted) = linked(2).await;
         let peers = Peers::new(here, Clock::start());

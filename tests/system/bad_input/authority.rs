@@ -17,7 +17,7 @@ async fn dial(credentials: &Credentials, to: SocketAddr, protocol: Protocol) -> 
 }
 
 #[test]
-fn node_of_another_authority_cannot_join() {
+fn node_from_another_ca_cannot_join() {
     let mut target = TestNode::start();
     // A different configuration directory, and therefore a different development CA.
     let elsewhere = Place::new();
@@ -31,7 +31,7 @@ fn node_of_another_authority_cannot_join() {
 }
 
 #[test]
-fn client_of_another_authority_is_refused() {
+fn client_from_another_ca_is_refused() {
     let mut target = TestNode::start();
     let elsewhere = Place::new();
     let get = elsewhere.run(&["get", "kept", "--connect", &target.address]);

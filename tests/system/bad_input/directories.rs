@@ -21,7 +21,7 @@ fn segment(target: &TestNode) -> PathBuf {
 }
 
 #[test]
-fn start_fails_on_a_damaged_directory_without_changing_it() {
+fn start_fails_on_a_corrupt_directory_without_changing_it() {
     let cases: [Case; 6] = [
         ("the head of the first group", segment, |bytes| bytes[9] ^= 1, "the log"),
         ("a length in it", segment, |bytes| bytes[33] ^= 0x40, "the log"),

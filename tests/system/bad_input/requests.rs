@@ -65,7 +65,7 @@ fn context_of_another_key_is_refused() {
 }
 
 #[test]
-fn context_with_any_damaged_byte_is_refused() {
+fn context_with_any_corrupt_byte_is_refused() {
     let mut target = TestNode::start();
     let client = target.client();
     let seen = block_on(client.get("kept").into_future()).unwrap().into_context();

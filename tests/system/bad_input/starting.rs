@@ -146,7 +146,7 @@ fn node_reports_an_unreachable_seed_and_waits_for_it() {
 }
 
 #[test]
-fn surplus_founder_is_told_to_start_without_found() {
+fn extra_initial_member_is_told_to_drop_the_bootstrap_flag() {
     let place = Place::new();
     let (one, two) = (free_address_text(), free_address_text());
     let found = |name: &str, listen: &str, seed: &str| {

@@ -226,7 +226,7 @@ async fn send_unknown(link: &mut Link, known: &[u8], is_last: impl Fn(&[u8]) -> 
 }
 
 #[test]
-fn request_of_a_later_version_is_refused_by_itself() {
+fn unknown_request_is_rejected_without_closing_the_connection() {
     let mut target = TestNode::start();
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let endpoint =
@@ -252,7 +252,7 @@ fn request_of_a_later_version_is_refused_by_itself() {
 }
 
 #[test]
-fn message_of_a_later_version_is_refused_by_itself() {
+fn unknown_peer_message_is_rejected_without_closing_the_link() {
     let mut target = TestNode::start();
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let peer = target.authority().issue_node("starling", "n2").unwrap().credentials().unwrap();

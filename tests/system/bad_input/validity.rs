@@ -139,7 +139,7 @@ fn node_warns_before_its_certificate_expires() {
 }
 
 #[test]
-fn links_outlive_an_expired_certificate_but_no_new_ones_open() {
+fn expired_certificate_keeps_open_links_but_blocks_new_links() {
     /// Long enough to open all links. The test then waits for it to expire.
     const SOON: ValidityPeriod = (-DAY, 10);
     let (valid_authority, expiring_authority) =

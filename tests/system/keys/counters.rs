@@ -24,7 +24,7 @@ fn visits(cluster: &Cluster, options: &[&str]) -> i64 {
 }
 
 #[test]
-fn sum_is_exact_although_nodes_are_killed_under_many_clients() {
+fn concurrent_increments_sum_exactly_while_nodes_are_killed() {
     const CLIENTS: usize = 6;
     const ADDITIONS: usize = 500;
     let mut cluster = Cluster::found();
@@ -67,7 +67,7 @@ fn sum_is_exact_although_nodes_are_killed_under_many_clients() {
 }
 
 #[test]
-fn nothing_is_added_while_a_node_of_the_first_version_is_there() {
+fn increments_are_rejected_while_an_old_node_is_connected() {
     let cluster = Cluster::of(1);
     let old = cluster.connect_outdated_node();
     let increment = ["increment", "visits"];
@@ -81,7 +81,7 @@ fn nothing_is_added_while_a_node_of_the_first_version_is_there() {
 }
 
 #[test]
-fn counter_is_a_number_for_every_other_command() {
+fn other_commands_treat_a_counter_as_a_number() {
     let cluster = Cluster::of(1);
     run(&cluster, &["put", "visits", "40"]).ok();
     let increment = run(&cluster, &["increment", "visits", "2"]).ok();

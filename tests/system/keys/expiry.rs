@@ -13,7 +13,7 @@ fn values(cluster: &Cluster, key: &str) -> usize {
 }
 
 #[test]
-fn value_expires_on_every_node_also_on_one_that_was_killed() {
+fn value_expires_on_every_node_including_a_killed_node() {
     let mut cluster = Cluster::found();
     run(&cluster, &["put", "stays", "v"]).ok();
     let format = |cluster: &Cluster| std::fs::read_to_string(cluster.place.path("n1/format")).unwrap();
@@ -33,7 +33,7 @@ fn value_expires_on_every_node_also_on_one_that_was_killed() {
 }
 
 #[test]
-fn nothing_expires_while_a_node_of_the_first_version_is_there() {
+fn ttl_is_rejected_while_an_old_node_is_connected() {
     let cluster = Cluster::of(1);
     let old = cluster.connect_outdated_node();
     let put = ["put", "k", "v", "--ttl", "1h"];

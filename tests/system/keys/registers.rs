@@ -37,7 +37,7 @@ async fn count(client: Client, additions: u64) -> (u64, u64) {
 }
 
 #[test]
-fn no_change_is_lost_although_nodes_are_killed_under_several_clients() {
+fn concurrent_cas_loses_no_update_while_nodes_are_killed() {
     const CLIENTS: u64 = 4;
     const ADDITIONS: u64 = 250;
     let mut cluster = Cluster::found();
@@ -63,7 +63,7 @@ fn no_change_is_lost_although_nodes_are_killed_under_several_clients() {
 }
 
 #[test]
-fn conditions_decide_and_from_then_on_plain_writes_replace_only_what_was_read() {
+fn conditions_are_enforced_and_registers_reject_stale_plain_writes() {
     let cluster = Cluster::of(1);
     run(&cluster, &["put", "plain", "old"]).ok();
     let refused = run(&cluster, &["put", "plain", "new", "--if-absent"]).failed(4, "not done");
@@ -127,7 +127,7 @@ fn conditions_decide_and_from_then_on_plain_writes_replace_only_what_was_read() 
 }
 
 #[test]
-fn commands_under_one_lease_run_one_after_the_other() {
+fn commands_under_one_lease_run_sequentially() {
     let cluster = Cluster::found();
     let log = cluster.place.text("log");
     let script =
@@ -171,7 +171,7 @@ fn commands_under_one_lease_run_one_after_the_other() {
 }
 
 #[test]
-fn command_ends_with_its_lease_when_the_cluster_is_gone() {
+fn command_is_stopped_when_its_lease_cannot_be_renewed() {
     let mut cluster = Cluster::of(1);
     let log = cluster.place.text("log");
     let addresses = cluster.addresses.join(",");

@@ -27,7 +27,7 @@ fn contents(client: &Client) -> BTreeMap<Bytes, (Vec<Bytes>, Option<SystemTime>)
 }
 
 #[test]
-fn every_record_reaches_a_cluster_of_another_size_despite_writes_and_kills() {
+fn backup_restores_fully_to_a_different_cluster_size_despite_writes_and_kills() {
     let (source, target, place) = (TestLab::start(3), TestLab::start(2), Place::new());
     let (client, dir) = (source.client(), &place.text("backups"));
     let plain = (0..4_000).map(|number| client.put_blind(format!("k{number}"), format!("v{number}")));
@@ -91,7 +91,7 @@ fn every_record_reaches_a_cluster_of_another_size_despite_writes_and_kills() {
 }
 
 #[test]
-fn restore_goes_back_to_any_backup_only_as_far_as_told_and_refuses_damage() {
+fn restore_rolls_back_only_as_requested_and_rejects_corrupt_backups() {
     let cluster = Cluster::start(1, "");
     let client = cluster.client();
     let set = |key, value: Option<&'static str>| drop(wait(client.update(key, |_| value)).unwrap());

@@ -19,7 +19,7 @@ fn output(program: &str, arguments: &[&str]) -> String {
 }
 
 #[test]
-fn python_speaks_http3_on_the_port_of_the_node() {
+fn python_speaks_http3_on_the_node_port() {
     let imports = "import aioquic, curl_cffi, openapi_spec_validator";
     if is_installed(&["python3", "-c", imports], "pip install -r tests/system/operations/requirements.txt") {
         let cluster = Cluster::start(1, "");

@@ -55,7 +55,7 @@ fn keys_are_written_read_listed_and_deleted() {
 }
 
 #[test]
-fn of_rival_conditional_writes_one_is_done() {
+fn exactly_one_competing_conditional_write_succeeds() {
     let cluster = Cluster::start(3, "");
     let put = |node, header, value| cluster.http(node).send("PUT /v1/keys/k?deadline=60s", &[header], value);
     put(0, ("If-Match", "*"), "a").is(412, "condition_failed");
@@ -121,7 +121,7 @@ fn bad_requests_say_why_and_change_nothing() {
 }
 
 #[test]
-fn every_documented_route_checks_its_role_and_a_withdrawn_token_ends_its_watch() {
+fn every_documented_route_checks_its_role_and_revoking_a_token_ends_its_watch() {
     let cluster = Cluster::start(1, "http.public_metrics = false");
     let with =
         |token: Option<&str>| Http { token: token.map(|token| token.trim().to_owned()), ..cluster.http(0) };

@@ -52,7 +52,7 @@ fn authenticated(address: &str, token: &str) -> KeepAlive<TcpStream> {
 }
 
 #[test]
-fn anonymous_connections_make_room_and_authenticated_ones_do_not() {
+fn only_anonymous_connections_are_evicted() {
     let cluster = Cluster::start(1, "http.connections_max = 3");
     let (address, http) = (cluster.address(0, "http"), cluster.http(0));
     let mut first = authenticated(&address, &cluster.token);

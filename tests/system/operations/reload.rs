@@ -19,7 +19,7 @@ fn status_says(cluster: &Cluster, parts: &[&str]) {
 }
 
 #[test]
-fn valid_files_take_effect_and_others_change_nothing() {
+fn reload_applies_valid_files_and_ignores_invalid_files() {
     let cluster = Cluster::start(2, "");
     let put = || cluster.run("put k 12345 --via n1 --deadline 2s");
     cluster.write("n1.toml", "limits.value_bytes_max = 4\ndisk.cache_bytes = 99999999");
@@ -49,7 +49,7 @@ fn valid_files_take_effect_and_others_change_nothing() {
 
 /// Follows the rotation procedure in `docs/certificates.md`.
 #[test]
-fn authority_and_secret_are_replaced_without_a_failed_write() {
+fn ca_and_secret_rotation_causes_no_failed_writes() {
     let cluster = Cluster::start(3, "");
     let (client, forgotten) = (cluster.client(), cluster.client());
     let old_context = wait(forgotten.put_blind("old", "v")).unwrap().context;

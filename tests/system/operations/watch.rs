@@ -104,7 +104,7 @@ fn every_version_is_reported_through_a_kill_a_rolling_restart_and_ring_changes()
 }
 
 #[test]
-fn all_kinds_of_writes_are_reported_and_forgotten_ones_cause_a_reset() {
+fn all_kinds_of_writes_are_reported_and_lost_history_causes_a_reset() {
     let cluster = Cluster::start(1, "disk.history_bytes = 50000");
     let client = cluster.client();
     wait(client.put_blind("k1", "a")).unwrap();

@@ -42,7 +42,7 @@ fn total(client: &Client, name: &str) -> Option<u64> {
 }
 
 #[test]
-fn restarted_node_becomes_equal_without_reads() {
+fn restarted_node_converges_without_reads() {
     let lab = TestLab::start(3);
     let client = lab.client();
     write(&client, 0..BEFORE, "first");

@@ -140,7 +140,7 @@ fn outdated_process_of_a_recovered_node_stops_when_it_resumes() {
 
 /// n3's volume is not mounted, so its process finds an empty directory.
 #[test]
-fn node_without_its_disk_is_no_new_member() {
+fn node_without_its_disk_cannot_join_as_a_new_member() {
     let lab = TestLab::start(3);
     let client = lab.client_via("n1");
     block_on(async { client.put_blind(key(1), "before").w(Level::All).await }).unwrap();

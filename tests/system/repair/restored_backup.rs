@@ -38,7 +38,7 @@ fn lab_with_restored_backup() -> (TestLab, Client) {
 }
 
 #[test]
-fn a_restored_backup_is_found_out_and_the_node_comes_back_from_the_others() {
+fn restored_backup_is_detected_and_rebuilt_from_other_replicas() {
     let (lab, client) = lab_with_restored_backup();
     let before = incarnation_and_generation(&client, "n2").unwrap();
     lab.command("restart n2").ok();
@@ -85,7 +85,7 @@ fn restored_backup_is_detected_right_after_an_acknowledged_write() {
 }
 
 #[test]
-fn backup_from_before_a_recovery_is_given_up_for_the_others_data() {
+fn backup_from_before_a_recovery_is_discarded_and_rebuilt() {
     let lab = TestLab::start(3);
     let client = lab.client_via("n1");
     put(&client, "before");

@@ -41,7 +41,7 @@ fn stop_load(browser: &Browser) {
 }
 
 #[test]
-fn halves_disagree_during_a_cut_and_meet_after_it() {
+fn page_shows_divergence_during_a_partition_and_convergence_after_it() {
     let Some((lab, browser)) = WebLab::in_browser("5") else { return };
     browser.click("#load-switch");
     let key = watch_key(&lab, &browser, "n1", "n2");
@@ -89,7 +89,7 @@ fn halves_disagree_during_a_cut_and_meet_after_it() {
 }
 
 #[test]
-fn nodes_and_links_break_by_clicks_and_keys() {
+fn mouse_and_keyboard_inject_node_and_link_faults() {
     let Some((lab, browser)) = WebLab::in_browser("3") else { return };
     let member = |name: &str, text: &str| browser.sees(&format!("#members [data-node={name}]"), text);
     let text = "--<img src=x onerror=alert(1)> it's #ä";
@@ -141,7 +141,7 @@ fn nodes_and_links_break_by_clicks_and_keys() {
 }
 
 #[test]
-fn page_reports_a_lost_write_a_missing_token_and_the_end_of_the_lab() {
+fn page_reports_a_lost_write_a_missing_token_and_a_stopped_lab() {
     let Some((lab, browser)) = WebLab::in_browser("1") else { return };
     browser.fill("#line", &format!("load on keys=1{ENTER}"));
     browser.sees("#writes", "No acknowledged write lost");

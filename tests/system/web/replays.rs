@@ -7,7 +7,7 @@ use crate::browser::{END, ENTER, RIGHT};
 use crate::program::eventually;
 
 #[test]
-fn tours_play_and_branch_and_seeds_move_along_their_time() {
+fn tours_play_and_branch_and_seed_replays_can_be_navigated() {
     let Some((lab, browser)) = WebLab::in_browser("1") else { return };
     browser.click("#show-tours");
     browser.sees("#tour-list", "Split brain");

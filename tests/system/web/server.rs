@@ -21,7 +21,7 @@ fn send(server: &str, start: &str, headers: &[&str], body: &str) -> String {
 }
 
 #[test]
-fn only_the_own_page_with_the_token_commands_the_lab() {
+fn commands_require_the_same_origin_and_the_token() {
     let lab = WebLab::start("1");
     let (server, token) = lab.address.strip_prefix("http://").unwrap().split_once("/#").unwrap();
     assert!(server.starts_with("127.0.0.1:"));
@@ -52,7 +52,7 @@ fn only_the_own_page_with_the_token_commands_the_lab() {
 }
 
 #[test]
-fn page_is_switched_on_by_a_command_or_in_a_detached_lab() {
+fn page_is_enabled_by_a_command_or_in_a_detached_lab() {
     let place = Place::new();
     let dir = place.text("lab");
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -98,7 +98,7 @@ mod tests {
     use crate::protocol::rng::Rng;
 
     #[test]
-    fn no_space_is_given_twice_or_lost() {
+    fn space_is_never_allocated_twice_or_leaked() {
         for seed in 0..20 {
             let (mut list, mut used, mut rng) = (FreeList::default(), Vec::new(), Rng::from_number(seed));
             for _ in 0..1_000 {

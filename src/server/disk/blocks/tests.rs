@@ -59,7 +59,7 @@ fn contents(map: &CrashingMap) -> Contents {
 }
 
 #[test]
-fn every_key_has_its_old_or_new_value_wherever_a_crash_comes() {
+fn every_key_has_its_old_or_new_value_at_every_crash_point() {
     const KEYS: u8 = 40;
     let mut steps_with_shadowed = 0;
     for seed in 0..100 {
@@ -109,7 +109,7 @@ fn block_is_split_in_the_middle_and_a_large_entry_stays_alone() {
 }
 
 #[test]
-fn changed_bytes_are_refused_or_decode_to_what_encodes_to_them() {
+fn mutated_block_is_rejected_or_round_trips() {
     let good = encode(&[(b"a", b"xy"), (b"b", b""), (b"c", b"z")]);
     assert_eq!(*good, *b"\xfe\x01\0\x02\0axy\x01\0\0\0b\x01\0\x01\0cz");
     assert_eq!(decode(b"d", &good), Err(DamagedBlock));

@@ -50,7 +50,7 @@ fn group_larger_than_a_segment_gets_its_own_segment() {
 }
 
 #[test]
-fn freed_segments_are_recycled_and_what_they_held_never_comes_back() {
+fn recycled_segments_never_replay_their_old_entries() {
     let folder = tempfile::tempdir().unwrap();
     let (mut log, _) = open(folder.path()).unwrap();
     (1..=12).for_each(|lsn| append(&mut log, lsn, 300_000));
@@ -116,7 +116,7 @@ fn new_spare_keeps_pace_with_the_log_and_becomes_its_next_segment() {
 }
 
 #[test]
-fn log_goes_on_without_a_new_spare_that_fails_and_tries_again_in_its_next_segment() {
+fn failed_spare_preallocation_is_retried_in_the_next_segment() {
     let folder = tempfile::tempdir().unwrap();
     let spare = folder.path().join(NEW_SPARE);
     let (mut log, _) = open(folder.path()).unwrap();
@@ -130,7 +130,7 @@ fn log_goes_on_without_a_new_spare_that_fails_and_tries_again_in_its_next_segmen
 }
 
 #[test]
-fn a_torn_tail_is_cut_and_the_log_goes_on_behind_it() {
+fn torn_tail_is_truncated_and_appends_continue() {
     let folder = tempfile::tempdir().unwrap();
     let (mut log, _) = open(folder.path()).unwrap();
     append(&mut log, 1, 100);

@@ -17,7 +17,7 @@ fn sled_store_satisfies_the_store_contract() {
 }
 
 #[test]
-fn scan_misses_no_record_of_blocks_that_are_split_under_it() {
+fn scan_returns_every_record_while_blocks_split() {
     let folder = tempfile::tempdir().unwrap();
     let mut writer = SledStore::open(folder.path(), 8 << 20, 1).unwrap();
     writer.set_format(block_file::FORMAT);
@@ -59,7 +59,7 @@ fn open_with_blocks(folder: &Path) -> SledStore {
 }
 
 #[test]
-fn scan_goes_on_when_the_space_of_its_blocks_is_reused() {
+fn scan_survives_reuse_of_block_file_space() {
     let folder = tempfile::tempdir().unwrap();
     let mut writer = open_with_blocks(folder.path());
     fill(&mut writer, 0..200, 1);
@@ -106,7 +106,7 @@ fn blocks_of_the_last_synced_state_are_not_overwritten() {
 }
 
 #[test]
-fn block_that_is_damaged_while_the_store_is_open_is_not_taken_for_absent() {
+fn keys_in_a_block_corrupted_at_runtime_read_as_corrupt_not_absent() {
     let folder = tempfile::tempdir().unwrap();
     let mut store = open_with_blocks(folder.path());
     fill(&mut store, 0..2, 1);
@@ -127,7 +127,7 @@ fn block_that_is_damaged_while_the_store_is_open_is_not_taken_for_absent() {
 }
 
 #[test]
-fn unreadable_block_is_damage_and_is_not_salvaged() {
+fn unreadable_block_counts_as_corruption_and_is_skipped_by_salvage() {
     let folder = tempfile::tempdir().unwrap();
     let store = SledStore::open(folder.path(), 8 << 20, 1).unwrap();
     let (last_key, block) = (store_key(contract::slot(1), b"z"), b"\xfe\x09");

@@ -194,7 +194,7 @@ fn values_that_look_like_messages_do_not_slow_the_search() {
 }
 
 #[test]
-fn large_values_on_the_last_page_are_not_reported_as_damage() {
+fn large_values_on_the_last_page_are_not_reported_as_corruption() {
     let folder = tempfile::tempdir().unwrap();
     let last = Slot::all().next_back().unwrap();
     for run in 1..=25 {

@@ -38,7 +38,7 @@ fn blocks_in_sled(path: &Path) -> usize {
 }
 
 #[test]
-fn format_7_goes_on_with_blocks_in_sled_while_it_must_not_rise() {
+fn format_7_keeps_blocks_in_sled_while_upgrades_are_disabled() {
     let folder = sample(7);
     let before = blocks_in_sled(folder.path());
     write_keys(folder.path(), 500..1_000, 0);
@@ -47,7 +47,7 @@ fn format_7_goes_on_with_blocks_in_sled_while_it_must_not_rise() {
 }
 
 #[test]
-fn format_rises_with_the_first_block_only() {
+fn format_is_upgraded_only_when_the_first_block_is_written() {
     let folder = tempfile::tempdir().unwrap();
     for (numbers, threshold, format) in
         [(0..200, 0, 1), (200..299, 300, 1), (299..400, 300, 8), (400..500, 0, 8)]
@@ -60,7 +60,7 @@ fn format_rises_with_the_first_block_only() {
 }
 
 #[test]
-fn few_records_get_blocks_when_they_do_not_fit_into_memory() {
+fn blocks_are_used_below_the_record_threshold_once_the_cache_is_full() {
     for (blocks_from_records, count, format) in [(50_000, 10, 1), (50_000, 100, 8), (0, 100, 1)] {
         let folder = tempfile::tempdir().unwrap();
         let options = DiskOptions { blocks_from_records, cache_bytes: 1 << 20, ..small_options() };
@@ -74,7 +74,7 @@ fn few_records_get_blocks_when_they_do_not_fit_into_memory() {
 }
 
 #[test]
-fn missing_block_file_is_found_at_the_start() {
+fn missing_block_file_is_detected_at_startup() {
     let folder = tempfile::tempdir().unwrap();
     write_keys(folder.path(), 0..500, 1);
     fs::remove_file(folder.path().join("store/blocks")).unwrap();
@@ -94,7 +94,7 @@ fn salvaged_and_compacted_stores_keep_records_and_index() {
 /// The samples were written by [`write_keys`] and must never be regenerated. The format 7 sample has its
 /// blocks in sled.
 #[test]
-fn samples_of_formats_7_and_8_open_and_take_further_records() {
+fn samples_of_formats_7_and_8_open_and_accept_writes() {
     for format in [7, 8] {
         let folder = sample(format);
         assert_eq!(has_block_file(folder.path()), format == 8);

@@ -28,7 +28,7 @@ fn a_record_that_is_replaced_in_memory_never_reaches_the_store() {
 }
 
 #[test]
-fn checkpoint_comes_when_requests_have_paused() {
+fn idle_disk_makes_a_checkpoint() {
     let folder = tempfile::tempdir().unwrap();
     let options = DiskOptions { memtable_bytes: 1 << 20, ..small_options() };
     let mut disk = Disk::open(folder.path(), options, || {}).unwrap();

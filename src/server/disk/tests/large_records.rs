@@ -32,7 +32,7 @@ fn directory() -> tempfile::TempDir {
 }
 
 #[test]
-fn file_goes_when_its_record_is_replaced_or_removed() {
+fn file_is_deleted_when_its_record_is_replaced_or_removed() {
     let folder = directory();
     let mut disk = open_verified(folder.path());
     disk.scrub.stop();
@@ -49,7 +49,7 @@ fn file_goes_when_its_record_is_replaced_or_removed() {
 }
 
 #[test]
-fn format_rises_with_the_first_file_only() {
+fn format_is_upgraded_only_when_the_first_file_is_written() {
     let folder = tempfile::tempdir().unwrap();
     let cases = [(1, 0, large(1), 1), (2, 32 << 10, value(2), 1), (3, 32 << 10, large(3), 6)];
     for (number, large_record_bytes, value, format) in cases {
@@ -101,7 +101,7 @@ fn file_without_a_stub_is_removed_after_a_start() {
 
 /// The warm-up finds the slot intact and no file yet, so verification skips the slot and never sees the stub.
 #[test]
-fn first_file_stays_when_a_replay_writes_it() {
+fn first_file_is_kept_when_written_during_log_replay() {
     let folder = tempfile::tempdir().unwrap();
     let options = DiskOptions { memtable_bytes: 1 << 20, warm_up_max: TIMEOUT, ..small_options() };
     let mut disk = Disk::open(folder.path(), options.clone(), || {}).unwrap();
@@ -116,7 +116,7 @@ fn first_file_stays_when_a_replay_writes_it() {
 }
 
 #[test]
-fn missing_or_damaged_file_is_a_lost_record() {
+fn missing_or_corrupt_file_counts_as_a_lost_record() {
     for damage in [|path: &Path| fs::remove_file(path), |path: &Path| fs::write(path, large(1))] {
         let folder = directory();
         damage(&files(folder.path())[0]).unwrap();

@@ -55,7 +55,7 @@ fn disk_with_200_keys(path: &Path, scrub_bytes_per_second: u64) -> Disk {
 }
 
 #[test]
-fn read_of_a_damaged_record_makes_the_slot_suspect_until_mended() {
+fn reading_a_corrupt_record_makes_the_slot_suspect_until_it_is_dropped() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = disk_with_200_keys(folder.path(), 0);
     let slot = corrupt(&mut disk, 7, false);
@@ -83,7 +83,7 @@ fn read_of_a_damaged_record_makes_the_slot_suspect_until_mended() {
 }
 
 #[test]
-fn hash_is_read_with_or_without_the_record_but_not_of_a_damaged_one() {
+fn hash_read_returns_the_hash_unless_the_record_is_corrupt() {
     for with_record in [false, true] {
         let folder = tempfile::tempdir().unwrap();
         let mut disk = disk_with_200_keys(folder.path(), 0);
@@ -106,7 +106,7 @@ fn hash_is_read_with_or_without_the_record_but_not_of_a_damaged_one() {
 }
 
 #[test]
-fn scrub_finds_damage_that_no_read_hits() {
+fn scrub_finds_corruption_that_no_read_hits() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = disk_with_200_keys(folder.path(), 1 << 30);
     let expected = [
@@ -150,7 +150,7 @@ fn scrub_finds_damage_that_no_read_hits() {
 }
 
 #[test]
-fn damage_from_before_a_start_is_reported_after_it() {
+fn existing_corruption_is_reported_after_startup() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = disk_with_200_keys(folder.path(), 0);
     let last = disk.engine.last();
@@ -188,7 +188,7 @@ fn record_missing_at_open_is_reported_lost_by_the_first_read() {
 }
 
 #[test]
-fn warm_up_fills_the_cache_and_reports_damage() {
+fn warm_up_fills_the_cache_and_reports_corruption() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = disk_with_200_keys(folder.path(), 0);
     let slot = corrupt(&mut disk, 8, true);
@@ -204,7 +204,7 @@ fn warm_up_fills_the_cache_and_reports_damage() {
 }
 
 #[test]
-fn verification_reads_what_an_interrupted_warm_up_has_left() {
+fn verification_covers_slots_that_an_interrupted_warm_up_missed() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = disk_with_200_keys(folder.path(), 0);
     let last_key = (0..200).max_by_key(|number| Slot::of_key(&key(*number))).unwrap();
@@ -219,7 +219,7 @@ fn verification_reads_what_an_interrupted_warm_up_has_left() {
 }
 
 #[test]
-fn verification_reads_only_the_slots_that_the_start_has_not_found_whole() {
+fn verification_skips_slots_found_intact_at_startup() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = disk_with_200_keys(folder.path(), 0);
     // A record that was never logged, in a slot that should be empty.
@@ -240,7 +240,7 @@ fn verification_reads_only_the_slots_that_the_start_has_not_found_whole() {
 }
 
 #[test]
-fn size_of_the_store_is_right_after_a_warm_up_and_a_replay() {
+fn store_size_is_correct_after_warm_up_and_replay() {
     let folder = tempfile::tempdir().unwrap();
     disk_with_200_keys(folder.path(), 0).close().unwrap();
     let lazy = DiskOptions { memtable_bytes: 1 << 20, warm_up_max: TIMEOUT, ..small_options() };
@@ -263,7 +263,7 @@ fn size_of_the_store_is_right_after_a_warm_up_and_a_replay() {
 }
 
 #[test]
-fn scrub_reads_the_slots_that_the_verification_has_left_out() {
+fn scrub_covers_slots_that_verification_skipped() {
     let folder = tempfile::tempdir().unwrap();
     disk_with_200_keys(folder.path(), 0).close().unwrap();
     let mut disk =
@@ -275,7 +275,7 @@ fn scrub_reads_the_slots_that_the_verification_has_left_out() {
 
 /// Compaction copies corrupt records unchanged, so the corruption can still be detected and repaired.
 #[test]
-fn damaged_store_can_be_compacted_and_then_mended() {
+fn corrupt_store_can_be_compacted_and_then_repaired() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = disk_with_200_keys(folder.path(), 0);
     let slot = corrupt(&mut disk, 7, false);
