@@ -82,7 +82,7 @@ fn systemd_unit_is_valid() {
     let program = "/usr/local/bin/starling";
     assert!(unit.contains(&format!("ExecStart={program} node ")), "{unit}");
     if Command::new("systemd-analyze").arg("--version").output().is_err() {
-        eprintln!("there is no systemd-analyze here: the unit is not verified");
+        eprintln!("systemd-analyze not found; skipping verification of the unit");
         return;
     }
     // `systemd-analyze` requires the binary to exist, so point the unit at the test build.

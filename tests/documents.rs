@@ -245,7 +245,7 @@ fn metrics_page_lists_all_status_fields() {
     }
     assert!(reported.len() > 50, "only {} fields found: the check would prove nothing", reported.len());
     let difference: Vec<&String> = reported.symmetric_difference(&listed).collect();
-    assert!(difference.is_empty(), "in one of the two only: {difference:#?}");
+    assert!(difference.is_empty(), "fields that are only documented or only reported: {difference:#?}");
 }
 
 /// The anchors of a document's headings, as GitHub generates them.

@@ -1,6 +1,5 @@
-//! The repository checks itself: what the compiler does not see of its own rules.
-//!
-//! Layers, who may name which library, what may lie at the top level, unfinished work.
+//! Enforces the repository's rules that the compiler cannot check: module layering, where third-party crates
+//! may be used, the contents of the root directory, and no unfinished work.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,7 +9,7 @@ fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// All Rust files below `folder`, as (path from the root, text).
+/// All Rust files under `folder`, as (path relative to the root, contents).
 fn sources(folder: &str) -> Vec<(String, String)> {
     let mut found = Vec::new();
     let mut open = vec![root().join(folder)];
@@ -30,7 +29,7 @@ fn sources(folder: &str) -> Vec<(String, String)> {
     found
 }
 
-/// The code without comments and without what stands in doc text.
+/// The numbered lines of `text`, with comments removed.
 fn code(text: &str) -> impl Iterator<Item = (usize, &str)> {
     text.lines()
         .enumerate()
@@ -42,7 +41,7 @@ fn complain(found: &[String]) {
     assert!(found.is_empty(), "{} findings:\n{}", found.len(), found.join("\n"));
 }
 
-/// Which worlds and layers of the crate a layer may name. The order of the list is the order of the house.
+/// The layers of `protocol`, each with the modules that it may depend on.
 const LAYERS: &[(&str, &[&str])] = &[
     (
         "src/protocol/causality",
@@ -201,7 +200,7 @@ fn protocol_modules_depend_only_on_lower_layers() {
                     let layer: String =
                         named.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
                     if !layer.is_empty() && !allowed.contains(layer.as_str()) {
-                        found.push(format!("{path}:{line}: {folder} may not name protocol::{layer}"));
+                        found.push(format!("{path}:{line}: {folder} must not depend on protocol::{layer}"));
                     }
                 }
             }
@@ -210,7 +209,7 @@ fn protocol_modules_depend_only_on_lower_layers() {
     complain(&found);
 }
 
-/// Which other worlds a world may name.
+/// The top-level modules ("worlds"), each with the others that it may depend on.
 const WORLDS: &[(&str, &[&str])] = &[
     ("src/protocol", &["protocol"]),
     ("src/check", &["protocol", "check"]),
@@ -227,7 +226,7 @@ fn top_level_modules_use_only_allowed_dependencies() {
     let mut found = Vec::new();
     for (folder, allowed) in WORLDS {
         if !root().join(folder).exists() {
-            found.push(format!("{folder} is gone; mend this list"));
+            found.push(format!("{folder} does not exist; update this list"));
             continue;
         }
         for (path, text) in sources(folder) {
@@ -238,7 +237,7 @@ fn top_level_modules_use_only_allowed_dependencies() {
                     let is_world = WORLDS.iter().any(|(folder, _)| folder.ends_with(&format!("/{world}")))
                         || world == "cli";
                     if is_world && !allowed.contains(&world.as_str()) {
-                        found.push(format!("{path}:{line}: {folder} may not name {world}"));
+                        found.push(format!("{path}:{line}: {folder} must not depend on {world}"));
                     }
                 }
             }
@@ -249,7 +248,7 @@ fn top_level_modules_use_only_allowed_dependencies() {
 
 #[test]
 fn third_party_crates_are_confined_to_their_modules() {
-    // A library, and the only places that may name it.
+    // Each crate, and the only paths that may use it.
     let rules: &[(&str, &[&str])] = &[
         ("bincode", &["src/protocol/codec.rs"]),
         ("rmp_serde", &["src/protocol/codec.rs"]),
@@ -280,7 +279,7 @@ fn third_party_crates_are_confined_to_their_modules() {
                     !code[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_' || c == ':')
                 });
                 if names && !places.iter().any(|place| path.starts_with(place)) {
-                    found.push(format!("{path}:{line}: {library} may be named in {places:?} only"));
+                    found.push(format!("{path}:{line}: {library} may only be used in {places:?}"));
                 }
             }
         }
@@ -299,7 +298,8 @@ fn unsafe_code_is_allowed_in_one_place() {
 
 #[test]
 fn deterministic_modules_use_no_platform_dependent_floats() {
-    // Their last digits differ from machine to machine, and rings and simulations must not.
+    // The last digits of these functions' results vary between machines, but rings and simulations must be
+    // deterministic.
     let banned =
         [".ln()", ".exp()", ".sqrt()", ".powf(", ".powi(", ".log2()", ".log10()", ".sin()", ".cos()"];
     let mut found = Vec::new();

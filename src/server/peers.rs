@@ -39,7 +39,7 @@ const PROBE_AFTER_SILENCE: Duration = Duration::from_secs(1);
 const STALE_AFTER: Duration = Duration::from_secs(2);
 
 /// When two nodes dial each other simultaneously, both attempts finish within this time. A node that opens
-/// another link any later has given up on the existing one.
+/// another link any later has abandoned the existing link.
 const DIAL_RACE_MAX: Duration = Duration::from_secs(10);
 
 /// The initial and maximum backoff after a failed dial. It doubles with each failure.
@@ -63,8 +63,8 @@ const ADDRESSES_MAX: usize = 1 << 12;
 /// A redundant link is closed only after this time, so that messages in flight can arrive.
 const SUPERFLUOUS_LINK_GRACE: Duration = Duration::from_secs(1);
 
-/// The minimum interval between notices that tell a peer's outdated process that a later one exists. A
-/// process is outdated if it still sends messages but has a lower incarnation than the connected one.
+/// The minimum interval between notices to a peer's outdated process that it has been superseded. A process
+/// is outdated if it still sends messages but has a lower incarnation than the peer's connected process.
 const LATER_PROCESS_NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node's connections to other nodes, one per pair (Single-Socket Channel). When two nodes dial each other

@@ -45,7 +45,8 @@ impl Alert {
         Some(if is_wrong { AlertChange::Raised } else { AlertChange::Cleared })
     }
 
-    /// Whether the last result differed from what was reported, so that one more like it causes a change.
+    /// Whether the last result differed from the reported state, so that one more such result changes the
+    /// alert.
     fn is_changing(self) -> bool {
         self.differing_results > 0
     }

@@ -198,7 +198,7 @@ mod tests {
         drop(line);
         let deadline = Instant::now() + Duration::from_secs(10);
         while Arc::strong_count(&raw) > 1 {
-            assert!(Instant::now() < deadline, "the task of the line never ends");
+            assert!(Instant::now() < deadline, "the delay line's task did not exit");
             std::thread::yield_now();
         }
     }

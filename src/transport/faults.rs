@@ -337,7 +337,7 @@ mod tests {
         let faults = faults();
         faults.set(PEER, Direction::Outbound, Fault::CUT).unwrap();
         assert_eq!(faults.fate_outbound("[::ffff:127.0.0.1]:7001".parse().unwrap()), Fate::Cut);
-        let [rule] = faults.list()[..] else { panic!("one rule is expected") };
+        let [rule] = faults.list()[..] else { panic!("expected one rule") };
         assert_eq!((rule.peer, rule.direction, rule.fault), (PEER, Direction::Outbound, Fault::CUT));
         assert_eq!(rule.injected.cut, 1);
         faults.clear(PEER);

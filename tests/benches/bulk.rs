@@ -8,7 +8,7 @@
 //! One request per millisecond is echoed while 256 KiB of bulk data is sent 64 times per second. That is 16
 //! MiB/s, the default limit for repair traffic. One run measures every mode, both on a clean loopback link
 //! and on one with 5 ms of delay and 1 % loss.
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run has nothing better to say")]
+#![expect(clippy::unwrap_used, reason = "a benchmark may panic on any error")]
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! 16-byte key, and counts those reported as durable. This covers a replica's whole write path below the
 //! protocol: group commit to the log, then the memtable flush to sled.
 
-#![expect(clippy::unwrap_used, reason = "a benchmark ends at the first surprise")]
+#![expect(clippy::unwrap_used, reason = "a benchmark may panic on any error")]
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 
 use std::collections::VecDeque;
@@ -26,9 +26,7 @@ const MEASURED: Duration = Duration::from_millis(1_300);
 
 fn main() {
     measure_memory();
-    println!(
-        "updates/s counts durable ones; store/s is what sled took in meanwhile; us/op is CPU time of all threads"
-    );
+    println!("updates/s: durable updates; store/s: updates flushed to sled; us/op: CPU time of all threads");
     println!(
         "{:>6} {:>9} {:>11} {:>8} {:>9} {:>9} {:>8}",
         "value", "in flight", "updates/s", "us/op", "p50 us", "p99 us", "store/s"

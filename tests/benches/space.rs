@@ -9,7 +9,7 @@
 //!
 //! After each round, the sizes of the log and the store are printed next to the live data.
 
-#![expect(clippy::unwrap_used, reason = "a benchmark ends at the first surprise")]
+#![expect(clippy::unwrap_used, reason = "a benchmark may panic on any error")]
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 
 use std::collections::VecDeque;
@@ -39,9 +39,9 @@ fn main() {
     // Flush every version to the store, as happens when the keys do not fit in the memtable.
     let options = DiskOptions { compact_percent, memtable_bytes: 0, ..default };
     println!(
-        "{keys} keys of 16 bytes, values of {value_bytes} bytes. In MiB: keys and values, what the store holds for them, \
-         log, store, most of both together at any time; then how many times what it holds the store takes, and how \
-         often it was rewritten"
+        "{keys} keys of 16 bytes, values of {value_bytes} bytes. In MiB: keys and values, live data in the store, \
+         log, store, peak of log plus store; then the ratio of store size to live data, and the number \
+         of compactions"
     );
     let modes = std::env::var("STARLING_MODE").unwrap_or_default();
     for removes in [false, true] {
@@ -145,7 +145,7 @@ impl Churn {
         let key = Churn::key(number);
         self.wait_for_capacity(256);
         let begun = Instant::now();
-        let Stored::Present(record) = self.read(&key) else { panic!("key {number} is not there") };
+        let Stored::Present(record) = self.read(&key) else { panic!("key {number} is missing") };
         let lsn = self.disk.remove(Slot::of_key(&key), key.clone(), record.hash(&key)).unwrap().unwrap();
         self.waiting.push_back((lsn, begun));
     }

@@ -35,7 +35,7 @@ fn lost_node_is_avoided_until_it_is_back() {
     for _ in 0..50 {
         assert_ne!(read(&client), 1);
     }
-    poll("a look at the topology", || (cluster.topology_requests() > asked_before).then_some(()));
+    poll("a topology request", || (cluster.topology_requests() > asked_before).then_some(()));
     cluster.restart(1);
     poll("the node to be used again", || (read(&client) == 1).then_some(()));
 }
@@ -51,7 +51,7 @@ fn client_survives_a_restart_of_all_nodes() {
     let error = block_on(client.get("k").deadline(SHORT).into_future()).unwrap_err();
     assert!(matches!(error, ReadError::Unavailable(_)), "{error}");
     let error = block_on(client.put_blind("k", "v").deadline(SHORT).into_future()).unwrap_err();
-    assert!(matches!(error, WriteError::NotApplied { .. }), "nothing left this process: {error}");
+    assert!(matches!(error, WriteError::NotApplied { .. }), "the write was never sent: {error}");
     for index in 0..2 {
         cluster.restart(index);
     }
@@ -163,7 +163,7 @@ fn topology_of_another_cluster_is_ignored() {
     cluster.change_cluster(2);
     cluster.change_members(|members| members.truncate(1));
     let looks = cluster.topology_requests();
-    poll("two more looks", || {
+    poll("two more topology requests", || {
         block_on(client.get("k").deadline(SHORT).into_future()).unwrap_err();
         (cluster.topology_requests() >= looks + 2).then_some(())
     });
@@ -171,7 +171,7 @@ fn topology_of_another_cluster_is_ignored() {
     assert_eq!(
         block_on(client.topology()).unwrap().cluster,
         Some(ClusterId(2)),
-        "what was asked for is told"
+        "an explicit topology request still returns the other cluster's topology"
     );
 }
 
@@ -240,7 +240,7 @@ fn new_credentials_replace_a_connection_after_its_last_response() {
     client.use_credentials(&renewed.credentials().unwrap()).unwrap();
     assert_eq!(block_on(waiting).unwrap().values(), ["v"]);
     let is_replaced = || matches!(&cluster.clients()[..], [only] if only.contains("renewed"));
-    poll("the old connection to end", || is_replaced().then_some(()));
+    poll("the old connection to close", || is_replaced().then_some(()));
 
     let stranger = Authority::create("test").unwrap().issue_client("stranger", Role::Admin).unwrap();
     client.use_credentials(&stranger.credentials().unwrap()).unwrap();

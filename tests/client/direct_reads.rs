@@ -54,9 +54,9 @@ impl Setup {
         options.hedge = true;
         (options.deadlines.hedge_min, options.deadlines.patience) = (hedge_after, Duration::from_secs(60));
         let setup = Setup { client: block_on(Client::connect(options)).unwrap(), cluster, owners };
-        assert_eq!(read(setup.get()).values(), ["coordinated"], "it has no estimate of latencies yet");
+        assert_eq!(read(setup.get()).values(), ["coordinated"], "the client has no latency estimates yet");
         let mut replied = BTreeSet::new();
-        poll("direct reads from all owners", || {
+        poll("direct reads from all replicas", || {
             let readings = block_on(setup.client.batch((0..8).map(|_| setup.get())));
             let direct = readings.into_iter().flatten().filter(|reading| reading.values() == ["direct"]);
             direct.for_each(|reading| replied.extend(reading.replies().to_vec()));
@@ -174,7 +174,7 @@ fn fallback_read_avoids_the_silent_replica() {
     setup.set([Owner::IsSilent, Owner::Has(1), Owner::Has(1)]);
     let is_direct_to_silent =
         |(node, request): &(usize, Request)| *node == 0 && matches!(request, Request::DirectRead(_));
-    let (reading, requests) = poll("a read that asks the silent owner", || {
+    let (reading, requests) = poll("a read sent to the silent replica", || {
         Some(setup.watch(setup.get())).filter(|(_, requests)| requests.iter().any(is_direct_to_silent))
     });
     assert_eq!(reading.values(), ["coordinated"]);

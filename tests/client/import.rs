@@ -1,4 +1,4 @@
-//! What `starling import` sends after a bulk insert that did not commit every record.
+//! Tests the requests that `starling import` sends after a bulk insert that did not commit every record.
 
 use std::process::Command;
 

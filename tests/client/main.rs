@@ -44,7 +44,7 @@ fn name(text: &str) -> Name {
 fn write_of(frame: &ClientFrame) -> &Write {
     match &frame.request {
         Request::Write(write) => write,
-        other => panic!("a write is expected, not {other:?}"),
+        other => panic!("expected a write, got {other:?}"),
     }
 }
 

@@ -84,10 +84,14 @@ fn retried_write_keeps_its_operation_id_and_counts_attempts() {
     let age = operation.started.0 - NODE_TIME.0;
     assert!(age < 10_000, "operation ids carry node time: {operation:?}");
     let nodes: BTreeSet<usize> = writes[..3].iter().map(|(node, _)| *node).collect();
-    assert_eq!(nodes.len(), 3, "every attempt goes to another node while there are some");
+    assert_eq!(nodes.len(), 3, "each attempt goes to an untried node while any remain");
 
     block_on(client.put_blind("k", "v").into_future()).unwrap();
-    assert_ne!(cluster.writes().last().unwrap().1.operation, operation, "another write is another operation");
+    assert_ne!(
+        cluster.writes().last().unwrap().1.operation,
+        operation,
+        "a new write gets a new operation id"
+    );
 }
 
 /// For every sequence of up to three attempts, the outcome is *committed* if any attempt was, *not applied*
@@ -182,7 +186,7 @@ fn each_node_is_tried_once_when_not_waiting_for_replicas() {
         block_on(client.put_blind("k", "v").wait_for_owners(Duration::ZERO).into_future()).unwrap_err();
     assert!(matches!(error, WriteError::NotApplied { .. }), "{error}");
     let asked: Vec<usize> = cluster.seen().iter().map(|(node, _)| *node).collect();
-    assert_eq!(asked.len(), 6, "once each: {asked:?}");
+    assert_eq!(asked.len(), 6, "each request tries each node once: {asked:?}");
     assert_eq!(asked.into_iter().collect::<BTreeSet<_>>().len(), 3);
 }
 
@@ -240,7 +244,7 @@ fn request_times_out_at_its_deadline() {
     let cluster = Cluster::start(3, |_, _| Reaction::Silence);
     let client = cluster.dialled_client(cluster.options());
     let Err(ReadError::Unavailable(problem)) = block_on(client.get("k").deadline(SHORT).into_future()) else {
-        panic!("nobody answered")
+        panic!("expected the read to time out")
     };
     assert_eq!(problem.code, Code::Timeout);
     assert!(problem.message.contains("300 ms from n"), "{problem}");

@@ -55,12 +55,12 @@ async fn inspect(client: &Client) -> Result<(), AskError> {
     let status: Status = client.status(name).await?;
     assert_eq!(status.name, *name);
     let explained: Result<Explanation, AskError> = client.explain("k").await;
-    assert!(matches!(explained, Err(AskError::Refused(_))), "the scripted nodes explain nothing");
+    assert!(matches!(explained, Err(AskError::Refused(_))), "scripted nodes refuse explain requests");
 
     let peer = entry.addresses[0];
     let request = AdminRequest::SetFault { peer, outbound: Fault::default(), inbound: Fault::default() };
     let administered: Result<AdminAnswer, AdminError> = client.admin(name, request).await;
-    assert!(matches!(administered, Err(AdminError::NotDone(_))), "nor do they inject faults");
+    assert!(matches!(administered, Err(AdminError::NotDone(_))), "scripted nodes do not inject faults");
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn batch_returns_the_result_of_each_request_in_order() {
     let cluster = Cluster::start(3, |_, frame| {
-        let Request::Read(read) = &frame.request else { panic!("a read is expected: {frame:?}") };
+        let Request::Read(read) = &frame.request else { panic!("expected a read: {frame:?}") };
         match read.key.as_ref() {
             b"k7" => Reaction::Answer(refused(Code::BadKey, "not this one")),
             key => {

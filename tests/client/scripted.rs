@@ -226,7 +226,7 @@ async fn serve(index: usize, mut link: Link, shared: Arc<Shared>, frozen: Arc<At
         for payload in payloads.drain(..) {
             let ReceivedRequest::Known(frame) = ClientFrame::decode(link.sender.version(), &payload).unwrap()
             else {
-                panic!("the client asks what the node does not know")
+                panic!("the client sent a request that the node does not support")
             };
             if frozen.load(Ordering::SeqCst) {
                 continue;
@@ -416,14 +416,14 @@ pub(crate) fn status(index: usize) -> Answer {
 }
 
 /// Calls `look` until it returns a value, for up to ten seconds.
-#[expect(clippy::disallowed_methods, reason = "a test that waits for the real world needs a real clock")]
+#[expect(clippy::disallowed_methods, reason = "waiting for real I/O needs a real clock")]
 pub(crate) fn poll<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
         if let Some(found) = look() {
             return found;
         }
-        assert!(start.elapsed() < Duration::from_secs(10), "waited in vain for {what}");
+        assert!(start.elapsed() < Duration::from_secs(10), "timed out waiting for {what}");
         std::thread::yield_now();
         std::thread::park_timeout(Duration::from_millis(5));
     }

@@ -39,7 +39,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(10);
 const PATIENCE: Duration = Duration::from_secs(900);
 
 fn all_keys() -> usize {
-    std::env::var("STARLING_KEYS").map_or(200_000, |text| text.parse().expect("STARLING_KEYS is a number"))
+    std::env::var("STARLING_KEYS")
+        .map_or(200_000, |text| text.parse().expect("STARLING_KEYS must be a number"))
 }
 
 /// Calls `act` for every key, concurrently.
@@ -79,7 +80,7 @@ fn look(lab: &TestLab, client: &Client, when: &str) -> (u64, u64) {
     let keys = NODES.iter().map(|node| count(client, node, "keys").unwrap()).sum();
     let sizes = NODES.map(|node| bytes_in(&lab.dir().join(node).join("data")));
     let told: Vec<String> = sizes.iter().map(|bytes| format!("{} MiB", bytes >> 20)).collect();
-    println!("{when}: {keys} keys, tombstones among them, on {}", told.join(", "));
+    println!("{when}: {keys} keys including tombstones; disk usage {}", told.join(", "));
     (keys, sizes.into_iter().max().unwrap())
 }
 
@@ -96,7 +97,10 @@ fn deleting_keys_frees_disk_space() {
         });
         let (_, full) = look(&lab, &client, &format!("round {round}, full"));
         let held = (all_keys() * VALUE_BYTES) as u64;
-        assert!(full > held, "a node that owns everything takes {full} bytes for {held}");
+        assert!(
+            full > held,
+            "a node that stores every key uses only {full} bytes for {held} bytes of values"
+        );
         each(&client, "deleted", |client, number| {
             spawn(async move {
                 client.delete(key(number)).w(Level::Majority).await.unwrap();
@@ -109,7 +113,7 @@ fn deleting_keys_frees_disk_space() {
             if keys == 0 && bytes <= LOG_BYTES + 2 * FLOOR_BYTES {
                 break;
             }
-            assert!(began.elapsed() < PATIENCE, "{keys} keys are left, and {bytes} bytes taken");
+            assert!(began.elapsed() < PATIENCE, "{keys} keys remain, using {bytes} bytes");
             // A fixed sleep, so that the printed measurements are evenly spaced.
             std::thread::sleep(LOOK_EVERY);
         }

@@ -48,7 +48,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(900);
 
 fn all_keys() -> usize {
-    std::env::var("STARLING_KEYS").map_or(1_000_000, |text| text.parse().expect("STARLING_KEYS is a number"))
+    std::env::var("STARLING_KEYS")
+        .map_or(1_000_000, |text| text.parse().expect("STARLING_KEYS must be a number"))
 }
 
 fn key(number: usize) -> String {
@@ -140,19 +141,19 @@ fn restarted_node_converges_under_load() {
     let missed = || (0..all_keys()).step_by(MISSED_EACH);
     let some = || missed().step_by((missed().count() / LOOKED_AT).max(1)).map(key);
     while unequal(&client, some()) > 0 {
-        assert!(restarted.elapsed() < PATIENCE, "the nodes are not equal after {PATIENCE:?}");
+        assert!(restarted.elapsed() < PATIENCE, "the replicas have not converged after {PATIENCE:?}");
         std::thread::sleep(LOOK_EVERY);
     }
     let equal = Instant::now();
-    let received = poll("the counts", || count(&client, "n3", "exchange_keys_received"));
+    let received = poll("the status counters", || count(&client, "n3", "exchange_keys_received"));
     stop.store(true, Ordering::Relaxed);
     let all: Vec<Done> = busy.into_iter().flat_map(block_on).collect();
 
     let beside = all.iter().filter(|done| done.is_put && (killed..restarted).contains(&done.began)).count();
     let took = equal - restarted;
     println!(
-        "n3 missed {} keys and {beside} writes of the clients, in {:.1} s; it was back {:.1} s after its restart, and all were \
-         equal after {:.1} s; {received} records came by exchange",
+        "n3 missed {} keys and {beside} client writes in {:.1} s; it served {:.1} s after its restart, and the replicas \
+         converged after {:.1} s; anti-entropy sent it {received} records",
         missed().count(),
         (restarted - killed).as_secs_f64(),
         serves.as_secs_f64(),
@@ -171,5 +172,5 @@ fn restarted_node_converges_under_load() {
     tell("puts", &all, true, windows);
 
     // Writes that were in progress when the clients stopped may still arrive.
-    poll("equal records", || (unequal(&client, missed().map(key)) == 0).then_some(()));
+    poll("the replicas converge", || (unequal(&client, missed().map(key)) == 0).then_some(()));
 }

@@ -16,8 +16,8 @@ struct Figures {
 }
 
 impl Figures {
-    /// Measures the join and the removal of one member. They mirror each other: the removal gives back what
-    /// the join gained.
+    /// Measures the join and the removal of one member. They are symmetric: the removal moves the same slots
+    /// back.
     fn measure(families: u64, build: impl Fn(u64) -> Vec<RingMember>) -> Figures {
         let mut figures = Figures::default();
         for family in 0..families {
@@ -53,7 +53,7 @@ fn check_caps(ring: &Ring) {
     for member in ring.members() {
         let (load, most) = (ring.load(member.node), ring.load_max(member.node));
         // A few slots may find that every eligible member is already full.
-        assert!(load <= most + most / 50, "{load} slots where {most} should be the most");
+        assert!(load <= most + most / 50, "{load} slots, expected at most {most}");
     }
 }
 

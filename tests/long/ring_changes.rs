@@ -65,13 +65,13 @@ fn no_acknowledged_write_is_lost_over_many_changes() {
         if kind == "remove" {
             cluster.nodes[changed].child.kill().unwrap();
             cluster.nodes[changed].child.wait().unwrap();
-            eventually("the others notice", || {
+            eventually("the other nodes detect the failure", || {
                 cluster.members(&["remove", &name, "--dry-run"]).code == Some(0)
             });
         }
         let mut command = cluster.start_members(&arguments);
         disturb(&mut cluster, other, &mut rng);
-        eventually("the change ends", || command.try_wait().unwrap().is_some());
+        eventually("the ring change completes", || command.try_wait().unwrap().is_some());
         assert!(command.wait().unwrap().success(), "{arguments:?}");
         done += 1;
         if kind != "set" {

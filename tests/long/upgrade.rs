@@ -84,8 +84,9 @@ fn write(client: Client, writer: usize, is_over: Arc<AtomicBool>) -> JoinHandle<
 
 #[test]
 fn nodes_of_two_versions_serve_together() {
-    let old =
-        PathBuf::from(std::env::var("STARLING_OLD").expect("STARLING_OLD is the path of an earlier program"));
+    let old = PathBuf::from(
+        std::env::var("STARLING_OLD").expect("STARLING_OLD must be the path of an older binary"),
+    );
     let new = Path::new(env!("CARGO_BIN_EXE_starling"));
     let addresses = NAMES.map(|_| free_address().to_string()).to_vec();
     let mut cluster = Cluster { place: Place::new(), addresses, nodes: BTreeMap::new() };
@@ -126,5 +127,5 @@ fn nodes_of_two_versions_serve_together() {
         }
     }
     let versions = || block_on(client.program_versions()).unwrap_or_default();
-    eventually("every node tells its version", || versions().len() == NAMES.len());
+    eventually("every node reports its version", || versions().len() == NAMES.len());
 }

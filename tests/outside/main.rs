@@ -98,13 +98,13 @@ impl Agreement {
                 let few = 1 + (self.both_accept + self.both_reject) / 1_000;
                 assert!(
                     self.missed <= few,
-                    "only the {who} sees what is wrong:\n{}",
+                    "the checker missed violations that the {who} found:\n{}",
                     format_history(history)
                 );
             }
             (false, true) => {
                 panic!(
-                    "the judges say {violations:?} of what the {who} accepts:\n{}",
+                    "the checker reports {violations:?} for a history that the {who} accepts:\n{}",
                     format_history(history)
                 )
             }
@@ -153,7 +153,7 @@ fn checker_agrees_with_tester_and_oracle_on_write_chains() {
             tester.expect(&violated_invariants(&history), is_linearizable(&history), "tester", &history);
         }
     }
-    println!("chains: tester {tester:?}; {oracle:?}; {invalid} mutants that no client can have seen");
+    println!("chains: tester {tester:?}; {oracle:?}; {invalid} mutants that no client could produce");
     assert!(tester.both_accept > count && tester.both_reject > count / 2, "{tester:?}");
 }
 

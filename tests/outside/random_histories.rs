@@ -58,7 +58,7 @@ pub(crate) fn generate_legal(kind: HistoryKind, operations: usize, rng: &mut Rng
         || client_states.iter().any(|state| !matches!(state, ClientState::Idle))
     {
         now += 1;
-        assert!(now < 10_000, "a history without an end");
+        assert!(now < 10_000, "the history does not terminate");
         if !pending.is_empty() && rng.chance(300) {
             let past = writes[pending.swap_remove(rng.index(pending.len()))].past.clone();
             may_include.extend(past);

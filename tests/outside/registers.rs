@@ -129,7 +129,10 @@ fn checker_agrees_with_the_tester_on_registers() {
             for mutant in (0..20).map(|_| mutate(operations, &mut rng)) {
                 let is_legal = is_linearizable(&mutant);
                 // The checker is stricter: it also requires versions to increase.
-                assert!(is_legal || !is_accepted(&mutant), "only the tester sees what is wrong: {mutant:#?}");
+                assert!(
+                    is_legal || !is_accepted(&mutant),
+                    "the checker missed a violation that the tester found: {mutant:#?}"
+                );
                 accepted += usize::from(is_legal);
                 rejected += usize::from(!is_legal);
             }

@@ -37,7 +37,7 @@ impl Cluster {
             let node = cluster.start(index, &["--found", &founders.to_string()]);
             cluster.nodes.push(node);
         }
-        eventually("the founders serve", || cluster.all(founders, "serving", &true.into()));
+        eventually("the initial members serve", || cluster.all(founders, "serving", &true.into()));
         cluster
     }
 
@@ -61,7 +61,7 @@ impl Cluster {
     /// Waits for a node to exit because it must no longer run (exit code 3), and returns its log.
     pub(crate) fn await_superseded(&mut self, index: usize) -> String {
         let node = &mut self.nodes[index];
-        eventually("the node ends", || node.child.try_wait().unwrap().is_some());
+        eventually("the node exits", || node.child.try_wait().unwrap().is_some());
         assert_eq!(node.child.wait().unwrap().code(), Some(3), "{}", node.log());
         node.log()
     }

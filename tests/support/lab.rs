@@ -90,7 +90,7 @@ impl TestLab {
         let mut lab = TestLab { place, child };
         eventually("the lab starts", || {
             let said = std::fs::read_to_string(lab.place.path("said")).unwrap_or_default();
-            assert!(lab.child.try_wait().unwrap().is_none(), "the lab ended: {said}");
+            assert!(lab.child.try_wait().unwrap().is_none(), "the lab exited: {said}");
             said.contains("store data:")
         });
         lab
@@ -157,12 +157,12 @@ impl TestLab {
     /// A client that sends everything to one node.
     pub(crate) fn client_via(&self, node: &str) -> Client {
         let options = self.options().via(Name::new(node).unwrap());
-        poll("a client", || block_on(Client::connect(options.clone())).ok())
+        poll("a client connects", || block_on(Client::connect(options.clone())).ok())
     }
 
     /// A client with normal routing.
     pub(crate) fn client(&self) -> Client {
-        poll("a client", || block_on(Client::connect(self.options())).ok())
+        poll("a client connects", || block_on(Client::connect(self.options())).ok())
     }
 }
 
@@ -177,7 +177,7 @@ impl Drop for TestLab {
                 let log = self.dir().join(format!("n{node}/log"));
                 if let Ok(text) = std::fs::read_to_string(&log) {
                     let lines: Vec<&str> = text.lines().rev().take(8).collect();
-                    eprintln!("-- n{node}, its last words, newest first:\n{}", lines.join("\n"));
+                    eprintln!("-- last log lines of n{node}, newest first:\n{}", lines.join("\n"));
                 }
             }
         }

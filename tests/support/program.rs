@@ -186,7 +186,7 @@ pub(crate) fn free_address() -> SocketAddr {
 pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !holds() {
-        assert!(Instant::now() < deadline, "not within {PATIENCE:?}: {what}");
+        assert!(Instant::now() < deadline, "timed out after {PATIENCE:?} waiting for: {what}");
         std::thread::park_timeout(Duration::from_millis(20));
     }
 }

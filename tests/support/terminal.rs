@@ -97,14 +97,14 @@ impl AtTerminal {
     #[track_caller]
     pub(crate) fn ends(&mut self) -> std::process::ExitStatus {
         let mut status = None;
-        eventually("the program ends", || {
+        eventually("the process exits", || {
             self.read();
             status = self.child.try_wait().unwrap();
             status.is_some()
         });
         let after = tcgetattr(&self.pty).unwrap();
         assert!(after.local_flags.contains(LocalFlags::ECHO | LocalFlags::ICANON | LocalFlags::ISIG));
-        assert!(after == self.before, "{after:?} was {:?}", self.before);
+        assert!(after == self.before, "terminal settings are {after:?}, expected {:?}", self.before);
         let shown = self.all();
         let (on, off) = (shown.matches("\x1b[?2004h").count(), shown.rfind("\x1b[?2004l"));
         assert!(on == 0 || off > shown.rfind("\x1b[?2004h"), "bracketed paste is still on: {shown:?}");

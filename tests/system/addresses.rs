@@ -50,7 +50,7 @@ fn cluster_forms_when_first_advertised_addresses_are_unreachable() {
         })
         .collect();
     for address in &addresses {
-        eventually("each reaches all", || reaches_members(&place, address, 3));
+        eventually("every node reaches all members", || reaches_members(&place, address, 3));
     }
     for address in &addresses {
         place.run(&["put", "k", "v", "--w", "all", "--connect", address]).ok();
@@ -94,16 +94,22 @@ fn node_is_reached_at_another_address_when_the_first_is_lost() {
     let advertise = format!("{lost},{working}");
     let listen = format!("0.0.0.0:{port}");
     let n3 = start_founder(&place, "n3", &listen, &[&seed[..], &["--advertise", &advertise]].concat());
-    eventually("all are there", || reaches_members(&place, &one, 3) && reaches_members(&place, &two, 3));
+    eventually("all members are reachable", || {
+        reaches_members(&place, &one, 3) && reaches_members(&place, &two, 3)
+    });
     for (name, at) in [("n1", &one), ("n2", &two)] {
         set_cut(&place, (name, at), &lost, true);
         // Links that n3 dials come from this address. Drop those too, or they would keep n3 reachable.
         set_cut(&place, (name, at), &format!("127.0.0.1:{port}"), true);
     }
     signal(u64::from(n3.child.id()), "-STOP");
-    eventually("it is missed", || !reaches_members(&place, &one, 3) && !reaches_members(&place, &two, 3));
+    eventually("n3 is reported unreachable", || {
+        !reaches_members(&place, &one, 3) && !reaches_members(&place, &two, 3)
+    });
     signal(u64::from(n3.child.id()), "-CONT");
-    eventually("it is there again", || reaches_members(&place, &one, 3) && reaches_members(&place, &two, 3));
+    eventually("n3 is reachable again", || {
+        reaches_members(&place, &one, 3) && reaches_members(&place, &two, 3)
+    });
     place.run(&["put", "k", "v", "--w", "all", "--connect", &one]).ok();
 }
 
@@ -117,7 +123,9 @@ fn initial_members_with_the_same_name_are_reported_by_all_waiting_nodes() {
         .map(|(name, listen)| start_founder(&place, name, listen, &["--seed", &addresses[0]]))
         .collect();
     for (node, address) in nodes.iter().zip(&addresses) {
-        eventually("it says so", || node.log().contains("two nodes are called n1 (at 127.0.0.1:"));
+        eventually("the node logs the duplicate name", || {
+            node.log().contains("two nodes are called n1 (at 127.0.0.1:")
+        });
         let waiting_for = waiting_for(&place, address);
         assert!(
             waiting_for.contains("give one of them a different --name")
@@ -133,7 +141,7 @@ fn initial_members_that_cannot_reach_each_other_are_reported() {
     let addresses = [free_address_text(), free_address_text(), free_address_text()];
     let [one, two, three] = &addresses;
     let n1 = start_founder(&place, "n1", one, &["--seed", two, "--faults"]);
-    eventually("it answers", || place.run(&["status", "--connect", one]).code.is_some_and(|code| code < 2));
+    eventually("n1 responds", || place.run(&["status", "--connect", one]).code.is_some_and(|code| code < 2));
     set_cut(&place, ("n1", one), three, true);
     let n3 = start_founder(&place, "n3", three, &["--seed", two, "--faults"]);
     let n2 = start_founder(&place, "n2", two, &["--seed", one]);
@@ -141,7 +149,7 @@ fn initial_members_that_cannot_reach_each_other_are_reported() {
     // other.
     let words = format!("n1 (at {one}) and n3 (at {three})");
     let is_founded = || reaches_members(&place, two, 3) && waiting_for(&place, two) == "null";
-    eventually("founded, or told", || {
+    eventually("the cluster bootstraps, or the partition is reported", || {
         is_founded()
             || [&n1, &n2, &n3].iter().all(|node| node.log().contains("nodes cannot reach each other"))
     });
@@ -149,7 +157,7 @@ fn initial_members_that_cannot_reach_each_other_are_reported() {
         assert!(n2.log().contains(&words) || n2.log().contains("n3 (at"), "{}", n2.log());
     }
     set_cut(&place, ("n1", one), three, false);
-    eventually("all serve", || addresses.iter().all(|at| reaches_members(&place, at, 3)));
+    eventually("all nodes serve", || addresses.iter().all(|at| reaches_members(&place, at, 3)));
 }
 
 #[test]
@@ -160,12 +168,12 @@ fn node_and_client_ignore_an_unresolved_seed_if_they_have_others() {
     let unknown = "no-such-host.invalid:7400";
     let node = ["--data", &data, "--name", "n2", "--listen", &two, "--seed", unknown, "--seed", &one];
     let n2 = place.node(&node);
-    eventually("it joins", || reaches_members(&place, &one, 2));
+    eventually("n2 joins", || reaches_members(&place, &one, 2));
     wait_for_log(&n2, &format!("cannot resolve {unknown}"));
     drop(n2);
     // A node with data needs no seeds.
     let _n2 = place.node(&node[..8]);
-    eventually("it is back", || reaches_members(&place, &one, 2));
+    eventually("n2 reconnects", || reaches_members(&place, &one, 2));
     // A client also ignores the unresolved name.
     let both = format!("{unknown},{one}");
     let get = place.run(&["get", "k", "--connect", &both]).ok();
@@ -179,7 +187,7 @@ fn node_with_only_unresolved_seeds_does_not_bootstrap() {
     let (own, data) = (free_address_text(), place.text("data"));
     let seed = ["--seed", "no-such-host.invalid:7400"];
     let _node = place.node(&[&["--data", &data, "--name", "n1", "--listen", &own], &seed[..]].concat());
-    eventually("it says what it waits for", || {
+    eventually("the node reports its unresolved seeds", || {
         waiting_for(&place, &own).contains("seed host names have not resolved yet")
     });
 }
@@ -204,7 +212,7 @@ fn diallers_of_a_stopping_node_get_the_reason() {
         })
         .collect();
     let one = &addresses[0];
-    eventually("all are there", || addresses.iter().all(|at| reaches_members(&place, at, 3)));
+    eventually("all members are reachable", || addresses.iter().all(|at| reaches_members(&place, at, 3)));
     let options = || ConnectOptions::new([one.parse::<SocketAddr>().unwrap()], credentials(&place));
     let client = block_on(Client::connect(options().via(Name::new("n1").unwrap()))).unwrap();
     // A write that waits for the two paused nodes keeps the first node from stopping immediately. Once a
@@ -215,12 +223,12 @@ fn diallers_of_a_stopping_node_get_the_reason() {
     let put = async_std::task::spawn(put.into_future());
     let _ = block_on(client.get("k").r(Level::One).into_future());
     signal(pid(&nodes[0]), "-TERM");
-    eventually("it says that it stops", || {
+    eventually("the node tells diallers that it is stopping", || {
         let refused = block_on(Client::connect(options())).err().map(|error| error.to_string());
         refused.is_some_and(|error| error.contains("refused the connection: the node is stopping"))
     });
     nodes[1..].iter().for_each(|node| signal(pid(node), "-CONT"));
-    eventually("it ends", || !runs(pid(&nodes[0])));
+    eventually("the node exits", || !runs(pid(&nodes[0])));
     drop(put);
 }
 
@@ -276,7 +284,7 @@ fn client_finds_a_cluster_that_moved_to_another_address() {
     let two = free_address_text();
     client.use_names([two.clone()]);
     let _moved = place.node(&["--data", &place.text("data"), "--name", "n1", "--listen", &two]);
-    eventually("it reads again", || {
+    eventually("the client reads from the new address", || {
         block_on(client.get("k").into_future()).is_ok_and(|reading| reading.values() == ["v"])
     });
 }

@@ -69,7 +69,7 @@ fn tell(failed: &[Report]) {
         }
         match shrink(&report.options, RUNS_MAX, &mut |_| ControlFlow::Continue(())) {
             Some(shrunk) => println!("shrunk from {} to {}\n{}", shrunk.before, shrunk.after, shrunk.report),
-            None => println!("it does not fail again:\n{report}"),
+            None => println!("the failure did not reproduce:\n{report}"),
         }
     }
 }
@@ -91,9 +91,12 @@ fn no_seed_breaks_an_invariant() {
     // Guard against a vacuous pass: the runs must have exercised faults and given every checker something to
     // check.
     assert!(counts.committed > 10 * seeds, "too few writes were committed: {counts:?}");
-    assert!(counts.unknown > 0 && counts.unavailable > 0 && counts.crashes > 0, "too little went wrong");
+    assert!(
+        counts.unknown > 0 && counts.unavailable > 0 && counts.crashes > 0,
+        "the faults caused too few failures"
+    );
     for (invariant, count) in &totals.checked {
-        assert!(*count > 0, "{} was given no {}", invariant.name(), check_counts::unit(*invariant));
+        assert!(*count > 0, "{} checked no {}", invariant.name(), check_counts::unit(*invariant));
     }
 }
 
@@ -125,5 +128,5 @@ fn invariants_hold_during_ring_changes() {
     tell(&failed);
     assert!(failed.is_empty(), "{} seeds failed", failed.len());
     let versions = totals.counts.ring_versions;
-    assert!(versions > 2 * totals.seeds, "only {versions} versions in {} runs", totals.seeds);
+    assert!(versions > 2 * totals.seeds, "only {versions} ring versions in {} runs", totals.seeds);
 }

@@ -129,7 +129,11 @@ fn keys_are_listed_in_order_and_exported_for_an_import() {
     let (first, rest) = text.split_once('\n').unwrap();
     place.write("all.jsonl.partial", format!("{first}\n{}", &rest[..9]).as_bytes());
     run(&["export", &file, "--resume"], "").ok();
-    assert_eq!(std::fs::read_to_string(&file).unwrap(), text, "resumed behind the last whole line");
+    assert_eq!(
+        std::fs::read_to_string(&file).unwrap(),
+        text,
+        "the export resumes after the last complete line"
+    );
     let imported = run(&["import", &file, "--json"], "").ok().json();
     assert_eq!(imported["unchanged"], 4, "{imported}");
     let siblings =

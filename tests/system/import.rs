@@ -239,7 +239,7 @@ fn import_stops_when_the_cluster_accepts_no_writes() {
         .unwrap();
     let mut input = child.stdin.take().unwrap();
     input.write_all(b"first\t1\n").unwrap();
-    eventually("the first record is there", || test.get("first") == json!(["1"]));
+    eventually("the first record is imported", || test.get("first") == json!(["1"]));
     signal(test.node.child.id().into(), "-STOP");
     // A write error means that the import ended before it read everything.
     let _ = input.write_all(lines.as_bytes());
@@ -268,13 +268,13 @@ fn interrupted_import_prints_its_summary() {
         .unwrap();
     let mut input = child.stdin.take().unwrap();
     input.write_all(b"first\t1\nhalf\t12").unwrap();
-    eventually("the first record is there", || test.get("first") == json!(["1"]));
+    eventually("the first record is imported", || test.get("first") == json!(["1"]));
     signal(child.id().into(), "-INT");
     let ended = child.wait_with_output().unwrap();
     assert_eq!(ended.status.signal(), Some(2));
     let summary: Value = serde_json::from_slice(&ended.stdout).unwrap();
     assert_eq!((&summary["written"], &summary["stopped_at_line"]), (&json!(1), &json!(2)), "{summary}");
-    assert_eq!(test.get("half"), json!([]), "half a line is no record");
+    assert_eq!(test.get("half"), json!([]), "a partial line must not be imported");
     drop(input);
 }
 
@@ -293,7 +293,10 @@ fn new_keys_are_bulk_inserted_and_no_key_gets_a_sibling() {
     let values = ["k0", "k1", "k2", "k3", "k2999"].map(|key| test.get(key));
     assert_eq!(values, ["last", "v", "v", "v", "v"].map(|value| json!([value])));
     let status = run(&["status", "--json"]).json_lines().remove(0);
-    assert!(status["counts"]["reads"].as_u64().unwrap() < 2_000, "not every key was read: {status}");
+    assert!(
+        status["counts"]["reads"].as_u64().unwrap() < 2_000,
+        "the import must not read every key: {status}"
+    );
 }
 
 #[test]

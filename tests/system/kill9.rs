@@ -35,10 +35,10 @@ fn restart(lab: &TestLab, client: &Client, node: &str) -> (Duration, Duration) {
     let own = lab.client_via(node);
     let key = key_owned_by(client, node);
     let short = Duration::from_millis(300);
-    poll("the node to serve", || block_on(own.get(&key).deadline(short).into_future()).ok());
+    poll("the node serves", || block_on(own.get(&key).deadline(short).into_future()).ok());
     let serving = begun.elapsed();
     // Written with the context of a read, so that the values of many restarts do not accumulate as siblings.
-    poll("a write at all owners", || {
+    poll("a write with w=all", || {
         let seen = block_on(client.get(&key).deadline(short).into_future()).ok()?.into_context();
         let put = client.put_with(&seen, "probe").w(Level::All).deadline(short);
         block_on(put.into_future()).ok()
@@ -63,20 +63,20 @@ fn no_acknowledged_write_is_lost_when_nodes_are_killed() {
     let mut recovery_times = Vec::new();
     for kill in 0..kills {
         let node = format!("n{}", rng.between(1, 5));
-        let pid = lab.pid_of(&node).expect("a node that runs");
+        let pid = lab.pid_of(&node).expect("the node is running");
         let before = acknowledged();
         lab.command(&format!("kill {node}")).ok();
         assert!(!runs(pid));
         // Wait for writes to the remaining nodes, or the next kill would test little.
         let more = rng.between(20, 200);
-        poll("writes without the node", || (acknowledged() >= before + more).then_some(()));
+        poll("writes while the node is down", || (acknowledged() >= before + more).then_some(()));
         if kill % 4 == 3 {
             kill_during_start(&lab, &node, &mut rng);
         }
         recovery_times.push(restart(&lab, &client, &node));
         let before = acknowledged();
         let more = rng.between(20, 200);
-        poll("writes with the node", || (acknowledged() >= before + more).then_some(()));
+        poll("writes after the node restarts", || (acknowledged() >= before + more).then_some(()));
     }
     load.stop();
 
@@ -85,7 +85,7 @@ fn no_acknowledged_write_is_lost_when_nodes_are_killed() {
     let ended = |wanted: fn(&Ending) -> bool| history.operations.iter().filter(|o| wanted(&o.ending)).count();
     println!(
         "{kills} kills, {} operations: {} writes acknowledged, {} of unknown outcome, {} not applied; {} keys read from \
-         all owners at the end",
+         all replicas at the end",
         history.operations.len(),
         ended(|ending| matches!(ending, Ending::Committed(_))),
         ended(|ending| *ending == Ending::Unknown),
@@ -93,7 +93,7 @@ fn no_acknowledged_write_is_lost_when_nodes_are_killed() {
         history.final_reads.len(),
     );
     let (mut serving, mut full): (Vec<_>, Vec<_>) = recovery_times.into_iter().unzip();
-    for (what, recovery_times) in [("serves", &mut serving), ("is in writes at all owners", &mut full)] {
+    for (what, recovery_times) in [("serves", &mut serving), ("acknowledges w=all writes", &mut full)] {
         recovery_times.sort();
         let (median, max) = (recovery_times.get(recovery_times.len() / 2), recovery_times.last());
         println!("a restarted node {what} again after {median:?} (median), {max:?} (max)");
@@ -122,13 +122,13 @@ fn kill_during_start(lab: &TestLab, node: &str, rng: &mut Rng) {
     let delay = Duration::from_millis(rng.between(1, 150));
     std::thread::scope(|scope| {
         let restarted = scope.spawn(|| lab.command(&format!("restart {node}")));
-        let pid = poll("the process of the node", || lab.pid_of(node));
+        let pid = poll("the node's process starts", || lab.pid_of(node));
         let begun = Instant::now();
         poll("the moment to kill", || (begun.elapsed() >= delay).then_some(()));
         signal(pid, "-KILL");
         // The restart may have succeeded before the kill.
         restarted.join().unwrap();
-        poll("the end of the node", || (!runs(pid)).then_some(()));
+        poll("the node exits", || (!runs(pid)).then_some(()));
     });
     // Let the lab notice that the process has exited.
     lab.command("status").ok();

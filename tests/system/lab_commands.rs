@@ -146,8 +146,8 @@ fn faults_survive_restarts_and_pauses() {
     let pids = lab.pids();
     let supervisor = lab.supervisor();
     lab.command("stop").ok();
-    assert!(pids.iter().all(|pid| !runs(*pid)), "stop returns when all is over");
-    eventually("the supervisor ends", || !runs(supervisor));
+    assert!(pids.iter().all(|pid| !runs(*pid)), "stop returns only after all nodes have exited");
+    eventually("the supervisor exits", || !runs(supervisor));
     place.run(&["lab", "--dir", &lab.dir, "--detach"]).ok();
     assert_eq!(lab.get("k", &["--r", "all"]).ok().json()["values"], serde_json::json!(["v"]));
     assert_eq!(lab.status().len(), 3);
@@ -293,11 +293,11 @@ fn heal_waits_until_nodes_are_connected() {
     let place = Place::new();
     let lab = Detached::start(&place, "3");
     lab.command("partition n1 | n2 | n3").ok();
-    eventually("the cut is noticed", || {
+    eventually("n1 detects the partition", || {
         let members = lab.command("members n1").ok().json_lines();
         members.iter().filter(|member| member["reachable"] == false).count() == 2
     });
-    eventually("every node notices the cut", || {
+    eventually("every node detects the partition", || {
         let beliefs = lab.command("members matrix").ok().json_lines();
         let sees_nobody = |row: &serde_json::Value| {
             let members = row["members"].as_object().unwrap().values();
@@ -330,7 +330,7 @@ fn members_of_a_lab_are_replaced_leave_and_come_back() {
     // The next start of the lab knows who is there.
     lab.command("stop").ok();
     place.run(&["lab", "--dir", &lab.dir, "--detach"]).ok();
-    eventually("n2 has ended again", || processes()[1] == "n2: left");
+    eventually("n2 exits again", || processes()[1] == "n2: left");
     lab.command("add n2").ok();
     lab.command("wait").ok();
     assert_eq!(processes()[1], "n2: running");

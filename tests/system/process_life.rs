@@ -66,16 +66,20 @@ fn node_stopped_under_load_loses_no_write_and_announces_its_departure() {
         let watcher = lab.client_via("n1");
         let stopped_at = Instant::now();
         signal(pid, "-TERM");
-        poll("n1 to hear the goodbye", || {
+        poll("n1 learns of the shutdown", || {
             let topology = block_on(watcher.topology()).ok()?;
             let member = topology.members.iter().find(|member| member.entry.name.as_str() == node)?;
-            assert_ne!(member.health, Health::Down, "it was found missing instead of saying goodbye");
+            assert_ne!(
+                member.health,
+                Health::Down,
+                "the node was marked down before it announced its shutdown"
+            );
             (member.health == Health::Stopped).then_some(())
         });
         let announced_after = stopped_at.elapsed();
-        eventually("the node ends", || !runs(pid));
+        eventually("the node exits", || !runs(pid));
         println!(
-            "{node} is known as stopped after {announced_after:?}, and gone after {:?}",
+            "{node} was marked stopped after {announced_after:?}, and exited after {:?}",
             stopped_at.elapsed()
         );
         // Failure detection takes longer than this; an announced departure is known immediately.
@@ -95,8 +99,8 @@ fn node_stopped_under_load_loses_no_write_and_announces_its_departure() {
             count += 1;
         }
     }
-    println!("{count} acknowledged writes, all there");
-    assert!(count > 100, "{count} writes prove little");
+    println!("{count} acknowledged writes, none lost");
+    assert!(count > 100, "only {count} writes were acknowledged");
 }
 
 #[test]
@@ -106,7 +110,7 @@ fn killed_lab_leaves_no_process_even_with_a_paused_node() {
     let processes = lab.processes();
     assert!(processes.len() >= 5, "the lab, its guardian and three nodes: {processes:?}");
     lab.kill_the_lab();
-    eventually("all are gone", || processes.iter().all(|pid| !runs(*pid)));
+    eventually("all processes exit", || processes.iter().all(|pid| !runs(*pid)));
 }
 
 #[test]
@@ -116,7 +120,7 @@ fn client_pinned_to_a_node_reconnects_right_after_its_restart() {
     let key = key_with(&pinned, "k", |owners| owners.contains(&"n2".to_owned()));
     for round in ["first", "second"] {
         // The client's connection is in use, and the killed process does not close it.
-        poll("a write through it", || rewrite(&pinned, &key, round, Level::Majority));
+        poll("a write through the pinned node", || rewrite(&pinned, &key, round, Level::Majority));
         lab.command("kill n2").ok();
         lab.command("restart n2").ok();
         let begun = Instant::now();
@@ -135,20 +139,20 @@ fn paused_node_is_used_again_soon_after_it_resumes() {
     poll("a first write", || rewrite(&client, &key, "before", Level::All));
     lab.command("pause n4").ok();
     let begun = Instant::now();
-    poll("a write without it", || rewrite(&client, &key, "meanwhile", Level::Majority));
-    println!("without the frozen owner a write took {:?}", begun.elapsed());
+    poll("a write while n4 is paused", || rewrite(&client, &key, "meanwhile", Level::Majority));
+    println!("with one replica paused, a write took {:?}", begun.elapsed());
     wait_for(outage());
     lab.command("resume n4").ok();
     let begun = Instant::now();
     let own = lab.client_via("n4");
-    let value = poll("a read through it", || {
+    let value = poll("a read through the resumed node", || {
         block_on(own.get(&key).deadline(SHORT).into_future()).ok().map(|reading| reading.values().to_vec())
     });
     assert_eq!(value, ["meanwhile"]);
     let reads = begun.elapsed();
-    poll("a write that needs it", || rewrite(&client, &key, "afterwards", Level::All));
+    poll("a write with w=all", || rewrite(&client, &key, "afterwards", Level::All));
     println!(
-        "a thawed node reads after {reads:?} and is in writes at all owners after {:?}",
+        "a resumed node serves reads after {reads:?} and acknowledges w=all writes after {:?}",
         begun.elapsed()
     );
     assert!(begun.elapsed() < Duration::from_secs(10), "{:?}", begun.elapsed());
@@ -168,29 +172,32 @@ fn both_sides_of_a_healed_partition_serve_within_seconds() {
     }
     let (one, five) = (lab.client_via("n1"), lab.client_via("n5"));
     lab.command("partition n1,n2 | n3,n4,n5").ok();
-    poll("the cut to be felt", || {
+    poll("the partition takes effect", || {
         block_on(one.get(&majority_key).deadline(SHORT).into_future()).is_err().then_some(())
     });
-    poll("the other side to serve", || rewrite(&five, &majority_key, "cut", Level::Majority));
-    poll("this side to serve", || rewrite(&one, &minority_key, "cut", Level::Majority));
+    poll("the large side serves", || rewrite(&five, &majority_key, "cut", Level::Majority));
+    poll("the small side serves", || rewrite(&one, &minority_key, "cut", Level::Majority));
     wait_for(outage());
-    assert!(block_on(one.get(&majority_key).deadline(SHORT).into_future()).is_err(), "it is still cut");
+    assert!(
+        block_on(one.get(&majority_key).deadline(SHORT).into_future()).is_err(),
+        "the partition is still in place"
+    );
     lab.command("heal").ok();
     let healed = Instant::now();
-    poll("the small side reads what only the large one owns", || {
+    poll("the small side reads a key from the large side", || {
         block_on(one.get(&majority_key).deadline(SHORT).into_future()).ok()
     });
     let small_side = healed.elapsed();
-    poll("the large side reads what the small one owns", || {
+    poll("the large side reads a key from the small side", || {
         block_on(five.get(&minority_key).deadline(SHORT).into_future()).ok()
     });
     let large_side = healed.elapsed();
     for key in [&majority_key, &minority_key] {
-        poll("a write at all owners", || rewrite(&client, key, "after", Level::All));
+        poll("a write with w=all", || rewrite(&client, key, "after", Level::All));
     }
     println!(
-        "after a cut of {:?}: the small side serves after {small_side:?}, the large one after {large_side:?}, writes at \
-         all owners after {:?}",
+        "after a partition of {:?}: the small side serves after {small_side:?}, the large side after {large_side:?}, w=all \
+         writes succeed after {:?}",
         outage(),
         healed.elapsed()
     );

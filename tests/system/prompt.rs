@@ -37,7 +37,7 @@ fn terminal_is_restored_however_the_user_quits_a_lab() {
         assert!(lab.ends().success(), "{leave:?}");
         leaves_nothing(&place, &children);
         let prompts = lab.count("\x1b[?2004h");
-        assert_eq!(prompts, 2, "{leave:?} is answered by another prompt: {:?}", lab.all());
+        assert_eq!(prompts, 2, "{leave:?} must not show another prompt: {:?}", lab.all());
     }
 }
 
@@ -68,7 +68,7 @@ fn ctrl_c_interrupts_a_long_command_and_keeps_the_lab() {
     let dir = place.text("lab");
     let mut lab = AtTerminal::run(&place, &["lab", "--nodes", "2", "--replicas", "2", "--dir", &dir]);
     lab.ask("cut n1 <> n2", "lab> ");
-    eventually("the cut is noticed", || {
+    eventually("n1 detects the dropped link", || {
         place.run(&["lab", "--dir", &dir, "members", "n1"]).out.contains("  no ")
     });
     lab.type_keys("wait 10m\r");

@@ -19,7 +19,7 @@ fn new_nodes_acquire_their_slots_without_failed_requests() {
     all_are_there(&client, &written);
     let members = cluster.place.run(&["members", "--json", "--connect", &cluster.addresses[4]]);
     assert_eq!(members.out.matches(r#""stage":"active""#).count(), 5, "{}", members.out);
-    eventually("`status` says that nothing changes any more", || {
+    eventually("`status` shows no ring change", || {
         !cluster.place.run(&["status", "--connect", &cluster.addresses[0]]).out.contains("ring:")
     });
     let refusal = cluster.refusal_of_an_outdated_node();
@@ -32,7 +32,7 @@ fn join_survives_kill_9_of_the_new_node_and_an_initial_member() {
     let client = cluster.client();
     let writers = Writers::start(&client);
     cluster.add();
-    eventually("the change begins", || cluster.nodes[0].log().contains("the ring is changing"));
+    eventually("the ring change begins", || cluster.nodes[0].log().contains("the ring is changing"));
     cluster.restart(3);
     cluster.restart(1);
     cluster.await_owners();
@@ -52,7 +52,7 @@ fn joined_member_recovers_from_a_lost_disk_and_ring_changes_continue() {
     std::fs::remove_dir_all(cluster.place.path("n4")).unwrap();
 
     let mut unmounted = cluster.start(3, &[]);
-    eventually("the node without its disk ends", || unmounted.child.try_wait().unwrap().is_some());
+    eventually("the node without its disk exits", || unmounted.child.try_wait().unwrap().is_some());
     let log = unmounted.log();
     assert!(log.contains("already has a member named n4") && log.contains("--recover"), "{log}");
 
@@ -112,7 +112,9 @@ fn lost_member_is_removed_and_another_one_replaced() {
     cluster.members(&["remove", "n3"]).failed(1, "n3 is still running: use `starling members leave n3`");
     cluster.nodes[2].child.kill().unwrap();
     cluster.nodes[2].child.wait().unwrap();
-    eventually("the others notice", || cluster.members(&["leave", "n3", "--dry-run"]).code == Some(1));
+    eventually("the other nodes detect the failure", || {
+        cluster.members(&["leave", "n3", "--dry-run"]).code == Some(1)
+    });
     cluster.members(&["remove", "n3"]).ok();
     assert_eq!(cluster.owners(), ["n1", "n2", "n4"]);
     cluster.nodes[2] = cluster.start(2, &[]);
@@ -123,15 +125,17 @@ fn lost_member_is_removed_and_another_one_replaced() {
     let node = cluster.start(4, &["--join", "manual"]);
     cluster.nodes.push(node);
     eventually("n5 is known", || cluster.members(&["replace", "n4=n5", "--dry-run"]).code == Some(0));
-    assert_eq!(cluster.owners(), ["n1", "n2", "n4"], "it waits for a command");
-    eventually("it says so", || cluster.nodes[4].log().contains("run `starling members add` to admit it"));
+    assert_eq!(cluster.owners(), ["n1", "n2", "n4"], "n5 waits to be admitted");
+    eventually("n5 logs how to admit it", || {
+        cluster.nodes[4].log().contains("run `starling members add` to admit it")
+    });
 
     // The change cannot proceed while the new node is suspended.
     let fifth = Pid::from_raw(cluster.nodes[4].child.id() as i32);
     kill(fifth, Signal::SIGSTOP).unwrap();
     let mut replacing = cluster.start_members(&["replace", "n4=n5"]);
     eventually("the change is cancelled", || cluster.members(&["cancel"]).code == Some(0));
-    eventually("its command ends", || replacing.try_wait().unwrap().is_some());
+    eventually("the replace command exits", || replacing.try_wait().unwrap().is_some());
     assert_eq!(replacing.wait().unwrap().code(), Some(1));
     kill(fifth, Signal::SIGCONT).unwrap();
     assert_eq!(cluster.owners(), ["n1", "n2", "n4"]);
@@ -152,7 +156,7 @@ fn single_node_cluster_adds_and_removes_a_second_member_by_command() {
     let client = cluster.client();
     let keys = write_keys(&client, 100, Level::Majority);
     cluster.add();
-    eventually("the new node says what it waits for", || {
+    eventually("the new node logs why it is waiting", || {
         cluster.nodes[1].log().contains("two new nodes have to join together")
     });
     let added = cluster.members(&["add", "n2"]).ok();

@@ -105,7 +105,7 @@ fn scenarios_are_commented_and_documented() {
     for (name, path) in scenarios() {
         let text = std::fs::read_to_string(&path).unwrap();
         let heading = text.lines().take_while(|line| line.starts_with('#')).count();
-        assert!(heading >= 4, "{name} has no comment at its top that explains it");
+        assert!(heading >= 4, "{name} needs an explanatory comment at the top");
         assert!(list.contains(&format!("`{name}`")), "{name} is not in docs/scenarios.md");
     }
 }

@@ -29,7 +29,7 @@ fn soak_finds_no_violation_and_would_find_a_loss() {
     assert_eq!(run["seed"].to_string(), seed);
     assert_eq!(result["ok"], true);
     let faults = result["faults"].as_object().unwrap();
-    assert!(faults.len() >= 3, "a nemesis brings faults of several kinds: {faults:?}");
+    assert!(faults.len() >= 3, "expected several kinds of fault: {faults:?}");
     assert_eq!(result["judged"].as_array().unwrap().len(), invariants::CHECKERS.len());
 
     // The saved history gives the same verdict, through both the library and the binary.
@@ -41,7 +41,7 @@ fn soak_finds_no_violation_and_would_find_a_loss() {
     assert_program_reports_a_violation(&place, &dir);
 }
 
-/// Checkers only see what clients tried.
+/// The checkers can only find violations in operations that the clients attempted.
 fn assert_every_operation_was_tried(history: &History) {
     let committed = |ending: &Ending| matches!(ending, Ending::Committed(_));
     assert!(count(history, |_, ending| committed(ending)) > 200);

@@ -284,7 +284,7 @@ fn import_survives_a_kill_and_each_key_is_served_on_its_majority_side() {
     let mut cases: BTreeMap<usize, &String> = BTreeMap::new();
     let mut keys = index.keys();
     while cases.len() < 3 {
-        let key = keys.next().expect("1,000 keys hold every case");
+        let key = keys.next().expect("1,000 keys cover every case");
         let on_small_side =
             lab.owners(key).iter().filter(|owner| ["n1", "n2"].contains(&owner.as_str())).count();
         cases.entry(on_small_side).or_insert(key);
@@ -294,7 +294,7 @@ fn import_survives_a_kill_and_each_key_is_served_on_its_majority_side() {
         let value = json!([index[key]]);
         let (served, refused) = if on_small_side == 2 { ("n1", "n3") } else { ("n3", "n1") };
         // Until the nodes detect the partition, the error is just a timeout.
-        eventually("the minority says why", || {
+        eventually("the minority side reports the cause", || {
             let answer = lab.get(key, refused, "majority");
             assert_eq!(answer["outcome"], "unavailable", "{answer}");
             answer["error"]["message"].as_str().unwrap().contains("need 2 of the key's 3 replicas")
@@ -307,8 +307,8 @@ fn import_survives_a_kill_and_each_key_is_served_on_its_majority_side() {
         };
         eventually("the majority serves", || is_served(served, "majority"));
         match on_small_side {
-            0 => assert!(!is_served(refused, "one"), "no owner is there"),
-            _ => eventually("one owner serves", || is_served(refused, "one")),
+            0 => assert!(!is_served(refused, "one"), "this side has no replica of the key"),
+            _ => eventually("a single replica serves r=one", || is_served(refused, "one")),
         }
     }
 }

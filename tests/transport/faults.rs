@@ -77,7 +77,11 @@ fn stateless_reset_requires_the_same_secret() {
             Timer::after(Duration::from_millis(500)).await;
             None
         });
-        assert_eq!(received.await, None, "a node with another secret ends links that are not its own");
+        assert_eq!(
+            received.await,
+            None,
+            "a node with a different reset secret must not reset the connection"
+        );
         drop(another);
         let _restarted = bind_again(address, with(1)).await;
         // Well before the idle timeout: QUIC retransmits the pushed frame until the new process answers with a reset.

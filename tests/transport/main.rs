@@ -1,6 +1,6 @@
 //! Tests of links between real sockets on loopback: order, limits, unauthenticated peers, certificates, faults.
 #![cfg(feature = "transport")]
-#![expect(clippy::unwrap_used, reason = "a test that panics has failed, which is what it is for")]
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod faults;
 mod raw;
@@ -31,7 +31,7 @@ const ANY_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCA
 fn run(test: impl Future<Output = ()>) {
     async_std::task::block_on(or(test, async {
         Timer::after(Duration::from_secs(60)).await;
-        panic!("the test hangs");
+        panic!("the test timed out");
     }));
 }
 

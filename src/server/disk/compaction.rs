@@ -277,7 +277,7 @@ impl Compaction {
         if self.began_on_full_disk { options.free_space_reserve() } else { options.free_space_floor }
     }
 
-    /// Aborts the compaction if free space has dropped below what it must leave.
+    /// Aborts the compaction if free space has dropped below the amount that it must leave free.
     pub(super) fn abort_if_out_of_space(&mut self, free: u64, now: Instant, options: &DiskOptions) {
         if free < self.free_bytes_min(options) {
             self.abort(now);
@@ -331,7 +331,7 @@ mod tests {
         assert!(!starts(64, 0, 1_000), "too small to be worth compacting");
         assert!(!starts(301, 100, 399), "the copy would use up the free space");
         assert!(starts(1_000, 0, 164), "a nearly full disk needs compaction most");
-        assert!(starts(1_000, 0, 99), "below the floor it may use all but the reserve");
+        assert!(starts(1_000, 0, 99), "below the free-space floor, compaction may use all but the reserve");
         assert!(!starts(1_000, 0, 88));
         let mut off = Compaction::new(now);
         off.start_if_needed(900 * MIB, 1, u64::MAX, &DiskOptions { compact_percent: 0, ..options() });
@@ -395,7 +395,7 @@ mod tests {
                 now,
                 &options(),
             );
-            assert_eq!(task(&mut compaction, now), "None", "16 MiB are a second's worth");
+            assert_eq!(task(&mut compaction, now), "None", "16 MiB uses up one second's budget");
             let now = now + Duration::from_secs(1);
             assert_eq!(task(&mut compaction, now), copy);
             let most = format!("{:?}", CompactionTask::Copy(PIECE_BYTES_MAX));

@@ -186,7 +186,7 @@ impl Failure {
 pub(super) struct Directory {
     pub(super) path: PathBuf,
     pub(super) log: LogId,
-    /// The format required by what has been written so far.
+    /// The format version that the data written so far requires.
     pub(super) format: u32,
     /// The lock is held while this file is open, and released when the process exits.
     _lock: File,

@@ -40,7 +40,7 @@ pub(super) struct OpenedStore {
     pub(super) is_salvaged: bool,
 }
 
-/// What the data directory requires of the store.
+/// The conditions that the store must meet to be consistent with the rest of the data directory.
 pub(super) struct Expected {
     /// The store must have all entries up to this LSN, because the log may no longer have them.
     pub(super) low_water: Lsn,

@@ -1,5 +1,5 @@
-//! Code shared by the two disk threads, and the log writer itself. The other one is the [store
-//! thread](super::feeder).
+//! Code shared by the two disk threads, the log writer and the [store thread](super::feeder). The log writer
+//! itself is also defined here.
 //!
 //! Each thread runs its jobs in order and reports each result. A failure or panic is reported and stops the
 //! thread. Nothing is retried, because the state after a failed write or sync is unknown.
@@ -52,7 +52,7 @@ pub(super) enum Event {
     Failed(String),
 }
 
-/// Sends reports to the disk, and wakes its owner.
+/// Sends reports to the disk, and wakes the task that polls it.
 #[derive(Clone)]
 pub(super) struct Reporter {
     pub(super) events: Sender<Event>,

@@ -98,7 +98,7 @@ async fn main() -> Result<(), Error> {
         let given = arguments.starling.clone().filter(|_| program == Program::Starling);
         match given.map_or_else(|| program.find(), |path| Ok(Some(path.canonicalize()?)))? {
             Some(path) => programs.push((program.to_string(), program, path)),
-            None => eprintln!("{program} is left out: there is no program {}", program.name()),
+            None => eprintln!("skipping {program}: {} not found", program.name()),
         }
     }
     for path in arguments.beside {

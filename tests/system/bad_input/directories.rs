@@ -53,7 +53,7 @@ fn start_fails_on_a_corrupt_directory_without_changing_it() {
         let node = ["node", "--data", &data, "--name", "n1", "--listen", &address];
         let ran = target.place.run(&node).failed(1, words);
         assert!(ran.err.contains(RECOVERY_FLAG), "{what}: {}", ran.err);
-        assert_eq!(fs::read(&file).unwrap(), bytes, "{what} is left for whoever wants to know");
+        assert_eq!(fs::read(&file).unwrap(), bytes, "{what} must be preserved for inspection");
         match good {
             Some(good) => fs::write(&file, good).unwrap(),
             None => fs::remove_file(&file).unwrap(),

@@ -59,7 +59,7 @@ impl TestNode {
     /// Asserts that the process has not exited or panicked, still has its value, and accepts writes.
     #[track_caller]
     fn assert_unharmed(&mut self) {
-        assert_eq!(self.node.child.try_wait().unwrap(), None, "it ended:\n{}", self.node.log());
+        assert_eq!(self.node.child.try_wait().unwrap(), None, "the node exited:\n{}", self.node.log());
         assert_eq!(self.run(&["get", "kept"]).ok().out, "as it was\n");
         self.run(&["put", "afterwards", "v"]).ok();
         assert!(!self.node.log().contains("panicked"), "{}", self.node.log());

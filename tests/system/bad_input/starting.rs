@@ -25,7 +25,7 @@ fn unknown_setting_error_lists_the_known_ones() {
         let ran = place.run(&["node", "--config", &config]).failed(1, &config);
         words.iter().for_each(|word| assert!(ran.err.contains(word), "{word:?} is not in {}", ran.err));
     }
-    assert!(!place.path("data").exists(), "nothing was begun");
+    assert!(!place.path("data").exists(), "the data directory must not be created");
     place.run(&["node", "--config", &place.text("none.toml")]).failed(1, "none.toml");
 }
 
@@ -111,11 +111,13 @@ fn clusters_with_the_same_name_do_not_merge() {
     let two = ["--data", &data, "--name", "n2", "--listen", &address];
     let run = |place: &Place, words: &[&str]| place.run(&[words, &["--connect", &address]].concat());
     let node = one.place.node(&two);
-    eventually("the second cluster", || run(&one.place, &["put", "k", "two"]).code == Some(0));
+    eventually("the second cluster accepts a write", || {
+        run(&one.place, &["put", "k", "two"]).code == Some(0)
+    });
     drop(node);
     let mut node = one.place.node(&[&two[..], &["--seed", &one.address]].concat());
     wait_for_log(&node, "this node to cluster");
-    eventually("it serves its own", || run(&one.place, &["get", "k"]).out == "two\n");
+    eventually("the second cluster serves its own data", || run(&one.place, &["get", "k"]).out == "two\n");
     assert_eq!(one.run(&["get", "k", "--json"]).ok().json()["values"], serde_json::json!([]));
     assert_eq!(one.run(&["members", "--json"]).ok().json_lines().len(), 1);
     assert_eq!(node.child.try_wait().unwrap(), None);
@@ -123,7 +125,7 @@ fn clusters_with_the_same_name_do_not_merge() {
     one.wait_for_log("this node to cluster");
     one.assert_unharmed();
     let count = one.node.log().matches("refused a peer").count();
-    assert_eq!(count, 1, "it tells of every attempt:\n{}", one.node.log());
+    assert_eq!(count, 1, "the refusal must be logged only once:\n{}", one.node.log());
 }
 
 #[test]
@@ -138,11 +140,11 @@ fn node_reports_an_unreachable_seed_and_waits_for_it() {
     assert_eq!(get.code, Some(1), "{get:?}");
     let first = place.text("first");
     let _seed = place.node(&["--data", &first, "--name", "n1", "--listen", &seed]);
-    eventually("the late one joins", || {
+    eventually("the waiting node joins", || {
         place.run(&["members", "--json", "--connect", &seed]).out.lines().count() == 2
     });
     let count = late.log().matches(&format!("no response from {seed}")).count();
-    assert_eq!(count, 1, "once, not at every attempt:\n{}", late.log());
+    assert_eq!(count, 1, "the problem must be logged only once:\n{}", late.log());
 }
 
 #[test]
@@ -154,16 +156,21 @@ fn extra_initial_member_is_told_to_drop_the_bootstrap_flag() {
         place.node(&["--data", &data, "--name", name, "--listen", listen, "--seed", seed, "--found", "2"])
     };
     let (_n1, _n2) = (found("n1", &one, &two), found("n2", &two, &one));
-    eventually("the cluster", || place.run(&["put", "k", "v", "--connect", &one]).code == Some(0));
+    eventually("the cluster accepts a write", || {
+        place.run(&["put", "k", "v", "--connect", &one]).code == Some(0)
+    });
     let (three, data) = (free_address_text(), place.text("n3"));
     let surplus = found("n3", &three, &one);
     let words = "was bootstrapped without this node; restart it without --found";
     wait_for_log(&surplus, words);
-    assert!(place.run(&["status", "--connect", &three]).ok().out.contains(words), "its status says so too");
+    assert!(
+        place.run(&["status", "--connect", &three]).ok().out.contains(words),
+        "status gives the same advice"
+    );
     place.run(&["get", "k", "--deadline", "1s", "--connect", &three]).failed(1, words);
     drop(surplus);
     let _n3 = place.node(&["--data", &data, "--name", "n3", "--listen", &three, "--seed", &one]);
-    eventually("it is a member that learns", || {
+    eventually("n3 joins in the learning phase", || {
         place.run(&["members", "--json", "--connect", &one]).out.contains("learning")
     });
     place.run(&["get", "k", "--connect", &two]).ok();

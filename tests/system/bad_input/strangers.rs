@@ -293,6 +293,6 @@ fn unknown_protocol_version_is_refused() {
     let mut target = TestNode::start();
     let (_endpoint, connection) = block_on(connect_raw(&target, &client(&target), "starling-client/99"));
     let error = connection.unwrap_err().to_string();
-    assert!(error.contains("120"), "TLS calls it no_application_protocol: {error}");
+    assert!(error.contains("120"), "expected the TLS alert no_application_protocol: {error}");
     target.assert_unharmed();
 }

@@ -133,7 +133,7 @@ fn node_warns_before_its_certificate_expires() {
     let mut status = ["status", "--json", "--connect", &address].map(str::to_owned).to_vec();
     status.extend(flags(&place, &authority.pem, &authority.issue("me", VALID)));
     let status: Vec<&str> = status.iter().map(String::as_str).collect();
-    eventually("the status tells the days", || {
+    eventually("status reports the days until expiry", || {
         place.run(&status).out.contains(r#""certificate_days_left":5"#)
     });
 }
@@ -164,7 +164,7 @@ fn expired_certificate_keeps_open_links_but_blocks_new_links() {
 
     let assert_refused = pairs.map(|(from, to)| {
         let mut refusal = None;
-        eventually("the end", || {
+        eventually("the expired certificate is refused", || {
             refusal = dial(from, to).err();
             refusal.is_some()
         });

@@ -42,9 +42,9 @@ fn concurrent_increments_sum_exactly_while_nodes_are_killed() {
     for index in [1, 2, 0] {
         let before = visits(&cluster, &[]);
         let mut is_over = || clients.iter_mut().all(|client| client.try_wait().unwrap().is_some());
-        eventually("clients go on", || visits(&cluster, &[]) > before + 100 || is_over());
+        eventually("the clients make progress", || visits(&cluster, &[]) > before + 100 || is_over());
         cluster.restart(index);
-        eventually("all serve", || cluster.all(3, "serving", &true.into()));
+        eventually("all nodes serve", || cluster.all(3, "serving", &true.into()));
     }
     let mut answers: Vec<serde_json::Value> = Vec::new();
     for (number, client) in clients.iter_mut().enumerate() {
@@ -63,7 +63,7 @@ fn concurrent_increments_sum_exactly_while_nodes_are_killed() {
     println!("{committed} committed, {unknown} unknown");
     assert!(committed > unknown, "{committed} committed, {unknown} unknown");
     let format = std::fs::read_to_string(cluster.place.path("n1/format")).unwrap();
-    assert!(format.starts_with("starling-data 4 "), "earlier programs cannot read it");
+    assert!(format.starts_with("starling-data 4 "), "the format must exclude older binaries");
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn increments_are_rejected_while_an_old_node_is_connected() {
     let cluster = Cluster::of(1);
     let old = cluster.connect_outdated_node();
     let increment = ["increment", "visits"];
-    eventually("the old node is known", || {
+    eventually("the old node is detected", || {
         run(&cluster, &increment).err.contains("cannot store counters: upgrade all nodes first")
     });
     let before = visits(&cluster, &[]);

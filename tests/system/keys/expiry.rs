@@ -20,7 +20,7 @@ fn value_expires_on_every_node_including_a_killed_node() {
     assert!(format(&cluster).starts_with("starling-data 1 "));
     run(&cluster, &["put", "later", "v", "--ttl", "1h", "--w", "all"]).ok();
     run(&cluster, &["put", "soon", "v", "--ttl", "8s", "--w", "all"]).ok();
-    assert!(format(&cluster).starts_with("starling-data 3 "), "earlier programs cannot read it");
+    assert!(format(&cluster).starts_with("starling-data 3 "), "the format must exclude older binaries");
     assert_eq!(values(&cluster, "soon"), 1);
     cluster.nodes[2].child.kill().unwrap();
     eventually("the value expires", || values(&cluster, "soon") == 0);
@@ -37,7 +37,7 @@ fn ttl_is_rejected_while_an_old_node_is_connected() {
     let cluster = Cluster::of(1);
     let old = cluster.connect_outdated_node();
     let put = ["put", "k", "v", "--ttl", "1h"];
-    eventually("the old node is known", || run(&cluster, &put).err.contains("upgrade all nodes first"));
+    eventually("the old node is detected", || run(&cluster, &put).err.contains("upgrade all nodes first"));
     run(&cluster, &["put", "k2", "v"]).ok();
     drop(old);
     eventually("the old node is gone", || run(&cluster, &put).code == Some(0));

@@ -30,14 +30,14 @@ fn listing_is_complete_through_crashes_and_ring_changes() {
     for index in [1, 2, 0] {
         cluster.restart(index);
         let owned = serde_json::Value::from(true);
-        eventually("all serve", || cluster.all(3, "serving", &owned));
+        eventually("all nodes serve", || cluster.all(3, "serving", &owned));
         assert_eq!(list(&cluster, &["key 2"]), all[2_000..]);
     }
 
     // List while a new node acquires slots and another leaves.
     cluster.add();
     let mut seen = BTreeSet::new();
-    eventually("the newcomer owns slots", || {
+    eventually("the new node owns slots", || {
         assert_eq!(list(&cluster, &[]), all);
         seen.insert(cluster.owners().len());
         cluster.owners().len() == 4

@@ -48,9 +48,9 @@ fn concurrent_cas_loses_no_update_while_nodes_are_killed() {
         let number = || run(&cluster, &["get", "number"]).ok().out.trim().parse::<u64>().unwrap();
         let before = number();
         let is_over = || number() + CLIENTS * 3 >= CLIENTS * ADDITIONS;
-        eventually("clients go on", || number() >= before + 100 || is_over());
+        eventually("the clients make progress", || number() >= before + 100 || is_over());
         cluster.restart(index);
-        eventually("all serve", || cluster.all(3, "serving", &true.into()));
+        eventually("all nodes serve", || cluster.all(3, "serving", &true.into()));
     }
     let results: Vec<(u64, u64)> = tasks.drain(..).map(block_on).collect();
     let (done, unknown) = results.iter().fold((0, 0), |sum, result| (sum.0 + result.0, sum.1 + result.1));
@@ -59,7 +59,7 @@ fn concurrent_cas_loses_no_update_while_nodes_are_killed() {
     assert!(done > 10 * unknown, "{done} done, {unknown} unknown");
     println!("{done} done, {unknown} unknown");
     let format = std::fs::read_to_string(cluster.place.path("n1/format")).unwrap();
-    assert!(format.starts_with("starling-data 5 "), "earlier programs cannot read it");
+    assert!(format.starts_with("starling-data 5 "), "the format must exclude older binaries");
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn commands_under_one_lease_run_sequentially() {
     let mut leases: Vec<Child> = (0..4).map(|_| start(&[], &script)).collect();
     assert!(
         leases.iter_mut().all(|lease| lease.wait().unwrap().code() == Some(7)),
-        "the code of the command"
+        "`lease` returns its command's exit code"
     );
     let written = std::fs::read_to_string(&log).unwrap();
     let lines: Vec<&str> = written.lines().collect();

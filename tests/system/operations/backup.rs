@@ -63,7 +63,7 @@ fn backup_restores_fully_to_a_different_cluster_size_despite_writes_and_kills() 
     let mut second = start("backup", &source);
     signal_to("n2", "-CONT");
     signal_to("n3", "-CONT");
-    eventually("the backup is under way", || !partial.metadata().is_ok_and(|about| about.len() == 0));
+    eventually("the backup has written data", || !partial.metadata().is_ok_and(|about| about.len() == 0));
     source.command("kill n1").ok();
     assert!(second.0.wait().unwrap().success());
     writer.stop();

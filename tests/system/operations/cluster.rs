@@ -41,7 +41,9 @@ impl Cluster {
             );
             cluster.nodes.push(cluster.with_words(&line, |words| cluster.place.node(words)));
         }
-        eventually("all are ready", || (0..size).all(|node| cluster.http(node).get("/ready").status == 200));
+        eventually("all nodes are ready", || {
+            (0..size).all(|node| cluster.http(node).get("/ready").status == 200)
+        });
         cluster
     }
 
@@ -97,7 +99,7 @@ impl Cluster {
 
     pub(crate) fn client(&self) -> Client {
         let seeds: Vec<_> = self.addresses.iter().map(|address| address.parse().unwrap()).collect();
-        poll("a client", || {
+        poll("a client connects", || {
             super::wait(Client::connect(ConnectOptions::new(seeds.clone(), self.credentials()))).ok()
         })
     }

@@ -126,7 +126,7 @@ fn every_documented_route_checks_its_role_and_revoking_a_token_ends_its_watch() 
     let with =
         |token: Option<&str>| Http { token: token.map(|token| token.trim().to_owned()), ..cluster.http(0) };
     let reader = with(Some(&cluster.local("token add viewer --role Reader --file @tokens")));
-    eventually("the token is known", || reader.get("/v1/status").status == 200);
+    eventually("the token is accepted", || reader.get("/v1/status").status == 200);
     for (path, methods) in with(None).get("/v1/openapi.json").json()["paths"].as_object().unwrap() {
         for (method, operation) in methods.as_object().unwrap() {
             let query = match operation["parameters"].to_string() {
@@ -151,7 +151,7 @@ fn every_documented_route_checks_its_role_and_revoking_a_token_ends_its_watch() 
     }
     let mut events = reader.open("GET /v1/watch", &[], b"").into_body().into_reader();
     cluster.local("token remove viewer --file @tokens");
-    eventually("the token is withdrawn", || reader.get("/v1/status").status == 401);
+    eventually("the token is revoked", || reader.get("/v1/status").status == 401);
     cluster.run("put secret x").ok();
     let mut text = String::new();
     events.read_to_string(&mut text).unwrap();

@@ -58,7 +58,7 @@ fn only_anonymous_connections_are_evicted() {
     let mut first = authenticated(&address, &cluster.token);
     let mut anonymous: Vec<TcpStream> = (0..50).map(|_| connect(&address)).collect();
     http.send("PUT /v1/value?key=k", &[], "v").is(200, "committed");
-    assert_eq!(anonymous[0].read(&mut [0]).unwrap(), 0, "the oldest one is closed");
+    assert_eq!(anonymous[0].read(&mut [0]).unwrap(), 0, "the oldest anonymous connection is closed");
     assert!(first.send(&status_request(&cluster.token)).starts_with("HTTP/1.1 200"));
 
     let _others = [(); 2].map(|()| authenticated(&address, &cluster.token));
@@ -181,7 +181,9 @@ fn event_source_survives_an_overloaded_node_and_a_restart() {
     node.child.wait().unwrap();
     let _node = start();
     let http = Http { url: format!("http://{address}"), token: Some(token) };
-    eventually("a write", || http.send("PUT /v1/value?key=k", &[], "after the restart").status == 200);
+    eventually("a write succeeds after the restart", || {
+        http.send("PUT /v1/value?key=k", &[], "after the restart").status == 200
+    });
     sees("after the restart");
 }
 

@@ -59,7 +59,7 @@ impl Writer {
     /// Waits for a few more writes, and returns the number of the last one.
     fn goes_on(&self) -> u64 {
         let wanted = self.done.load(Ordering::SeqCst) + 10;
-        eventually("the writer goes on", || {
+        eventually("the writer makes progress", || {
             assert!(!self.thread.is_finished(), "a write has failed");
             self.done.load(Ordering::SeqCst) >= wanted
         });

@@ -33,18 +33,23 @@ fn reload_applies_valid_files_and_ignores_invalid_files() {
     cluster.issue_for(8, "old", "n1");
     signal(cluster.nodes[0].child.id().into(), "-HUP");
     status_says(&cluster, &[in_force[0], in_force[1], "value_byts_max"]);
-    eventually("the end is announced", || {
+    eventually("status warns that the certificate expires soon", || {
         cluster.run("status").out.contains("certificates: days left: 7 on n1")
     });
     put().failed(1, "5 bytes");
 
     cluster.write("n1.toml", "disk.free_space_floor_bytes = 999999999999999999\nlog.level = 'error'");
-    eventually("the floor is in force", || cluster.run("status").out.contains("refuses writes"));
+    eventually("the new free-space floor is applied", || {
+        cluster.run("status").out.contains("refuses writes")
+    });
     cluster.write("n1.toml", "");
     std::fs::copy(cluster.place.path("n2.pem"), cluster.place.path("n1.pem")).unwrap();
     status_says(&cluster, &["does not match the certificate"]);
-    eventually("the node takes writes", || put().code == Some(0));
-    assert!(!cluster.nodes[0].log().contains("999999999999999999\""), "only errors were logged then");
+    eventually("the node accepts writes again", || put().code == Some(0));
+    assert!(
+        !cluster.nodes[0].log().contains("999999999999999999\""),
+        "the setting must not be logged while log.level is 'error'"
+    );
 }
 
 /// Follows the rotation procedure in `docs/certificates.md`.

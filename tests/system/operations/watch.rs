@@ -44,14 +44,14 @@ fn read_until(changes: &mut Changes, last: Option<&str>) -> (Vec<String>, Cursor
 fn every_version_is_reported_through_a_kill_a_rolling_restart_and_ring_changes() {
     let (lab, place) = (TestLab::start(3), Place::new());
     let client = lab.client();
-    let (_, start) = read_until(&mut poll("a watch", || wait(client.watch("k")).ok()), None);
+    let (_, start) = read_until(&mut poll("the watch starts", || wait(client.watch("k")).ok()), None);
     let command = || {
         let out = File::options().create(true).append(true).open(place.path("out")).unwrap();
         let words = ["watch", "k", "--cursor-file", &place.text("cursor"), "--deadline", "60s", "--lab"];
         Process(place.command(&words).arg(lab.dir()).stdout(out).spawn().unwrap())
     };
     let mut watching = command();
-    eventually("the command watches", || place.path("cursor").exists());
+    eventually("the command starts watching", || place.path("cursor").exists());
     let writing = client.clone();
     let writer = Writer::start(move |number| {
         let seen = wait(writing.get(format!("k{}", number % 7)).deadline(PATIENCE)).unwrap();
@@ -80,7 +80,7 @@ fn every_version_is_reported_through_a_kill_a_rolling_restart_and_ring_changes()
     }
     let last = writer.stop();
     wait(client.put_blind("k-end", "x").deadline(PATIENCE)).unwrap();
-    let printed = poll("the command has all", || {
+    let printed = poll("the command prints the last change", || {
         fs::read_to_string(place.path("out")).ok().filter(|out| out.contains("k-end"))
     });
     let mut printed: Vec<String> = printed.lines().map(|line| line.replace(": ", "=")).collect();
@@ -88,7 +88,7 @@ fn every_version_is_reported_through_a_kill_a_rolling_restart_and_ring_changes()
     let mut known = std::collections::BTreeSet::new();
     printed.retain(|line| known.insert(line.clone()));
     let (resumed, _) = read_until(
-        &mut poll("a watch", || wait(client.watch("k").after(start.clone())).ok()),
+        &mut poll("the watch starts", || wait(client.watch("k").after(start.clone())).ok()),
         Some("k-end=x"),
     );
     for (key, seen) in (0..7).flat_map(|key| [(key, &printed), (key, &resumed)]) {
@@ -182,5 +182,5 @@ fn expired_keys_are_reported_by_watches_and_skipped_by_listings() {
     let before = listings();
     let page = wait(client.list("q").limit(1).deadline(PATIENCE)).unwrap();
     assert_eq!((page.keys, page.next), (vec!["q190".into()], Some("q190".into())));
-    assert!(listings() - before < 30, "one request per dead key");
+    assert!(listings() - before < 30, "the listing must not send a request per expired or deleted key");
 }

@@ -4,8 +4,8 @@
 //! cut, a model replays the journal up to one call and writes out the data directory, minus some of the
 //! unsynced changes. A node must start on that directory and return every write that had been acknowledged.
 //!
-//! `STARLING_POWER_CUTS=100` runs that many cuts for each profile, or only for `STARLING_PROFILE`.
-//! `STARLING_SEED` selects different workloads and cuts.
+//! `STARLING_POWER_CUTS=100` runs 100 cuts for each workload profile. Set `STARLING_PROFILE` to run just one
+//! profile, and `STARLING_SEED` to select different workloads and cuts.
 
 mod file_system;
 mod journal;
@@ -61,7 +61,7 @@ impl Recording {
         model.write_image(&place.path("image"), Loss::Nothing, &mut Rng::from_number(0));
         let diff =
             Command::new("diff").args(["-rq", &place.text("image"), &place.text("live")]).status().unwrap();
-        assert!(diff.success(), "the journal misses a change");
+        assert!(diff.success(), "replaying the journal does not reproduce the data directory");
         Recording { place, history, calls, by_kind }
     }
 
@@ -119,7 +119,7 @@ impl Recording {
         }
         let (name, calls, failed) = (profile.name, self.calls.len(), failures.len());
         println!(
-            "{name}: {count} cuts among {calls} calls; {failed} lost data, {salvaged} more made the node copy its store"
+            "{name}: {count} cuts in {calls} calls; {failed} lost data, {salvaged} others needed the store to be salvaged"
         );
         failures
     }
@@ -132,7 +132,7 @@ impl Recording {
         check(None).unwrap();
         let files = ["/log/*.seg", "/store/db", "/store/blocks", "/large/*/*"];
         for kind in files.into_iter().chain(["/", "/log", "/store", "/large/*"]) {
-            assert!(check(Some(kind)).is_err(), "nothing is lost without syncs of {kind}");
+            assert!(check(Some(kind)).is_err(), "expected data loss with syncs of {kind} disabled");
         }
     }
 }

@@ -48,7 +48,7 @@ fn restarted_node_converges_without_reads() {
     write(&client, 0..BEFORE, "first");
     lab.command("kill n3").ok();
     write(&client, MISSED, "second");
-    let held = poll("the keys of n1", || count(&client, "n1", "keys"));
+    let held = poll("n1's key count", || count(&client, "n1", "keys"));
     assert_eq!(held, MISSED.end as u64);
     // Every slot has three replicas here, one of which is down. Missed writes are counted once the failure is
     // detected.
@@ -61,32 +61,34 @@ fn restarted_node_converges_without_reads() {
 
     // The node is killed again as soon as it has received some of the missed records.
     lab.command("restart n3").ok();
-    poll("an exchange with n3", || count(&client, "n3", "exchange_keys_received").filter(|keys| *keys > 0));
-    let pid = lab.pid_of("n3").expect("n3 runs");
+    poll("n3 receives keys by anti-entropy", || {
+        count(&client, "n3", "exchange_keys_received").filter(|keys| *keys > 0)
+    });
+    let pid = lab.pid_of("n3").expect("n3 is running");
     signal(pid, "-KILL");
-    poll("the end of n3", || (!runs(pid)).then_some(()));
+    poll("n3 exits", || (!runs(pid)).then_some(()));
     lab.command("status").ok();
 
     let begun = Instant::now();
     lab.command("restart n3").ok();
-    poll("as many keys on n3", || count(&client, "n3", "keys").filter(|keys| *keys == held));
-    poll("equal owners", || (unequal(&client, (0..MISSED.end).map(key)) == 0).then_some(()));
-    println!("{} missed keys were made up for within {:?}", MISSED.len(), begun.elapsed());
-    assert_eq!(poll("the counts", || total(&client, "untrusted_slots")), 0);
+    poll("n3 has as many keys as n1", || count(&client, "n3", "keys").filter(|keys| *keys == held));
+    poll("the replicas converge", || (unequal(&client, (0..MISSED.end).map(key)) == 0).then_some(()));
+    println!("{} missed keys were repaired within {:?}", MISSED.len(), begun.elapsed());
+    assert_eq!(poll("the status counters", || total(&client, "untrusted_slots")), 0);
 
     // Replicas that are in sync send no more records.
-    let equal = poll("the counts", || total(&client, "exchange_rounds_equal"));
-    poll("exchanges of equal owners", || {
+    let equal = poll("the status counters", || total(&client, "exchange_rounds_equal"));
+    poll("anti-entropy sessions that find no difference", || {
         total(&client, "exchange_rounds_equal").filter(|rounds| *rounds >= equal + 2)
     });
-    let sent = poll("the counts", || total(&client, "exchange_keys_sent"));
-    poll("no difference", || total(&client, "exchange_slots_differing").filter(|slots| *slots == 0));
-    assert_eq!(poll("the counts", || total(&client, "repair_debt_keys")), 0);
-    let rounds = poll("the counts", || total(&client, "exchange_rounds"));
-    poll("another exchange", || total(&client, "exchange_rounds").filter(|now| *now > rounds));
-    assert_eq!(poll("the counts", || total(&client, "exchange_keys_sent")), sent);
+    let sent = poll("the status counters", || total(&client, "exchange_keys_sent"));
+    poll("no slots differ", || total(&client, "exchange_slots_differing").filter(|slots| *slots == 0));
+    assert_eq!(poll("the status counters", || total(&client, "repair_debt_keys")), 0);
+    let rounds = poll("the status counters", || total(&client, "exchange_rounds"));
+    poll("another anti-entropy session", || total(&client, "exchange_rounds").filter(|now| *now > rounds));
+    assert_eq!(poll("the status counters", || total(&client, "exchange_keys_sent")), sent);
     assert_eq!(unequal(&client, (0..MISSED.end).map(key)), 0);
-    let well = poll("a cluster that is well", || Some(whole(&lab)).filter(|whole| whole["slots_dirty"] == 0));
+    let well = poll("no dirty slots", || Some(whole(&lab)).filter(|whole| whole["slots_dirty"] == 0));
     assert_eq!(
         (&well["slots_fully_replicated"], &well["repair_left_ms"]),
         (&16_384.into(), &0.into()),
@@ -97,7 +99,7 @@ fn restarted_node_converges_without_reads() {
 /// The cluster-wide summary from `starling status`.
 fn whole(lab: &TestLab) -> serde_json::Value {
     let lines = lab.run(&["status", "--json"]).ok().json_lines();
-    lines.into_iter().find(|line| line["node"].is_null()).expect("one object is about the cluster")
+    lines.into_iter().find(|line| line["node"].is_null()).expect("the output has a cluster summary")
 }
 
 #[test]
@@ -109,11 +111,11 @@ fn scrub_reads_count_towards_the_repair_budget() {
     // A clean stop flushes all records to the store. The first scrub pass after a start is not charged to the
     // budget.
     lab.command("restart n1").ok();
-    poll("the first pass", || count(&client, "n1", "disk_scrub_passes").filter(|passes| *passes > 0));
+    poll("the first scrub pass", || count(&client, "n1", "disk_scrub_passes").filter(|passes| *passes > 0));
     let read = || count(&client, "n1", "disk_scrubbed_bytes");
-    let before = poll("the counts", read);
-    let read = poll("the second pass", || read().filter(|bytes| *bytes > before)) - before;
-    poll("a charge for it", || {
+    let before = poll("the status counters", read);
+    let read = poll("the second scrub pass", || read().filter(|bytes| *bytes > before)) - before;
+    poll("the scrub is charged to the repair budget", || {
         count(&client, "n1", "repair_bytes_charged").filter(|charged| *charged >= read)
     });
 }

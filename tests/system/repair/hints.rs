@@ -62,7 +62,7 @@ fn hints_survive_a_kill_and_are_delivered() {
     // Kill the node with the most hints, which must recover them from disk. Their target is still down, so
     // none can be delivered yet.
     let there = ["n1", "n2", "n4", "n5"];
-    let kept = |node: &&str| poll("the hints of a node", || count(&client, node, "hints"));
+    let kept = |node: &&str| poll("the node's hint count", || count(&client, node, "hints"));
     let holder = *there.iter().max_by_key(|node| kept(node)).unwrap();
     let before = kept(&holder);
     assert!(before > 0);
@@ -72,23 +72,25 @@ fn hints_survive_a_kill_and_are_delivered() {
         let write = client.put_blind(key(number), "later").w(Level::All).sloppy();
         block_on(write.deadline(Duration::from_secs(20)).into_future()).unwrap();
     }
-    let pid = lab.pid_of(holder).expect("it runs");
+    let pid = lab.pid_of(holder).expect("the hint holder is running");
     signal(pid, "-KILL");
-    poll("its end", || (!runs(pid)).then_some(()));
+    poll("the hint holder exits", || (!runs(pid)).then_some(()));
     lab.command("status").ok();
     lab.command(&format!("restart {holder}")).ok();
-    poll("the hints that it kept", || count(&client, holder, "hints").filter(|hints| *hints >= before));
+    poll("the holder recovers its hints", || {
+        count(&client, holder, "hints").filter(|hints| *hints >= before)
+    });
 
     let begun = Instant::now();
     lab.command("restart n3").ok();
-    poll("no hints", || total(&client, &NODES, "hints").filter(|hints| *hints == 0));
-    println!("hints were handed over within {:?}", begun.elapsed());
-    assert!(poll("the counts", || count(&client, holder, "hints_delivered")) >= before);
-    assert_eq!(poll("the counts", || total(&client, &NODES, "hint_bytes")), 0);
+    poll("all hints are delivered", || total(&client, &NODES, "hints").filter(|hints| *hints == 0));
+    println!("hints were delivered within {:?}", begun.elapsed());
+    assert!(poll("the status counters", || count(&client, holder, "hints_delivered")) >= before);
+    assert_eq!(poll("the status counters", || total(&client, &NODES, "hint_bytes")), 0);
     // Writes from before n3's failure was detected have no hint; anti-entropy repairs them.
-    poll("equal owners", || (unequal(&client, (0..KEYS).map(key)) == 0).then_some(()));
+    poll("the replicas converge", || (unequal(&client, (0..KEYS).map(key)) == 0).then_some(()));
     // The hint-holder lists end up empty.
-    poll("empty registers", || {
+    poll("the hint-holder lists are empty", || {
         total(&client, &NODES, "hint_holders_registered").filter(|entries| *entries == 0)
     });
 }

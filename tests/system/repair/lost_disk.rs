@@ -73,28 +73,29 @@ fn node_with_a_lost_disk_recovers_its_identity_and_no_write_is_lost() {
     lab.command("wipe n2").ok();
     let begun = Instant::now();
     lab.command("restart n2").ok();
-    poll("a whole n2", || count(&client, "n2", "slots_refilling").filter(|slots| *slots == 0));
-    println!("n2 votes for all of its slots again {:?} after its restart", begun.elapsed());
+    poll("n2 finishes rebuilding", || count(&client, "n2", "slots_refilling").filter(|slots| *slots == 0));
+    println!("all of n2's slots were readable again {:?} after its restart", begun.elapsed());
     stop.store(true, Ordering::Relaxed);
     writers.into_iter().for_each(block_on);
 
     let after = poll("n2", || member_entry(&client, "n2").filter(|after| after.2 > before.2));
-    assert_eq!(after.0, before.0, "its own identity");
+    assert_eq!(after.0, before.0, "n2 keeps its identity");
     assert!(after.1 > before.1, "a new incarnation");
-    assert!(poll("the counts", || count(&client, "n2", "records_refilled")) > 0);
+    assert!(poll("the status counters", || count(&client, "n2", "records_refilled")) > 0);
 
     let written = acknowledged.lock().unwrap().clone();
     println!("{} writes were acknowledged meanwhile", written.len());
     let keys: Vec<usize> = (0..INITIAL_KEYS).chain(written).collect();
-    poll("equal owners", || (unequal(&client, keys.iter().copied().map(key)) == 0).then_some(()));
+    poll("the replicas converge", || (unequal(&client, keys.iter().copied().map(key)) == 0).then_some(()));
 
     // n2 counts towards read quorums again: with n1 down, majority reads depend on it.
     lab.command("kill n1").ok();
     let client = lab.client();
     for number in keys.iter().step_by(keys.len() / 100) {
         let wanted = format!("value {number}");
-        let reading =
-            poll("an answer", || block_on(async { client.get(key(*number)).r(Level::Majority).await.ok() }));
+        let reading = poll("a read succeeds", || {
+            block_on(async { client.get(key(*number)).r(Level::Majority).await.ok() })
+        });
         assert_eq!(reading.values(), [wanted.as_bytes()], "{number}");
     }
 }
@@ -123,15 +124,15 @@ fn outdated_process_of_a_recovered_node_stops_when_it_resumes() {
     let mut recovered = lab.start_beside("n2", &lab.dir().join("n2/other"), &["--recover"]);
     // A lab's node stops when its standard input is closed.
     let stdin = recovered.stdin.take();
-    poll("a recovered n2", || member_entry(&client, "n2").filter(|(_, _, amnesia)| *amnesia > 0));
-    poll("a whole n2", || count(&client, "n2", "slots_refilling").filter(|slots| *slots == 0));
+    poll("n2 recovers", || member_entry(&client, "n2").filter(|(_, _, amnesia)| *amnesia > 0));
+    poll("n2 finishes rebuilding", || count(&client, "n2", "slots_refilling").filter(|slots| *slots == 0));
 
     lab.command("resume n2");
-    poll("the end of the old process", || lab.pid_of("n2").is_none().then_some(()));
-    assert_eq!(recovered.try_wait().unwrap(), None, "the recovered process goes on");
+    poll("the old process exits", || lab.pid_of("n2").is_none().then_some(()));
+    assert_eq!(recovered.try_wait().unwrap(), None, "the recovered process keeps running");
     let log = std::fs::read_to_string(lab.dir().join("n2/log")).unwrap();
     assert!(log.contains("stop the other process and restart this one with --recover"), "{log}");
-    poll("a write by all owners", || {
+    poll("a write with w=all", || {
         block_on(async { client.put_blind(key(2), "after").w(Level::All).await }).ok()
     });
     drop(stdin);
@@ -153,13 +154,17 @@ fn node_without_its_disk_cannot_join_as_a_new_member() {
     refused.stderr.take().unwrap().read_to_string(&mut log).unwrap();
     assert!(!refused.wait().unwrap().success());
     assert!(log.contains("already has a member named n3") && log.contains("--recover"), "{log}");
-    assert_eq!(block_on(client.topology()).unwrap().members.len(), 3, "the others have not heard of it");
+    assert_eq!(
+        block_on(client.topology()).unwrap().members.len(),
+        3,
+        "the node must not join as a new member"
+    );
 
     // Files left by the failed start do not prevent recovery.
     let mut recovered = command_line.start(&empty, &["--recover"]);
     let stdin = recovered.stdin.take();
-    poll("a recovered n3", || member_entry(&client, "n3").filter(|(_, _, amnesia)| *amnesia > 0));
-    poll("a write by all owners", || {
+    poll("n3 recovers", || member_entry(&client, "n3").filter(|(_, _, amnesia)| *amnesia > 0));
+    poll("a write with w=all", || {
         block_on(async { client.put_blind(key(2), "after").w(Level::All).await }).ok()
     });
     drop(stdin);

@@ -14,7 +14,7 @@ fn incarnation_and_generation(client: &Client, node: &str) -> Option<(u64, u32)>
 
 /// Writes a key to all of its replicas, which in a three-node cluster means every node.
 fn put(client: &Client, key: &str) {
-    poll("a write by all owners", || {
+    poll("a write with w=all", || {
         block_on(async { client.put_blind(key, &b"value"[..]).w(Level::All).await }).ok()
     });
 }
@@ -42,15 +42,15 @@ fn restored_backup_is_detected_and_rebuilt_from_other_replicas() {
     let (lab, client) = lab_with_restored_backup();
     let before = incarnation_and_generation(&client, "n2").unwrap();
     lab.command("restart n2").ok();
-    let after = poll("n2 in a new generation", || {
+    let after = poll("n2's amnesia generation increases", || {
         incarnation_and_generation(&client, "n2").filter(|after| after.1 > before.1)
     });
     assert!(after.0 > before.0, "a new incarnation");
-    poll("a whole n2", || count(&client, "n2", "slots_refilling").filter(|slots| *slots == 0));
+    poll("n2 finishes rebuilding", || count(&client, "n2", "slots_refilling").filter(|slots| *slots == 0));
     let log = std::fs::read_to_string(lab.dir().join("n2/log")).unwrap();
     assert!(log.contains("the data directory is stale"), "{log}");
     let aside = lab.dir().join("n2/data.lost-1");
-    assert!(aside.is_dir(), "what was restored is still there");
+    assert!(aside.is_dir(), "the restored data is set aside, not deleted");
 
     // With n1 down, majority reads depend on the recovered node.
     lab.command("kill n1").ok();
@@ -72,10 +72,12 @@ fn restored_backup_is_detected_right_after_an_acknowledged_write() {
         put(&client, &format!("after {round}"));
         lab.command("restore n2").ok();
         lab.command("restart n2").ok();
-        poll("n2 in a new generation", || {
+        poll("n2's amnesia generation increases", || {
             incarnation_and_generation(&client, "n2").filter(|after| after.1 > before.1)
         });
-        poll("a whole n2", || count(&client, "n2", "slots_refilling").filter(|slots| *slots == 0));
+        poll("n2 finishes rebuilding", || {
+            count(&client, "n2", "slots_refilling").filter(|slots| *slots == 0)
+        });
     }
     lab.command("kill n1").ok();
     let client = lab.client_via("n2");
@@ -95,9 +97,13 @@ fn backup_from_before_a_recovery_is_discarded_and_rebuilt() {
         lab.command(lose).ok();
         lab.command("restart n2").ok();
         let is_newer = |after: &(u64, u32)| after.1 > generation;
-        let after = poll("a new generation", || incarnation_and_generation(&client, "n2").filter(is_newer));
+        let after = poll("n2's amnesia generation increases", || {
+            incarnation_and_generation(&client, "n2").filter(is_newer)
+        });
         generation = after.1;
-        poll("a whole n2", || count(&client, "n2", "slots_refilling").filter(|slots| *slots == 0));
+        poll("n2 finishes rebuilding", || {
+            count(&client, "n2", "slots_refilling").filter(|slots| *slots == 0)
+        });
         put(&client, lose);
     }
     let log = std::fs::read_to_string(lab.dir().join("n2/log")).unwrap();
@@ -110,12 +116,12 @@ fn restored_backup_without_recover_flag_fails_and_changes_nothing() {
     std::fs::remove_file(lab.dir().join("n2/lost-its-disk")).unwrap();
     let _ = lab.command("restart n2");
     let log = lab.dir().join("n2/log");
-    let error = poll("the end of n2", || {
+    let error = poll("n2 logs a fatal error", || {
         let log = std::fs::read_to_string(&log).unwrap();
         log.lines().find(|line| line.contains("has seen a later state of this node")).map(str::to_owned)
     });
     assert!(error.contains("--recover"), "{error}");
-    poll("no n2", || lab.pid_of("n2").is_none().then_some(()));
+    poll("n2 exits", || lab.pid_of("n2").is_none().then_some(()));
     assert!(lab.dir().join("n2/data").is_dir() && !lab.dir().join("n2/data.lost-1").exists());
     // The other nodes still serve.
     assert_eq!(values(&client, "after"), 1);
@@ -136,16 +142,16 @@ fn cloned_process_is_denied_and_the_original_continues() {
     let mut clone = lab.start_beside("n2", &lab.dir().join("n2/backup"), &[]);
     // A lab's node stops when its standard input is closed.
     let _stdin = clone.stdin.take();
-    poll("the end of the clone", || clone.try_wait().unwrap());
+    poll("the clone exits", || clone.try_wait().unwrap());
     let clone = clone.wait_with_output().unwrap();
     let said = String::from_utf8_lossy(&clone.stdout) + String::from_utf8_lossy(&clone.stderr);
     assert!(said.contains("has seen a later state of this node"), "{said}");
-    assert_eq!(clone.status.code(), Some(3), "systemd is not to start it again");
+    assert_eq!(clone.status.code(), Some(3), "the exit code must stop systemd from restarting the clone");
 
     assert_eq!(lab.pid_of("n2"), Some(original));
     put(&client, "beside it");
     let (_, amnesia) = poll("n2", || incarnation_and_generation(&client, "n2"));
-    assert_eq!(amnesia, 0, "nobody takes the original for the clone");
+    assert_eq!(amnesia, 0, "the original must not be mistaken for the clone");
     lab.command("kill n1").ok();
     let client = lab.client_via("n2");
     for key in ["before", "after", "beside it"] {
@@ -165,5 +171,5 @@ fn ordinary_restarts_are_accepted() {
     }
     put(&client, "last");
     let (_, amnesia) = poll("n2", || incarnation_and_generation(&client, "n2"));
-    assert_eq!(amnesia, 0, "nothing was lost, and nobody was denied");
+    assert_eq!(amnesia, 0, "a restart must not be treated as data loss");
 }

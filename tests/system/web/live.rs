@@ -124,7 +124,7 @@ fn mouse_and_keyboard_inject_node_and_link_faults() {
 
     lab.run("wait").ok();
     // Until it is rebuilt, n2 needs both other replicas.
-    eventually("n2 is refilled", || browser.text("#members [data-node=n2]") == "n2 running 16,384 1 0 1");
+    eventually("n2 is rebuilt", || browser.text("#members [data-node=n2]") == "n2 running 16,384 1 0 1");
     click_command(&browser, &["n1"], "kill n1");
     member("n1", "down");
     click_command(&browser, &["n1"], "replace n1");

@@ -71,6 +71,6 @@ fn click_command(browser: &Browser, nodes: &[&str], command: &str) {
 #[track_caller]
 fn sees_success(browser: &Browser, command: &str) {
     browser.sees("#log > :last-child code", command);
-    eventually("the command ends", || browser.text("#log > :last-child pre") != "running…");
+    eventually("the command finishes", || browser.text("#log > :last-child pre") != "running…");
     assert_eq!(browser.text("#log > :last-child .bad"), "", "{command}");
 }

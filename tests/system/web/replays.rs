@@ -49,11 +49,11 @@ fn tours_play_and_branch_and_seed_replays_can_be_navigated() {
     browser.click("#show-simulator");
     browser.click("#run-seed");
     browser.sees("#about", "starling sim --seed 7");
-    eventually("the faults have gone on for a while", || {
+    eventually("the replay is well into the faults", || {
         browser.press(RIGHT);
         browser.text("#clock").trim_end_matches(" s").parse::<f64>().unwrap() > 30.0
     });
-    eventually("a fault divides the views", || {
+    eventually("a fault makes the membership views differ", || {
         browser.click("#previous");
         browser.text("#agreement").contains("different views")
     });

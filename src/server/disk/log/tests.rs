@@ -58,7 +58,7 @@ fn recycled_segments_never_replay_their_old_entries() {
     log.free(Lsn(5), Lsn(5)).unwrap();
     assert_eq!(log.files(), (3, 1), "entry 6 is still needed");
     log.free(Lsn(9), Lsn(9)).unwrap();
-    assert_eq!(log.files(), (1, 2), "as many spares as were freed at once");
+    assert_eq!(log.files(), (1, 2), "the log keeps as many spares as it freed at once");
     log.release_spares().unwrap();
     assert_eq!(log.files(), (1, 1));
     append(&mut log, 13, 300_000);

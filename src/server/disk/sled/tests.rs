@@ -173,7 +173,7 @@ fn store_of_an_earlier_version_gets_a_key_index() {
         Replacement::new(Slot::of_key(key), Bytes::from_static(key), Some(value))
     };
     let store = SledStore::open(folder.path(), 8 << 20, 1).unwrap();
-    // An earlier release does not update the index, whether or not the store has one.
+    // Writes as an older release would: without updating the key index, even if there is one.
     let write_as_before = |store: &SledStore, keys: [&'static [u8]; 2], through: u64| {
         store.call(|db| {
             for Replacement { slot, key, value, .. } in keys.map(holds) {

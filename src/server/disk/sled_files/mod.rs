@@ -12,8 +12,9 @@
 //! snap.P    the location of each page as of log position P
 //! ```
 //!
-//! A page consists of its latest whole-page message plus the updates after it. This is the format of sled
-//! 0.34; the version is pinned in `Cargo.toml`.
+//! `stable` is the position up to which the log had been written when the segment was started, and `cap`
+//! fills the rest of a segment. A page consists of its latest whole-page message plus the updates after it.
+//! This is the format of sled 0.34; the version is pinned in `Cargo.toml`.
 
 mod format;
 mod inspection;
@@ -86,8 +87,8 @@ impl LogFile {
         Ok(Some(log))
     }
 
-    /// Adds any segments at these offsets that still contain messages. The messages give the segment's
-    /// number.
+    /// Recovers the segments at `offsets`, which have no valid header, by taking each segment's number from
+    /// its messages. Skips segments without messages.
     fn add_headerless(&mut self, offsets: &[u64]) -> Result<(), Unreadable> {
         let mut segment = Vec::new();
         for &offset in offsets {

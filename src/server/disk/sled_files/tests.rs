@@ -99,7 +99,7 @@ fn flipped_bit_is_detected_and_affects_one_page() {
         assert!(wrong < contents.len() / 4, "byte {at}: {wrong} of {} records are wrong", contents.len());
         noticed += u32::from(is_noticed);
     }
-    assert!(noticed > 20, "only {noticed}");
+    assert!(noticed > 20, "only {noticed} flipped bits were detected");
 }
 
 /// Writes a database of several segments. Returns its records, its file, and the offset of each segment in use.

@@ -262,8 +262,8 @@ fn nothing_durable_is_lost_to_kill_9_during_compactions() {
     for round in 0..kills {
         let (mut child, lines) = start_child_with(folder.path(), &[(COMPACT_REPEATEDLY, "1")]);
         let (mut acknowledged, target) = (0, rng.between(1, 2_500));
-        // Acknowledgements count only after this many lines about compactions; the first of these lines announces the
-        // first compaction.
+        // Start counting acknowledgements only after the child has printed `required` lines about
+        // compactions. The first such line announces the first compaction.
         let (mut reported, required) = (0, rng.between(1, 3));
         for line in lines {
             if let Some(version) = line.split("durable ").nth(1) {

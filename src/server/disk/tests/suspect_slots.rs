@@ -420,6 +420,6 @@ fn flipped_log_byte_is_detected_or_truncates_only_the_last_group() {
         }
         fs::write(path, &bytes).unwrap();
     }
-    assert_eq!(cut_at.len(), 1, "no more than the last group: {cut_at:?}");
+    assert_eq!(cut_at.len(), 1, "only the last group may be truncated: {cut_at:?}");
     assert!(refused > 10 * padding && cut > 56, "{refused} {cut} {padding}");
 }
