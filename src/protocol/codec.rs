@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "exceeds the size limit")]
-    fn what_could_never_be_read_again_is_not_written() {
+    fn oversized_value_is_not_encoded() {
         let _ = encode(&bytes::Bytes::from(vec![0; DECODED_BYTES_MAX as usize]));
     }
 

@@ -334,7 +334,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn purpose_of_a_ticket_is_given_back_once() {
+    fn purpose_of_a_ticket_is_returned_only_once() {
         let (mut tracker, mut out) = (DiskTracker::default(), Vec::new());
         let request = || DiskRequest::Meta { entries: Vec::new() };
         tracker.ask(DiskPurpose::Repair, request(), &mut out);

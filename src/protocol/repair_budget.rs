@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn over_a_second_no_more_is_done_than_the_rate_allows() {
+    fn work_per_second_stays_within_the_rate() {
         for (keys, bytes, done_in_a_second) in [(10, 0, 100..=101), (1, 50_000, 20..=21)] {
             let mut ledger = ledger();
             let (mut now, mut pieces) = (Moment(5_000_000), 0);
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn read_repairs_are_done_as_far_as_the_account_goes_and_left_beyond() {
+    fn read_repairs_beyond_the_budget_are_skipped() {
         let mut ledger = ledger();
         let mut now = Moment(5_000_000);
         let end = now + Duration::from_secs(1);
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_woken_late_slows_down_and_recovers_but_never_stops() {
+    fn late_wakeups_lower_the_rate_to_a_floor_and_timely_wakeups_restore_it() {
         let mut ledger = ledger();
         let wait = |ledger: &RepairBudget| {
             let mut ledger = ledger.clone();

@@ -167,7 +167,7 @@ mod tests {
     const SKEW: Duration = Duration::from_millis(500);
 
     #[test]
-    fn timestamps_rise_even_when_the_wall_stands_still_or_jumps_back() {
+    fn timestamps_increase_even_if_the_wall_clock_stalls_or_jumps_back() {
         let mut clock = HybridClock::default();
         let a = clock.issue(WallTime(1_000));
         let b = clock.issue(WallTime(1_000));

@@ -390,7 +390,7 @@ mod tests {
     use crate::protocol::ring::version::{RingMembers, VersionedRing};
 
     #[test]
-    fn whoever_is_left_has_to_be_copied_when_others_are_given_up() {
+    fn all_remaining_replicas_must_be_copied_after_a_forced_removal() {
         let members = |ids: &[u64]| {
             RingMembers::new(ids.iter().map(|id| RingMember::new(NodeId(*id))).collect()).unwrap()
         };

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn bucket_count_is_about_the_square_root_of_the_keys() {
+    fn bucket_count_is_about_the_square_root_of_the_key_count() {
         let bits = [0, 15, 16, 61, 610, 6_100, 1 << 30].map(bucket_bits);
         assert_eq!(bits, [0, 0, 2, 3, 5, 6, 10]);
     }

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sealed_opens_for_its_key_only() {
+    fn signed_context_is_valid_only_for_its_key() {
         let secret = ClusterSecret::draw(&mut Rng::from_number(1));
         let token = ContextToken::seal(&context(), b"k1", &secret);
         assert_eq!(token.open(b"k1", &secret), Ok(context()));
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_noticed() {
+    fn every_bit_flip_and_truncation_is_detected() {
         let secret = ClusterSecret::draw(&mut Rng::from_number(1));
         let token = ContextToken::seal(&context(), b"k1", &secret);
         for at in 0..token.0.len() {

@@ -205,7 +205,7 @@ proptest! {
     }
 
     #[test]
-    fn beyond_the_window_all_but_associativity_remains(steps in proptest::collection::vec(step(), 40..120)) {
+    fn all_laws_except_associativity_hold_beyond_the_window(steps in proptest::collection::vec(step(), 40..120)) {
         // At four-second intervals, sixteen operations fill the window.
         let mut world = Run::with_interval(4_000);
         steps.iter().for_each(|step| world.step(*step));
@@ -229,7 +229,7 @@ proptest! {
 
 /// A counterexample to associativity beyond the window of remembered operations.
 #[test]
-fn beyond_the_window_the_order_of_merges_can_decide_about_a_forgotten_retry() {
+fn merge_order_can_decide_whether_a_retry_survives_beyond_the_window() {
     // Operation 0 goes to the first replica and is retried at the second, where a client reads and overwrites it.
     let mut world = Run::new();
     world.step(Step::Blind { replica: 0 });

@@ -78,7 +78,7 @@ mod tests {
     use crate::protocol::codec;
 
     #[test]
-    fn has_the_bytes_of_a_vec_and_trusts_no_claimed_length() {
+    fn encodes_like_a_vec_and_does_not_trust_the_length_prefix() {
         for length in [0, 2, 3, 300] {
             let list: ShortList<u64, 2> = (0..length).collect();
             let bytes = codec::encode(&Vec::from_iter(0..length));

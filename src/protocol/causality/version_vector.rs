@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dot_covers_all_earlier_ones_of_its_actor_and_none_of_another() {
+    fn covers_earlier_dots_of_the_same_actor_only() {
         let seen: VersionVector = [dot(1, 5), dot(2, 9), dot(1, 3)].into_iter().collect();
         assert!(seen.covers(dot(1, 5)) && seen.covers(dot(1, 1)) && seen.covers(dot(2, 9)));
         assert!(!seen.covers(dot(1, 6)) && !seen.covers(dot(3, 1)));

@@ -227,7 +227,7 @@ fn one_value_is_chosen_in_every_schedule() {
 }
 
 #[test]
-fn each_planted_bug_makes_two_values_chosen() {
+fn each_planted_bug_causes_two_values_to_be_chosen() {
     for bug in [Bug::PromiseNotDurable, Bug::AcceptedValueDropped, Bug::BallotsReused] {
         assert!((0..2_000).any(|seed| run(seed, Some(bug)).len() > 1), "{bug:?} was not detected");
     }
@@ -252,7 +252,7 @@ fn a_lone_proposer_needs_two_round_trips() {
 }
 
 #[test]
-fn issuer_goes_on_under_another_actor_if_one_register_is_far_ahead() {
+fn issuer_switches_actor_if_one_register_is_far_ahead() {
     let mut issuer = BallotIssuer::new(Actor(5));
     let ahead = Ballot { round: 1_000, actor: Actor(9) };
     assert_eq!(issuer.issue_from(10, 100, Some(ahead)), Ballot { round: 1_001, actor: Actor(5) });

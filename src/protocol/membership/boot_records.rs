@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_follows_earlier_ones_but_a_copy_does_not_follow_later_progress() {
+    fn restart_follows_earlier_boots_but_a_copy_does_not_follow_later_progress() {
         let first = OwnBootRecord::first(Incarnation(1), 11);
         let second = OwnBootRecord::next(Some(&first), Incarnation(2), Lsn(50), 22);
         assert!(second.0.comes_after(&BootRecord { position: Lsn(50), ..first.0.now }));
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_without_a_vote_is_not_remembered() {
+    fn unconfirmed_claim_is_not_remembered() {
         let mut records = records();
         let original = with_vote(&OwnBootRecord::next(
             Some(&OwnBootRecord::first(Incarnation(1), 11)),
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn the_highest_position_is_remembered_and_unknown_starts_are_queried() {
+    fn highest_position_is_remembered_and_unknown_boots_are_queried() {
         let mut records = records();
         let first = OwnBootRecord::first(Incarnation(1), 11);
         let at = |position| BootRecord { position: Lsn(position), ..first.0.now };

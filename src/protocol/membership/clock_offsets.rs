@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn one_way_delays_are_not_taken_for_skew() {
+    fn one_way_delays_are_not_mistaken_for_skew() {
         // All peers are `skew` ahead, and read their clocks `read_at` ms into a round trip of 600 ms.
         let offset = |skew: u64, read_at: u64| {
             let mut clocks = ClockOffsets::default();
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn offset_follows_a_jump_of_the_own_clock_at_once() {
+    fn offset_follows_a_local_clock_jump_immediately() {
         let mut clocks = ClockOffsets::default();
         for peer in 2..5 {
             clocks.sample(now(100, 10_100), Moment(100_000), NodeId(peer), WallTime(10_100));

@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_sends_but_does_not_answer_gets_more_time() {
+    fn member_that_sends_messages_but_no_acks_gets_more_time() {
         let (mut detector, mut table, mut links) = (detector(), table(2), links());
         links.record_ping(at(0), PEER, false);
         let mut first = None;
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn timeouts_grow_while_no_member_answers() {
+    fn timeouts_grow_while_no_member_responds() {
         let (mut detector, table, mut links) = (detector(), table(4), links());
         let watched: BTreeSet<NodeId> = (2..=4).map(NodeId).collect();
         for &id in &watched {

@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn books_of_any_size_become_equal() {
+    fn member_tables_of_any_size_converge() {
         for (left, right) in [(0, 1), (3, 40), (60, 70), (1, 1_000), (700, 900)] {
             let all = spread_out(1_000);
             let mut a = table(1, all[..left].to_vec());

@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_health_is_refuted_by_a_newer_entry_only() {
+    fn only_a_newer_entry_refutes_a_health_report() {
         let mut table = table();
         table.merge(update(2, Health::Alive));
         assert!(table.worsen_health(NodeId(2), Health::Suspect));
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn the_phase_is_merged_by_maximum_whatever_the_incarnation() {
+    fn merge_keeps_the_highest_phase_regardless_of_incarnation() {
         let mut table = table();
         let active = Phase { generation: 1, stage: Stage::Active };
         let mut old = update(2, Health::Alive);

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn split_keeps_all_items_and_the_size_limit() {
+    fn split_keeps_all_items_and_respects_the_size_limit() {
         let items: Vec<String> = (0..100).map(|n| "x".repeat(n * 3)).collect();
         let cut = split(items.clone());
         assert_eq!(cut.concat(), items);

@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn writing_an_incarnation_keeps_changes_made_meanwhile() {
+    fn writing_an_incarnation_keeps_concurrent_changes() {
         let mut member = member();
         let foreign = Entry { incarnation: Incarnation(9), ..entry_at(NodeId(1)) };
         let outbid = tell(&mut member, foreign.clone());
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn writing_ring_entries_keeps_an_amnesia_generation_raised_meanwhile() {
+    fn writing_ring_entries_keeps_a_concurrently_raised_amnesia_generation() {
         let mut member = member();
         let amnesia = forget(&mut member);
         let phase = Phase { generation: 5, stage: Stage::Active };

@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_answer_to_an_own_ping_makes_a_member_reachable() {
+    fn only_an_ack_of_a_direct_ping_makes_a_member_reachable() {
         let mut links = links();
         links.on_message(at(0), PEER);
         assert!(!links.is_reachable(PEER), "receiving a message proves only one direction");
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn unanswered_members_are_pinged_twice_as_often_until_unreachable() {
+    fn unresponsive_members_are_pinged_twice_as_often_until_unreachable() {
         let mut links = links();
         let number = links.record_ping(at(0), PEER, false);
         links.on_ack(at(10), PEER, number);
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn pings_to_down_members_back_off_until_a_message_comes() {
+    fn pings_to_down_members_back_off_until_a_message_arrives() {
         let mut links = links();
         let mut now = at(0);
         let mut pauses = Vec::new();
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_of_this_process_makes_nobody_unreachable() {
+    fn local_pause_does_not_make_members_unreachable() {
         let mut links = links();
         let number = links.record_ping(at(0), PEER, false);
         links.on_ack(at(10), PEER, number);

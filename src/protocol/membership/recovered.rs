@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_and_unknown_versions_are_different_errors() {
+    fn corruption_and_unknown_versions_are_different_errors() {
         let damaged = BTreeMap::from([(MetaKey::Cluster, Bytes::from_static(&[VERSION, 2, 3]))]);
         assert!(matches!(Recovered::parse(&damaged), Err(RecoverError::Damaged { what: "cluster", .. })));
         let later = BTreeMap::from([(MetaKey::Cluster, Bytes::from_static(&[9]))]);

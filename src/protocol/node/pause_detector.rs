@@ -55,7 +55,7 @@ mod tests {
     const SECOND: u64 = 1_000_000;
 
     #[test]
-    fn requests_queued_during_a_pause_have_aged_by_it() {
+    fn pause_is_added_to_the_age_of_queued_requests() {
         let mut detector = PauseDetector::default();
         let time_left =
             |detector: &PauseDetector, at| detector.time_left(Moment(at * SECOND), 5_000).as_secs();

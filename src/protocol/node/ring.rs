@@ -470,7 +470,7 @@ mod tests {
     use crate::protocol::ring::version::RingMembers;
 
     #[test]
-    fn member_whose_entry_is_late_has_joined() {
+    fn ring_member_with_a_stale_entry_counts_as_joined() {
         let ring = VersionedRing::founded(RingMembers::new(vec![RingMember::new(NodeId(1))]).unwrap());
         assert!(!has_never_joined(&ring, &entry(1), Some(Health::Down)));
         assert!(has_never_joined(&ring, &entry(2), Some(Health::Down)));

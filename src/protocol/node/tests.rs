@@ -207,7 +207,7 @@ fn start_sends_nothing_until_incarnation_is_durable() {
 }
 
 #[test]
-fn every_start_raises_incarnation_and_draws_new_actor() {
+fn every_start_raises_the_incarnation_and_picks_a_new_actor() {
     let mut harness = Harness::serving();
     let (first, actor) = (harness.node.id(), harness.node.dot_issuer.actor());
     harness.run_disk();
@@ -231,7 +231,7 @@ fn restarted_member_serves_once_its_start_is_durable() {
 }
 
 #[test]
-fn start_fails_on_data_of_another_name() {
+fn start_fails_if_the_stored_node_name_differs() {
     let harness = Harness::serving();
     let config = NodeConfig::new(Name::new("n2").unwrap(), ([127, 0, 0, 1], 1).into());
     let result =
@@ -310,7 +310,7 @@ fn stopping_node_acknowledges_replicated_record() {
 }
 
 #[test]
-fn stop_ends_without_disk_replies_despite_endless_deadline() {
+fn stop_completes_without_disk_replies_despite_an_unbounded_deadline() {
     let mut harness = Harness::serving();
     let request = put(1);
     harness.handle(Input::Client { session: SessionId(1), id: 1, deadline_ms: u32::MAX, request });
@@ -347,7 +347,7 @@ fn actor_is_replaced_when_wall_clock_jumps_back() {
 }
 
 #[test]
-fn actor_is_replaced_once_for_a_record_with_unknown_own_dots() {
+fn actor_is_replaced_once_for_a_record_with_unknown_local_dots() {
     let mut harness = Harness::serving();
     let (key, actor) = (Bytes::from_static(b"k"), harness.node.dot_issuer.actor());
     let digest = harness.node.ring_view().unwrap().slot(Slot::of_key(&key)).digest;
@@ -387,7 +387,7 @@ fn find_damage(harness: &mut Harness, slot: Slot) -> Vec<Output> {
 }
 
 #[test]
-fn damaged_slot_is_closed_then_announced_then_mended() {
+fn corrupt_slot_is_closed_and_announced_before_its_corrupt_records_are_dropped() {
     let mut harness = Harness::serving();
     harness.request(put(1));
     harness.run_disk();
@@ -429,7 +429,7 @@ fn damaged_slot_is_closed_then_announced_then_mended() {
 }
 
 #[test]
-fn reap_states_of_others_are_adopted_for_slots_without_vote_only() {
+fn gc_states_of_peers_are_adopted_only_for_unreadable_slots() {
     let mut harness = Harness::serving();
     let (lost, whole) = (Slot::of_key(b"k"), Slot::of_key(b"another"));
     find_damage(&mut harness, lost);
@@ -453,7 +453,7 @@ fn reap_states_of_others_are_adopted_for_slots_without_vote_only() {
 }
 
 #[test]
-fn damaged_slot_without_other_owner_votes_only_if_loss_is_accepted() {
+fn corrupt_slot_with_no_other_replica_is_readable_only_if_loss_is_accepted() {
     for accepts in [false, true] {
         let mut harness = Harness::serving();
         harness.node.config.accept_loss = accepts;
@@ -513,7 +513,7 @@ fn process_stops_when_its_identity_was_recovered_elsewhere() {
 }
 
 #[test]
-fn recovered_node_keeps_its_id_and_votes_for_no_slot() {
+fn recovered_node_keeps_its_id_and_has_no_readable_slots() {
     let mut known = Harness::serving().node.membership().own().clone();
     (known.incarnation, known.amnesia) = (Incarnation(7), 3);
     let config = NodeConfig::new(known.name.clone(), ([127, 0, 0, 1], 1).into());

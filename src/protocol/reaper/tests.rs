@@ -259,7 +259,7 @@ fn tombstone(started: u64) -> Record {
 const LONG: Duration = Duration::from_secs(300);
 
 #[test]
-fn tombstone_held_by_all_owners_is_removed_everywhere() {
+fn tombstone_held_by_all_replicas_is_removed_everywhere() {
     let mut owners = Owners::new();
     (0..3).for_each(|at| owners.store(at, &key(), &tombstone(BEGIN - 100_000)));
     owners.pass(LONG, |_, _, _| true);
@@ -276,7 +276,7 @@ fn tombstone_held_by_all_owners_is_removed_everywhere() {
 }
 
 #[test]
-fn values_and_tombstones_that_an_owner_lacks_stay() {
+fn values_and_partly_replicated_tombstones_are_kept() {
     let mut owners = Owners::new();
     let (value, other) = (Bytes::from_static(b"a value"), Bytes::from_static(b"another"));
     let live = write(&Record::default(), 7, Some("v"), BEGIN - 100_000);
@@ -298,7 +298,7 @@ fn values_and_tombstones_that_an_owner_lacks_stay() {
 }
 
 #[test]
-fn round_waits_for_unreachable_owners_hints_and_recent_operations() {
+fn round_waits_for_unreachable_replicas_hints_and_recent_operations() {
     let mut owners = Owners::new();
     let driver = owners.driver(&key());
     owners.up.0.retain(|node| *node == NodeId(driver as u64 + 1));
@@ -328,7 +328,7 @@ fn round_waits_for_unreachable_owners_hints_and_recent_operations() {
 }
 
 #[test]
-fn record_written_after_the_comparison_stays() {
+fn record_written_after_the_comparison_is_kept() {
     let mut owners = Owners::new();
     (0..3).for_each(|at| owners.store(at, &key(), &tombstone(BEGIN - 100_000)));
     let writer = (owners.driver(&key()) + 1) % 3;
@@ -421,7 +421,7 @@ fn agreement_is_sent_once_durable_and_a_repeated_proposal_changes_nothing() {
 /// After a crash, a driver must not reuse an epoch that another replica has agreed to. The old reply would
 /// count for the new proposal, which lists different keys.
 #[test]
-fn proposal_is_sent_once_durable_and_answers_to_older_ones_do_not_count() {
+fn proposal_is_sent_once_durable_and_replies_to_older_proposals_are_ignored() {
     let mut owners = Owners::new();
     let slot = Slot::of_key(&key());
     (0..3).for_each(|at| owners.store(at, &key(), &tombstone(BEGIN - 100_000)));
@@ -501,7 +501,7 @@ fn long_context_is_compacted_while_its_key_is_written() {
 }
 
 #[test]
-fn value_that_expires_late_does_not_keep_the_tombstones_of_its_slot() {
+fn value_with_a_long_ttl_does_not_delay_tombstone_gc_in_its_slot() {
     let mut owners = Owners::new();
     let slot = Slot::of_key(&key());
     let mut others = (0_u64..).map(|number| Bytes::from(number.to_be_bytes().to_vec()));

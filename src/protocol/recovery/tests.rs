@@ -87,7 +87,7 @@ fn membership(config: &NodeConfig, amnesia: u32) -> Membership {
 }
 
 #[test]
-fn damage_is_saved_then_announced_then_mended_then_refilled() {
+fn corruption_is_persisted_and_announced_before_records_are_dropped_and_rebuilt() {
     let mut harness = Harness::new();
     let effects = harness.handle(Event::DamageFound { slots: vec![slot(1)], why: DAMAGED });
     let notice = Effect::Notice(Notice::DamageFound { slots: 1, why: DAMAGED });
@@ -109,7 +109,7 @@ fn damage_is_saved_then_announced_then_mended_then_refilled() {
 }
 
 #[test]
-fn slots_that_are_damaged_within_the_pause_share_the_next_generation() {
+fn slots_corrupted_within_the_minimum_interval_share_the_next_generation() {
     let mut harness = Harness::new();
     harness.handle(Event::DamageFound { slots: vec![slot(1)], why: DAMAGED });
     assert_eq!(harness.handle(Event::SlotsSaved), [Effect::RaiseGeneration]);

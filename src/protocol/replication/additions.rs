@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn additions_are_remembered_for_as_long_as_they_can_be_retried() {
+    fn increments_are_remembered_for_as_long_as_they_can_be_retried() {
         let start = Moment(5);
         let mut additions = since(start);
         additions.add(operation(1), execution(1), start);
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_bounded_and_knows_that_it_has_forgotten() {
+    fn memory_is_bounded_and_evicted_increments_are_reported_as_forgotten() {
         let start = Moment(0);
         let busy = start + REMEMBERED_FOR * 2;
         let mut additions = since(start);

@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn queue_follows_the_speed_of_the_node() {
+    fn queue_limit_adapts_to_throughput() {
         let (mut admission, mut now) = Default::default();
         for (per_milli, queue) in [(30, 3_000), (10, 1_000), (1, WORK_MIN), (20, 2_000)] {
             assert_eq!(queue_under_overload(&mut admission, &mut now, per_milli), queue);

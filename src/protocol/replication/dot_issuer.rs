@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_writes_of_two_nodes_have_different_timestamps() {
+    fn concurrent_writes_on_two_nodes_have_different_timestamps() {
         let [one, other] = [Actor(0x1234 << 48), Actor(0xabcd << 48)].map(|actor| {
             let mut dots = DotIssuer::new(actor);
             dots.became_durable(actor);
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn wall_clock_that_jumps_back_makes_the_actor_doubted() {
+    fn backward_clock_jump_invalidates_the_actor() {
         let mut dots = ready();
         assert!(dots.issue(WALL).is_some());
         let back = WallTime(WALL.0 - 501);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_with_a_fast_clock_does_not_make_the_actor_doubted() {
+    fn peer_with_a_fast_clock_does_not_invalidate_the_actor() {
         let mut dots = ready();
         for _ in 0..1_000 {
             dots.observe(Timestamp::at(WallTime(WALL.0 + 3_600_000)), WALL);
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn ack_above_the_last_issued_timestamp_is_rejected_and_makes_the_actor_doubted() {
+    fn ack_above_the_last_issued_timestamp_is_rejected_and_invalidates_the_actor() {
         let mut dots = ready();
         let issued = dots.issue(WALL).map(|dot| dot.at).unwrap();
         let dot = Dot { actor: Actor(1), at: issued };
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn ack_for_an_earlier_actor_does_not_make_the_new_one_doubted() {
+    fn ack_for_an_earlier_actor_does_not_invalidate_the_current_actor() {
         let mut dots = ready();
         let issued = dots.issue(WALL).map(|dot| dot.at).unwrap();
         dots.replace(Actor(2));

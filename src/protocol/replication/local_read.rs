@@ -70,7 +70,7 @@ mod tests {
     use crate::protocol::wire::client::{ReadLocal, Request};
 
     #[test]
-    fn owners_and_others_answer_without_a_message_to_any_node() {
+    fn replicas_and_non_replicas_respond_without_contacting_other_nodes() {
         for members in [&[OWN, B, C][..], &[B, C]] {
             let mut harness = Harness::with_members(members);
             let mut outputs = harness.send_request(Request::ReadLocal(ReadLocal { key: key() }));

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn each_owner_set_needs_its_own_quorum() {
+    fn each_replica_set_needs_its_own_quorum() {
         let mut quorum = Quorum::over([&[A, B, C][..], &[A, B, D][..]], Level::Majority);
         quorum.accept(A);
         quorum.accept(C);
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn hint_counts_once_for_its_owner() {
+    fn hint_counts_once_for_its_replica() {
         let mut quorum = Quorum::over([&[A, B, C][..]], Level::Majority);
         quorum.accept_hint_for(B);
         quorum.accept_hint_for(D);
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn owner_that_declined_can_still_agree() {
+    fn replica_that_declined_can_still_agree() {
         let mut quorum = Quorum::over([&[A][..]], Level::All);
         quorum.decline(A);
         assert_eq!(quorum.status(), QuorumStatus::Impossible);
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_are_clamped_to_the_number_of_owners() {
+    fn consistency_levels_are_clamped_to_the_number_of_replicas() {
         assert_eq!([1, 2, 3, 4, 5].map(|n| Level::Majority.of(n)), [1, 2, 2, 3, 3]);
         assert_eq!(
             (Level::Count(9).of(3), Level::Count(0).of(3), Level::All.of(3), Level::One.of(3)),

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn several_edits_make_one_change_and_may_be_repeated() {
+    fn several_edits_form_one_change_and_are_idempotent() {
         let ring = founded(&[1, 2, 3]);
         let edits = [
             RingEdit::Add { node: NodeId(4) },
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn node_that_is_lost_after_it_left_is_released() {
+    fn removing_a_former_member_as_lost_stops_waiting_for_its_handoff() {
         let remove = |is_lost| [RingEdit::Remove { node: NodeId(1), is_lost }];
         let left = finish(&applied(&founded(&[1, 2]), &remove(false)).unwrap().unwrap());
         let released = applied(&left, &remove(true)).unwrap().unwrap();
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_majority_all_have_to_agree_that_are_left() {
+    fn forced_removal_of_a_majority_needs_all_remaining_members() {
         let ring = founded(&[1, 2, 3, 4, 5]);
         let give_up = |nodes: &[u64]| -> Vec<RingEdit> {
             nodes.iter().map(|node| RingEdit::GiveUp { node: NodeId(*node) }).collect()
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_possible_is_refused() {
+    fn invalid_edits_are_rejected() {
         let ring = founded(&[1, 2]);
         let replace = |old, new| RingEdit::Replace { old: NodeId(old), new: NodeId(new), is_lost: true };
         for (edit, why) in [

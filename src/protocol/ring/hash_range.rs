@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_lies_in_one_part_at_every_level() {
+    fn every_key_is_in_exactly_one_subrange_at_every_level() {
         for number in 0..200_u32 {
             let key = number.to_le_bytes();
             let slot = HashRange::of_slot(Slot::of_key(&key));
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn zero_is_no_hash_range() {
+    fn zero_is_not_a_valid_hash_range() {
         assert_eq!(codec::decode::<HashRange>(&codec::encode(&HashRange::CIRCLE)), Ok(HashRange::CIRCLE));
         assert!(codec::decode::<HashRange>(&[0; 4]).is_err());
     }

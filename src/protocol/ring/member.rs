@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_survives_the_codec() {
+    fn member_round_trips_through_the_codec() {
         let member = RingMember::new(NodeId(7));
         assert_eq!(codec::decode::<RingMember>(&codec::encode(&member)), Ok(member));
     }

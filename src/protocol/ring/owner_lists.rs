@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_slot_has_its_list_however_many_are_distinct() {
+    fn each_slot_keeps_its_list_for_any_number_of_distinct_lists() {
         for (length, distinct) in [(0, 1), (1, 1), (3, 6), (2, u64::from(SLOTS))] {
             let list =
                 |slot: Slot| Vec::from_iter((0..length).map(|n| NodeId(slot.index() as u64 % distinct + n)));

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_one_to_seven_replicas_exist() {
+    fn replication_factor_must_be_between_1_and_7() {
         assert_eq!(Replicas::new(0), Err(BadReplicas(0)));
         assert_eq!(Replicas::new(8), Err(BadReplicas(8)));
         assert_eq!(Replicas::new(7).map(Replicas::get), Ok(7));

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn arcs_are_equal_and_in_the_order_of_the_circle() {
+    fn slot_arcs_are_equal_and_in_ring_order() {
         assert_eq!(Slot::of_hash(0), Slot(0));
         assert_eq!(Slot::of_hash((1 << 50) - 1), Slot(0));
         assert_eq!(Slot::of_hash(1 << 50), Slot(1));
@@ -126,7 +126,7 @@ mod tests {
 
     /// Pinned: a change here loses every key of every cluster.
     #[test]
-    fn keys_keep_their_slots_for_ever() {
+    fn key_to_slot_mapping_is_pinned() {
         let pinned: [(&[u8], u64, u16); 4] = [
             (b"", 0x2d06_8005_38d3_94c2, 2_881),
             (b"starling", 0x10b2_b5de_ccb7_a3a7, 1_068),

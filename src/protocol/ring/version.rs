@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_left_never_returns_under_its_id() {
+    fn removed_node_cannot_rejoin_with_the_same_id() {
         let founded = VersionedRing::founded(members(&[1, 2, 3]));
         let without = founded.prepare(members(&[1, 2])).unwrap().enter_joint().unwrap().finish().unwrap();
         assert_eq!(without.prepare(members(&[1, 2, 3])), Err(BadRingChange::Retired(NodeId(3))));
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn node_that_left_is_released_once_its_records_are_not_needed() {
+    fn former_member_is_tracked_until_its_records_are_no_longer_needed() {
         let founded = VersionedRing::founded(members(&[1, 2, 3, 4]));
         let (left, lost) = (NodeId(3), NodeId(4));
         let preparing = founded.prepare_without(members(&[1, 2]), &[lost], &[]).unwrap();
@@ -496,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn node_whose_admission_was_called_off_waits_until_it_is_admitted() {
+    fn node_whose_join_was_cancelled_is_on_hold_until_admitted() {
         let preparing = VersionedRing::founded(members(&[1])).prepare(members(&[1, 2, 3])).unwrap();
         let called_off = preparing.call_off().unwrap();
         assert!(preparing.can_precede(&called_off) && called_off.is_on_hold(NodeId(2)));

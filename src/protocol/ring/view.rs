@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn digests_of_version_1_are_over_the_bytes_that_the_first_release_hashes() {
+    fn version_1_digests_hash_the_same_bytes_as_the_first_release() {
         let mut entries: Vec<Entry> = (1..=5).map(entry).collect();
         (entries[1].amnesia, entries[1].phase.generation) = (9, 8);
         let view = build(7, Replicas::THREE, &entries);
@@ -546,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn joint_stage_needs_both_quorums_where_owners_differ() {
+    fn joint_stage_needs_both_quorums_where_replicas_differ() {
         let founded = VersionedRing::founded(versioned(1..=5));
         let preparing = founded.prepare(versioned(1..=6)).unwrap();
         let joint = preparing.enter_joint().unwrap();

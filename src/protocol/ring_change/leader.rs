@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn change_does_without_a_member_that_is_away_and_not_without_the_newcomer() {
+    fn change_proceeds_without_an_absent_member_but_not_without_the_new_node() {
         assert!(matches!(Join::new(&[4]).run(1, |_| true), Some(RingStage::Joint { .. })));
         let mut join = Join::new(&[6]);
         assert_eq!(join.run(20, |_| true), None);
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn change_names_the_owner_without_which_slots_cannot_be_copied() {
+    fn change_reports_the_missing_replica_that_blocks_copying() {
         let mut join = Join::new(&[4, 5]);
         assert_eq!(join.run(3, |id| id != 6), None);
         let wait = join.leader.waits_for();

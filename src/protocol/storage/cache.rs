@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn record_that_is_read_often_outlasts_many_others() {
+    fn frequently_read_record_is_not_evicted() {
         let (mut cache, value) = (RecordCache::default(), [7; 100]);
         cache.insert(slot(1), KeyValue::new(b"hot", &value));
         for number in 0..1_000_u16 {

@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn page_has_the_durable_changes_of_its_prefix() {
+    fn page_contains_the_durable_changes_under_its_prefix() {
         let history = history(&["a1", "b", "a2", "a3", "b", "a4"]);
         let page = |after, changes_max| {
             let page = history.page(Some(Lsn(after)), Lsn(5), b"a", changes_max);

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn key_stays_when_another_with_its_fingerprint_leaves() {
+    fn key_remains_when_another_with_the_same_fingerprint_is_removed() {
         let other =
             (0..u32::MAX).map(u32::to_le_bytes).find(|key| fingerprint(key) == fingerprint(b"k")).unwrap();
         let mut filter = KeyFilter::default();

@@ -373,7 +373,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prefix_ends_before_the_next_one() {
+    fn prefix_range_ends_before_the_next_prefix() {
         let end = |prefix: &[u8]| KeyRange::of_prefix(prefix).to.map(|end| end.to_vec());
         assert_eq!(end(b"user:"), Some(b"user;".to_vec()));
         assert_eq!(end(b"a\xff\xff"), Some(b"b".to_vec()));

@@ -189,7 +189,7 @@ mod tests {
     const TICKET: Ticket = Ticket(3);
 
     #[test]
-    fn suspect_slot_is_reported_once_until_it_is_mended() {
+    fn suspect_slot_is_reported_once_until_it_is_repaired() {
         let mut suspects = SuspectSlots::default();
         let mut replies = Vec::new();
         for _ in 0..2 {

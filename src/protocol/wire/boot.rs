@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_does_not_come_after_what_was_done_since_it_was_made() {
+    fn stale_copy_does_not_come_after_later_progress() {
         for missed in [
             // The copy was made during a run that went on writing.
             boot(2, 22, 301),

@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_flipped_bit_and_every_cut_of_a_stored_cursor_is_noticed() {
+    fn every_bit_flip_and_truncation_of_a_stored_cursor_is_detected() {
         let log = LogCursor { directory: Some(Incarnation(1)), position: Some(Lsn(9)), gap_at: None };
         let cursor = WatchCursor {
             cluster: ClusterId(7),

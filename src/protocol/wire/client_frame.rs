@@ -219,7 +219,7 @@ mod tests {
     use crate::protocol::wire::client::{ListKeys, ListedKeys, NodeProgram, Program, Programs};
 
     #[test]
-    fn frames_survive_both_versions() {
+    fn frames_round_trip_in_both_protocol_versions() {
         let request = ClientFrame { id: 3, deadline_ms: 5, request: Request::Topology };
         let answer = AnswerFrame { id: 3, answer: Answer::Refused(unsupported()) };
         for version in ProtocolVersion::ALL {
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_are_asked_for_on_new_links_only() {
+    fn software_version_query_requires_protocol_version_2() {
         let request = ClientFrame { id: 3, deadline_ms: u32::MAX, request: Request::Programs };
         let mut frame = Vec::new();
         assert_eq!(ClientFrame::since(&request.request), ProtocolVersion::V2);
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn listings_survive_new_links() {
+    fn listings_round_trip_in_protocol_version_2() {
         let range = KeyRange { from: "a".into(), to: None };
         let request = Request::ListKeys(ListKeys { range, keys_max: 9 });
         let request = ClientFrame { id: 3, deadline_ms: 250, request };
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_request_is_told_from_garbage() {
+    fn unknown_request_is_distinguished_from_garbage() {
         let mut frame = Vec::new();
         envelope::encode_added(Kind(999), 4, &"what a later version asks", &mut frame);
         let unknown = ReceivedRequest::Unknown { id: 4 };

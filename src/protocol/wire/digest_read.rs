@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn both_messages_have_the_pinned_bytes_and_fail_to_decode_when_cut_off() {
+    fn both_messages_have_the_pinned_bytes_and_fail_to_decode_when_truncated() {
         let (hash, progress) = (RecordHash(0x33), LogProgress::default());
         let (raised, committed) = (ReapEpoch(0x44), ReapEpoch(0x55));
         let equal = PeerMessage::Equal(Equal { request: RequestId(0x11), hash, raised, committed, progress });
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn node_of_version_1_is_asked_for_the_whole_record() {
+    fn protocol_version_1_peer_is_asked_for_the_whole_record() {
         let named = fetch(Some(RecordHash(0x33)));
         assert_eq!(named.since(), ProtocolVersion::V1);
         assert_eq!(encode(&named, ProtocolVersion::V1), encode(&fetch(None), ProtocolVersion::V1));

@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn request_has_the_pinned_bytes_and_fails_to_decode_when_cut_off() {
+    fn request_has_the_pinned_bytes_and_fails_to_decode_when_truncated() {
         let request = Request::DirectRead(DirectRead { key: "k".into(), wants_values: true });
         assert_eq!(ClientFrame::since(&request), V2);
         let (frame, mut bytes) = (ClientFrame { id: 3, deadline_ms: u32::MAX, request }, Vec::new());
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_have_the_pinned_bytes_and_fail_to_decode_when_cut_off() {
+    fn answers_have_the_pinned_bytes_and_fail_to_decode_when_truncated() {
         let (node, digest, hash) = (NodeId(0x11), SlotDigest(0x22), RecordHash(0x33));
         let of_hash = DirectReply { node, digest, majority: 2, hash, shown: None };
         let head = [&[1][..], &words(&[0x11, 0x22]), &[2], &words(&[0x33, 0])].concat();

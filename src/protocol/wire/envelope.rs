@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_is_cut_off_is_an_error() {
+    fn truncated_frame_is_an_error() {
         let whole = added(&Old { text: "a".into() });
         for length in 0..whole.len() {
             let is_whole = match Frame::open(ProtocolVersion::V2, &whole[..length]) {

@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn extensions_survive_the_links_of_clients() {
+    fn extensions_round_trip_in_client_frames() {
         let mut frame = Vec::new();
         let ttl = Some(Duration::from_secs(3));
         for request in [write(), addition(), conditional(None), conditional(ttl)] {
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn extensions_survive_the_links_between_nodes() {
+    fn extensions_round_trip_in_peer_frames() {
         let request = RequestId(4);
         let answer = read(Some(WallTime(9)));
         let forwarded = PeerMessage::Forwarded { request, progress: LogProgress::default(), answer };

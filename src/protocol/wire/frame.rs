@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_frame() {
+    fn the_bytes_of_a_frame_match_the_pinned_format() {
         assert_eq!(written(&[b"ab".to_vec(), vec![]]), [2, 0, 0, 0, b'a', b'b', 0, 0, 0, 0]);
     }
 

@@ -117,7 +117,7 @@ mod tests {
     use crate::protocol::wire::peer::PeerMessage;
 
     #[test]
-    fn request_and_answer_survive_the_links_of_clients() {
+    fn request_and_response_round_trip_in_client_frames() {
         let (entries, mut frame) = (vec![("k".into(), Bytes::from_static(b"\xff"))], Vec::new());
         let operation = OperationId { started: WallTime(5), nonce: u64::MAX };
         let request = Request::Insert(Insert { entries, operation, w: Level::Count(2) });
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_between_nodes_have_the_pinned_bytes_and_fail_to_decode_when_cut_off() {
+    fn messages_between_nodes_have_the_pinned_bytes_and_fail_to_decode_when_truncated() {
         let words = |words: &[u64]| Vec::from_iter(words.iter().flat_map(|word| word.to_le_bytes()));
         let (request, progress, digest) = (RequestId(0x11), LogProgress::default(), SlotDigest(0x22));
         let record =

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn returned_node_receives_each_missed_record_once() {
+fn rejoining_node_receives_each_missed_record_once() {
     let mut world = World::new(3);
     for number in 0..3_000 {
         world.put(&[0, 1], &key(number), &record(1, number as u64, 50));
@@ -22,7 +22,7 @@ fn returned_node_receives_each_missed_record_once() {
 }
 
 #[test]
-fn owners_that_share_only_some_slots_converge() {
+fn replicas_that_share_only_some_slots_converge() {
     let mut world = World::with(6, ExchangeConfig::default(), 3);
     let view = world.view(0);
     let mut rng = Rng::from_number(9);
@@ -71,7 +71,7 @@ fn merged(world: &mut World, key: &Bytes) -> Option<(Bytes, Record)> {
 /// While clients are writing, replicas always differ by the writes in flight. Anti-entropy must not resend
 /// those.
 #[test]
-fn writes_in_flight_are_not_sent_by_exchanges() {
+fn writes_in_flight_are_not_sent_by_anti_entropy() {
     let config = ExchangeConfig { cycle: Duration::from_secs(1), ..ExchangeConfig::default() };
     let mut world = World::with(2, config, 4);
     let mut rng = Rng::from_number(5);
@@ -93,7 +93,7 @@ fn writes_in_flight_are_not_sent_by_exchanges() {
 }
 
 #[test]
-fn undelivered_write_starts_an_exchange_before_the_next_cycle() {
+fn undelivered_write_starts_a_session_before_the_next_cycle() {
     let slow = ExchangeConfig { cycle: Duration::from_secs(3_600), ..ExchangeConfig::default() };
     for (writer, other) in [(0, 1), (1, 0)] {
         let mut world = World::with(2, slow.clone(), 6);

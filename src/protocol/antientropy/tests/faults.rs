@@ -4,7 +4,7 @@ use super::*;
 use crate::protocol::planted::{self, Planted};
 
 #[test]
-fn return_or_nudge_during_an_exchange_is_followed_by_another() {
+fn restart_or_nudge_during_a_session_triggers_another_session() {
     for bug in [None, Some(Planted::RequestedExchangeForgotten)] {
         let _planted = planted::plant(bug);
         for restarts in [false, true] {
@@ -28,7 +28,7 @@ fn return_or_nudge_during_an_exchange_is_followed_by_another() {
 }
 
 #[test]
-fn replicas_converge_despite_lost_repeated_and_reordered_messages() {
+fn replicas_converge_despite_lost_duplicated_and_reordered_messages() {
     for seed in 0..20 {
         let mut world = World::with(3, ExchangeConfig::default(), seed);
         let mut rng = Rng::from_number(seed);
@@ -116,7 +116,7 @@ fn unreadable_record_does_not_count_as_absent() {
 }
 
 #[test]
-fn peer_with_another_ring_is_refused() {
+fn peer_with_a_different_ring_is_refused() {
     let mut world = World::new(2);
     world.put(&[0], &key(1), &record(1, 1, 20));
     let (view, now) = (world.view(1), world.now);

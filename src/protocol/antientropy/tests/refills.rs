@@ -40,7 +40,7 @@ impl World {
 /// Each key is stored on two of its three replicas, chosen at random, like a write that reached a bare
 /// majority. Those that the lost disk held must be restored.
 #[test]
-fn refill_restores_every_acknowledged_write_despite_network_faults() {
+fn rebuild_restores_every_acknowledged_write_despite_network_faults() {
     for seed in 0..8 {
         let nodes = [3, 3, 4, 5][seed as usize % 4];
         let mut world = World::with(nodes, ExchangeConfig::default(), seed);
@@ -73,7 +73,7 @@ fn refill_restores_every_acknowledged_write_despite_network_faults() {
 }
 
 #[test]
-fn refill_needs_both_other_owners_and_ignores_an_unfenced_one() {
+fn rebuild_needs_both_other_replicas_and_ignores_an_unfenced_one() {
     let mut world = World::new(3);
     for number in 0..50 {
         world.put(&[0, 1, 2], &key(number), &record(1, number as u64, 20));
@@ -94,7 +94,7 @@ fn refill_needs_both_other_owners_and_ignores_an_unfenced_one() {
 }
 
 #[test]
-fn refill_completes_when_the_missing_source_leaves_the_ring() {
+fn rebuild_completes_when_the_missing_source_leaves_the_ring() {
     let mut world = World::new(3);
     for number in 0..50 {
         world.put(&[0, 1, 2], &key(number), &record(1, number as u64, 20));
@@ -111,7 +111,7 @@ fn refill_completes_when_the_missing_source_leaves_the_ring() {
 }
 
 #[test]
-fn source_without_a_vote_does_not_complete_a_refill() {
+fn unreadable_source_does_not_complete_a_rebuild() {
     let mut world = World::new(3);
     let slot = Slot::of_key(&key(1));
     for number in 0..50 {
@@ -131,7 +131,7 @@ fn source_without_a_vote_does_not_complete_a_refill() {
 }
 
 #[test]
-fn refill_pulls_large_slot_in_pages_and_skips_records_still_held() {
+fn rebuild_pulls_a_large_slot_in_pages_and_skips_existing_records() {
     let mut world = World::new(3);
     let slot = Slot::of_key(&key(0));
     let keys: Vec<Bytes> =
@@ -155,7 +155,7 @@ fn refill_pulls_large_slot_in_pages_and_skips_records_still_held() {
 }
 
 #[test]
-fn refill_completes_after_all_other_owners_even_if_one_is_refilling() {
+fn rebuild_completes_after_copying_all_other_replicas_even_if_one_is_rebuilding() {
     let mut world = World::new(3);
     for number in 0..50 {
         world.put(&[0, 1, 2], &key(number), &record(1, number as u64, 20));
@@ -174,7 +174,7 @@ fn refill_completes_after_all_other_owners_even_if_one_is_refilling() {
 /// Node 4 copies the slots that it is gaining from nodes 2 and 3. Once node 1 is back, node 4 has everything
 /// that any two replicas may have acknowledged, and stops copying what only node 3 has.
 #[test]
-fn node_stops_to_pull_once_it_has_what_it_needs() {
+fn rebuild_stops_pulling_once_enough_replicas_are_copied() {
     let members =
         |count: u64| RingMembers::new((1..=count).map(|id| RingMember::new(NodeId(id))).collect()).unwrap();
     let preparing = VersionedRing::founded(members(3)).prepare(members(4)).unwrap();

@@ -338,24 +338,24 @@ fn first_violation(rule: Rule, seeds: u64) -> Option<(u64, Violation)> {
 }
 
 #[test]
-fn a_value_vanishes_only_by_a_write_of_someone_who_was_shown_it() {
+fn value_is_superseded_only_by_a_client_that_has_read_it() {
     assert_eq!(first_violation(Rule::Sound, 2_000), None);
 }
 
 #[test]
-fn returning_the_context_with_every_put_erases_values_that_nobody_was_shown() {
+fn returning_the_context_with_every_put_erases_unread_values() {
     let found = first_violation(Rule::AlwaysReturnTheContext, 50);
     assert!(matches!(found, Some((_, Violation::Vanished))), "{found:?}");
 }
 
 #[test]
-fn shipping_bare_deltas_erases_values_that_nobody_was_shown() {
+fn shipping_bare_deltas_erases_unread_values() {
     let found = first_violation(Rule::ShipBareDeltas, 50);
     assert!(matches!(found, Some((_, Violation::Vanished))), "{found:?}");
 }
 
 #[test]
-fn without_remembered_operations_a_retry_brings_an_overwritten_value_back() {
+fn retry_resurrects_an_overwritten_value_without_deduplication() {
     let found = first_violation(Rule::ForgetOperations, 500);
     assert!(matches!(found, Some((_, Violation::Resurrected))), "{found:?}");
 }

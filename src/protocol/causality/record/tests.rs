@@ -73,7 +73,7 @@ fn dots(record: &Record) -> Vec<Dot> {
 }
 
 #[test]
-fn blind_puts_stay_side_by_side() {
+fn blind_puts_become_siblings() {
     let record = after(&absent(), put(&[], dot_a(1), "tea"));
     let record = after(&record, put(&[], dot_a(2), "coffee"));
     assert_eq!(record.values(), ["tea", "coffee"]);
@@ -139,7 +139,7 @@ fn a_coordinator_that_knows_the_operation_adopts_its_dot() {
 }
 
 #[test]
-fn an_adopted_operation_may_have_been_superseded_since() {
+fn retry_adopts_an_operation_that_has_been_superseded() {
     let record = after(&absent(), attempt_of(7, put(&[], dot_a(1), "tea")));
     let record = after(&record, put(&[dot_a(1)], dot_a(2), "coffee"));
     let again = apply(&record, attempt_of(7, put(&[], dot_a(3), "tea")));
@@ -160,7 +160,7 @@ fn a_retry_of_an_executed_put_is_adopted_despite_limits() {
 }
 
 #[test]
-fn a_retry_through_another_node_that_surfaces_after_the_overwrite_stays_dead() {
+fn delayed_retry_through_another_node_stays_superseded() {
     // A's response is lost and A becomes unreachable, so the client retries through B.
     let at_a = after(&absent(), attempt_of(7, put(&[], dot_a(1), "tea")));
     let at_b = after(&absent(), attempt_of(7, put(&[], dot_b(1), "tea")));
@@ -187,7 +187,7 @@ fn a_context_that_covers_one_attempt_covers_them_all() {
 }
 
 #[test]
-fn limits_refuse_with_nothing_changed() {
+fn put_over_a_limit_is_refused_and_changes_nothing() {
     let two = after(&after(&absent(), put(&[], dot_a(1), "tea")), put(&[], dot_b(1), "coffee"));
     let refused = |limits| {
         let applied = apply(&two, Put { limits, ..put(&[], dot_c(1), "milk") });
@@ -234,7 +234,7 @@ fn keys_stay_writable_under_the_lowest_allowed_limits() {
 }
 
 #[test]
-fn a_record_that_merges_took_beyond_the_limits_takes_what_resolves_it_and_nothing_else() {
+fn record_merged_beyond_the_limits_accepts_only_writes_that_resolve_it() {
     let many =
         (1..=5).map(|actor| Dot { actor: Actor(actor), at: Timestamp(1) }).fold(absent(), |record, dot| {
             after(&record, put(&[], dot, "a value with some bytes to give away: an actor and a mark take 48"))
@@ -260,7 +260,7 @@ fn a_record_that_merges_took_beyond_the_limits_takes_what_resolves_it_and_nothin
 }
 
 #[test]
-fn a_record_with_unknown_writes_of_the_own_actor_proves_amnesia() {
+fn record_with_unknown_writes_by_the_local_actor_reveals_amnesia() {
     let before = after(&absent(), put(&[], dot_a(1), "tea"));
     let lost = after(&before, put(&[dot_a(1)], dot_a(2), "coffee"));
     let detects_amnesia = |record: &Record, own| {
@@ -277,7 +277,7 @@ fn a_record_with_unknown_writes_of_the_own_actor_proves_amnesia() {
 }
 
 #[test]
-fn a_put_is_refused_if_its_base_proves_amnesia() {
+fn put_is_refused_if_its_base_record_reveals_amnesia() {
     let before = after(&absent(), put(&[], dot_a(1), "tea"));
     let lost = after(&before, attempt_of(7, put(&[], dot_a(2), "coffee")));
     let retry = |number| {
@@ -306,7 +306,7 @@ fn a_put_with_a_used_dot_is_refused() {
 }
 
 #[test]
-fn equal_dots_with_different_bytes_end_equal_on_both_sides() {
+fn equal_dots_with_different_values_converge() {
     // This must never happen, but if it does, the replicas should still converge.
     let tea = after(&absent(), put(&[], dot_a(1), "tea"));
     let rum = after(&absent(), put(&[], dot_a(1), "rum"));
@@ -345,7 +345,7 @@ fn merging_marks_beyond_the_window_changes_nothing() {
 }
 
 #[test]
-fn the_epoch_of_a_merge_is_the_later_one() {
+fn merge_keeps_the_later_gc_epoch() {
     let old = after(&absent(), put(&[], dot_a(1), "tea"));
     let mut new = old.clone();
     Arc::make_mut(&mut new.parts).epoch = ReapEpoch(3);
@@ -374,7 +374,7 @@ fn expiring(context: &[Dot], dot: Dot, value: &str, at: u64) -> Put {
 }
 
 #[test]
-fn value_is_shown_until_it_expires() {
+fn value_is_visible_until_it_expires() {
     let record =
         after(&after(&Record::default(), expiring(&[], dot_a(1), "tea", 900)), put(&[], dot_b(1), "milk"));
     assert_eq!(record.gone_from(), None, "milk stays");
@@ -392,7 +392,7 @@ fn value_is_shown_until_it_expires() {
 }
 
 #[test]
-fn expiry_is_merged_with_its_value_and_survives_the_encoding() {
+fn expiry_survives_merging_and_encoding() {
     let tea = after(&Record::default(), expiring(&[], dot_a(1), "tea", 900));
     let milk = after(&Record::default(), expiring(&[], dot_b(1), "", 800));
     let merged = tea.merged(&milk);
@@ -407,7 +407,7 @@ fn expiry_is_merged_with_its_value_and_survives_the_encoding() {
 }
 
 #[test]
-fn hash_of_a_record_is_that_of_its_canonical_bytes() {
+fn record_hash_equals_the_hash_of_its_canonical_encoding() {
     // xxh3 switches algorithms at 240 bytes, and has a 256-byte buffer.
     for length in (0..300).chain([1 << 10, 100 << 10]) {
         let change = Change::Put(put(&[], dot_a(1), &"v".repeat(length)));

@@ -55,7 +55,7 @@ fn all_members_learn_a_changed_address() {
 }
 
 #[test]
-fn candidates_with_changed_addresses_found_a_cluster() {
+fn candidates_with_changed_addresses_bootstrap_a_cluster() {
     let mut network = Network::new(33);
     (1..=2).for_each(|number| network.add(number, Network::config(number, Some(3), &[1, 2])));
     network.run_for(Duration::from_secs(5));
@@ -68,7 +68,7 @@ fn candidates_with_changed_addresses_found_a_cluster() {
 }
 
 #[test]
-fn a_node_with_unresolved_seeds_founds_no_cluster() {
+fn node_with_unresolved_seeds_does_not_bootstrap() {
     let mut network = Network::founded(3, 34);
     let mut config = Network::config(4, None, &[]);
     config.awaits_seeds = true;

@@ -9,7 +9,7 @@ use crate::protocol::output::Notice;
 use crate::protocol::wire::client::Health;
 
 #[test]
-fn a_death_is_noticed_by_all_and_so_is_the_return() {
+fn all_members_detect_a_failure_and_the_recovery() {
     for (size, seed) in [(3, 1), (5, 2), (9, 3), (50, 4)] {
         let mut network = Network::founded(size, seed);
         let victim = Network::id(size / 2 + 1);
@@ -50,7 +50,7 @@ fn a_suspicion_is_refuted_by_a_higher_version() {
 }
 
 #[test]
-fn a_node_suspects_nobody_after_its_own_pause() {
+fn node_suspects_no_members_after_its_own_pause() {
     for size in [5, 12] {
         let mut network = Network::founded(size, 8);
         let sleeper = Network::id(2);
@@ -67,7 +67,7 @@ fn a_node_suspects_nobody_after_its_own_pause() {
 }
 
 #[test]
-fn a_clean_stop_spreads_at_once_and_a_start_undoes_it() {
+fn clean_stop_propagates_immediately_and_a_restart_clears_it() {
     let mut network = Network::founded(5, 9);
     let leaver = Network::id(4);
     network.stop(leaver);
@@ -127,7 +127,7 @@ fn views_converge_after_heavy_loss() {
 
 /// A node that cannot receive, or cannot send, is declared down once, and no other node is.
 #[test]
-fn a_node_with_one_broken_direction_is_declared_down_once() {
+fn node_with_a_one_way_failure_is_declared_down_once() {
     for is_deaf in [true, false] {
         let mut network = Network::founded(12, 11);
         let (odd, others) = (ids([6]), ids((1..=12).filter(|&number| number != 6)));
@@ -172,7 +172,7 @@ fn a_broken_link_makes_members_unreachable_but_not_down() {
 
 /// Every node learns the offset of its own clock from the median.
 #[test]
-fn a_wrong_clock_is_noticed_by_its_node_only() {
+fn only_the_node_with_the_wrong_clock_detects_skew() {
     let mut network = Network::founded(5, 13);
     network.hosts.get_mut(&Network::id(2)).unwrap().wall_offset = 3_600_000;
     network.run_for(Duration::from_secs(5));

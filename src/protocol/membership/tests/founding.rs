@@ -21,7 +21,7 @@ fn clusters(network: &Network) -> BTreeSet<ClusterId> {
 }
 
 #[test]
-fn three_nodes_found_a_cluster_and_agree() {
+fn three_nodes_bootstrap_a_cluster_and_agree() {
     let network = Network::founded(3, 1);
     assert_eq!(clusters(&network).len(), 1);
     assert!(network.running().all(|(_, node)| node.ring_members().count() == 3));
@@ -29,7 +29,7 @@ fn three_nodes_found_a_cluster_and_agree() {
 }
 
 #[test]
-fn any_number_of_nodes_found_a_cluster() {
+fn any_number_of_nodes_can_bootstrap_a_cluster() {
     for size in [1, 2, 5, 7, 20, 50] {
         let mut network = candidates(size, u64::from(size), 2);
         let founded = network.run_until(20, Network::all_serve);
@@ -40,7 +40,7 @@ fn any_number_of_nodes_found_a_cluster() {
 }
 
 #[test]
-fn a_node_without_seeds_and_size_founds_alone() {
+fn node_without_seeds_or_cluster_size_bootstraps_alone() {
     let mut network = Network::new(3);
     network.add(1, Network::config(1, None, &[]));
     network.run_until(1, Network::all_serve);
@@ -49,7 +49,7 @@ fn a_node_without_seeds_and_size_founds_alone() {
 
 /// One node crashes at each of its messages and writes in turn, and restarts from its disk.
 #[test]
-fn a_crash_at_any_step_only_delays_the_founding() {
+fn crash_at_any_step_only_delays_bootstrap() {
     let steps = {
         let network = Network::founded(3, 4);
         network.steps
@@ -75,7 +75,7 @@ fn a_crash_at_any_step_only_delays_the_founding() {
 
 /// All nodes crash repeatedly on a network that loses, duplicates and reorders messages.
 #[test]
-fn foundings_survive_loss_duplicates_and_many_crashes() {
+fn bootstrap_survives_message_loss_duplicates_and_many_crashes() {
     for seed in 0..60 {
         let size = 2 + seed % 4;
         let mut rng = crate::protocol::rng::Rng::from_number(seed);
@@ -152,7 +152,7 @@ fn a_candidate_that_fails_before_confirming_is_replaced() {
 }
 
 #[test]
-fn candidates_with_different_settings_found_nothing_and_warn() {
+fn candidates_with_different_settings_warn_and_do_not_bootstrap() {
     let mut network = candidates(2, 1, 7);
     let mut config = Network::config(2, Some(3), &[1]);
     config.replicas = Replicas::new(5).unwrap();
@@ -166,7 +166,7 @@ fn candidates_with_different_settings_found_nothing_and_warn() {
 }
 
 #[test]
-fn candidates_with_one_name_found_nothing_and_warn() {
+fn candidates_with_the_same_name_warn_and_do_not_bootstrap() {
     let mut network = candidates(2, 1, 8);
     let mut config = Network::config(2, Some(2), &[1]);
     config.name = crate::protocol::ring::entry::Name::new("n1").unwrap();
@@ -216,7 +216,7 @@ fn slow_candidates_cause_no_warning() {
 }
 
 #[test]
-fn waiting_for_names_the_present_candidates() {
+fn waiting_message_lists_the_candidates_present() {
     let mut network = candidates(3, 2, 9);
     network.run_for(Duration::from_secs(3));
     let waits = network.at(Network::id(1)).waiting_for();
@@ -225,7 +225,7 @@ fn waiting_for_names_the_present_candidates() {
 
 /// A node that has lost its disk starts as a new node, whether or not an initial cluster size is configured.
 #[test]
-fn a_new_node_with_the_name_of_a_member_ends_and_leaves_no_trace() {
+fn new_node_with_a_duplicate_name_exits_and_leaves_no_trace() {
     for found in [None, Some(3)] {
         let mut network = Network::founded(3, 13);
         network.crash(Network::id(3));
@@ -246,7 +246,7 @@ fn a_new_node_with_the_name_of_a_member_ends_and_leaves_no_trace() {
 /// Once the cluster exists, a node ignores a changed initial cluster size and keeps the zone it had at
 /// bootstrap.
 #[test]
-fn a_restart_with_other_settings_keeps_the_founded_cluster() {
+fn restart_with_different_settings_keeps_the_existing_cluster() {
     let mut network = Network::founded(3, 10);
     let id = Network::id(2);
     let cluster = network.at(id).cluster().cloned();

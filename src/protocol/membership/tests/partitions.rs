@@ -14,7 +14,7 @@ fn split(network: &mut Network, left: &[NodeId], right: &[NodeId]) {
 }
 
 #[test]
-fn two_halves_bury_each_other_and_find_each_other_again() {
+fn partitioned_halves_declare_each_other_down_and_reconnect() {
     let shapes = [(5, 2, 60), (5, 1, 60), (7, 3, 3_600), (20, 10, 600), (50, 25, 600)];
     for (size, left, seconds) in shapes {
         let mut network = Network::founded(size, size);
@@ -39,7 +39,7 @@ fn two_halves_bury_each_other_and_find_each_other_again() {
 }
 
 #[test]
-fn views_converge_after_a_one_way_cut() {
+fn views_converge_after_a_one_way_partition() {
     for (size, left) in [(5, 2), (12, 4)] {
         let mut network = Network::founded(size, size);
         network.cut(&ids(1..=left), &ids(left + 1..=size));
@@ -51,7 +51,7 @@ fn views_converge_after_a_one_way_cut() {
 }
 
 #[test]
-fn views_converge_after_random_cuts() {
+fn views_converge_after_random_partitions() {
     for seed in 0..12 {
         let mut network = Network::founded(5, 100 + seed);
         let mut rng = crate::protocol::rng::Rng::from_number(seed);
@@ -108,7 +108,7 @@ fn nodes_that_join_later_are_learners_outside_the_ring() {
 }
 
 #[test]
-fn a_node_with_seeds_waits_and_never_founds() {
+fn node_with_seeds_waits_and_never_bootstraps() {
     let mut network = Network::new(31);
     network.add(2, Network::config(2, None, &[1]));
     network.run_for(Duration::from_secs(60));
@@ -143,7 +143,7 @@ fn two_clusters_never_merge() {
 }
 
 #[test]
-fn two_learners_of_one_name_cause_a_warning() {
+fn two_learners_with_the_same_name_cause_a_warning() {
     let mut network = Network::founded(3, 33);
     network.add(4, Network::config(4, None, &[1]));
     let mut config = Network::config(5, None, &[1]);
@@ -157,7 +157,7 @@ fn two_learners_of_one_name_cause_a_warning() {
 /// A node restored from an old disk has a lower incarnation than the others remember, and must supersede that
 /// entry.
 #[test]
-fn a_restored_node_outbids_its_own_later_incarnation() {
+fn restored_node_catches_up_with_its_own_later_incarnation() {
     let mut network = Network::founded(3, 34);
     let backup = network.hosts[&Network::id(2)].disk.clone();
     for _ in 0..5 {

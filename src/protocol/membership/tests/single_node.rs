@@ -117,7 +117,7 @@ fn has_trouble(effects: &[Effect], words: &str) -> bool {
 }
 
 #[test]
-fn messages_are_neither_sent_nor_handled_before_the_start() {
+fn messages_are_neither_sent_nor_handled_before_startup() {
     let recovered = Recovered { cluster: Some(cluster()), ..Recovered::default() };
     let mut member = Membership::new(&config(None), entry(1), boot_record(), recovered, Rng::from_number(1));
     assert_eq!(tell(&mut member, Body::Digest { hash: 0 }), []);
@@ -128,7 +128,7 @@ fn messages_are_neither_sent_nor_handled_before_the_start() {
 }
 
 #[test]
-fn a_ping_with_current_knowledge_is_answered_with_an_ack_only() {
+fn up_to_date_ping_gets_only_an_ack() {
     let mut member = member();
     let (incarnation, version) = member.own().age();
     let ping = Body::Ping { number: 9, incarnation, version, health: Health::Alive };
@@ -249,7 +249,7 @@ fn a_change_of_health_does_not_change_the_ring() {
 }
 
 #[test]
-fn only_own_pings_make_a_member_reachable() {
+fn only_pings_sent_by_this_node_make_a_member_reachable() {
     let mut member = member();
     tell(&mut member, Body::Items { updates: vec![update(3, Health::Alive)] });
     tell(&mut member, Body::IndirectAck { target: NodeId(3) });
@@ -299,7 +299,7 @@ fn a_stopping_node_announces_it_and_sends_nothing_more() {
 }
 
 #[test]
-fn a_second_process_of_this_identity_causes_a_warning() {
+fn second_process_with_the_same_identity_causes_a_warning() {
     let mut member = member();
     let mut seen = false;
     for _ in 0..5 {
@@ -414,7 +414,7 @@ fn a_promise_survives_a_restart() {
 /// This initial member learned of the cluster before it received the other members' entries. Alone in its
 /// ring, it would commit writes by itself.
 #[test]
-fn a_founder_without_the_other_founders_entries_does_not_serve() {
+fn initial_member_does_not_serve_without_the_entries_of_the_others() {
     let mut founder = candidate(Some(3));
     let effects = say(&mut founder, PEER, Some(ClusterId(77)), Body::Founded(cluster()));
     let (token, _) = persists(&effects).remove(0);

@@ -167,7 +167,7 @@ fn slots_open_when_all_members_have_confirmed_the_directory() {
 }
 
 #[test]
-fn slots_open_with_a_majority_of_owners_after_silence_max() {
+fn slots_open_with_a_majority_of_replicas_after_silence_max() {
     let mut harness = Harness::checking();
     harness.pass_time(Duration::from_millis(100));
     harness.answer(THIRD, None);
@@ -178,7 +178,7 @@ fn slots_open_with_a_majority_of_owners_after_silence_max() {
 }
 
 #[test]
-fn members_that_do_not_own_the_slot_are_waited_for() {
+fn check_waits_for_members_that_are_not_replicas_of_the_slot() {
     let mut harness = Harness::checking_from(member_of_five());
     let asked = harness.pass_time(Duration::from_millis(100));
     assert_eq!(asked, [PEER, THIRD, NodeId(44), NodeId(45)]);
@@ -198,7 +198,7 @@ fn members_that_do_not_own_the_slot_are_waited_for() {
 }
 
 #[test]
-fn member_that_is_down_is_waited_for_until_the_question_is_repeated() {
+fn check_waits_for_a_down_member_until_the_request_is_resent() {
     let mut harness = Harness::checking_from(member_of_five());
     let (slot, owners, strangers) = harness.slot_owners_and_strangers();
     let gone = MemberUpdate {
@@ -219,7 +219,7 @@ fn member_that_is_down_is_waited_for_until_the_question_is_repeated() {
 
 /// A stale copy has forgotten which ring versions the node promised or accepted.
 #[test]
-fn node_has_no_part_in_ring_changes_before_its_directory_is_confirmed() {
+fn node_stays_out_of_ring_changes_until_its_directory_is_confirmed() {
     let ring_messages = |harness: &mut Harness, input: Input| -> Vec<RingMessage> {
         let out = harness.handle(input).into_iter().chain(harness.run_disk());
         let of_agreement = out.filter_map(|output| match output {
@@ -245,7 +245,7 @@ fn node_has_no_part_in_ring_changes_before_its_directory_is_confirmed() {
 }
 
 #[test]
-fn silent_member_keeps_the_node_out_of_ring_changes_for_longer_than_it_keeps_slots_closed() {
+fn silent_member_blocks_ring_changes_longer_than_it_keeps_slots_closed() {
     let mut harness = Harness::checking();
     harness.pass_time(Duration::from_millis(100));
     harness.answer(PEER, None);
@@ -284,7 +284,7 @@ impl Harness {
 }
 
 #[test]
-fn copy_from_before_an_acknowledgement_is_denied_without_heartbeat() {
+fn copy_that_predates_an_acknowledgement_is_rejected_without_a_heartbeat() {
     let peer = OwnBootRecord::first(Incarnation(1), 21);
     let progress = LogProgress { nonce: 21, position: Lsn(40) };
     let (request, entry) = (RequestId(5), Timestamp(5));
@@ -333,7 +333,7 @@ fn acknowledgement_carries_log_position_of_the_record() {
 }
 
 #[test]
-fn start_without_any_answer_opens_no_slot_and_records_no_vote() {
+fn start_without_any_reply_opens_no_slot_and_stays_unconfirmed() {
     let mut harness = Harness::checking();
     let asked = harness.pass_time(silence_max() * 10);
     assert!(asked.iter().filter(|id| **id == PEER).count() > 10, "it keeps asking: {asked:?}");
@@ -350,7 +350,7 @@ fn start_without_any_answer_opens_no_slot_and_records_no_vote() {
 }
 
 #[test]
-fn node_stops_when_a_member_remembers_more_than_its_directory() {
+fn node_stops_when_a_member_reports_its_directory_as_stale() {
     let mut harness = Harness::checking();
     harness.pass_time(Duration::from_millis(100));
     harness.answer(THIRD, None);

@@ -50,7 +50,7 @@ fn proposed(harness: &mut Harness, request: Request) -> Record {
 }
 
 #[test]
-fn put_is_done_when_a_majority_has_accepted_it() {
+fn put_commits_when_a_majority_has_accepted_it() {
     let mut harness = Harness::new();
     let state = proposed(&mut harness, put_if(Condition::Absent, 1));
     assert!(run_disk(&mut harness).is_empty(), "one replica is not a majority");
@@ -62,7 +62,7 @@ fn put_is_done_when_a_majority_has_accepted_it() {
 }
 
 #[test]
-fn slow_disk_of_the_coordinator_does_not_hold_up_the_others() {
+fn slow_coordinator_disk_does_not_delay_the_other_replicas() {
     let mut harness = Harness::new();
     assert!(
         harness.send_request(put_if(Condition::Absent, 1)).is_empty(),
@@ -74,7 +74,7 @@ fn slow_disk_of_the_coordinator_does_not_hold_up_the_others() {
 }
 
 #[test]
-fn owner_that_cannot_take_over_a_plain_value_does_not_hold_up_others_for_long() {
+fn put_fails_early_if_a_replica_cannot_adopt_the_plain_value() {
     let mut harness = Harness::new();
     harness.records.insert(key(), written(5, Some("old")));
     harness.send_request_within(Duration::from_secs(60), put_if(Condition::Absent, 1));
@@ -89,7 +89,7 @@ fn owner_that_cannot_take_over_a_plain_value_does_not_hold_up_others_for_long() 
 }
 
 #[test]
-fn put_waits_for_as_many_owners_as_its_client_wants() {
+fn put_waits_for_the_requested_consistency_level() {
     let mut harness = Harness::new();
     let condition = Some(Box::new(Condition::Absent));
     let state = proposed(&mut harness, Request::Write(Write { condition, w: Level::All, ..put("new") }));
@@ -98,7 +98,7 @@ fn put_waits_for_as_many_owners_as_its_client_wants() {
 }
 
 #[test]
-fn writes_of_one_key_take_turns_and_tell_the_next_one_what_they_have_left() {
+fn writes_to_one_key_are_serialised_and_pass_their_result_to_the_next() {
     let other = |nonce| {
         let write =
             Write { condition: Some(Box::new(Condition::Absent)), operation: operation(nonce), ..put("b") };
@@ -135,7 +135,7 @@ fn writes_of_one_key_take_turns_and_tell_the_next_one_what_they_have_left() {
 }
 
 #[test]
-fn vote_of_an_owner_that_has_promised_a_higher_ballot_does_not_count() {
+fn vote_of_a_replica_that_has_promised_a_higher_ballot_does_not_count() {
     let mut harness = Harness::new();
     let state = proposed(&mut harness, put_if(Condition::Absent, 1));
     run_disk(&mut harness);
@@ -188,7 +188,7 @@ fn put_with_a_context_replaces_a_register_unless_that_has_changed() {
 }
 
 #[test]
-fn plain_key_of_which_the_condition_does_not_hold_stays_plain() {
+fn failed_condition_does_not_turn_a_plain_key_into_a_register() {
     let mut harness = Harness::new();
     let plain = written(5, Some("old"));
     harness.records.insert(key(), plain.clone());
@@ -201,7 +201,7 @@ fn plain_key_of_which_the_condition_does_not_hold_stays_plain() {
 }
 
 #[test]
-fn read_of_a_state_that_one_owner_has_is_confirmed_first() {
+fn read_first_confirms_a_state_that_only_one_replica_has() {
     let mut harness = Harness::new();
     let state = proposed(&mut harness, put_if(Condition::Absent, 1));
     run_disk(&mut harness);

@@ -28,7 +28,7 @@ fn requests_above_the_maximum_are_refused_as_overloaded() {
 }
 
 #[test]
-fn node_that_finishes_nothing_admits_few_large_values_until_they_end_or_are_stuck() {
+fn stalled_node_limits_large_writes_until_earlier_writes_time_out_or_are_stuck() {
     let mut harness = Harness::new();
     let value = Some(bytes::Bytes::from(vec![0; 1 << 20]));
     let keys = (0_u32..).map(|number| bytes::Bytes::from(number.to_string()));
@@ -70,7 +70,7 @@ fn requests_are_refused_while_the_disk_is_behind() {
 }
 
 #[test]
-fn request_without_time_left_is_not_started() {
+fn expired_request_is_not_started() {
     let mut harness = Harness::new();
     let out = harness.send_request_within(Duration::ZERO, Request::Write(put("v1")));
     assert_eq!(outcome(&out), (Outcome::NotApplied, Some(Code::Timeout)));
@@ -78,7 +78,7 @@ fn request_without_time_left_is_not_started() {
 }
 
 #[test]
-fn timeout_of_an_operation_is_at_most_60_s() {
+fn operation_timeout_is_capped_at_60_s() {
     let mut harness = Harness::new();
     harness.send_request_within(Duration::from_secs(4_000_000), Request::Write(put("v1")));
     let out = harness.wait_for(Duration::from_secs(60));
@@ -87,7 +87,7 @@ fn timeout_of_an_operation_is_at_most_60_s() {
 }
 
 #[test]
-fn answer_to_another_request_number_is_ignored() {
+fn reply_with_a_different_request_id_is_ignored() {
     let mut harness = Harness::new();
     harness.send_request(Request::Read(get()));
     harness.run_disk();
@@ -100,7 +100,7 @@ fn answer_to_another_request_number_is_ignored() {
 }
 
 #[test]
-fn explain_shows_the_record_of_each_owner_and_changes_nothing() {
+fn explain_shows_the_record_of_each_replica_and_changes_nothing() {
     let mut harness = Harness::new();
     let (old, new) = (written(5, Some("v1")), overwritten(&written(5, Some("v1")), 6, Some("v2")));
     harness.records.insert(key(), old.clone());
@@ -127,7 +127,7 @@ fn explain_shows_the_record_of_each_owner_and_changes_nothing() {
 }
 
 #[test]
-fn explain_leaves_out_records_that_do_not_fit_into_the_answer() {
+fn explain_omits_records_that_do_not_fit_in_the_response() {
     // Each replica has a different record, as large as merges can make it.
     let value: &'static str = "x".repeat(12 << 20).leak();
     let large = |at| written(at, Some(value));
@@ -150,7 +150,7 @@ fn explain_leaves_out_records_that_do_not_fit_into_the_answer() {
 }
 
 #[test]
-fn explain_asks_the_reap_driver_why_a_tombstone_is_kept() {
+fn explain_asks_the_gc_driver_why_a_tombstone_is_kept() {
     let told = |out: &[Output]| match out {
         [Output::Respond { answer: Answer::Explained(told), .. }] => told.reaping.clone(),
         _ => panic!("{out:?}"),
@@ -194,7 +194,7 @@ fn explain_asks_the_reap_driver_why_a_tombstone_is_kept() {
 }
 
 #[test]
-fn explain_shows_the_reap_wait_although_an_owner_is_unreachable() {
+fn explain_shows_gc_status_even_if_a_replica_is_unreachable() {
     let mut harness = Harness::new();
     let driver = harness.view.ring().owners_of_key(&key())[0];
     harness.records.insert(key(), written(5, None));
@@ -211,7 +211,7 @@ fn explain_shows_the_reap_wait_although_an_owner_is_unreachable() {
 }
 
 #[test]
-fn explain_answers_before_the_clients_deadline_when_owners_are_silent() {
+fn explain_responds_before_the_clients_deadline_when_replicas_are_silent() {
     let mut harness = Harness::new();
     harness.peers.unreachable = vec![C];
     harness.send_request_within(Duration::from_millis(800), explain());

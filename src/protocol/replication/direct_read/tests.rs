@@ -30,7 +30,7 @@ fn reply_of(mut harness: Harness) -> Option<DirectReply> {
 }
 
 #[test]
-fn owner_sends_the_hash_and_if_asked_the_values() {
+fn replica_sends_the_hash_and_on_request_the_values() {
     let (mut harness, record) = (Harness::new(), written(5, Some("v1")));
     assert_eq!(reply_in(ask(&mut harness, key(), false)).unwrap().hash, RecordHash::ABSENT);
     harness.records.insert(key(), record.clone());
@@ -66,7 +66,7 @@ fn reply_after_sync(mut harness: Harness) -> Option<DirectReply> {
 }
 
 #[test]
-fn record_is_shown_once_it_is_durable_and_until_it_expires() {
+fn record_is_visible_once_durable_and_until_it_expires() {
     let expiring = || Write { ttl: Some(Duration::from_secs(2)), ..put("v1") };
     let shown = reply_after_sync(waiting_for_sync(expiring())).unwrap().shown.unwrap();
     assert_eq!((shown.values.len(), shown.expires.map(|at| at.0 - WALL.0)), (1, Some(2_000)));
@@ -76,7 +76,7 @@ fn record_is_shown_once_it_is_durable_and_until_it_expires() {
 }
 
 #[test]
-fn owner_declines_if_its_vote_or_the_digest_changes_while_it_waits() {
+fn replica_declines_if_its_readability_or_the_digest_changes_while_it_waits() {
     let mut harness = waiting_for_sync(put("v1"));
     harness.lose_vote(false);
     assert_eq!(reply_after_sync(harness), None);
@@ -86,7 +86,7 @@ fn owner_declines_if_its_vote_or_the_digest_changes_while_it_waits() {
 }
 
 #[test]
-fn node_declines_what_a_client_cannot_count() {
+fn node_declines_if_its_reply_could_not_count_towards_a_quorum() {
     let spoiled = |spoil: fn(&mut Harness)| {
         let mut harness = Harness::new();
         spoil(&mut harness);
@@ -106,7 +106,7 @@ fn node_declines_what_a_client_cannot_count() {
 }
 
 #[test]
-fn client_accepts_one_record_of_a_majority_under_one_digest() {
+fn client_accepts_a_majority_with_the_same_record_and_digest() {
     let values = written(5, Some("v1")).siblings().to_vec();
     let of_hash =
         DirectReply { node: B, digest: SlotDigest(1), majority: 2, hash: RecordHash(2), shown: None };

@@ -43,7 +43,7 @@ fn committed() -> Answer {
 }
 
 #[test]
-fn operation_is_forwarded_to_the_first_owner_and_its_answer_to_the_client() {
+fn request_is_forwarded_to_the_first_replica_and_its_response_relayed() {
     let (mut harness, owners) = non_owner();
     let out = harness.send_request(write());
     assert_eq!(out, [harness.forward(owners[0], TIMEOUT * 7 / 8, write())]);
@@ -53,7 +53,7 @@ fn operation_is_forwarded_to_the_first_owner_and_its_answer_to_the_client() {
 }
 
 #[test]
-fn unreachable_owners_are_skipped() {
+fn unreachable_replicas_are_skipped() {
     let (mut harness, owners) = non_owner();
     harness.peers.unreachable = vec![owners[0]];
     let out = harness.send_request(write());
@@ -84,7 +84,7 @@ fn forwarded_write_is_executed_once_and_never_forwarded_again() {
 }
 
 #[test]
-fn start_of_an_operation_is_checked_only_by_the_node_that_the_client_asked() {
+fn operation_start_time_is_checked_only_by_the_node_that_the_client_contacted() {
     let starting_in_an_hour = |attempt| {
         let started = crate::protocol::time::WallTime(WALL.0 + 3_600_000);
         let operation = crate::protocol::causality::OperationId { started, nonce: 1 };
@@ -120,7 +120,7 @@ fn late_copy_of_a_refused_write_is_not_applied() {
 }
 
 #[test]
-fn silent_owner_is_followed_by_the_next_and_the_last_by_the_first() {
+fn silent_replicas_are_tried_round_robin() {
     let (mut harness, owners) = non_owner();
     harness.send_request_within(Duration::from_secs(40), write());
     let mut left = Duration::from_secs(40);
@@ -136,7 +136,7 @@ fn silent_owner_is_followed_by_the_next_and_the_last_by_the_first() {
 }
 
 #[test]
-fn attempt_number_of_the_client_is_kept_and_counted_on() {
+fn forwarding_continues_from_the_clients_attempt_number() {
     let (mut harness, owners) = non_owner();
     let out = harness.send_request(attempt(3));
     assert_eq!(out, [harness.forward(owners[0], TIMEOUT * 7 / 8, attempt(3))]);
@@ -145,7 +145,7 @@ fn attempt_number_of_the_client_is_kept_and_counted_on() {
 }
 
 #[test]
-fn forwarded_write_is_not_applied_only_when_every_asked_owner_says_so() {
+fn forwarded_write_is_not_applied_only_if_every_contacted_replica_refuses() {
     let (mut harness, owners) = non_owner();
     harness.send_request(write());
     harness.wait_for(FIRST_PAUSE);
@@ -155,7 +155,7 @@ fn forwarded_write_is_not_applied_only_when_every_asked_owner_says_so() {
 }
 
 #[test]
-fn forwarded_write_is_unknown_when_one_owner_refuses_and_another_is_silent() {
+fn forwarded_write_is_unknown_when_one_replica_refuses_and_another_is_silent() {
     let (mut harness, owners) = non_owner();
     harness.send_request(write());
     harness.wait_for(FIRST_PAUSE);
@@ -165,7 +165,7 @@ fn forwarded_write_is_unknown_when_one_owner_refuses_and_another_is_silent() {
 }
 
 #[test]
-fn one_refusal_of_an_owner_that_was_asked_twice_is_not_final() {
+fn single_refusal_from_a_replica_that_was_asked_twice_is_not_final() {
     let (mut harness, owners) = non_owner();
     harness.peers.unreachable = vec![owners[1], owners[2]];
     harness.send_request(write());
@@ -175,7 +175,7 @@ fn one_refusal_of_an_owner_that_was_asked_twice_is_not_final() {
 }
 
 #[test]
-fn next_owner_is_asked_250_ms_after_the_asked_one_became_unreachable() {
+fn next_replica_is_tried_250_ms_after_the_current_one_becomes_unreachable() {
     let (mut harness, owners) = non_owner();
     harness.send_request(write());
     assert_eq!(harness.lose_connections_to(&owners[1..2]), []);
@@ -189,7 +189,7 @@ fn next_owner_is_asked_250_ms_after_the_asked_one_became_unreachable() {
 }
 
 #[test]
-fn refusal_that_concerns_one_owner_is_followed_by_the_next_owner() {
+fn next_replica_is_tried_after_a_replica_specific_refusal() {
     for code in [Code::NotReady, Code::Overloaded, Code::DiskFull, Code::RecordLost, Code::Unavailable] {
         let (mut harness, owners) = non_owner();
         harness.send_request(write());
@@ -199,7 +199,7 @@ fn refusal_that_concerns_one_owner_is_followed_by_the_next_owner() {
 }
 
 #[test]
-fn forwarded_write_is_not_applied_when_no_owner_is_ready() {
+fn forwarded_write_is_not_applied_when_no_replica_is_ready() {
     let (mut harness, owners) = non_owner();
     harness.send_request(write());
     assert_eq!(harness.refused_by(owners[0], PeerRefusal::NotReady).len(), 1);
@@ -209,7 +209,7 @@ fn forwarded_write_is_not_applied_when_no_owner_is_ready() {
 }
 
 #[test]
-fn answer_of_a_node_that_was_not_asked_is_ignored() {
+fn response_from_a_node_that_was_not_asked_is_ignored() {
     let (mut harness, _) = non_owner();
     harness.send_request(write());
     assert_eq!(harness.answered_by(STRANGER, committed()), []);
@@ -226,7 +226,7 @@ fn forwarded_read_fails_at_its_deadline() {
 }
 
 #[test]
-fn owner_whose_clock_is_off_forwards_writes_and_not_reads() {
+fn replica_with_a_skewed_clock_forwards_writes_but_not_reads() {
     let mut harness = Harness::new();
     harness.peers.clock_offset = -501;
     let [first, _] = {
@@ -246,7 +246,7 @@ fn owner_whose_clock_is_off_forwards_writes_and_not_reads() {
 }
 
 #[test]
-fn owner_that_has_not_copied_its_slot_yet_coordinates_no_writes() {
+fn replica_that_has_not_copied_its_slot_yet_coordinates_no_writes() {
     let mut harness = Harness::new();
     harness.gained.insert(Slot::of_key(&key()));
     harness.send_request(write());
@@ -257,7 +257,7 @@ fn owner_that_has_not_copied_its_slot_yet_coordinates_no_writes() {
 }
 
 #[test]
-fn addition_goes_to_a_second_owner_only_after_the_first_has_refused_it() {
+fn increment_goes_to_a_second_replica_only_after_the_first_has_refused_it() {
     let addition = |attempt| Request::Write(Write { value: None, adds: Some(5), attempt, ..put("") });
     let (mut harness, owners) = non_owner();
     let out = harness.send_request(addition(1));
@@ -277,7 +277,7 @@ fn addition_goes_to_a_second_owner_only_after_the_first_has_refused_it() {
 }
 
 #[test]
-fn addition_that_was_passed_on_is_not_made_here_once_this_node_owns_the_key() {
+fn forwarded_increment_is_not_applied_locally_after_this_node_becomes_a_replica() {
     let (mut harness, _) = non_owner();
     // Late enough that this node cannot have received the increment before its last restart.
     harness.wait_for(Duration::from_secs(71));

@@ -28,7 +28,7 @@ fn atomic() -> Request {
 }
 
 #[test]
-fn get_merges_a_quorum_and_repairs_stale_owners_after_answering() {
+fn get_merges_a_quorum_and_repairs_stale_replicas_after_responding() {
     let mut harness = Harness::new();
     let mine = written(5, Some("v1"));
     let theirs = overwritten(&mine, 6, Some("v2"));
@@ -43,7 +43,7 @@ fn get_merges_a_quorum_and_repairs_stale_owners_after_answering() {
 }
 
 #[test]
-fn hash_counts_as_a_reply_only_with_the_record_that_was_named() {
+fn hash_reply_counts_only_if_it_matches_the_hash_that_was_sent() {
     let mut harness = Harness::new();
     let (mine, other) = (written(5, Some("v1")), written(6, Some("v2")));
     harness.records.insert(key(), mine.clone());
@@ -56,7 +56,7 @@ fn hash_counts_as_a_reply_only_with_the_record_that_was_named() {
 }
 
 #[test]
-fn hash_from_before_a_completed_reap_round_is_no_reply() {
+fn hash_reply_older_than_a_completed_gc_round_does_not_count() {
     let (mut harness, mine) = (Harness::new(), written(5, Some("v1")));
     harness.records.insert(key(), mine.clone());
     let state = ReapState { raised: ReapEpoch(1), committed: ReapEpoch(1), ..ReapState::default() };
@@ -68,7 +68,7 @@ fn hash_from_before_a_completed_reap_round_is_no_reply() {
 }
 
 #[test]
-fn gets_of_one_moment_ask_the_same_owner() {
+fn simultaneous_gets_ask_the_same_replica() {
     let mut harness = Harness::new();
     let get = |harness: &mut Harness| {
         harness.send_request(Request::Read(get()));
@@ -83,7 +83,7 @@ fn gets_of_one_moment_ask_the_same_owner() {
 }
 
 #[test]
-fn get_does_without_a_slow_own_disk() {
+fn get_does_not_wait_for_a_slow_local_disk() {
     let mut harness = Harness::new();
     harness.send_request(Request::Read(get()));
     assert_eq!(harness.wait_for(harness.latency.p95()), [harness.fetch(B), harness.fetch(C)]);
@@ -92,7 +92,7 @@ fn get_does_without_a_slow_own_disk() {
 }
 
 #[test]
-fn get_shows_concurrent_values_and_repairs_both_owners() {
+fn get_returns_concurrent_values_and_repairs_both_replicas() {
     let mut harness = Harness::new();
     harness.send_request(Request::Write(put("mine")));
     harness.run_disk();
@@ -128,7 +128,7 @@ fn get_repairs_a_missing_tombstone() {
 }
 
 #[test]
-fn reply_older_than_a_completed_reap_round_is_requested_once_more() {
+fn reply_older_than_a_completed_gc_round_is_requested_once_more() {
     let mut harness = Harness::new();
     let (old, new) = (written(5, Some("reaped long ago")), written(9, Some("v2")));
     harness.records.insert(key(), new.clone());
@@ -156,7 +156,7 @@ fn absent_key_has_no_values_and_no_context() {
 }
 
 #[test]
-fn equal_values_are_shown_once_with_the_oldest_dot() {
+fn equal_values_are_returned_once_with_the_oldest_dot() {
     let twice = written(9, Some("same"));
     let mut harness = Harness::new();
     harness.send_request(Request::Write(put("same")));
@@ -170,7 +170,7 @@ fn equal_values_are_shown_once_with_the_oldest_dot() {
 }
 
 #[test]
-fn own_read_counts_only_after_the_record_is_durable() {
+fn local_read_counts_only_after_the_record_is_durable() {
     let mut harness = Harness::new();
     harness.send_request(Request::Write(put("v1")));
     harness.run_disk();
@@ -183,7 +183,7 @@ fn own_read_counts_only_after_the_record_is_durable() {
 }
 
 #[test]
-fn get_reads_as_many_owners_as_the_level_needs() {
+fn get_reads_as_many_replicas_as_the_consistency_level_requires() {
     let mut harness = Harness::new();
     assert_eq!(harness.send_request(Request::Read(Read { r: Level::One, ..get() })), []);
     assert_eq!(read_answer(&harness.run_disk()).replies, [OWN]);
@@ -195,7 +195,7 @@ fn get_reads_as_many_owners_as_the_level_needs() {
 }
 
 #[test]
-fn get_asks_another_owner_after_the_95th_percentile_of_latency() {
+fn get_asks_another_replica_after_the_95th_percentile_of_latency() {
     let mut harness = Harness::new();
     let usual = harness.latency.p95();
     harness.send_request(Request::Read(get()));
@@ -208,7 +208,7 @@ fn get_asks_another_owner_after_the_95th_percentile_of_latency() {
 }
 
 #[test]
-fn get_resends_to_silent_owners_but_not_to_the_own_disk() {
+fn get_resends_to_silent_replicas_but_not_to_the_local_disk() {
     let mut harness = Harness::new();
     harness.send_request(Request::Read(Read { r: Level::All, ..get() }));
     let (asked, usual) = (harness.disk_requests.len(), harness.latency.p95());
@@ -220,7 +220,7 @@ fn get_resends_to_silent_owners_but_not_to_the_own_disk() {
 }
 
 #[test]
-fn get_asks_the_next_owner_after_a_refusal() {
+fn get_asks_the_next_replica_after_a_refusal() {
     let mut harness = Harness::new();
     harness.send_request(Request::Read(get()));
     harness.run_disk();
@@ -229,7 +229,7 @@ fn get_asks_the_next_owner_after_a_refusal() {
 }
 
 #[test]
-fn damaged_record_does_not_count_as_a_reply() {
+fn corrupt_record_does_not_count_as_a_reply() {
     let mut harness = Harness::new();
     harness.damaged_keys.push(key());
     let record = written(5, Some("v1"));
@@ -242,7 +242,7 @@ fn damaged_record_does_not_count_as_a_reply() {
 }
 
 #[test]
-fn reply_of_a_node_that_was_not_asked_is_ignored() {
+fn reply_from_a_node_that_was_not_asked_is_ignored() {
     let mut harness = Harness::new();
     let unconfirmed = written(5, Some("v1"));
     harness.send_request(Request::Read(get()));
@@ -253,7 +253,7 @@ fn reply_of_a_node_that_was_not_asked_is_ignored() {
 }
 
 #[test]
-fn get_fails_at_once_when_no_quorum_is_reachable() {
+fn get_fails_immediately_when_no_quorum_is_reachable() {
     let mut harness = Harness::new();
     harness.peers.unreachable = vec![B, C];
     let answer = read_answer(&harness.send_request(Request::Read(get())));
@@ -285,7 +285,7 @@ fn get_fails_250_ms_after_its_quorum_became_unreachable() {
 }
 
 #[test]
-fn get_fails_at_its_deadline_when_no_owner_replies() {
+fn get_fails_at_its_deadline_when_no_replica_replies() {
     let mut harness = Harness::new();
     harness.send_request(Request::Read(get()));
     let answer = read_answer(&harness.wait_for(TIMEOUT));
@@ -294,7 +294,7 @@ fn get_fails_at_its_deadline_when_no_owner_replies() {
 }
 
 #[test]
-fn atomic_get_writes_nothing_back_when_a_majority_is_equal() {
+fn atomic_get_writes_nothing_back_when_a_majority_agrees() {
     let mut harness = Harness::new();
     let record = written(5, Some("v1"));
     harness.records.insert(key(), record.clone());
@@ -305,7 +305,7 @@ fn atomic_get_writes_nothing_back_when_a_majority_is_equal() {
 }
 
 #[test]
-fn atomic_get_answers_after_a_majority_has_the_merged_record() {
+fn atomic_get_responds_after_a_majority_has_the_merged_record() {
     let mut harness = Harness::new();
     let newer = written(5, Some("v1"));
     harness.records.insert(key(), newer.clone());
@@ -322,7 +322,7 @@ fn atomic_get_answers_after_a_majority_has_the_merged_record() {
 }
 
 #[test]
-fn atomic_get_counts_the_own_write_back_after_the_log_is_synced() {
+fn atomic_get_counts_the_local_write_back_after_the_log_is_synced() {
     let mut harness = Harness::new();
     let newer = written(5, Some("v1"));
     harness.send_request(atomic());
@@ -336,7 +336,7 @@ fn atomic_get_counts_the_own_write_back_after_the_log_is_synced() {
 }
 
 #[test]
-fn atomic_get_fails_when_too_few_owners_can_store_the_merged_record() {
+fn atomic_get_fails_when_too_few_replicas_can_store_the_merged_record() {
     let mut harness = Harness::new();
     harness.disk_refusal = Some(Refusal::DiskFull { free_bytes: 1 << 20, floor_bytes: 2 << 20 });
     harness.send_request(atomic());
@@ -365,7 +365,7 @@ fn get_restarts_when_the_digest_changes_and_fails_when_the_coordinator_loses_the
 }
 
 #[test]
-fn read_repair_beyond_the_budget_is_left_to_an_exchange() {
+fn read_repair_beyond_the_budget_is_left_to_anti_entropy() {
     let older = written(5, Some("v1"));
     let newer = overwritten(&older, 6, None);
     let slot = crate::protocol::ring::slot::Slot::of_key(&key());
@@ -428,7 +428,7 @@ fn atomic_get_restarts_its_write_back_when_the_digest_changes() {
 }
 
 #[test]
-fn get_of_an_owner_without_a_vote_needs_a_quorum_of_the_others() {
+fn get_on_an_unreadable_replica_needs_a_quorum_of_the_others() {
     let mut harness = Harness::new();
     harness.lose_vote(false);
     let out = harness.send_request(Request::Read(get()));
@@ -440,7 +440,7 @@ fn get_of_an_owner_without_a_vote_needs_a_quorum_of_the_others() {
 }
 
 #[test]
-fn own_read_does_not_count_when_the_vote_is_lost_meanwhile() {
+fn local_read_does_not_count_if_the_slot_becomes_unreadable() {
     let mut harness = Harness::new();
     harness.send_request(Request::Read(get()));
     harness.lose_vote(true);
@@ -449,7 +449,7 @@ fn own_read_does_not_count_when_the_vote_is_lost_meanwhile() {
 }
 
 #[test]
-fn sampled_read_of_one_owner_is_stale_if_it_lacked_an_earlier_write() {
+fn sampled_single_replica_read_is_stale_if_it_missed_an_earlier_write() {
     let mut harness = Harness::new();
     harness.config.staleness_sample_per_mille = 500;
     let mine = written(5, Some("v1"));

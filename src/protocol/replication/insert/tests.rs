@@ -62,7 +62,7 @@ fn replicated(out: &[Output]) -> Vec<(NodeId, usize)> {
 }
 
 #[test]
-fn only_keys_that_no_replying_owner_has_are_written_and_each_needs_its_own_quorum() {
+fn only_absent_keys_are_written_and_each_needs_its_own_quorum() {
     let mut harness = Harness::new();
     harness.records.insert("here".into(), written(5, None));
     assert_eq!(start(&mut harness, &["a", "here", "", "there", "b"], Level::Majority).len(), 2);
@@ -81,7 +81,7 @@ fn only_keys_that_no_replying_owner_has_are_written_and_each_needs_its_own_quoru
 }
 
 #[test]
-fn own_copy_counts_once_it_is_synced() {
+fn local_replica_counts_once_it_is_synced() {
     let mut harness = Harness::new();
     start(&mut harness, &["a"], Level::Majority);
     reply(&mut harness, B, InsertReply::Absent(vec![true]));
@@ -90,7 +90,7 @@ fn own_copy_counts_once_it_is_synced() {
 }
 
 #[test]
-fn keys_that_need_another_coordinator_or_hints_are_left() {
+fn keys_that_need_another_coordinator_or_hints_are_left_to_the_client() {
     let faults: [fn(&mut Harness); 5] = [
         |harness| *harness = Harness::with_members(&[B, C, STRANGER]),
         |harness| harness.peers.unreachable = vec![C],
@@ -109,7 +109,7 @@ fn keys_that_need_another_coordinator_or_hints_are_left() {
 }
 
 #[test]
-fn deadline_or_ring_change_leaves_unknown_what_was_logged() {
+fn logged_keys_are_unknown_after_a_deadline_or_ring_change() {
     let endings: [fn(&mut Harness) -> Vec<Output>; 2] =
         [|harness| harness.wait_for(TIMEOUT), |harness| harness.change_ring(&[OWN, B, C])];
     for end in endings {
@@ -127,7 +127,7 @@ fn deadline_or_ring_change_leaves_unknown_what_was_logged() {
 }
 
 #[test]
-fn key_that_is_written_meanwhile_or_named_twice_is_left_to_the_client() {
+fn concurrently_written_or_duplicate_key_is_left_to_the_client() {
     let mut harness = Harness::new();
     start(&mut harness, &["a", "a", "raced"], Level::One);
     harness.records.insert("raced".into(), written(5, Some("other")));
@@ -153,7 +153,7 @@ fn put_that_repeats_an_unknown_insert_takes_its_dot() {
 }
 
 #[test]
-fn refusal_of_the_own_disk_is_not_applied() {
+fn insert_is_not_applied_when_the_local_disk_refuses_it() {
     let mut harness = Harness::new();
     start(&mut harness, &["a"], Level::One);
     harness.disk_refusal = Some(Refusal::Overloaded);
@@ -176,7 +176,7 @@ fn replied(out: &[Output]) -> InsertReply {
 }
 
 #[test]
-fn owner_acknowledges_after_the_sync_and_only_what_it_has_merged() {
+fn replica_acknowledges_only_merged_records_and_only_after_the_sync() {
     let mut harness = Harness::new();
     let record =
         |digest| InsertedRecord { digest, epoch: ReapEpoch(0), key: key(), record: written(5, Some("v")) };
@@ -190,7 +190,7 @@ fn owner_acknowledges_after_the_sync_and_only_what_it_has_merged() {
 }
 
 #[test]
-fn owner_calls_a_key_absent_only_with_a_vote_and_under_the_same_digest() {
+fn replica_reports_a_key_absent_only_if_readable_and_under_the_same_digest() {
     let probe = |harness: &mut Harness, digest| {
         harness.with_env(|_, env| replica::on_probe(B, RequestId(7), vec![(digest, key())], env));
         replied(&harness.run_disk()) == InsertReply::Absent(vec![true])

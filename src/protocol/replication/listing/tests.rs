@@ -83,7 +83,7 @@ fn reply(
 }
 
 #[test]
-fn listing_is_answered_by_a_majority_of_owners_only() {
+fn listing_needs_replies_from_a_majority_of_replicas() {
     let mut harness = Harness::new();
     let asked = asked(&start(&mut harness));
     assert_eq!(asked.iter().map(|(node, _)| *node).collect::<Vec<_>>(), [B, C]);
@@ -95,7 +95,7 @@ fn listing_is_answered_by_a_majority_of_owners_only() {
 }
 
 #[test]
-fn own_page_counts_once_it_is_durable() {
+fn local_page_counts_once_it_is_durable() {
     let mut harness = Harness::new();
     let request = asked(&start(&mut harness))[0].1;
     assert_eq!(reply(&mut harness, B, request, &[("a", Values)]), []);
@@ -104,7 +104,7 @@ fn own_page_counts_once_it_is_durable() {
 }
 
 #[test]
-fn silent_owners_are_asked_again_and_named_in_the_end() {
+fn silent_replicas_are_retried_and_named_in_the_error() {
     let mut harness = Harness::new();
     let first = asked(&start(&mut harness));
     let again = harness.wait_for(Duration::from_millis(300));
@@ -115,7 +115,7 @@ fn silent_owners_are_asked_again_and_named_in_the_end() {
 }
 
 #[test]
-fn listing_begins_anew_with_another_ring() {
+fn listing_restarts_when_the_ring_changes() {
     let mut harness = Harness::new();
     let request = asked(&start(&mut harness))[0].1;
     assert_eq!(reply(&mut harness, B, request, &[("a", Values)]), []);
@@ -127,7 +127,7 @@ fn listing_begins_anew_with_another_ring() {
 }
 
 #[test]
-fn listing_fails_at_once_if_too_few_owners_can_be_reached() {
+fn listing_fails_immediately_if_too_few_replicas_can_be_reached() {
     let mut harness = Harness::new();
     harness.lose_connections_to(&[B, C]);
     let out = answers(start(&mut harness));
@@ -138,7 +138,7 @@ fn listing_fails_at_once_if_too_few_owners_can_be_reached() {
 }
 
 #[test]
-fn node_without_a_vote_for_all_its_slots_lists_nothing() {
+fn node_with_an_unreadable_slot_lists_nothing() {
     let mut harness = Harness::new();
     let digest = harness.view.digest();
     let read = |harness: &mut Harness, digest| {

@@ -52,7 +52,7 @@ fn put_is_replicated_once_applied_and_commits_once_a_majority_has_it_on_disk() {
 }
 
 #[test]
-fn own_write_counts_only_after_the_log_is_synced() {
+fn local_write_counts_only_after_the_log_is_synced() {
     let mut harness = Harness::new();
     let dot = start_put(&mut harness, put("v1"));
     assert_eq!(harness.stored_by(B, dot.at), []);
@@ -61,7 +61,7 @@ fn own_write_counts_only_after_the_log_is_synced() {
 }
 
 #[test]
-fn put_commits_without_own_sync_when_two_other_owners_acknowledge() {
+fn put_commits_without_local_sync_when_two_other_replicas_acknowledge() {
     let mut harness = Harness::new();
     let dot = start_put(&mut harness, put("v1"));
     assert_eq!(harness.stored_by(B, dot.at), []);
@@ -69,7 +69,7 @@ fn put_commits_without_own_sync_when_two_other_owners_acknowledge() {
 }
 
 #[test]
-fn put_commits_when_as_many_owners_acknowledge_as_the_level_needs() {
+fn put_commits_when_the_consistency_level_is_reached() {
     for (level, acks) in [(Level::One, vec![OWN]), (Level::All, vec![OWN, B, C])] {
         let mut harness = Harness::new();
         let dot = start_put(&mut harness, Write { w: level, ..put("v1") });
@@ -83,7 +83,7 @@ fn put_commits_when_as_many_owners_acknowledge_as_the_level_needs() {
 }
 
 #[test]
-fn repeated_ack_and_ack_of_a_non_owner_do_not_count() {
+fn duplicate_acks_and_acks_from_non_replicas_do_not_count() {
     let mut harness = Harness::new();
     let dot = start_put(&mut harness, put("v1"));
     assert_eq!(harness.stored_by(B, dot.at), []);
@@ -114,7 +114,7 @@ fn ack_for_a_replaced_actor_still_counts() {
 }
 
 #[test]
-fn record_is_resent_only_to_owners_that_have_not_answered() {
+fn record_is_resent_only_to_replicas_that_have_not_replied() {
     let mut harness = Harness::new();
     let dot = start_put(&mut harness, Write { w: Level::All, ..put("v1") });
     harness.stored_by(B, dot.at);
@@ -140,7 +140,7 @@ fn put_commits_after_temporary_refusals() {
 }
 
 #[test]
-fn put_is_unknown_when_too_few_owners_can_store_it() {
+fn put_is_unknown_when_too_few_replicas_can_store_it() {
     let mut harness = Harness::new();
     let dot = start_put(&mut harness, put("v1"));
     harness.sync_disk();
@@ -150,7 +150,7 @@ fn put_is_unknown_when_too_few_owners_can_store_it() {
 }
 
 #[test]
-fn put_is_unknown_at_its_deadline_and_names_its_dot() {
+fn put_is_unknown_at_its_deadline_and_reports_its_dot() {
     let mut harness = Harness::new();
     let dot = start_put(&mut harness, put("v1"));
     harness.sync_disk();
@@ -162,7 +162,7 @@ fn put_is_unknown_at_its_deadline_and_names_its_dot() {
 }
 
 #[test]
-fn put_is_unknown_when_the_own_disk_has_not_replied_by_the_deadline() {
+fn put_is_unknown_when_the_local_disk_has_not_replied_by_the_deadline() {
     let mut harness = Harness::new();
     harness.send_request(Request::Write(put("v1")));
     assert_eq!(outcome(&harness.wait_for(TIMEOUT)), (Outcome::Unknown, Some(Code::Timeout)));
@@ -170,7 +170,7 @@ fn put_is_unknown_when_the_own_disk_has_not_replied_by_the_deadline() {
 }
 
 #[test]
-fn put_is_not_applied_when_the_own_disk_refuses_it() {
+fn put_is_not_applied_when_the_local_disk_refuses_it() {
     for (refusal, code) in [
         (Refusal::DiskFull { free_bytes: 1 << 20, floor_bytes: 2 << 20 }, Code::DiskFull),
         (Refusal::Overloaded, Code::Overloaded),
@@ -286,7 +286,7 @@ fn put_returns_the_record_context_only_when_there_is_no_other_sibling() {
 /// A get returns equal values once, and hides a deletion next to a value. If a put counted them, clients
 /// would try to resolve conflicts that they cannot see.
 #[test]
-fn put_counts_siblings_as_a_get_shows_them() {
+fn put_reports_the_same_sibling_count_as_a_get() {
     for beside in [Some("v1"), None] {
         let mut harness = Harness::new();
         harness.records.insert(key(), written(5, beside));
@@ -355,7 +355,7 @@ fn delete_of_an_absent_key_writes_a_tombstone_with_its_mark() {
 }
 
 #[test]
-fn put_is_unknown_after_and_not_applied_before_the_log_when_the_coordinator_loses_the_key() {
+fn losing_the_key_makes_a_put_unknown_if_logged_and_not_applied_otherwise() {
     let others = [B, C, NodeId(8), NodeId(9)];
     let mut harness = Harness::new();
     start_put(&mut harness, put("v1"));
@@ -419,7 +419,7 @@ fn put_restarts_its_read_when_the_digest_changes() {
 }
 
 #[test]
-fn owner_without_a_vote_coordinates_puts_and_a_closed_one_forwards_them() {
+fn unreadable_replica_coordinates_puts_unless_its_slot_is_closed() {
     let mut harness = Harness::new();
     harness.lose_vote(false);
     let dot = start_put(&mut harness, put("v1"));
@@ -442,7 +442,7 @@ fn owner_without_a_vote_coordinates_puts_and_a_closed_one_forwards_them() {
 }
 
 #[test]
-fn put_is_not_applied_while_the_actor_is_doubted() {
+fn put_is_not_applied_while_the_actor_is_being_replaced() {
     let mut harness = Harness::new();
     harness.dots.doubt();
     let out = harness.send_request(Request::Write(put("v1")));
@@ -451,7 +451,7 @@ fn put_is_not_applied_while_the_actor_is_doubted() {
 }
 
 #[test]
-fn unreachable_owner_is_reported_as_having_missed_the_write() {
+fn unreachable_replica_is_reported_as_having_missed_the_write() {
     let mut harness = Harness::new();
     harness.peers.unreachable.push(C);
     start_put(&mut harness, put("v1"));
@@ -484,7 +484,7 @@ fn coordinator_behind_the_clients_context_reads_a_majority_first() {
 }
 
 #[test]
-fn coordinator_behind_the_clients_context_goes_on_when_the_other_owners_become_unreachable() {
+fn coordinator_behind_the_clients_context_proceeds_if_other_replicas_become_unreachable() {
     let mut harness = Harness::new();
     let seen = written(7, Some("v1"));
     let context = Some(harness.context(&seen));
@@ -498,7 +498,7 @@ fn coordinator_behind_the_clients_context_goes_on_when_the_other_owners_become_u
 }
 
 #[test]
-fn put_refused_as_reaped_resends_the_record_under_the_new_epoch() {
+fn put_refused_after_a_gc_round_resends_the_record_under_the_new_epoch() {
     let mut harness = Harness::new();
     harness.send_request(Request::Write(put("v1")));
     harness.run_disk();

@@ -98,7 +98,7 @@ fn fetch_returns_the_record_as_read_after_it_is_durable() {
 }
 
 #[test]
-fn record_that_the_coordinator_has_is_confirmed_after_it_is_durable_and_any_other_is_sent() {
+fn digest_read_confirms_a_matching_record_once_durable_and_otherwise_sends_the_record() {
     let mut harness = Harness::new();
     harness.send_request(Request::Write(put("v1")));
     harness.run_disk();
@@ -112,7 +112,7 @@ fn record_that_the_coordinator_has_is_confirmed_after_it_is_durable_and_any_othe
 }
 
 #[test]
-fn fetch_of_an_absent_key_is_answered_and_of_a_damaged_one_refused() {
+fn fetch_succeeds_for_an_absent_key_and_is_refused_for_a_corrupt_record() {
     let mut harness = Harness::new();
     harness.receive(B, fetch(&harness));
     assert_eq!(harness.run_disk(), [send(B, fetched(REQUEST, None))]);
@@ -137,7 +137,7 @@ fn replicate_is_refused_when_the_disk_refuses_it() {
 }
 
 #[test]
-fn request_under_another_digest_is_refused_with_the_owners_entries() {
+fn request_with_a_different_digest_is_refused_with_the_replicas_entries() {
     let mut harness = Harness::new();
     let owners = harness.view.ring().owners_of_key(&key()).to_vec();
     let reason = PeerRefusal::OtherRing(owners.into_iter().map(entry).collect());
@@ -152,7 +152,7 @@ fn request_under_another_digest_is_refused_with_the_owners_entries() {
 }
 
 #[test]
-fn replicate_is_refused_by_a_non_owner() {
+fn replicate_is_refused_by_a_non_replica() {
     let mut harness = Harness::with_members(&[B, C, STRANGER]);
     let out = harness.receive(B, replicate(&harness, &written(5, Some("v1"))));
     assert!(matches!(

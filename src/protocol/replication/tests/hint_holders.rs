@@ -15,7 +15,7 @@ use crate::protocol::storage::op::MetaKey;
 use crate::protocol::wire::client::{Request, Write};
 
 #[test]
-fn holder_is_removed_when_it_keeps_no_hints_unless_it_was_sent_one_since_the_question() {
+fn holder_without_hints_is_removed_unless_it_was_sent_one_since_the_query() {
     let slot = Slot::of_key(&key());
     let (mut harness, first) = Harness::with_hinted_write();
     hinted_by(&mut harness, first);
@@ -39,7 +39,7 @@ fn holder_is_removed_when_it_keeps_no_hints_unless_it_was_sent_one_since_the_que
 }
 
 #[test]
-fn answer_to_an_older_question_or_an_earlier_run_does_not_remove_a_holder() {
+fn reply_to_an_older_query_or_an_earlier_run_does_not_remove_a_holder() {
     let slot = Slot::of_key(&key());
     let (mut harness, first) = Harness::with_hinted_write();
     let old = harness.wait_for_questions();
@@ -68,7 +68,7 @@ fn answer_to_an_older_question_or_an_earlier_run_does_not_remove_a_holder() {
 }
 
 #[test]
-fn answer_to_a_question_before_the_suspicion_does_not_clear_it() {
+fn reply_to_a_query_that_predates_the_suspicion_does_not_clear_it() {
     let slots = [Slot::of_key(&key())].into_iter().collect();
     let mut harness = coordinator();
     let [first, second] = fallback_nodes(&harness);
@@ -102,7 +102,7 @@ fn hint_holders_survive_a_restart() {
 }
 
 #[test]
-fn every_non_owner_is_suspected_after_the_register_is_lost_until_it_denies() {
+fn losing_the_holder_list_makes_every_non_replica_suspect_until_it_reports_no_hints() {
     let slot = Slot::of_key(&key());
     let holders = |register: &HintHolders| sorted(register.holders(slot).collect());
     let mut harness = coordinator();
@@ -129,7 +129,7 @@ fn every_non_owner_is_suspected_after_the_register_is_lost_until_it_denies() {
 }
 
 #[test]
-fn next_question_follows_at_once_while_suspected_slots_are_left() {
+fn next_query_is_sent_immediately_while_suspected_slots_remain() {
     let mut harness = coordinator();
     let [first, _] = fallback_nodes(&harness);
     let suspected = |harness: &Harness| harness.hint_holders.len();
@@ -149,7 +149,7 @@ fn next_question_follows_at_once_while_suspected_slots_are_left() {
 }
 
 #[test]
-fn hint_of_a_removed_holder_does_not_count() {
+fn hint_on_a_removed_holder_does_not_count() {
     let slot = Slot::of_key(&key());
     let mut harness = coordinator();
     let [first, _] = fallback_nodes(&harness);

@@ -35,7 +35,7 @@ fn targets(out: &[Output]) -> Vec<(NodeId, RequestId)> {
 }
 
 #[test]
-fn hint_of_an_earlier_run_is_found_and_delivered() {
+fn hint_from_an_earlier_run_is_found_and_delivered() {
     let mut harness = restarted();
     assert_eq!(ask_for_hints(&mut harness), [], "the scan has not begun");
     assert_eq!(harness.tick_hints(Duration::ZERO), []);
@@ -110,7 +110,7 @@ fn scan_retries_slots_that_the_disk_cannot_list_yet() {
 }
 
 #[test]
-fn scan_retries_damaged_records_until_the_disk_has_dropped_them() {
+fn scan_retries_corrupt_records_until_the_disk_has_dropped_them() {
     let mut harness = restarted();
     harness.damaged_keys.push(key());
     for _ in 0..3 {

@@ -74,7 +74,7 @@ fn hint_counts_towards_a_sloppy_quorum_and_not_towards_a_strict_one() {
 }
 
 #[test]
-fn sloppy_write_needs_one_fallback_node_per_missing_owner() {
+fn sloppy_write_needs_one_fallback_node_per_missing_replica() {
     let mut harness = coordinator();
     let [first, second] = fallback_nodes(&harness);
     harness.peers.unreachable = vec![B, C];
@@ -179,7 +179,7 @@ fn hint_is_acknowledged_after_it_is_durable() {
 }
 
 #[test]
-fn hint_is_removed_only_after_every_owner_has_it_on_disk() {
+fn hint_is_removed_only_after_every_replica_has_it_on_disk() {
     let mut harness = hint_holder();
     let record = written(7, Some("v1"));
     harness.receive(B, hint(&harness, 3, &record));
@@ -219,7 +219,7 @@ fn hint_is_removed_only_after_every_owner_has_it_on_disk() {
 }
 
 #[test]
-fn replay_pause_doubles_up_to_32_s() {
+fn replay_backoff_doubles_up_to_32_s() {
     let mut harness = hint_holder();
     harness.peers.unreachable = vec![B, C];
     harness.receive(B, hint(&harness, 3, &written(7, Some("v1"))));
@@ -275,7 +275,7 @@ fn hint_above_the_size_bound_is_refused() {
 }
 
 #[test]
-fn hint_is_refused_by_an_owner_and_under_another_digest() {
+fn hint_is_refused_by_a_replica_or_with_a_different_digest() {
     let mut harness = Harness::new();
     let record = written(7, Some("v1"));
     let out = harness.receive(B, hint(&harness, 3, &record));
@@ -324,7 +324,7 @@ fn write_is_reported_as_missed_when_no_fallback_node_keeps_a_hint() {
 }
 
 #[test]
-fn node_does_not_deny_a_hint_that_its_disk_is_storing() {
+fn hint_that_is_still_being_stored_counts_as_held() {
     let mut harness = hint_holder();
     let slots = vec![Slot::of_key(&key())];
     let ask = PeerMessage::AskHints { request: RequestId(9), slots: slots.clone() };
@@ -337,7 +337,7 @@ fn node_does_not_deny_a_hint_that_its_disk_is_storing() {
 }
 
 #[test]
-fn hints_of_a_slot_share_one_reap_epoch_that_is_written_first_and_sent_with_replays() {
+fn hints_of_a_slot_share_one_gc_epoch_that_is_written_first_and_sent_with_replays() {
     let slot = Slot::of_key(&key());
     let mut harness = hint_holder();
     harness.peers.unreachable = vec![B, STRANGER];
@@ -376,7 +376,7 @@ fn hints_of_a_slot_share_one_reap_epoch_that_is_written_first_and_sent_with_repl
 }
 
 #[test]
-fn damaged_hint_is_neither_sent_nor_forgotten() {
+fn corrupt_hint_is_neither_sent_nor_forgotten() {
     let mut harness = hint_holder();
     harness.receive(B, hint(&harness, 3, &written(7, Some("v1"))));
     harness.run_disk();

@@ -27,7 +27,7 @@ fn asked(out: &[Output]) -> Vec<NodeId> {
 }
 
 #[test]
-fn put_commits_with_a_majority_of_the_present_and_of_the_next_owners() {
+fn put_needs_a_majority_of_both_old_and_new_replicas() {
     let (mut harness, [leaving, staying, new]) = changing();
     harness.send_request(Request::Write(put("v1")));
     assert_eq!(asked(&harness.run_disk()), sorted(vec![leaving, staying, new]));
@@ -40,7 +40,7 @@ fn put_commits_with_a_majority_of_the_present_and_of_the_next_owners() {
 }
 
 #[test]
-fn get_answers_with_a_majority_of_the_present_and_of_the_next_owners() {
+fn get_needs_a_majority_of_both_old_and_new_replicas() {
     let (mut harness, [leaving, staying, new]) = changing();
     let record = written(5, Some("v1"));
     harness.records.insert(key(), record.clone());
@@ -52,7 +52,7 @@ fn get_answers_with_a_majority_of_the_present_and_of_the_next_owners() {
 }
 
 #[test]
-fn get_from_one_owner_asks_a_present_one() {
+fn single_replica_get_asks_an_old_replica() {
     let (mut harness, _) = changing();
     harness.records.insert(key(), written(5, Some("v1")));
     assert_eq!(harness.send_request(Request::Read(Read { r: Level::One, ..get() })), []);

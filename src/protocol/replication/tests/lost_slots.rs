@@ -60,7 +60,7 @@ fn replays(out: &[Output]) -> Vec<RequestId> {
 }
 
 #[test]
-fn record_that_all_owners_have_is_removed_and_never_sent() {
+fn record_that_all_replicas_have_is_removed_and_never_sent() {
     let mut harness = former_owner();
     let offers = offers(&mut harness);
     assert_eq!(offers.iter().map(|(owner, _)| *owner).collect::<Vec<_>>(), OWNERS);
@@ -75,7 +75,7 @@ fn record_that_all_owners_have_is_removed_and_never_sent() {
 }
 
 #[test]
-fn record_that_one_owner_lacks_is_sent_until_all_have_it() {
+fn record_missing_from_one_replica_is_sent_until_all_have_it() {
     let mut harness = former_owner();
     for (owner, request) in offers(&mut harness) {
         answer(&mut harness, owner, request, if owner == C { Lacking } else { Held });
@@ -93,7 +93,7 @@ fn record_that_one_owner_lacks_is_sent_until_all_have_it() {
 }
 
 #[test]
-fn record_stays_and_is_offered_again_if_an_owner_cannot_say_or_says_nothing() {
+fn record_is_kept_and_offered_again_if_a_replica_is_undecided_or_silent() {
     for third in [Some(Unknown), None] {
         let mut harness = former_owner();
         let first = offers(&mut harness);
@@ -120,7 +120,7 @@ fn record_stays_and_is_offered_again_if_an_owner_cannot_say_or_says_nothing() {
 }
 
 #[test]
-fn record_waits_for_an_owner_that_cannot_be_reached() {
+fn record_waits_for_a_replica_that_cannot_be_reached() {
     let mut harness = former_owner();
     harness.peers.unreachable = vec![C];
     for (owner, request) in offers(&mut harness) {
@@ -138,7 +138,7 @@ fn record_waits_for_an_owner_that_cannot_be_reached() {
 }
 
 #[test]
-fn owner_says_that_it_has_a_record_once_that_is_durable() {
+fn replica_confirms_a_record_only_once_it_is_durable() {
     let mut harness = Harness::new();
     let had = offered(&harness);
     let lacked = OfferedRecord { hash: written(8, Some("v2")).hash(&key()), ..had.clone() };

@@ -48,7 +48,7 @@ fn report(before: &[&Record], logged: &[(NodeId, &Record)]) -> String {
 }
 
 #[test]
-fn logs_are_merged_in_causal_order_and_repairs_are_no_news() {
+fn logs_are_merged_in_causal_order_and_repairs_are_not_reported() {
     let none = &Record::default();
     let (one, rival) = (&put(none, 5), &put(none, 7));
     // This writer's clock is behind.

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn the_smallest_hash_within_a_limit_is_the_smallest() {
+    fn smallest_hash_within_a_limit_is_minimal() {
         let candidate = Candidate::new(1, 5 * ONE, 2 * ONE);
         for limit in [ONE / 1_000, ONE / 3, ONE, 7 * ONE] {
             let least = candidate.hash_min(limit);

@@ -170,13 +170,13 @@ mod tests {
     }
 
     #[test]
-    fn what_a_member_cannot_hold_goes_to_the_others() {
+    fn excess_share_of_a_member_goes_to_the_other_members() {
         assert_eq!(percentages(&[100, 1, 1, 1, 1], &[0; 5], 3), [100, 50, 50, 50, 50]);
         assert_eq!(percentages(&[1_024, 1, 1], &[0; 3], 3), [100; 3]);
     }
 
     #[test]
-    fn what_a_zone_cannot_hold_goes_to_the_others() {
+    fn excess_share_of_a_zone_goes_to_the_other_zones() {
         // A node that is alone in one of three zones stores everything, as does each of the other zones as a
         // whole.
         assert_eq!(percentages(&[1; 5], &[0, 1, 1, 2, 2], 3), [100, 50, 50, 50, 50]);

@@ -81,7 +81,7 @@ fn equal_nodes_stay_below_1_05_of_their_share_and_changes_move_little() {
 }
 
 #[test]
-fn zones_as_many_as_replicas_balance_as_well_as_none() {
+fn one_zone_per_replica_balances_as_well_as_no_zones() {
     for count in [5, 10, 30, 100] {
         let movement = measure(1.05, 3, |family| members(count + 1, family, |number, _| (number % 3, 1)));
         assert!(movement <= 1.15, "{count} nodes: moved {movement:.3} of the minimum");
@@ -89,7 +89,7 @@ fn zones_as_many_as_replicas_balance_as_well_as_none() {
 }
 
 #[test]
-fn weights_and_zones_cost_a_little_more() {
+fn weights_and_zones_make_placement_only_slightly_worse() {
     for count in [10, 30, 100] {
         for zones in [1, 2, 5] {
             let weigh = |rng: &mut Rng| *rng.pick(&[1, 2, 4]).unwrap();
@@ -108,7 +108,7 @@ fn three_nodes_own_everything() {
 }
 
 #[test]
-fn rings_smaller_than_the_number_of_replicas_use_all_members() {
+fn rings_smaller_than_the_replication_factor_use_all_members() {
     let none = Ring::build(&[], Replicas::THREE);
     assert!(Slot::all().all(|slot| none.owners(slot).is_empty() && none.preference(slot).is_empty()));
     let two = Ring::build(&equal(2, 1), replicas(7));
@@ -135,7 +135,7 @@ fn a_lone_node_in_one_of_three_zones_holds_a_copy_of_everything() {
 /// If no cap interferes, a ring change is local: the next node in the preference list takes over, and no other slot
 /// changes.
 #[test]
-fn the_first_fallback_inherits_from_an_owner_that_leaves() {
+fn the_first_fallback_inherits_from_a_replica_that_leaves() {
     let all = equal(8, 5);
     let before = Ring::build(&all, Replicas::THREE);
     let after = Ring::build(&all[1..], Replicas::THREE);
@@ -149,7 +149,7 @@ fn the_first_fallback_inherits_from_an_owner_that_leaves() {
 }
 
 #[test]
-fn the_preference_list_names_owners_first_and_everyone_once() {
+fn preference_list_starts_with_the_replicas_and_has_each_member_once() {
     let ring = Ring::build(&members(20, 6, |number, _| (number % 4, 1)), Replicas::THREE);
     for slot in Slot::all().step_by(97) {
         let list = ring.preference(slot);
@@ -248,7 +248,7 @@ proptest! {
     #![proptest_config(crate::protocol::rng::seeded_cases(64))]
 
     #[test]
-    fn every_slot_has_its_owners_spread_over_zones(members in any_members(), count in 1..=7_u8) {
+    fn every_slot_has_its_replicas_spread_over_zones(members in any_members(), count in 1..=7_u8) {
         let ring = Ring::build(&members, replicas(count));
         let zone = |node: &NodeId| ring.member(*node).unwrap().zone.clone();
         let mut sizes = std::collections::BTreeMap::new();

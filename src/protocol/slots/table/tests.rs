@@ -54,7 +54,7 @@ fn table_with(state: SlotState) -> SlotTable {
 }
 
 #[test]
-fn every_state_and_event_lead_to_the_state_of_the_table() {
+fn transitions_match_the_state_table() {
     use RecoveryStage::{Announced, Damaged, Mended, Refilling, Whole};
     // The stage after each event, for each starting stage in `STAGES`.
     let table = [
@@ -111,7 +111,7 @@ fn every_state_has_one_status() {
 }
 
 #[test]
-fn sets_of_slots_follow_from_the_states() {
+fn slot_sets_are_derived_from_the_states() {
     for state in states() {
         let table = table_with(state);
         let has_lost = state.stage != RecoveryStage::Whole;
@@ -123,7 +123,7 @@ fn sets_of_slots_follow_from_the_states() {
 }
 
 #[test]
-fn damage_that_was_not_mended_durably_is_announced_again_after_a_crash() {
+fn corruption_is_announced_again_after_a_crash_unless_durably_dropped() {
     for mended in [&[][..], &[SlotEvent::MendLogged][..]] {
         let mut table = SlotTable::default();
         apply_all(&mut table, slot(1), &[SlotEvent::DamageFound, SlotEvent::GenerationDurable]);
@@ -170,7 +170,7 @@ fn all_slots_are_closed_until_the_directory_is_confirmed() {
 
 /// Every later release must be able to read the stored table.
 #[test]
-fn durable_form_is_the_pinned_one() {
+fn the_stored_bytes_match_the_pinned_format() {
     let mut table = SlotTable::lost();
     table.release_unowned(|slot| (16..=20).contains(&slot.get()));
     table.apply(slot(17), SlotEvent::Fenced);

@@ -60,7 +60,7 @@ fn merge(record: Record) -> Change {
 }
 
 #[test]
-fn update_is_applied_at_once_and_durable_with_its_group() {
+fn update_is_applied_immediately_and_durable_when_its_group_is_synced() {
     let mut engine = fresh();
     let (first, applied) = update(&mut engine, b"k", put(1, Some(b"v")));
     assert!(matches!(applied, Applied::Changed { .. }));
@@ -76,7 +76,7 @@ fn update_is_applied_at_once_and_durable_with_its_group() {
 }
 
 #[test]
-fn read_names_newest_entry_of_the_record() {
+fn read_returns_the_lsn_of_the_records_newest_entry() {
     let mut engine = fresh();
     assert_eq!(read(&mut engine, b"k"), (Lsn(0), Stored::Absent));
     update(&mut engine, b"k", put(1, Some(b"v")));
@@ -88,7 +88,7 @@ fn read_names_newest_entry_of_the_record() {
 }
 
 #[test]
-fn comparison_confirms_only_the_newest_readable_record_wherever_it_lies() {
+fn comparison_confirms_only_the_newest_readable_record_wherever_it_is_stored() {
     let (mut engine, key) = (fresh(), Bytes::from_static(b"k"));
     let slot = Slot::of_key(&key);
     let compare = |engine: &mut Engine<MemoryStore>, record: &Record| {
@@ -131,7 +131,7 @@ fn key_that_the_filter_excludes_is_absent_only_once_its_removal_is_durable() {
 }
 
 #[test]
-fn flush_ends_when_the_key_index_has_all_keys_and_listings_have_them_meanwhile() {
+fn flush_waits_for_the_key_index_and_listings_stay_complete_meanwhile() {
     let (mut engine, count) = (fresh(), 2 * super::super::memtable::FEED_STATES_MAX + 1);
     for number in 0..count {
         let key = Bytes::from(number.to_string());
@@ -165,7 +165,7 @@ fn update_without_effect_is_not_logged() {
 }
 
 #[test]
-fn feed_holds_synced_entries_only() {
+fn flush_contains_only_synced_entries() {
     let mut engine = fresh();
     update(&mut engine, b"k", put(1, Some(b"v")));
     assert!(engine.take_feed(100).is_none(), "nothing is synced");
@@ -183,7 +183,7 @@ fn feed_holds_synced_entries_only() {
 }
 
 #[test]
-fn entries_that_a_later_one_replaces_count_until_they_are_synced() {
+fn superseded_entries_count_as_unsynced_bytes_until_synced() {
     let mut engine = fresh();
     for number in 1..=20 {
         update(&mut engine, b"k", put(number, Some(b"v")));
@@ -197,7 +197,7 @@ fn entries_that_a_later_one_replaces_count_until_they_are_synced() {
 }
 
 #[test]
-fn damaged_record_is_reported_lost_and_not_overwritten() {
+fn corrupt_record_is_reported_lost_and_not_overwritten() {
     let mut engine = fresh();
     update(&mut engine, b"k", put(1, Some(b"v")));
     sync(&mut engine);
@@ -211,7 +211,7 @@ fn damaged_record_is_reported_lost_and_not_overwritten() {
 }
 
 #[test]
-fn refusing_engine_still_adopts_earlier_updates_and_keeps_meta_state() {
+fn engine_that_refuses_writes_still_accepts_retries_and_metadata() {
     let mut engine = fresh();
     update(&mut engine, b"k", put(1, Some(b"v")));
     let full = Refusal::DiskFull { free_bytes: 1 << 20, floor_bytes: 2 << 20 };
@@ -255,7 +255,7 @@ fn is_right(engine: &Engine<MemoryStore>) -> bool {
 }
 
 #[test]
-fn mending_drops_unreadable_records_only() {
+fn repair_drops_only_unreadable_records() {
     let mut engine = fresh();
     let (_, applied) = update(&mut engine, b"a", put(1, Some(b"v")));
     let Applied::Changed { record: whole, .. } = applied else { panic!("{applied:?}") };
@@ -280,7 +280,7 @@ fn mending_drops_unreadable_records_only() {
 }
 
 #[test]
-fn mending_corrects_sum_of_slot_with_missing_record() {
+fn repair_corrects_the_checksum_of_a_slot_with_a_missing_record() {
     let mut engine = fresh();
     update(&mut engine, b"a", put(1, Some(b"v")));
     update(&mut engine, b"b", put(2, Some(b"w")));
@@ -304,7 +304,7 @@ fn mending_corrects_sum_of_slot_with_missing_record() {
 /// Truncates the log after each entry in turn. The recovered slot must either match its sum or be detected as
 /// corrupt.
 #[test]
-fn crash_during_mending_leaves_sum_mismatch() {
+fn crash_during_repair_leaves_a_checksum_mismatch() {
     let mut engine = fresh();
     let mut entries = Vec::new();
     let write = |engine: &mut Engine<MemoryStore>, entries: &mut Vec<Vec<u8>>| {
@@ -364,7 +364,7 @@ fn crash_during_mending_leaves_sum_mismatch() {
 }
 
 #[test]
-fn cache_answers_for_the_store_until_the_slot_is_mended() {
+fn cache_serves_reads_until_corrupt_records_are_dropped() {
     let mut engine = fresh();
     engine.set_memory(1 << 20);
     update(&mut engine, b"k", put(1, Some(b"v")));
@@ -378,7 +378,7 @@ fn cache_answers_for_the_store_until_the_slot_is_mended() {
 }
 
 #[test]
-fn absent_key_of_a_verified_slot_is_not_looked_for_in_the_store() {
+fn absent_key_in_a_verified_slot_needs_no_store_lookup() {
     let mut engine = fresh();
     assert_eq!(engine.verify(slot(1)).unwrap().damage, None);
     let value = StoredValue::seal(b"k", &record(1, b"v"));

@@ -55,7 +55,7 @@ fn scan(segments: &[(u64, &[u8])]) -> Result<Scan, Untrusted> {
 
 /// Regenerate the golden file with `STARLING_BLESS=1 cargo test` and review the diff.
 #[test]
-fn bytes_of_a_group_are_the_pinned_ones() {
+fn the_bytes_of_a_group_match_the_pinned_format() {
     let mut group = Group::new(Lsn(41));
     group.note_synced(Lsn(40));
     entries().iter().for_each(|entry| {
@@ -88,7 +88,7 @@ fn written_entries_are_read_back() {
 }
 
 #[test]
-fn torn_tail_is_cut_at_every_offset() {
+fn torn_tail_is_truncated_at_any_offset() {
     let whole = written(1, 1, &[2, 3]);
     let first = written(1, 1, &[2]).len();
     for at in first..whole.len() {
@@ -145,7 +145,7 @@ fn flipped_bit_makes_log_untrusted_unless_in_last_group() {
 }
 
 #[test]
-fn seal_reveals_damage_in_last_group() {
+fn closing_the_log_makes_corruption_in_the_last_group_detectable() {
     let mut bytes = written(1, 1, &[2]);
     bytes[80] ^= 1;
     assert_eq!(scan(&[(1, &bytes)]).unwrap().end, Lsn(0), "this might be a torn write");
@@ -185,7 +185,7 @@ fn arbitrary_bytes_never_panic() {
 }
 
 #[test]
-fn put_of_borrowed_parts_has_the_bytes_of_the_entry() {
+fn borrowed_put_encodes_like_the_owned_entry() {
     let (key, value, old) =
         (Bytes::from_static(b"k"), StoredValue::seal(b"k", &record(1, b"v")), RecordHash(7));
     let (mut borrowed, mut owned) = (Group::new(Lsn(1)), Group::new(Lsn(1)));

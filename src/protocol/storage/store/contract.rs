@@ -195,7 +195,7 @@ fn sums_are_those_of_the_contents(mut store: impl Store) {
 }
 
 #[test]
-fn memory_store_keeps_the_contract() {
+fn memory_store_satisfies_the_contract() {
     check(MemoryStore::default);
 }
 

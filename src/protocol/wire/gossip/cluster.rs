@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn founders_survive_a_round_trip() {
+    fn initial_members_survive_a_round_trip() {
         let founders = Founders::new(&[entry(3, "b"), entry(1, "a"), entry(2, "a")]).unwrap();
         assert_eq!(founders.ids().collect::<Vec<_>>(), [NodeId(1), NodeId(2), NodeId(3)]);
         assert_eq!(founders.get(NodeId(3)).unwrap().zone.as_str(), "b");
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_keeps_its_zone_after_a_restart_in_another() {
+    fn initial_member_keeps_its_zone_when_restarted_in_another_zone() {
         let founders = Founders::new(&[entry(1, "a")]).unwrap();
         let mut moved = entry(1, "b");
         founders.pin(&mut moved);
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn founders_that_would_not_fit_in_a_message_are_refused() {
+    fn initial_members_that_would_not_fit_in_a_message_are_refused() {
         let many: Vec<Entry> = (0..90).map(|id| entry(id, "default")).collect();
         assert!(Founders::new(&many).is_ok());
         let zones: Vec<Entry> = (0..20).map(|id| entry(id, &format!("{id:064}"))).collect();
@@ -189,14 +189,14 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_without_founders_makes_no_ring() {
+    fn claim_without_initial_members_yields_no_ring() {
         let none = Founders::new([]).unwrap();
         assert_eq!(codec::decode::<Founders>(&codec::encode(&none)), Ok(none.clone()));
         assert_eq!(none.ring_members(), Err(BadRingChange::Empty));
     }
 
     #[test]
-    fn founders_with_a_missing_zone_do_not_decode() {
+    fn initial_members_with_a_missing_zone_do_not_decode() {
         let bytes =
             codec::encode(&Packed { zones: Vec::new(), members: vec![(NodeId(1), Weight::default(), 0)] });
         assert!(codec::decode::<Founders>(&bytes).is_err());

@@ -21,7 +21,7 @@ fn refusal(record: &Record, put: Put) -> Refusal {
 }
 
 #[test]
-fn additions_of_all_owners_add_up() {
+fn increments_from_all_replicas_add_up() {
     let a = after(&after(&absent(), addition(dot_a(1), 5)), addition(dot_a(2), -2));
     let b = after(&absent(), addition(dot_b(1), 10));
     assert_eq!((shown(&a), shown(&b)), (vec!["3".into()], vec!["10".into()]));
@@ -35,7 +35,7 @@ fn additions_of_all_owners_add_up() {
 }
 
 #[test]
-fn number_that_was_put_counts_and_a_text_refuses() {
+fn increment_adds_to_a_stored_integer_and_rejects_text() {
     for (value, sum) in [("40", "42"), (" 40\n", "42"), ("-2", "0")] {
         let number = after(&absent(), put(&[], dot_b(1), value));
         assert_eq!(shown(&after(&number, addition(dot_a(1), 2))), [sum]);
@@ -50,7 +50,7 @@ fn number_that_was_put_counts_and_a_text_refuses() {
 }
 
 #[test]
-fn conflicting_numbers_get_the_sum_each_and_a_text_beside_a_counter_stays() {
+fn increment_applies_to_each_numeric_sibling_and_text_siblings_survive() {
     let two = after(&after(&absent(), put(&[], dot_b(1), "10")), put(&[], dot_b(2), "20"));
     assert_eq!(shown(&after(&two, addition(dot_a(1), 1))), ["11", "21"]);
     let text = after(&absent(), put(&[], dot_b(1), "apples"));
@@ -59,7 +59,7 @@ fn conflicting_numbers_get_the_sum_each_and_a_text_beside_a_counter_stays() {
 }
 
 #[test]
-fn whoever_has_read_a_counter_may_replace_or_delete_it() {
+fn client_that_has_read_a_counter_can_replace_or_delete_it() {
     let counter = after(&after(&absent(), addition(dot_a(1), 5)), addition(dot_a(2), 5));
     assert_eq!(refusal(&counter, put(&[], dot_b(1), "0")), Refusal::UnseenCounter);
     let replaced = after(&counter, put(&[dot_a(2)], dot_b(1), "0"));
@@ -79,7 +79,7 @@ fn whoever_has_read_a_counter_may_replace_or_delete_it() {
 }
 
 #[test]
-fn addition_that_leaves_the_range_is_refused() {
+fn overflowing_increment_is_refused() {
     let most = after(&absent(), addition(dot_a(1), i64::MAX));
     assert_eq!(refusal(&most, addition(dot_a(2), 1)), Refusal::CounterOverflow);
     let both = most.merged(&after(&absent(), addition(dot_b(1), i64::MAX)));
@@ -108,14 +108,14 @@ fn sum_after_half_a_round() -> Vec<Bytes> {
 }
 
 #[test]
-fn merged_subtotal_does_not_return_from_an_owner_that_is_behind() {
+fn stale_replica_does_not_resurrect_a_compacted_partial_sum() {
     assert_eq!(sum_after_half_a_round(), ["10"]);
     let _planted = planted::plant(Some(Planted::ClosedSubtotalsReturn));
     assert_eq!(sum_after_half_a_round(), ["15"], "the round forgets their dots too early");
 }
 
 #[test]
-fn subtotals_of_actors_that_are_gone_become_one() {
+fn partial_sums_of_former_actors_are_compacted_into_one() {
     let dots = [dot_a(1), dot_b(1), dot_c(1), Dot { actor: Actor(4), at: Timestamp(9) }];
     let all = dots.iter().fold(absent(), |record, dot| {
         record.merged(&after(&absent(), addition(*dot, 1 << (8 * (dot.actor.0 - 1)))))

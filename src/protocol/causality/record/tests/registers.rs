@@ -44,7 +44,7 @@ fn plain_value_is_the_first_state_and_later_plain_values_are_dropped() {
 }
 
 #[test]
-fn conditions_are_judged_by_what_clients_are_shown() {
+fn conditions_are_evaluated_against_client_visible_values() {
     let (first, _) = decide(&absent(), 7, &write(Condition::Absent, "a", 1));
     for (condition, holds) in [
         (Condition::Absent, false),
@@ -63,7 +63,7 @@ fn conditions_are_judged_by_what_clients_are_shown() {
 }
 
 #[test]
-fn each_attempt_of_a_plain_write_has_a_version_that_holds() {
+fn version_of_any_attempt_of_a_plain_write_matches() {
     let first = after(&absent(), put(&[], dot_a(5), "old"));
     let both = first.merged(&after(&absent(), put(&[], dot_b(6), "old")));
     for (version, holds) in [(4, false), (5, true), (6, true)] {
@@ -73,7 +73,7 @@ fn each_attempt_of_a_plain_write_has_a_version_that_holds() {
 }
 
 #[test]
-fn version_does_not_hold_beside_a_concurrent_value() {
+fn version_does_not_match_if_there_is_a_concurrent_value() {
     let unseen = after(&absent(), put(&[], dot_a(5), "unseen"));
     let both = unseen.merged(&after(&absent(), put(&[], dot_b(6), "seen")));
     let (register, decision) = decide(&both, 7, &write(Condition::Version(6), "new", 1));
@@ -82,7 +82,7 @@ fn version_does_not_hold_beside_a_concurrent_value() {
 }
 
 #[test]
-fn version_of_a_deleted_value_does_not_hold_of_another_with_the_same_timestamp() {
+fn version_of_a_deleted_value_does_not_match_another_with_the_same_timestamp() {
     let seen = after(&absent(), put(&[], dot_a(5), "seen"));
     let deleted = after(&seen, delete(&[dot_a(5)], dot_a(6)));
     let record = deleted.merged(&after(&absent(), put(&[], dot_b(5), "unseen")));
@@ -143,7 +143,7 @@ fn retries_get_the_first_decision() {
 }
 
 #[test]
-fn deleted_register_that_all_have_forgotten_makes_way_for_plain_values() {
+fn garbage_collected_register_accepts_plain_values_again() {
     let (register, _) = decide(&absent(), 7, &write(Condition::Absent, "a", 1));
     let delete = ConditionalWrite { value: None, ..write(Condition::Version(7), "", 2) };
     let (deleted, _) = decide(&register, 8, &delete);

@@ -17,7 +17,7 @@ fn say_founded_and_names(newcomer: &mut Membership) -> Vec<Effect> {
 }
 
 #[test]
-fn a_node_without_a_founding_size_joins_and_serves_once_it_has_all_founders() {
+fn joining_node_serves_once_it_knows_all_initial_members() {
     let mut learner =
         Membership::new(&config(None), entry(9), boot_record(), Recovered::default(), Rng::from_number(1));
     let mut out = Vec::new();

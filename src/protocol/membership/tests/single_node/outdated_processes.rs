@@ -21,7 +21,7 @@ fn a_rejected_clone_cannot_confirm_this_nodes_directory() {
 }
 
 #[test]
-fn an_old_process_is_fenced_before_the_recovered_one_has_sent_its_claim() {
+fn old_process_is_fenced_before_the_recovered_process_sends_its_claim() {
     let mut member = member();
     let old = entry(2).incarnation;
     let mut announce = |incarnation, amnesia| {

@@ -11,7 +11,7 @@ fn sum(harness: &Harness) -> Vec<bytes::Bytes> {
 }
 
 #[test]
-fn repeated_addition_is_made_once_and_answered_again() {
+fn retried_increment_is_applied_once_and_acknowledged_again() {
     let mut harness = Harness::new();
     let dot = start_put(&mut harness, add(5));
     let record = harness.stored();
@@ -25,7 +25,7 @@ fn repeated_addition_is_made_once_and_answered_again() {
 }
 
 #[test]
-fn retry_that_a_former_process_may_have_made_is_unknown() {
+fn retry_is_unknown_if_an_earlier_process_may_have_applied_it() {
     let mut harness = Harness::new();
     let out = harness.send_request(Request::Write(Write { attempt: 2, ..add(5) }));
     assert_eq!(outcome(&out), (Outcome::Unknown, Some(Code::OperationExpired)));
@@ -38,7 +38,7 @@ fn retry_that_a_former_process_may_have_made_is_unknown() {
 }
 
 #[test]
-fn retry_is_unknown_once_the_owners_have_changed() {
+fn retry_is_unknown_once_the_replicas_have_changed() {
     let mut harness = Harness::new();
     start_put(&mut harness, add(5));
     harness.change_ring(&[OWN, B, C, NodeId(77)]);
@@ -48,7 +48,7 @@ fn retry_is_unknown_once_the_owners_have_changed() {
 }
 
 #[test]
-fn addition_to_a_counter_that_is_deleted_elsewhere_is_made_anew() {
+fn increment_of_a_counter_deleted_elsewhere_is_undone_and_can_be_retried() {
     let mut harness = Harness::new();
     start_put(&mut harness, add(5));
     // Another replica has a deletion that this node has missed.
@@ -75,7 +75,7 @@ fn retry_is_unknown_once_its_partial_sum_is_deleted() {
 }
 
 #[test]
-fn refused_addition_may_be_tried_again() {
+fn refused_increment_can_be_retried() {
     let mut harness = Harness::new();
     harness.records.insert(key(), written(5, Some("apples")));
     harness.send_request(Request::Write(add(5)));

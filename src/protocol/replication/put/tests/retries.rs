@@ -64,7 +64,7 @@ fn retry_is_unknown_when_its_operation_is_expired() {
 }
 
 #[test]
-fn retry_does_not_expire_because_the_own_clock_is_off() {
+fn local_clock_skew_does_not_expire_a_retry() {
     let mut harness = Harness::new();
     harness.peers.clock_offset = 3_600_000;
     harness.now.wall = WallTime(WALL.0 + 3_600_000);

@@ -385,7 +385,7 @@ fn synced_entries_survive_every_crash() {
 }
 
 #[test]
-fn flush_that_forgets_what_newer_entries_replace_loses_synced_ones() {
+fn flush_that_skips_superseded_entries_loses_synced_writes() {
     let _planted = planted::plant(Some(Planted::FlushForgetsReplaced));
     assert!((0..400).any(|seed| catch_unwind(|| run(seed)).is_err()));
 }
@@ -397,7 +397,7 @@ fn cache_that_keeps_removed_records_brings_them_back() {
 }
 
 #[test]
-fn replay_of_a_busy_key_holds_its_last_entry_only() {
+fn replay_keeps_only_the_last_entry_of_a_hot_key() {
     let mut world = World::new(1);
     (1..=9).for_each(|number| world.submit(put(number, Some(b"v")), 0));
     world.sync(usize::MAX);
