@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_bytes_that_are_no_utf8_become_base64() {
+    fn only_invalid_utf8_is_base64_encoded() {
         let json = |bytes: &[u8], force| serde_json::to_string(&Text::of(bytes, force)).unwrap();
         assert_eq!(json("ä\n".as_bytes(), false), r#""ä\n""#);
         assert_eq!(json(&[0xff, 0], false), r#"{"base64":"/wA="}"#);
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_survive_json() {
+    fn bytes_round_trip_through_json() {
         for bytes in [&b""[..], b"plain", &[0xff, 0xfe], "\u{0}é".as_bytes()] {
             for force in [false, true] {
                 let text = serde_json::to_string(&Text::of(bytes, force)).unwrap();
@@ -188,14 +188,14 @@ mod tests {
     }
 
     #[test]
-    fn words_are_read_back() {
+    fn quoted_words_round_trip() {
         assert_eq!(word(b"user 1's", false).as_deref(), Some(r#"'user 1'\''s'"#));
         assert_eq!((word(b"a\nb", false), word(&[0xff], false)), (None, None));
         assert_eq!(parse_bytes(&word(&[0xff], true).unwrap(), true).unwrap(), [0xff][..]);
     }
 
     #[test]
-    fn contexts_survive_text() {
+    fn contexts_round_trip_through_text() {
         let token = ContextToken::from(Bytes::from_static(&[0xfb, 0xff, 1]));
         assert_eq!(context_text(&token), "-_8B");
         assert_eq!(parse_context("-_8B"), Ok(token));

@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_are_percent() {
+    fn fractions_are_parsed_as_percentages() {
         for (text, share) in [("5%", 50), ("0.5%", 5), ("5 %", 50), ("5", 50), ("100%", 1_000), ("0%", 0)] {
             assert_eq!(per_mille(text), Ok(share), "{text}");
         }
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn values_outside_of_bounds_are_refused() {
+    fn out_of_range_values_are_rejected() {
         let seconds = seconds_within(1..=100);
         assert_eq!((seconds("90"), seconds("1.5m")), (Ok(90), Ok(90)));
         assert!(seconds("0").is_err() && seconds("2m").is_err() && seconds("1.5").is_err());

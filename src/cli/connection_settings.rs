@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn each_group_comes_from_the_first_source_that_has_it() {
+    fn each_group_of_settings_comes_from_the_first_source_that_sets_it() {
         let file = settings("connect = 'a:1, b:2'\nca = 'c'\ncert = 'd'\nkey = 'e'");
         assert_eq!(file.connect.0, ["a:1", "b:2"]);
         let or_file = |first: &str| settings(first).or_else(|| Ok(file.clone())).unwrap();

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_text_and_known_styles_pass() {
+    fn control_characters_are_escaped_except_known_styles() {
         assert_eq!(controls("ä\tb\r\nc\n"), "ä\tb\r\nc\n");
         assert_eq!(controls("\x1b[1m\r\x7f\u{9b}\u{202e}"), r"\u001b[1m\u000d\u007f\u009b\u202e");
         assert_eq!(controls_except_styles("\x1b[1m\x1b[8m\x1b[2J"), "\x1b[1m\\u001b[8m\\u001b[2J");
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn json_keeps_its_meaning() {
+    fn escaped_json_decodes_to_the_same_text() {
         let text = String::from_iter('\0'..'\u{2100}');
         let json = serde_json::to_string(&text).unwrap();
         assert_eq!(serde_json::from_str::<String>(&controls(&json)).unwrap(), text);

@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn export_is_resumed_behind_its_last_whole_line() {
+    fn export_resumes_after_its_last_complete_line() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("all.partial");
         let long = "x".repeat(TAIL_BYTES as usize);

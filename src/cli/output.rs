@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_aligned_without_trailing_blanks() {
+    fn columns_are_aligned_without_trailing_spaces() {
         let mut columns = Columns::new(&["node", ">slots", "zone"]);
         columns.row(["n1", "9830", "default"]);
         columns.row(["node-2", "7", ""]);

@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copied_prompt_is_removed_from_a_line() {
+    fn pasted_prompt_is_stripped_from_a_line() {
         for line in ["get k", "lab> get k", " lab>get k ", "starling> get k"] {
             assert_eq!(without_prompt(line), "get k", "{line}");
         }
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn only_commands_of_a_copied_session_are_run() {
+    fn only_the_commands_of_a_pasted_transcript_are_run() {
         let session = "lab> put fruit pear\nfruit: committed at n2\n\nlab> get fruit\nfruit: pear\nlab> \n";
         assert_eq!(commands(session), ["put fruit pear", "get fruit"]);
         assert_eq!(commands("put a 1\nget a"), ["put a 1", "get a"]);

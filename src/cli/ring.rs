@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn key_has_a_slot_and_three_owners() {
+    fn key_has_a_slot_and_three_replicas() {
         let (ring, names) = ring();
         let json = owners(&ring, b"k", &names, OutputOptions { json: true, base64: false });
         let slot = Slot::of_key(b"k");

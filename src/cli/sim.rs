@@ -386,7 +386,7 @@ mod tests {
     use crate::cli::{Cli, Command};
 
     #[test]
-    fn reported_command_repeats_the_run() {
+    fn reported_command_reproduces_the_run() {
         let line = "starling sim --seed 9 --nodes 3 --clients 2 --keys 5 --rate 50 --replicas 1 --seconds 2.050 --faults crash,loss --only-faults 3,11";
         let Command::Sim(args) = Cli::try_parse_from(line.split(' ')).unwrap().command else { panic!() };
         assert_eq!(args.options(9).unwrap().command(), line);

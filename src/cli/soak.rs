@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn printed_command_repeats_the_options() {
+    fn printed_command_reproduces_the_options() {
         for line in [
             "starling soak --seed 9 --seconds 30 --nodes 3 --clients 2 --keys 5 --value-size 0 --faults kill,cut",
             "starling soak --seed 1 --seconds 300 --nodes 5 --clients 8 --keys 200 --value-size 100 --faults none",

@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn json_has_one_object_per_node_even_without_an_answer() {
+    fn json_has_one_object_per_node_even_if_it_does_not_reply() {
         let json = render(&answers(), true);
         let mut lines = json.lines();
         assert_eq!(
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn table_shows_nodes_that_refuse_writes_for_lack_of_space() {
+    fn table_shows_nodes_that_are_out_of_disk_space() {
         let mut answers = answers();
         let Ok(status) = &mut answers[0].1 else { panic!("n1 should have a status") };
         status.waiting_for = None;
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_rounded_for_people() {
+    fn durations_are_rounded_for_display() {
         assert_eq!(
             [duration_text(850), duration_text(12_345), duration_text(245_000), duration_text(12_000_000)],
             ["850ms", "12.3s", "4m05s", "3h20m"]

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn continued_line_begins_no_word() {
+    fn line_continuation_does_not_start_a_word() {
         assert_eq!(words("put color \\\n#ff0000"), ["put", "color", "#ff0000"]);
         assert_eq!(words("\\\n#'\n'\n'"), ["\n"]);
     }

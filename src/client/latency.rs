@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn one_quick_batch_does_not_displace_what_came_before() {
+    fn one_fast_batch_does_not_displace_earlier_samples() {
         let (mut latency, start) = (ReadLatency::default(), clock::now());
         (0..SAMPLES_MAX as u64).for_each(|read| latency.record(start + millis(read), millis(8)));
         (0..4 * SAMPLES_MAX).for_each(|_| latency.record(start + millis(1_000), millis(1)));

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn no_verdict_lies_over_any_three_attempts() {
+    fn outcome_is_correct_for_every_sequence_of_up_to_three_attempts() {
         let mut sequences: Vec<Vec<AttemptOutcome>> = vec![vec![]];
         for length in 0..3 {
             let longer: Vec<Vec<AttemptOutcome>> = sequences
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn late_answer_to_an_earlier_attempt_decides_the_outcome() {
+    fn late_response_to_an_earlier_attempt_decides_the_outcome() {
         let mut attempts = Attempts::default();
         let (first, second) = (attempts.begin(), attempts.begin());
         attempts.record(second, NotApplied);

@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_converts_back_to_its_answer() {
+    fn reading_converts_back_to_its_response() {
         let answer = client::ReadAnswer {
             available: true,
             deleted: false,

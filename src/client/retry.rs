@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn backoff_doubles_up_to_its_bound_and_varies() {
+    fn backoff_doubles_up_to_its_limit_with_jitter() {
         let mut rng = Rng::from_number(1);
         for n in 1..40 {
             let longest = BACKOFF_MIN.saturating_mul(1 << (n - 1).min(10)).min(BACKOFF_MAX);

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn load_is_spread_over_the_owners_with_the_best_reachability() {
+    fn load_is_spread_over_the_most_reachable_replicas() {
         let all = [
             candidate(1, true, Good, 0),
             candidate(2, true, Good, 0),
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn non_owners_are_chosen_after_failed_owners_and_unreachable_nodes_last() {
+    fn non_replicas_rank_after_failed_replicas_and_unreachable_nodes_rank_last() {
         let chosen_after = |attempts| {
             chosen(&[
                 candidate(1, true, Doubtful, attempts),
@@ -204,14 +204,14 @@ mod tests {
     }
 
     #[test]
-    fn first_owner_that_can_be_reached_is_chosen_if_asked_for() {
+    fn first_reachable_replica_is_chosen_on_request() {
         let all = [candidate(1, true, Doubtful, 0), candidate(2, true, Good, 0), candidate(3, true, Good, 0)];
         let mut rng = Rng::from_number(3);
         assert!((0..200).all(|_| choose(&all, Preference::First, &mut rng) == Some(NodeId(2))));
     }
 
     #[test]
-    fn request_joins_a_batch_unless_another_owner_is_better() {
+    fn request_joins_a_batch_unless_another_replica_is_better() {
         let mut all =
             [candidate(1, true, Good, 0), candidate(2, true, Good, 0), candidate(3, true, Doubtful, 0)];
         all[2].has_open_batch = true;
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn least_busy_owner_is_chosen_once_a_batch_has_half_of_all_operations() {
+    fn least_busy_replica_is_chosen_once_a_batch_has_half_of_all_operations() {
         let mut all = [1, 2, 3].map(|node| candidate(node, true, Good, 0));
         (all[0].has_open_batch, all[0].pending, all[1].pending) = (true, 31, 1);
         assert_eq!(chosen(&all), [1].into());
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_stay_with_an_owner_until_it_is_full_slow_or_refuses() {
+    fn writes_stick_to_a_replica_until_it_is_full_slow_or_rejecting() {
         let busy = |node, pending| Candidate { is_prompt: true, pending, ..candidate(node, true, Good, 0) };
         let chosen = |first| {
             let all = [first, busy(2, 1), candidate(3, true, Good, 0)];
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn owner_that_refuses_at_once_counts_as_busy_for_a_while() {
+    fn replica_that_rejects_immediately_counts_as_busy_for_a_while() {
         let (mut refusals, now) = (Refusals::default(), super::super::clock::now());
         (0..6).for_each(|_| refusals.add(now));
         let busy = Candidate { pending: 5, ..candidate(1, true, Good, 0) };
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn connected_non_owners_are_preferred() {
+    fn connected_non_replicas_are_preferred() {
         let mut nodes: Vec<Candidate> = (1..=9).map(|node| candidate(node, false, Good, 0)).collect();
         nodes[3].is_connected = true;
         nodes[6].is_connected = true;

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timer_outlasts_its_first_waiter_and_wakes_all_others() {
+    fn timer_outlives_its_first_waiter_and_wakes_all_others() {
         let moment = clock::now() + Duration::from_millis(30);
         block_on(poll_once(at(moment)));
         block_on(zip(at(moment), at(moment)));
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn no_deadline_comes_early() {
+    fn timer_never_fires_early() {
         for millis in [0, 1, 70] {
             let moment = clock::now() + Duration::from_millis(millis);
             block_on(deadline(clock::now(), moment));

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_begin_in_order_and_cancelled_ones_pass_their_place_on() {
+    fn operations_start_in_order_and_cancellation_admits_the_next() {
         let throttle = Throttle::new();
         let mut running = fill(&throttle);
         let [first, mut second, mut third] = [(); 3].map(|()| {
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn operation_is_refused_behind_a_slow_queue_or_when_its_time_is_nearly_over() {
+    fn operation_is_rejected_if_the_queue_is_slow_or_its_deadline_is_near() {
         let (throttle, now) = (Throttle::new(), clock::now());
         let _running = fill(&throttle);
         assert!(block_on(throttle.admit(now, Duration::from_millis(5))).is_none());

@@ -66,7 +66,7 @@ mod tests {
     use crate::protocol::rng::Rng;
 
     #[test]
-    fn any_bytes_survive_and_no_text_panics() {
+    fn any_bytes_round_trip_and_parsing_never_panics() {
         let mut rng = Rng::from_number(1);
         for _ in 0..5_000 {
             let bytes: Vec<u8> = (0..rng.below(12)).map(|_| rng.bits() as u8).collect();

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn file_is_read_as_editors_save_it_and_errors_reveal_nothing() {
+    fn file_may_have_bom_and_crlf_and_errors_do_not_leak_tokens() {
         let (token, line) = generate("app", Role::Writer).unwrap();
         // The output of `printf abc | sha256sum`.
         let abc = "BA7816BF8F01CFEA414140DE5DAE2223B00361A396177A9CB410FF61F20015AD";

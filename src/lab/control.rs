@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn command_is_answered_below_a_very_long_path() {
+    fn control_socket_works_under_a_very_long_path() {
         let root = tempfile::tempdir().unwrap();
         let deep = root.path().join("d".repeat(120)).join("e".repeat(120));
         fs::create_dir_all(&deep).unwrap();
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_only_while_the_lab_sends_signs_of_life() {
+    fn waits_only_while_the_lab_sends_keep_alives() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("lab.lock"), "4711").unwrap();
         let listener = listen(dir.path()).unwrap();

@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn record_loads_unchanged_and_damage_is_reported() {
+    fn record_round_trips_and_corruption_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         assert!(matches!(LabRecord::load(dir.path()), Err(LabError::NoLab(_))));
         let nodes = vec![NodeRecord {

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn early_results_wait_for_their_turn() {
+    fn out_of_order_results_are_buffered() {
         let mut order = SeedOrder::from(5);
         order.put(6, "six");
         assert_eq!(order.take(), None);

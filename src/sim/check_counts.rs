@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_runs_give_every_checker_something() {
+    fn a_few_runs_exercise_the_main_checkers() {
         let mut counts = CheckCounts::new();
         for seed in 0..6 {
             let options = Options { twice: true, duration: Duration::from_secs(10), ..Options::new(seed) };

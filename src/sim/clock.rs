@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deadline_is_reached_at_the_first_possible_moment() {
+    fn deadline_fires_neither_early_nor_late_despite_drift() {
         for drift in [-20_000, -7, 0, 3, 19_999] {
             let clock = Clock::new(123_456, drift, -5_000);
             for deadline in [123_456, 123_457, 200_000, 1_000_000_007] {

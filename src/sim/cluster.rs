@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_do_not_change_other_draws() {
+    fn options_do_not_affect_other_random_choices() {
         for seed in 0..200 {
             let draw = |options: Options| Cluster::draw(&mut Rng::from_number(seed), &options);
             let drawn = draw(Options::new(seed));
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_a_scenario_are_equal() {
+    fn scenario_nodes_have_default_placement() {
         let script = Options { clients: Some(0), ..Options::new(1) };
         for seed in 0..50 {
             let drawn = Cluster::draw(&mut Rng::from_number(seed), &script);

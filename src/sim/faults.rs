@@ -306,7 +306,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_is_drawn_by_some_seeds_only() {
+    fn every_fault_kind_is_enabled_by_some_seeds_but_not_all() {
         let swarms: Vec<Swarm> =
             (0..500).map(|seed| Swarm::draw(&mut Rng::from_number(seed), None)).collect();
         for (kind, name) in FAULT_KINDS {
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn naming_the_drawn_kinds_changes_nothing() {
+    fn listing_the_enabled_fault_kinds_explicitly_changes_nothing() {
         for seed in 0..100 {
             let drawn = Swarm::draw(&mut Rng::from_number(seed), None);
             assert_eq!(Swarm::draw(&mut Rng::from_number(seed), Some(&drawn.kinds)), drawn);
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_that_are_not_named_are_off() {
+    fn unlisted_fault_kinds_are_disabled() {
         let none = Swarm::draw(&mut Rng::from_number(1), Some(&BTreeSet::new()));
         assert_eq!(none.conditions, NetworkConditions::good());
         assert_eq!((none.single_kinds.len(), none.skew_ms, none.client_loss_per_mille), (0, 0, 0));

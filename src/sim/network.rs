@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_is_one_way_and_ends_with_the_last_heal() {
+    fn dropped_link_is_one_way_and_lasts_until_the_last_heal() {
         let mut network = Network::new(3, NetworkConditions::good());
         network.cut(&[(0, 1)]);
         network.cut(&[(0, 1), (2, 1)]);
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_overtake_only_with_reordering() {
+    fn messages_stay_in_order_unless_reordering_is_enabled() {
         for reorders in [false, true] {
             let mut network = Network::new(2, NetworkConditions { reorders, ..NetworkConditions::good() });
             let mut rng = Rng::from_number(9);

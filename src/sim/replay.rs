@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_tell_nodes_that_have_left_from_those_that_are_down() {
+    fn frames_distinguish_departed_nodes_from_down_nodes() {
         use crate::check::snapshot::ProcessState::{Down, Left, Running};
         let script = "then leave n1\nthen wait\nthen kill n2\nthen remove n2\nthen wait\nthen wipe n3";
         let replay =

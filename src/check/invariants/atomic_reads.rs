@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn atomic_read_of_one_owner_binds_later_reads() {
+    fn atomic_read_of_one_replica_constrains_later_reads() {
         let mut builder = HistoryBuilder::new(3);
         builder.unknown_put(1, &[], 0..100).atomic_read_of(Level::One, &[1], 10..20).read(&[], 30..40);
         assert_eq!(check(&builder.history).len(), 1);
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn with_two_owners_a_read_of_one_may_miss_a_value() {
+    fn reading_one_of_two_replicas_may_miss_a_value() {
         let mut builder = HistoryBuilder::new(2);
         builder.put_of(Level::One, 1, &[], 0..10).atomic_read_of(Level::One, &[], 20..30).read(&[1], 40..50);
         assert_eq!(check(&builder.history), []);
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn newest_write_of_a_chain_stays_binding() {
+    fn later_reads_must_return_the_newest_write_of_a_chain() {
         let chain = |shown: &[u64]| {
             let mut builder = HistoryBuilder::new(3);
             builder.unknown_put(1, &[], 0..100).atomic_read(&[1], 1..2).unknown_put(2, &[1], 3..100);

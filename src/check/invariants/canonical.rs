@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accepts_records_that_are_equal_exactly_if_their_bytes_are() {
+    fn accepts_canonically_encoded_records() {
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).final_reads(&[1]).held(&[&[1], &[1], &[]]);
         assert_eq!(check(&builder.history), []);

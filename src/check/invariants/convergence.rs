@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_owners_that_differ_do_not_reply_or_are_missing() {
+    fn reports_divergent_silent_or_missing_replicas() {
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).final_reads(&[1]);
         builder.held(&[&[1], &[1], &[1]]);

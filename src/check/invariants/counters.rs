@@ -72,7 +72,7 @@ mod tests {
     use crate::protocol::time::Moment;
 
     #[test]
-    fn reports_additions_that_are_missing_or_count_twice() {
+    fn reports_lost_or_double_counted_increments() {
         let second = |number: u64| Moment(number * 1_000_000);
         let is_wrong = |outcome, values: &[&'static str]| {
             let addition = Addition { started: second(1), ended: second(2), outcome };
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn addition_counts_from_its_begin_and_has_to_from_its_end() {
+    fn increment_may_be_visible_once_started_and_must_be_once_committed() {
         let addition = Addition { started: Moment(10), ended: Moment(20), outcome: Outcome::Committed };
         let is_wrong = |invoked, ended, value: &'static str| {
             let sums =
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn deletion_ends_what_was_there_before_it_began() {
+    fn delete_removes_increments_committed_before_it_started() {
         let event =
             |started, ended, outcome| Addition { started: Moment(started), ended: Moment(ended), outcome };
         let is_wrong = |added: [u64; 2], deleted: [u64; 2], outcome, value: &'static str| {

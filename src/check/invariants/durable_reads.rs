@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn value_of_one_owner_may_be_missing_while_owners_change() {
+    fn value_on_one_replica_may_be_missing_during_a_ring_change() {
         let mut builder = HistoryBuilder::new(3);
         builder.unknown_put(1, &[], 0..10).read_of(Level::One, &[1], 20..30);
         builder.read_of(Level::All, &[], 40..50);
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_reads_and_reads_of_fewer_owners_are_not_checked() {
+    fn concurrent_reads_and_reads_of_fewer_replicas_are_not_checked() {
         let mut builder = HistoryBuilder::new(3);
         builder.unknown_put(1, &[], 0..10).read_of(Level::One, &[1], 20..30);
         builder.read_of(Level::All, &[], 25..35).read(&[], 40..50);

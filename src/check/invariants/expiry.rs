@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_value_that_is_gone_too_early_or_too_late() {
+    fn reports_value_that_expires_too_early_or_too_late() {
         let second = |number: u64| Moment(number * 1_000_000);
         let violations = |committed, at: u64, is_found| {
             let value = ExpiringValue {

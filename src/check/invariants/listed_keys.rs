@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn page_says_nothing_of_keys_outside_of_it() {
+    fn keys_outside_the_page_range_are_not_checked() {
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10);
         let key = builder.history.operations[0].key.clone();
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_pages_out_of_order_and_a_listing_that_is_owed() {
+    fn reports_unsorted_page_and_missing_required_listing() {
         let keys = vec![Bytes::from_static(b"b"), Bytes::from_static(b"a")];
         let (from, through, undecided) = (Bytes::new(), None, Vec::new());
         let (invoked, ended) = (Moment(1), Moment(2));

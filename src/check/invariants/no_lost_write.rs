@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_chain_explains_nothing() {
+    fn broken_chain_does_not_explain_a_missing_value() {
         // v2 and v3 both supersede v1. Only v3 remains, and its client never read v2, so v2 is lost.
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).put(2, &[1], 20..30).put(3, &[1], 40..50).final_reads(&[3]);
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_write_explains_only_if_it_took_effect() {
+    fn unknown_write_explains_a_missing_value_only_if_it_took_effect() {
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).unknown_put(2, &[1], 20..30).final_reads(&[2]);
         assert_eq!(check(&builder.history), []);
@@ -84,14 +84,14 @@ mod tests {
     }
 
     #[test]
-    fn write_that_was_not_applied_explains_nothing() {
+    fn unapplied_write_does_not_explain_a_missing_value() {
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).failed_put(2, &[1], 20..30).final_reads(&[]);
         assert_eq!(check(&builder.history).len(), 1);
     }
 
     #[test]
-    fn delete_explains_values_it_was_shown_or_may_have_found() {
+    fn delete_may_remove_only_values_it_could_have_seen() {
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).delete(2, &[1], 20..30).final_reads(&[]);
         assert_eq!(check(&builder.history), []);

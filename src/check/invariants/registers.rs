@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_two_writes_on_one_value() {
+    fn reports_two_successful_cas_with_the_same_expected_value() {
         let first = operation([1, 2], put(None, "a"), RegisterResult::Done(1));
         let second = |result| operation([1, 3], put(None, "b"), result);
         assert!(is_wrong(vec![first.clone(), second(RegisterResult::Done(2))]));
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_what_is_lost_old_or_not_applied() {
+    fn reports_lost_writes_stale_reads_and_visible_unapplied_writes() {
         let a = operation([1, 2], put(None, "a"), RegisterResult::Done(1));
         let b = |result| operation([3, 5], put(Some("a"), "b"), result);
         let read = |span, result| operation(span, RegisterAction::Read, result);
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_a_version_that_falls() {
+    fn reports_a_version_that_does_not_increase() {
         let a = operation([1, 2], put(None, "a"), RegisterResult::Done(5));
         let b = |version| operation([3, 4], put(Some("a"), "b"), RegisterResult::Done(version));
         assert_eq!([4, 5, 6].map(|version| is_wrong(vec![a.clone(), b(version)])), [true, true, false]);

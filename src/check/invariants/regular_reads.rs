@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn old_write_stays_binding_through_its_successor() {
+    fn read_must_return_the_successor_of_a_superseded_write() {
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).put(2, &[1], 12..15).read(&[1], 20..30);
         assert_eq!(check(&builder.history).len(), 1, "v2 is missing");
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn sloppy_write_binds_reads_only_with_enough_owners() {
+    fn sloppy_write_constrains_reads_only_if_enough_replicas_have_it() {
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).sloppy().read(&[], 20..30);
         assert_eq!(check(&builder.history), []);

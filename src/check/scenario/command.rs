@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn accepts_any_case_blanks_and_units() {
+    fn accepts_any_case_spacing_and_units() {
         for (written, meant) in [
             ("KILL N1", "kill n1"),
             ("Pause ALL", "pause all"),

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn link_faults_add_up_and_zero_ends_them() {
+    fn link_faults_combine_and_zero_clears_them() {
         let nodes = names("n1 n2 n3");
         let mut faults = LinkFaults::default();
         faults.change(&Links::All, FaultChange::Delay { mean_ms: 50, jitter_ms: 5 }, &nodes);

@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_start_of_a_node_has_its_own_name() {
+    fn every_run_of_a_node_has_a_distinct_name() {
         let mut actors = ActorNames::default();
         [7, 7, 3].into_iter().for_each(|actor| actors.learn(Actor(actor), "n1"));
         assert_eq!([7, 3, u64::MAX].map(|actor| actors.of(Actor(actor))), ["n1", "n1.2", "ffffff"]);

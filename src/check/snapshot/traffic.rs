@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_leave_out_failures() {
+    fn percentiles_exclude_failures() {
         let operations: Vec<_> =
             (1..=200).rev().map(|micros| Some(Duration::from_micros(micros))).chain([None]).collect();
         assert_eq!(

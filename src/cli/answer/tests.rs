@@ -120,7 +120,7 @@ fn explain_result_as_json() {
 }
 
 #[test]
-fn invalid_line_is_answered_with_a_json_object() {
+fn invalid_line_produces_a_json_object() {
     assert_eq!(
         bad_line_json(3, "usage: get KEY"),
         r#"{"op":null,"line":3,"outcome":"not_applied","error":{"code":"bad_request","message":"usage: get KEY"}}"#
@@ -200,7 +200,7 @@ fn text_of_a_write_result_never_contradicts_its_outcome() {
 }
 
 #[test]
-fn text_of_a_write_result_names_owners_and_siblings() {
+fn text_of_a_write_result_names_replicas_and_siblings() {
     let line = |acks: &[u64], siblings, words| {
         let Answer::Written(written) = written() else { panic!("expected a write result") };
         let acks = acks.iter().copied().map(NodeId).collect();

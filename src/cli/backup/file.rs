@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_flipped_bit_and_no_cut_yields_other_records() {
+    fn bit_flips_and_truncation_never_yield_wrong_records() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         let header = Header {

@@ -86,13 +86,13 @@ mod tests {
     }
 
     #[test]
-    fn uniform_draws_all_keys_alike() {
+    fn uniform_draws_all_keys_equally_often() {
         let counts = draw(Distribution::Uniform);
         assert!(counts.iter().all(|count| (50..150).contains(count)));
     }
 
     #[test]
-    fn few_keys_are_all_drawn() {
+    fn every_key_of_a_small_key_space_is_drawn() {
         for keys in 1..4 {
             let (picker, mut rng) = (KeyPicker::new(Distribution::Zipf, keys), Rng::from_number(1));
             let mut drawn: Vec<_> = (0..1_000).map(|_| picker.pick(&mut rng)).collect();

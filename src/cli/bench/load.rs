@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_have_their_size_and_differ() {
+    fn values_are_distinct_and_have_the_requested_size() {
         let value = |size, seed| Values::new(size).pick(seed);
         assert_eq!(value(0, 1).len(), 0);
         assert_eq!(value(1_021, 1).len(), 1_021);

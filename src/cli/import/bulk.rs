@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn backoff_is_proportional_to_the_futile_batch() {
+    fn backoff_is_proportional_to_the_size_of_the_wasted_batch() {
         let backoff = Backoff::default();
         backoff.record_futile_batch(1);
         assert!(!backoff.skips_batch(512), "one existing key must not disable bulk inserts");

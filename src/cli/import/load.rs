@@ -291,7 +291,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patience_limits_the_outage_and_not_each_record() {
+    fn retry_timeout_applies_per_outage_not_per_record() {
         let outage = SharedOutage::default();
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn held_record_is_read_again_after_it_was_loaded() {
+    fn mark_stops_at_a_held_record_even_after_it_finishes() {
         let mut mark = LowWaterMark::new(place(0));
         let records = [4, 7].map(|next| mark.begin(place(next)));
         mark.hold(records[1]);

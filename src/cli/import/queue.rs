@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_one_key_take_turns_and_hold_up_no_other() {
+    fn records_of_one_key_are_serialised_without_blocking_other_keys() {
         let (mut queue, ready) = JobQueue::new(1);
         (1..).zip(["a", "a", "b", "a"]).for_each(|(line, key)| queue.push(job(line, key, 0)));
         assert!(queue.is_full());
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn few_large_records_fill_the_queue() {
+    fn a_few_large_records_fill_the_queue() {
         let (mut queue, ready) = JobQueue::new(512);
         queue.push(job(1, "a", 32 << 20));
         assert!(queue.is_full());

@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn undecodable_bytes_are_replaced_by_no_character() {
+    fn undecodable_input_becomes_an_invalid_utf8_byte() {
         assert_eq!(decoded(b"M\xfcller \x80", encoding_rs::WINDOWS_1252), "Müller €".as_bytes());
         let utf16: Vec<u8> = "ä😀".encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert_eq!(decoded(&utf16, UTF_16LE), "ä😀".as_bytes());
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn import_begins_after_the_first_line() {
+    fn peek_does_not_read_past_the_first_line() {
         struct Endless(bool);
         impl Read for Endless {
             fn read(&mut self, out: &mut [u8]) -> std::io::Result<usize> {

@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn trailing_empty_cells_of_the_first_row_are_no_columns() {
+    fn trailing_empty_cells_of_the_first_row_are_not_columns() {
         assert_eq!(find("key,value,,\nb,Hello, world\n", None).2, 2);
         assert_eq!(find("a,1,\nb,Hello, world\n", None).2, 2);
         assert_eq!(find("sku,price,,\na,1,x\n", Some("sku,price")).2, 4);

@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_joined_and_skippable_ones_left_out() {
+    fn frames_are_concatenated_and_skippable_frames_are_ignored() {
         let skippable = [&[0x50, 0x2a, 0x4d, 0x18, 3, 0, 0, 0][..], b"pzs"].concat();
         let long = "starling ".repeat(100_000);
         let packed = [skippable.clone(), frame(&long), frame(""), skippable, frame("end")].concat();
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_and_truncated_files_are_errors() {
+    fn corrupt_and_truncated_files_are_errors() {
         let packed = frame("some text that is long enough to be worth a frame");
         assert!(unpack(&packed[..packed.len() - 1]).is_err());
         assert!(unpack(&[&packed[..], b"rubbish"].concat()).is_err());

@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn takes_rates_and_keys_within_their_limits() {
+    fn accepts_rates_and_key_counts_within_their_limits() {
         assert_eq!(parse(&["ON"]), Ok(Some(DEFAULT)));
         assert_eq!(parse(&["Off"]), Ok(None));
         assert_eq!(parse(&["500/s", "keys=100_000"]), Ok(Some(LoadOptions { rate: 500, keys: 100_000 })));

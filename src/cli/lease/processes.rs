@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn name_cannot_shift_the_fields() {
+    fn stat_line_with_parentheses_in_the_name_is_parsed() {
         let stat = "7 (a) S 1 (b) S 5 6 6 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0 99 0 0 0 0 0 0 0 0 0 0 2 0 0\n";
         let process = Process::parse(stat).unwrap();
         assert_eq!((process.parent.as_raw(), process.group.as_raw(), process.started), (5, 6, 99));

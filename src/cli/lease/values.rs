@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leases_are_told_from_data() {
+    fn leases_are_distinguished_from_data() {
         for (value, expected_holder, marked, saved) in [
             ("n1 (starling-lease) 0123456789abcdef", Some("n1"), true, true),
             ("web-1 4711 0123456789abcdef", Some("web-1 4711"), false, true),

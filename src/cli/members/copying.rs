@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_follows_from_what_was_copied() {
+    fn remaining_bytes_and_time_are_extrapolated_from_progress() {
         let begun = CopyProgress { slots: 400, slots_copied: 0, bytes_copied: 0, millis: 200 };
         assert_eq!(begun.text().unwrap(), "[....................] 0 % copied, 0.0 MiB");
         let half = CopyProgress { slots_copied: 100, bytes_copied: 3 << 20, millis: 2_000, ..begun };

@@ -26,7 +26,7 @@ fn options_have_three_spellings() {
 }
 
 #[test]
-fn additions_are_of_one_unless_a_number_follows() {
+fn increment_defaults_to_one() {
     for (typed, number) in [
         ("increment k", 1),
         ("increment k w=one", 1),
@@ -109,13 +109,13 @@ fn invalid_operations_are_refused_with_a_reason() {
 }
 
 #[test]
-fn base64_words_stand_for_any_bytes() {
+fn base64_words_can_encode_any_bytes() {
     let put = Operation::parse_line("put /w== AA== w=one", true).unwrap();
     assert_eq!((put.key.as_ref(), put.action), (&[0xff][..], Action::Put(Bytes::from_static(&[0]))));
 }
 
 #[test]
-fn words_are_case_insensitive_and_deadlines_may_contain_a_blank() {
+fn words_are_case_insensitive_and_deadlines_may_contain_a_space() {
     assert_eq!(line("GET Key R=ALL Atomic"), line("get Key r=all atomic"));
     assert_eq!(line("put K V W=Majority Sloppy=TRUE"), line("put K V w=majority sloppy"));
     assert_eq!(line("get k deadline=0.5 s r=one"), line("get k deadline=500ms r=one"));
@@ -177,7 +177,7 @@ fn value_may_begin_with_a_hash() {
 }
 
 #[test]
-fn context_last_stands_for_the_last_shown_context() {
+fn context_last_refers_to_the_last_printed_context() {
     let put = line("put k v context=last").unwrap().options;
     assert_eq!((put.last_context, put.context), (true, None));
     assert_eq!(line(r#"{"op":"put","key":"k","value":"v","context":"last"}"#), line("put k v context=last"));

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_use_a_suitable_unit() {
+    fn durations_use_a_suitable_unit() {
         let told = [0, 119, 120, 7_199, 7_200, 9_000].map(|seconds| span(Duration::from_secs(seconds)));
         assert_eq!(told, ["0 s", "119 s", "2 min", "119 min", "2.0 h", "2.5 h"]);
     }

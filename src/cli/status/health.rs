@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn node_without_an_answer_may_be_reachable_for_the_others() {
+    fn unresponsive_node_may_still_be_reachable_from_its_peers() {
         let unconfirmed = slots((1..=3).map(|id| status(id, &[])).collect());
         assert_eq!(unconfirmed.with_quorum, owned(&[1, 2, 3], 1..=3));
         let starting = Status { waiting_for: Some("its disk".to_owned()), ..status(4, &[]) };
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn repair_text_has_debt_rate_and_time() {
+    fn repair_text_shows_backlog_rate_and_time_left() {
         let mut all: Vec<Status> = (1..=5).map(|id| status(id, &[])).collect();
         let counts = |debt: u64, rate: u64| {
             [
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_no_health_before_the_cluster_is_founded() {
+    fn health_is_unavailable_before_bootstrap() {
         let unfounded = Topology { cluster: None, ..topology() };
         assert_eq!(ClusterHealth::of(&unfounded, &answers(vec![])), None);
     }

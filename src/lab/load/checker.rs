@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lost_write_counts_once_and_a_newer_one_is_no_loss() {
+    fn lost_write_counts_once_and_a_newer_value_is_not_a_loss() {
         let mut checker = WriteChecker::default();
         checker.on_acknowledged(0, 5);
         assert_eq!(checker.on_read(0, 6), 7, "a write of unknown outcome has appeared");

@@ -344,7 +344,7 @@ mod tests {
     use crate::protocol::causality::Record;
 
     #[test]
-    fn saved_evidence_loads_unchanged() {
+    fn evidence_round_trips_through_a_file() {
         let dot = Dot { actor: Actor(u64::MAX), at: Timestamp(7) };
         let write = |id, deletes, basis, ending| {
             (Action::Write { id: WriteId(id), deletes, basis, w: Level::All, sloppy: false }, ending)

@@ -65,7 +65,7 @@ fn ask(disk: &mut Disk, request: DiskRequest) -> Vec<DiskReply> {
 }
 
 #[test]
-fn intact_disk_reports_no_damage_while_its_store_lags() {
+fn intact_disk_reports_no_corruption_while_its_store_lags() {
     for seed in 0..20 {
         let mut rng = Rng::from_number(seed);
         let mut disk = Disk::new([1, 30, 300][seed as usize % 3], &mut rng);
@@ -84,7 +84,7 @@ fn intact_disk_reports_no_damage_while_its_store_lags() {
 }
 
 #[test]
-fn damage_is_found_by_reads_or_scrub_and_can_be_repaired() {
+fn corruption_is_found_by_reads_or_scrub_and_can_be_repaired() {
     let mut reasons = std::collections::BTreeSet::new();
     for seed in 0..40 {
         let mut rng = Rng::from_number(seed);
@@ -147,7 +147,7 @@ fn damage_is_found_by_reads_or_scrub_and_can_be_repaired() {
 
 /// With planted bug 30 the log is truncated instead, which loses acknowledged writes.
 #[test]
-fn log_damaged_in_the_middle_is_refused_and_cut_with_the_planted_bug() {
+fn mid_log_corruption_fails_recovery_unless_the_bug_is_planted() {
     let (mut refused, mut cut) = (0, 0);
     for seed in 0..30 {
         let mut rng = Rng::from_number(seed);

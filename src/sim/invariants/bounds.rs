@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_record_beyond_the_limits_of_all_owners() {
+    fn reports_record_over_the_combined_limits_of_all_replicas() {
         let siblings: Vec<_> = (1..=5).map(|number| (number, number)).collect();
         assert_eq!(caps().check_record(&record(&siblings[..4])), None);
         assert!(
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_values_beyond_the_limits_of_all_owners() {
+    fn reports_values_over_the_combined_limits_of_all_replicas() {
         let with =
             |record_bytes| Caps { record_bytes, ..caps() }.check_record(&record(&[(1, 1), (2, 2), (3, 3)]));
         assert_eq!(with(2 * SIBLING_BYTES), None);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_request_beyond_the_limit_that_is_not_refused() {
+    fn reports_request_admitted_over_the_limit() {
         assert_eq!(caps().check_admission(2, false), None);
         assert_eq!(caps().check_admission(3, true), None);
         assert!(caps().check_admission(3, false).is_some());

@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_time_moved_by_one_clock() {
+    fn reports_node_time_skewed_by_one_clock() {
         let walls = [1_000_000, 1_001_000, 9_000_000];
         assert_eq!(check(&client_time(&walls, 1_001_200)), None);
         let mean = walls.iter().sum::<u64>() / 3;

@@ -16,7 +16,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_two_traces_of_one_seed() {
+    fn reports_different_traces_for_the_same_seed() {
         assert_eq!(check(1, 1), None);
         assert!(check(1, 2).is_some());
     }

@@ -22,7 +22,7 @@ mod tests {
     use crate::check::invariants::fixture::{put, record};
 
     #[test]
-    fn hint_may_be_removed_only_when_every_owner_has_it() {
+    fn hint_may_be_removed_only_when_every_replica_has_it() {
         let summary = |siblings: &[(u64, u64)]| RecordSummary::of(&record(siblings));
         let (hint, more, less) = (summary(&[(1, 1)]), summary(&[(1, 1), (101, 2)]), summary(&[(101, 2)]));
         let mut writes_of_key = KeyWrites::default();

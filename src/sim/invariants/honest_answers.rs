@@ -53,7 +53,7 @@ mod tests {
     use crate::check::invariants::fixture::{dot, record};
 
     #[test]
-    fn reports_named_node_without_the_write() {
+    fn reports_listed_node_that_is_missing_the_write() {
         let (with, without) =
             (RecordSummary::of(&record(&[(1, 1)])), RecordSummary::of(&record(&[(101, 2)])));
         let writes_of_key = KeyWrites::default();

@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn write_unknown_to_the_replica_explains_nothing() {
+    fn write_unknown_to_the_replica_does_not_justify_a_missing_value() {
         let writes_of_key = writes_of_key(&[(1, &[]), (2, &[]), (102, &[1])]);
         let bare = record(&[(2, 2)]);
         assert!(reported(&writes_of_key, &Record::default(), &bare).contains("covers but never held v1"));
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn superseded_attempt_explains_other_attempts() {
+    fn superseding_one_attempt_justifies_dropping_the_others() {
         let mut writes_of_key = writes_of_key(&[(1, &[]), (202, &[1])]);
         writes_of_key.add_write(ExecutedWrite::from(&put(103, Some(1), 1, &[])));
         let buried = written(&record(&[(1, 1)]), &put(202, Some(202), 202, &[1]));

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_incarnation_that_does_not_rise() {
+    fn reports_incarnation_that_does_not_increase() {
         let mut starts = Starts::default();
         assert_eq!(starts.started(0, NodeId(7), Incarnation(1)), None);
         assert_eq!(starts.started(1, NodeId(8), Incarnation(1)), None);

@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_old_process_that_continues() {
+    fn reports_old_process_that_keeps_running() {
         assert_eq!(check("n3", "n1", ENDS_WITHIN), None);
         let found = check("n3", "n1", ENDS_WITHIN * 2).unwrap();
         assert!(found.evidence.contains("the old process of n3"), "{found}");

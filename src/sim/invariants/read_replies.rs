@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn accepts_answers_that_follow_from_the_replies() {
+    fn accepts_responses_that_match_the_merged_replies() {
         let old = record(&[(1, 1)]);
         let overwritten = written(&old, &put(2, Some(2), 2, &[1]));
         let deleted = written(&old, &put(3, None, 3, &[1]));
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_answers_with_more_or_less() {
+    fn reports_responses_that_differ_from_the_merged_replies() {
         let old = record(&[(1, 1)]);
         let new = written(&old, &put(2, Some(2), 2, &[1]));
         let (replies, right, context) = answered(&[Some(old.clone()), Some(new.clone())]);

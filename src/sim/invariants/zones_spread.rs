@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_owners_that_share_a_zone_without_need() {
+    fn reports_replicas_that_needlessly_share_a_zone() {
         let key = Bytes::from_static(b"k1");
         let check_one = |zones, of_owners: &[usize]| check(zones, [(&key, of_owners.to_vec())]);
         assert_eq!(check_one(3, &[0, 1, 2]), None);

@@ -88,7 +88,7 @@ impl Scene {
 }
 
 #[test]
-fn accepts_writes_that_spread_as_whole_records() {
+fn accepts_writes_replicated_as_whole_records() {
     let mut scene = Scene::new();
     let first = scene.writes(0, &Record::default(), &put(1, Some(1), 1, &[]));
     scene.merges(1, &first, &first);
@@ -99,7 +99,7 @@ fn accepts_writes_that_spread_as_whole_records() {
 }
 
 #[test]
-fn put_that_a_zombies_disk_refuses_is_no_write() {
+fn put_rejected_by_a_zombie_disk_does_not_count_as_a_write() {
     let mut scene = Scene::new();
     let (refused, executed) = (put(1, Some(1), 1, &[]), put(2, Some(2), 2, &[]));
     let record = written(&Record::default(), &executed);
@@ -159,7 +159,7 @@ fn record_first_seen_after_its_sync_must_survive_too() {
 }
 
 #[test]
-fn removal_kept_by_a_crash_may_show_after_the_next_one() {
+fn removal_that_survived_a_crash_may_be_observed_after_a_later_restart() {
     for (starts, expected) in [(0, vec![Invariant::HonestContexts]), (1, vec![]), (2, vec![])] {
         let mut scene = Scene::new();
         let first = scene.writes(0, &Record::default(), &put(1, None, 1, &[]));
@@ -262,7 +262,7 @@ fn checks_reads_against_their_replies() {
 }
 
 #[test]
-fn duplicated_read_request_checks_only_the_first_answer() {
+fn only_the_first_response_to_a_duplicated_read_is_checked() {
     let (mut scene, none) = (Scene::new(), Record::default());
     let digest = crate::protocol::ring::view::SlotDigest(0);
     for request in [RequestId(5), RequestId(6)] {

@@ -51,7 +51,7 @@ impl World {
 }
 
 #[test]
-fn loss_in_a_slot_of_other_owners_does_not_count() {
+fn corruption_in_an_unowned_slot_is_harmless() {
     let mut world = at_work(7, 5);
     let node = &world.hosts[0].process.as_ref().unwrap().node;
     let view = node.ring_view().unwrap();
@@ -64,7 +64,7 @@ fn loss_in_a_slot_of_other_owners_does_not_count() {
 }
 
 #[test]
-fn owner_without_one_slot_still_serves_all_others() {
+fn replica_that_lost_one_slot_must_still_serve_the_others() {
     let mut world = at_work(1, 3);
     let core = [0, 1];
     let used = world.workload.keys();
@@ -150,7 +150,7 @@ fn recent_copy_is_detected_by_nodes_that_rely_on_missing_writes() {
 }
 
 #[test]
-fn recent_clone_ends_and_its_original_continues() {
+fn recent_clone_exits_and_the_original_keeps_running() {
     for seed in 1..=5 {
         let mut world = relied_on_a_moment_ago(seed);
         let boot = world.hosts[0].boot;
@@ -164,7 +164,7 @@ fn recent_clone_ends_and_its_original_continues() {
 }
 
 #[test]
-fn zombie_ends_and_the_recovered_node_continues() {
+fn zombie_exits_and_the_recovered_node_keeps_running() {
     for seed in 1..=5 {
         let mut world = at_work(seed, 3);
         let is_of_zombie = |operation: &Operation| operation.client > 8 && is_committed(operation);
@@ -185,7 +185,7 @@ fn zombie_ends_and_the_recovered_node_continues() {
 }
 
 #[test]
-fn ended_processes_rely_on_nothing() {
+fn crashed_processes_have_no_dependencies() {
     let mut world = copied_a_moment_ago(1);
     let dependents = world.dependents(0);
     assert!(!dependents.is_empty());
@@ -262,7 +262,7 @@ fn healed_core_serves_while_other_nodes_keep_their_faults() {
 }
 
 #[test]
-fn core_serves_only_keys_with_a_majority_of_owners() {
+fn core_serves_only_keys_with_a_majority_of_replicas() {
     let mut world = at_work(1, 5);
     let core = [0, 1, 2];
     let inside: BTreeSet<NodeId> = core.iter().map(|&host| world.hosts[host].id.unwrap()).collect();
@@ -281,7 +281,7 @@ fn core_serves_only_keys_with_a_majority_of_owners() {
 }
 
 #[test]
-fn no_core_phase_with_two_nodes_or_before_founding() {
+fn no_core_phase_with_too_few_nodes_or_before_bootstrap() {
     let mut world = at_work(1, 1);
     world.run_core_phase();
     assert!(world.in_safety_phase && world.hosts.iter().all(|host| !host.is_frozen));
@@ -314,7 +314,7 @@ fn full_disks_refuse_writes_but_serve_reads() {
 }
 
 #[test]
-fn failed_sync_ends_the_node_which_restarts_with_durable_state() {
+fn node_exits_on_failed_sync_and_restarts_from_durable_state() {
     let mut world = at_work(1, 3);
     let incarnation = world.hosts[0].process.as_ref().unwrap().node.incarnation();
     world.hosts[0].sync_fails = true;

@@ -90,7 +90,7 @@ fn write_with_a_context_replaces_what_was_read() {
 }
 
 #[test]
-fn delete_spares_later_increments() {
+fn delete_does_not_remove_later_increments() {
     let actions = [INCREMENT, SharedAction::Delete(Replaces::Everything), INCREMENT, READ];
     expect(&actions, &[&[&[2]]], None);
     expect(&actions, &[&[]], Some("missed #2"));
@@ -130,7 +130,7 @@ fn refused_writes_are_invisible_and_unknown_ones_are_optional() {
 }
 
 #[test]
-fn listing_has_the_key_while_it_has_a_value() {
+fn key_is_listed_while_it_has_a_value() {
     let key = key(&[INCREMENT, SharedAction::Delete(Replaces::Everything)], &[]);
     let listing = |at, keys: &[Bytes]| {
         let (from, through, keys, undecided) = (Bytes::new(), None, keys.to_vec(), Vec::new());

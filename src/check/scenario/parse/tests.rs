@@ -150,7 +150,7 @@ fn cut_between_groups_is_a_partition() {
 }
 
 #[test]
-fn errors_name_position_and_correction() {
+fn errors_give_the_position_and_a_fix() {
     for (text, reason) in [
         ("", "line 1, column 1: the scenario has no steps"),
         ("at 1s fly n1", "line 1, column 7: \"fly\" is not a command; the commands are put, get"),
@@ -202,7 +202,7 @@ fn errors_name_position_and_correction() {
 }
 
 #[test]
-fn new_nodes_have_the_next_numbers_or_the_name_of_one_that_has_left() {
+fn new_node_gets_the_next_number_or_reuses_a_departed_name() {
     let scenario = parse(
         "nodes 3\nat 1s add\nthen put k v via n4\nthen replace n2 N5\nthen leave n1,n4\nthen add n1\nthen kill n5",
     );
@@ -235,7 +235,7 @@ fn new_nodes_have_the_next_numbers_or_the_name_of_one_that_has_left() {
 }
 
 #[test]
-fn bulk_put_takes_no_option_that_an_insert_lacks() {
+fn bulk_put_rejects_unsupported_options() {
     assert!(Scenario::parse("at 1s put k v bulk w=all via n1\n").is_ok());
     for options in ["bulk ttl=5s", "sloppy bulk", "bulk if-absent"] {
         let error = Scenario::parse(&format!("at 1s put k v {options}\n")).unwrap_err();

@@ -70,7 +70,7 @@ fn outcome(name: &str, bug: Planted, seed: u64) -> Outcome {
 }
 
 #[test]
-fn scenario_fails_without_its_rule() {
+fn scenario_fails_with_its_planted_bug() {
     for (name, bug) in RULES.iter().chain(SCENARIO_ONLY) {
         let outcome = SEEDS.map(|seed| outcome(name, *bug, seed)).find(|outcome| !outcome.is_ok());
         let outcome = outcome.unwrap_or_else(|| panic!("{name} does not detect {bug:?}"));
@@ -82,7 +82,7 @@ fn scenario_fails_without_its_rule() {
 /// A scenario's comment has a line such as `# Fails with planted bugs: 2, 32b`, which must match [`RULES`]
 /// exactly.
 #[test]
-fn scenarios_list_the_planted_bugs_that_they_notice() {
+fn scenarios_list_the_planted_bugs_they_detect() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");
     let files = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let mut listed = BTreeSet::new();
