@@ -282,9 +282,9 @@ fn abridged(value: &[u8]) -> Vec<u8> {
 
 /// The values to print: all of them, or only the newest with `latest`.
 ///
-/// The newest sibling is the one with the highest timestamp across all actors. Nothing else compares
-/// timestamps from different actors, but here the user asked for it. If that sibling is a tombstone, there is
-/// no value.
+/// The newest sibling is the one with the highest timestamp across all actors. This is last-write-wins, which
+/// Starling otherwise avoids; the user opted in with `latest`. If that sibling is a tombstone, there is no
+/// value.
 pub(crate) fn shown_values<'a>(read: &'a ReadAnswer, operation: &Operation) -> Vec<&'a [u8]> {
     if operation.options.latest {
         let newest = read.values.iter().max_by_key(|sibling| (sibling.dot.at, sibling.dot.actor));

@@ -220,7 +220,7 @@ mod tests {
         });
         assert!(panicked.join().is_err());
         assert!(echoes(&pty) && !terminal.is_open());
-        assert!(!terminal.before_reading(true), "the editor would make it raw again");
+        assert!(!terminal.before_reading(true), "the editor must not re-enter raw mode");
     }
 
     #[test]

@@ -73,7 +73,7 @@ mod tests {
         let time = NodeTime::from_answer(WallTime(1_000), asked, asked + Duration::from_millis(40));
         assert_eq!(time.at(asked + Duration::from_millis(20)), WallTime(1_000));
         assert_eq!(time.at(asked + Duration::from_millis(50)), WallTime(1_030));
-        assert_eq!(time.at(asked), WallTime(1_000), "never before what was reported");
+        assert_eq!(time.at(asked), WallTime(1_000), "must not be earlier than the reported time");
     }
 
     #[test]

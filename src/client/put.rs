@@ -244,8 +244,8 @@ impl Put {
 
     /// Runs the write and returns the key with the successful response.
     ///
-    /// If a register changes so often that it cannot tell a write from a late duplicate, it rejects the write
-    /// as expired. Nothing was applied, so the write is retried under a new operation id.
+    /// If a register changes so often that it cannot distinguish a write from a late duplicate, it rejects
+    /// the write as expired. Nothing was applied, so the write is retried under a new operation id.
     async fn run_attempts(mut self) -> Result<(Bytes, Success<Written>), FailedWrite> {
         let until = clock::now() + self.options.common.deadline;
         loop {

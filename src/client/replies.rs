@@ -178,7 +178,8 @@ impl ReplyReceiver {
         !is_sent
     }
 
-    /// Ends the operation, so that no more attempts are sent, and returns those that were.
+    /// Ends the operation, so that no more attempts are sent, and returns the attempts that were already
+    /// sent.
     pub(super) fn close(self) -> Vec<u32> {
         self.close_and_forget_requests().into_vec()
     }

@@ -1,8 +1,8 @@
 //! The control socket in a lab's directory. Each connection carries one request and one reply.
 //!
 //! Commands have no timeout, and the lab runs them one at a time. Until the reply is ready, the lab sends an
-//! empty line every [`KEEP_ALIVE_INTERVAL`]. If these stop, the client assumes that the lab process is
-//! suspended.
+//! empty line every [`KEEP_ALIVE_INTERVAL`]. If the keep-alives stop, the client assumes that the lab process
+//! is suspended.
 
 use std::fs;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};

@@ -110,7 +110,7 @@ pub enum Fault {
     SlowDisk {
         /// The host.
         host: usize,
-        /// The extra time, in thousandths of the usual one.
+        /// The extra latency, in thousandths of the normal latency.
         slowness: u64,
         /// How long.
         span: Duration,

@@ -46,7 +46,7 @@ pub(super) struct Host {
     pub(super) needs_refill: bool,
     /// Whether the host runs from a copy of its disk, and whether that is detectable.
     pub(super) copied: CopyState,
-    /// An earlier copy of the disk, or the disk that such a copy replaced.
+    /// An earlier copy of the disk, or, once the copy has been restored, the disk that it replaced.
     pub(super) copy: Option<Box<DiskCopy>>,
     /// The processes, as (host, boot), that rely on writes missing from the restored copy.
     pub(super) dependents: Vec<(usize, u64)>,

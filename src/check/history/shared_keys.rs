@@ -1,9 +1,9 @@
-//! The history of shared keys, which mix puts, deletes, TTLs, increments, conditional writes and bulk
-//! inserts.
+//! The history of *shared keys*: keys on which clients mix puts, deletes, TTLs, increments, conditional
+//! writes and bulk inserts.
 //!
-//! An operation is identified by its index on the key. Every value that a read returns can be decoded into
-//! the operations that produced it: an increment is ±4^index, and a put writes either a multiple of
-//! 4^[`SHARED_OPERATIONS_MAX`] or a string.
+//! An operation is identified by its index in the key's list of operations. Every value that a read returns
+//! can be decoded into the operations that produced it: an increment is ±4^index, and a put writes either a
+//! multiple of 4^[`SHARED_OPERATIONS_MAX`] or a string.
 
 use bytes::Bytes;
 
@@ -31,7 +31,7 @@ pub struct SharedOperation {
     pub ended: Moment,
     /// What the client requested.
     pub action: SharedAction,
-    /// *Committed* also means a successful read, and *not applied* a failed precondition.
+    /// A successful read is recorded as `Committed`, and a failed precondition as `NotApplied`.
     pub outcome: Outcome,
     /// The values that a read returned, each with whether it was reported to have a TTL.
     pub values: Vec<(Bytes, bool)>,
@@ -45,7 +45,7 @@ pub enum SharedAction {
         /// Whether the result must be on a majority before it is returned.
         atomic: bool,
     },
-    /// Writes [`SharedKey::value`] of its index.
+    /// Writes the value that [`SharedKey::value`] derives from the operation's index.
     Put {
         /// The values that it may replace.
         replaces: Replaces,
@@ -54,7 +54,7 @@ pub enum SharedAction {
     },
     /// Deletes these values.
     Delete(Replaces),
-    /// Adds [`Counter::number`] of its index.
+    /// Adds the amount that [`Counter::number`] derives from the operation's index.
     Increment,
 }
 
@@ -85,8 +85,9 @@ impl SharedKey {
         }
     }
 
-    /// The indexes of the put and the increments that a value consists of. An increment that was counted twice appears twice.
-    /// `None` if no operations can produce the value.
+    /// Decodes a value into the index of the put that wrote it, if any, and the indexes of the increments
+    /// applied since. An increment that was counted twice appears twice. `None` if no operations can produce
+    /// the value.
     #[must_use]
     pub fn decode(value: &[u8]) -> Option<(Option<usize>, Vec<usize>)> {
         let text = std::str::from_utf8(value).ok()?;

@@ -11,13 +11,14 @@ use crate::protocol::wire::client::ReadAnswer;
 /// The history of a watch. All fields except `sessions` cover the time since its last reset.
 #[derive(Clone, Debug, Default)]
 pub struct Watched {
-    /// When it got its first cursor.
+    /// When the watch received its first page, or was last reset.
     pub since: Moment,
-    /// The keys it has reported.
+    /// The keys that the watch has reported since then.
     pub keys: BTreeMap<Bytes, WatchedKey>,
-    /// All reported changes in order, split at each resume and reset, where a watch may repeat itself.
+    /// All reported changes in order, one list per session. Each resume or reset starts a new session, which
+    /// may redeliver changes.
     pub sessions: Vec<Vec<Report>>,
-    /// Whether it caught up after the last write of the run.
+    /// Whether the watch caught up after the last write of the run.
     pub is_complete: bool,
 }
 
@@ -33,11 +34,11 @@ pub struct Report {
 /// What a watch has reported about one key.
 #[derive(Clone, Debug, Default)]
 pub struct WatchedKey {
-    /// The writes that any report covered.
+    /// The join of the contexts of all reports for this key.
     pub covered: VersionVector,
     /// The last reported state.
     pub last: KeyVersion,
-    /// What a read returned after the last write of the run.
+    /// The result of a read after the last write of the run.
     pub read: Option<KeyVersion>,
 }
 

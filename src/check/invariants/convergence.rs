@@ -2,8 +2,8 @@
 //! record.
 //!
 //! In the simulator, half of the seeds first read every key from all replicas, so read repair makes them
-//! converge. The other half compare the records before any read. There anti-entropy has to do the work, and
-//! once the replicas match, further sessions must not send any records.
+//! converge. The other half compare the records before any read. In those runs anti-entropy alone must make
+//! the replicas converge, and must send no more records once they match.
 
 use super::super::history::History;
 use super::{Invariant, Violation};

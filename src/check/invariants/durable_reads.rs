@@ -180,7 +180,7 @@ mod tests {
         builder.history.owners_change = true;
         assert_eq!(check(&builder.history), []);
         builder.final_reads(&[]);
-        assert_eq!(check(&builder.history).len(), 1, "it has not come back");
+        assert_eq!(check(&builder.history).len(), 1, "the final reads must return the value");
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).read_of(Level::One, &[1], 20..30).read_of(Level::All, &[], 40..50);
         builder.history.owners_change = true;

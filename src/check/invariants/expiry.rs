@@ -58,7 +58,7 @@ mod tests {
         assert_eq!(
             [violations(committed, 10, true), violations(committed, 10, false)],
             [0, 0],
-            "clocks differ"
+            "within the allowed clock skew"
         );
         assert_eq!([violations(None, 5, false), violations(None, 15, true)], [0, 1]);
     }

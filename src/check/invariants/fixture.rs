@@ -167,13 +167,13 @@ pub(crate) fn dot(number: u64) -> Dot {
     Dot { actor: Actor(1 + number / 100), at: Timestamp(number) }
 }
 
-/// A record with these siblings, given as (dot, value) numbers. Each is a separate operation.
+/// Builds a record from (dot, value) pairs. Each sibling gets its own operation id.
 pub(crate) fn record(siblings: &[(u64, u64)]) -> Record {
     let siblings: Vec<_> = siblings.iter().map(|&(number, value)| (number, value, number)).collect();
     record_of(&siblings)
 }
 
-/// A record with these siblings, given as (dot, value, operation) numbers.
+/// Builds a record with one sibling for each (dot, value, operation) triple.
 pub(crate) fn record_of(siblings: &[(u64, u64, u64)]) -> Record {
     siblings.iter().fold(Record::default(), |record, &(number, value, operation)| {
         written(&record, &put(number, Some(value), operation, &[]))
@@ -212,7 +212,7 @@ pub(crate) fn promised(record: &Record, number: u64) -> Record {
     record.merged(&Record::promise(ballot(number), ReapEpoch::default()))
 }
 
-/// The register state that writes `value` under the ballot with this number.
+/// The register's next state when `value` is written under ballot `number`.
 pub(crate) fn voted(record: &Record, number: u64, value: u64) -> Record {
     let write = ConditionalWrite {
         guard: Guard::Nothing,

@@ -1,5 +1,6 @@
-//! Invariant 31: a bulk insert never writes a key that a majority already had when it started. Otherwise its
-//! value would become a sibling of the existing one, which the client meant to replace.
+//! Invariant 31: a bulk insert must skip any key that was on a majority before the insert started. Otherwise
+//! the imported value would become a sibling, instead of replacing the old value through the import's
+//! fallback get and put.
 
 use super::super::history::{History, IndexedWrite};
 use super::{Invariant, Violation, seconds};

@@ -2,7 +2,7 @@
 //! whose values have all been deleted.
 //!
 //! A key that is missing from a page covering its range counts as a read that found nothing, and is checked
-//! as [such a read](super::regular_reads). Keys that the page marks as undecided are skipped.
+//! like any [regular read](super::regular_reads). Keys that the page marks as undecided are skipped.
 
 use std::collections::BTreeSet;
 

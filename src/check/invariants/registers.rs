@@ -125,8 +125,8 @@ fn fits(operation: &RegisterOperation, before: Option<&Bytes>) -> bool {
             let holds = expects.as_ref().is_none_or(|expected| expected.as_ref() == before);
             match result {
                 RegisterResult::Done(_) | RegisterResult::Unknown => holds,
-                // A retry fails if an earlier attempt failed, but reports the key's current value, which may
-                // match by then.
+                // If an earlier attempt failed its condition, the retry fails too. It reports the current
+                // value, which may by then equal the expected value.
                 RegisterResult::Shown(values) => {
                     let is_late =
                         expects.as_ref().is_some_and(|expected| is_value(values, expected.as_ref()));
@@ -188,7 +188,7 @@ mod tests {
         let read = |span, result| operation(span, RegisterAction::Read, result);
         let nothing = RegisterResult::Shown(Vec::new());
         assert!(is_wrong(vec![a.clone(), read([3, 4], nothing.clone())]), "lost");
-        assert!(!is_wrong(vec![a.clone(), read([1, 4], nothing)]), "read before the write");
+        assert!(!is_wrong(vec![a.clone(), read([1, 4], nothing)]), "the read is concurrent with the write");
         for (span, value, result, wrong) in [
             ([6, 7], "a", RegisterResult::Done(2), true),
             ([4, 7], "a", RegisterResult::Done(2), false),

@@ -189,7 +189,7 @@ mod tests {
         assert_eq!(check(&builder.history), []);
         builder.read(&[1, 2], 60..70);
         assert_eq!(check(&builder.history).len(), 1);
-        // The write took two attempts, and this read returns the dot of the other one.
+        // The write took two attempts, and this read returns the other attempt's dot.
         if let Some(Ending::Answered(seen)) =
             builder.history.operations.last_mut().map(|read| &mut read.ending)
         {

@@ -403,7 +403,7 @@ impl Words {
         Ok(Word { text: self.with_unit(kind, word.text), ..word })
     }
 
-    /// Appends the next word to a number if it is a unit.
+    /// If the next word is a unit, consumes it and appends it to `number`.
     fn with_unit(&mut self, kind: Kind, number: String) -> String {
         let Some(next) = self.peek() else { return number };
         match units::take(kind, &[number.clone(), next.text.clone()]) {

@@ -334,7 +334,7 @@ mod tests {
         assert_eq!(
             partial.record_result(&given_up(70, 75, 0)),
             Some(Duration::from_secs(15)),
-            "now all are refused"
+            "all records are now rejected"
         );
     }
 }

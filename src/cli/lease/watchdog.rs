@@ -93,7 +93,7 @@ impl Watchdog {
 
     /// Extends the deadline after a renewal.
     pub(super) fn extend(&mut self, lease: &Lease) {
-        // On failure the earlier deadline stays in force.
+        // On failure the previous deadline still applies.
         if let Ok(deadline) = deadline_of(lease) {
             send(&mut self.deadlines, &deadline);
         }

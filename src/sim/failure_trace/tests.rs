@@ -72,7 +72,7 @@ fn trace_of_a_planted_bug_marks_the_write_and_the_read() {
     });
     let fails =
         |report: &Report| report.violations.first().is_some_and(|v| v.invariant == Invariant::Outcomes);
-    let report = reports.find(fails).expect("some seed detects the bug");
+    let report = reports.find(fails).expect("some seed should detect the bug");
     let text = report.to_string();
     println!("{text}");
     let marks: Vec<&str> = text.lines().filter(|line| line.starts_with('>')).collect();

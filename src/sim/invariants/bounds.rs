@@ -44,7 +44,7 @@ const EXCHANGES_MAX: usize = 512 + 64;
 
 impl Caps {
     /// The limits for a node with this configuration and `owners` replicas per key. If the ring changes,
-    /// hints are unlimited, because the records of slots that a node gives up become hints.
+    /// hints are unlimited, because a node's records become hints when their slots move to other nodes.
     #[must_use]
     pub fn of(config: &NodeConfig, owners: usize, changes_ring: bool) -> Caps {
         let requests = config.replication.requests_max;

@@ -3,8 +3,8 @@
 //! Clients cannot see a tombstone that is kept for ever, but it wastes space. Once everything has healed and
 //! writes have stopped, tombstone GC must remove every tombstone from every disk.
 //!
-//! Not checked if the clocks are far apart, because a tombstone dated an hour ahead is kept for that long.
-//! Waiting for GC takes minutes of virtual time, so only some seeds do it.
+//! Not checked if the clocks are far apart, because a tombstone with a timestamp an hour ahead is kept for
+//! that long. Waiting for GC takes minutes of virtual time, so only some seeds do it.
 
 use crate::check::invariants::{Invariant, Violation};
 

@@ -2,8 +2,8 @@
 //! identity.
 //!
 //! A node that restarts without its disk picks an incarnation above any that a majority of the other nodes
-//! knows. An earlier process that none of them heard from may have used a higher one, so after a disk loss
-//! the new incarnation only has to differ from the last.
+//! knows. An earlier process that never reached any of them may have used a higher incarnation, so after a
+//! disk loss the new incarnation only has to differ from the last.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -89,7 +89,7 @@ mod tests {
         assert_eq!(starts.started(1, NodeId(8), Incarnation(1)), None);
         assert_eq!(starts.started(0, NodeId(7), Incarnation(2)), None);
         assert!(starts.started(0, NodeId(7), Incarnation(2)).is_some());
-        assert!(starts.started(1, NodeId(9), Incarnation(5)).is_some(), "another identity");
+        assert!(starts.started(1, NodeId(9), Incarnation(5)).is_some(), "the node's identity changed");
     }
 
     #[test]

@@ -72,14 +72,14 @@ mod tests {
         assert_eq!(dots.issued(0, dot(1)), None);
         assert_eq!(dots.issued(1, dot(2)), None);
         assert!(dots.issued(1, dot(1)).is_some());
-        assert!(dots.issued(1, dot(2)).is_some(), "also by the same node");
+        assert!(dots.issued(1, dot(2)).is_some(), "reissued by the same node");
     }
 
     #[test]
     fn reports_dot_with_two_values_two_keys_or_no_issuer() {
         let (a, b) = (Bytes::from_static(b"a"), Bytes::from_static(b"b"));
         let mut dots = Dots::default();
-        assert!(dots.passed(&a, &record(&[(1, 1)])).is_some(), "nobody issued it");
+        assert!(dots.passed(&a, &record(&[(1, 1)])).is_some(), "the dot was never issued");
         assert_eq!(dots.issued(0, dot(1)), None);
         assert_eq!(dots.passed(&a, &record(&[(1, 1)])), None);
         assert_eq!(dots.passed(&a, &record(&[(1, 1)])), None);

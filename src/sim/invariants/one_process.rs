@@ -1,8 +1,8 @@
 //! Invariant 25: a process exits when it reaches a member that knows that its node was recovered elsewhere.
 //!
 //! Both processes count as the same replica, and any write that the old one acknowledges is lost with its
-//! disk. It must therefore exit as soon as a member can tell it. Becoming unreadable is not enough: clients
-//! that write at consistency level one would still be told that their writes are stored.
+//! disk. It must therefore exit as soon as a member can notify it of the recovery. Becoming unreadable is not
+//! enough: clients that write at consistency level one would still be told that their writes are stored.
 
 use std::time::Duration;
 

@@ -244,6 +244,6 @@ mod tests {
         replies.add(NodeId(2), Some(&record(&[(1, 1)])), ReapEpoch::default());
         assert!(replies.check(&answer, context.as_ref()).is_some());
         replies.add(NodeId(2), None, ReapEpoch::default());
-        assert!(replies.check(&answer, context.as_ref()).is_some(), "the first reply counts");
+        assert!(replies.check(&answer, context.as_ref()).is_some(), "only the first reply counts");
     }
 }

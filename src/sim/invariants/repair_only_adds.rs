@@ -195,7 +195,11 @@ mod tests {
         assert_eq!(expected_writes.executed(dot(1), OPERATION), None);
         expected_writes.asked_by(NodeId(2), RequestId(5), 1, OPERATION);
         assert_eq!(expected_writes.passed_on(RequestId(9), OPERATION), None);
-        assert_eq!(expected_writes.passed_on(RequestId(9), OPERATION), None, "to the next replica");
+        assert_eq!(
+            expected_writes.passed_on(RequestId(9), OPERATION),
+            None,
+            "may be forwarded to a second replica"
+        );
         expected_writes.asked_by(NodeId(2), RequestId(5), 1, OPERATION);
         assert_eq!(expected_writes.issued(dot(2)), None);
         let reported = expected_writes.executed(dot(2), OPERATION).unwrap_or_default();

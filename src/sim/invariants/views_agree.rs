@@ -158,9 +158,9 @@ mod tests {
         views[1].ring = Some(8);
         assert!(check(&views).is_some());
         views[1].ring_members[0].incarnation = Incarnation(9);
-        assert!(check(&views).is_some(), "a restart changes no ring");
+        assert!(check(&views).is_some(), "a restart must not change the ring");
         views[1].ring_members[0].phase.generation = 2;
-        assert_eq!(check(&views), None, "other entries, another ring");
+        assert_eq!(check(&views), None, "different entries may give different rings");
         let mut views = self::views();
         views[1].ring = None;
         assert_eq!(check(&views), None);

@@ -194,7 +194,8 @@ impl Reads {
         raised: ReapEpoch,
     ) -> Option<Bytes> {
         let active = self.active.iter_mut().find(|active| active.request == Some(request))?;
-        // The result of such a record depends on node time, or is a sum.
+        // Records with expiries, counters or ballots (formats above 1) are not checked: the result of the
+        // read may depend on node time, or be a sum.
         active.is_unclear |= record.is_some_and(|record| record.format() > 1);
         active.replies.add(from, record, raised);
         Some(active.key.clone())

@@ -23,8 +23,8 @@ fn shrunk(planted: Planted) -> Shrunk {
         weights.push(progress.size.weight());
         ControlFlow::Continue(())
     })
-    .expect("it fails");
-    assert!(weights.is_sorted_by(|before, after| after <= before), "progress never goes back");
+    .expect("the run should fail");
+    assert!(weights.is_sorted_by(|before, after| after <= before), "the run must never grow while shrinking");
     println!("{} -> {} in {} runs\n{}", shrunk.before, shrunk.after, shrunk.runs, shrunk.report);
     // The printed options reproduce the run.
     let again = super::super::run_checked(&shrunk.report.options);
@@ -48,7 +48,8 @@ fn wrong_outcome_shrinks_to_a_small_run() {
 #[test]
 fn search_is_deterministic_and_bounded() {
     let (options, _) = failing(Planted::UnknownAsNotApplied);
-    let twice = [(); 2].map(|()| shrink(&options, 25, &mut |_| ControlFlow::Continue(())).expect("it fails"));
+    let twice = [(); 2]
+        .map(|()| shrink(&options, 25, &mut |_| ControlFlow::Continue(())).expect("the run should fail"));
     assert_eq!(twice[0].report.options, twice[1].report.options);
     assert_eq!(twice[0].runs, twice[1].runs);
     assert!(twice[0].runs <= 25 + 5, "{} runs exceed the limit plus the final tidying", twice[0].runs);
@@ -62,8 +63,8 @@ fn interrupted_search_returns_its_best_run() {
         runs = progress.runs;
         ControlFlow::Break(())
     });
-    assert_eq!(runs, 2, "one run to see it fail, one candidate");
-    assert!(!shrunk.expect("it fails").report.is_ok());
+    assert_eq!(runs, 2, "one run to confirm the failure, and one candidate");
+    assert!(!shrunk.expect("the run should fail").report.is_ok());
 }
 
 #[test]

@@ -57,7 +57,7 @@ struct Attempts {
     place: (usize, usize),
     request: Request,
     nonce: u64,
-    /// The operation id, dated by the node that got the first attempt.
+    /// The operation id, timestamped by the node that received the first attempt.
     operation: Option<OperationId>,
     /// The id of the first request.
     first: u64,

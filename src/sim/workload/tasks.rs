@@ -11,7 +11,7 @@ use crate::protocol::rng::Rng;
 use crate::protocol::time::Moment;
 use crate::protocol::wire::client::{Code, Level, Request};
 
-/// Nodes refuse operations that are dated this far ahead of their node time.
+/// A node rejects an operation whose start time is more than this far ahead of its own node time.
 const FUTURE_REFUSED_AFTER: Duration = Duration::from_secs(10);
 
 /// Where a client sends its attempts.
@@ -26,7 +26,8 @@ pub(in super::super) enum Route {
     InOrder(Vec<usize>),
 }
 
-/// The workload of the healed core of a cluster.
+/// The workload for the *core*: the majority of nodes that heals first while the rest keep their faults (see
+/// `world::core_phase`).
 pub(in super::super) struct CoreWorkload {
     /// The hosts that coordinate its requests.
     pub(in super::super) hosts: Vec<usize>,
@@ -92,7 +93,8 @@ impl Workload {
         self.idle_until = self.idle_until.max(until);
     }
 
-    /// Called when the final phase has ended for all clients except those that must observe its last write.
+    /// Tells the probes that the run's last write has completed, so that they can make their final
+    /// observations.
     pub(in super::super) fn after_last_write(&mut self) {
         self.probes.values_mut().for_each(|probe| probe.after_last_write(&mut self.history));
     }
@@ -134,8 +136,8 @@ impl Workload {
         }
     }
 
-    /// Adds a client per key that reads, writes and reads again through the core. Each operation has its own
-    /// deadline.
+    /// Adds a client per key that reads, writes and reads again, with the nodes of the healed majority (the
+    /// core) as coordinators. Each operation has its own deadline.
     pub(in super::super) fn begin_core_phase(
         &mut self,
         part: CoreWorkload,
@@ -181,11 +183,12 @@ impl Workload {
         self.begin_operation(client, cluster, actions);
     }
 
-    /// Whether node times differ so much that an operation dated by one node is in the future for another.
+    /// Whether clock skew is so large that one node rejects an operation timestamped by another as being in
+    /// the future.
     ///
-    /// Node time is the median of the clocks that a node hears. If most clocks are off by hours and some
-    /// nodes are heard by only part of the cluster, the medians differ. Nodes refuse operations from the
-    /// future, because those would push the known operations out of a record's deduplication window. Only a
+    /// Node time is the median of the clock readings that a node receives. If most clocks are off by hours
+    /// and some nodes reach only part of the cluster, the medians differ. Nodes refuse operations from the
+    /// future, because they would push the known operations out of a record's deduplication window. Only a
     /// retry can be refused for this reason: the first attempt carries the time of the node that receives it,
     /// and is not checked again when it is forwarded.
     pub(super) fn is_time_disputed(&self, client: usize, cluster: &ClusterView<'_>) -> bool {
@@ -194,8 +197,8 @@ impl Workload {
         }
         let Client { route, active, must_succeed_by, .. } = &self.clients[client];
         let Route::Among(hosts) = route else {
-            // The operation may have been dated by a node with a wrong clock, before that node heard from the
-            // others.
+            // The operation may have been timestamped by a node with a wrong clock, before that node received
+            // its peers' clock readings.
             let Some(Request::Write(write)) = active.as_ref().map(|active| &active.request) else {
                 return false;
             };
@@ -207,9 +210,9 @@ impl Workload {
         earliest.zip(latest).is_some_and(|(earliest, latest)| latest > earliest.plus(FUTURE_REFUSED_AFTER))
     }
 
-    /// Whether a required write was refused only because the seed chose very low limits. For up to a minute,
-    /// the ids of earlier operations alone can fill such a record. With the default limits, the write must
-    /// still succeed.
+    /// Whether a required write was refused only because the seed chose very low limits. With low limits, the
+    /// operation ids that a record keeps for deduplication (for up to a minute) can fill it on their own.
+    /// With the default limits, the write must still succeed.
     pub(super) fn is_full(&self, client: usize, code: Code) -> bool {
         let is_cap = matches!(code, Code::RecordTooLarge | Code::TooManySiblings);
         is_cap && self.clients[client].must_succeed_by.is_some() && self.profile.limits != Limits::default()

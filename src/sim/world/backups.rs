@@ -127,7 +127,7 @@ impl World {
         }
     }
 
-    /// Whether the copy comes from an aborted recovery that no other node heard of, and is newer than the
+    /// Whether the copy comes from an aborted recovery that no other node knows about, and is newer than the
     /// current directory. To the other nodes it looks like the node's next recovery, and nothing that they
     /// know contradicts that.
     fn is_copy_ahead(&self, index: usize) -> bool {

@@ -35,7 +35,7 @@ const CORE_PHASE_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of keys to check.
 const KEYS_MAX: usize = 12;
 
-/// How far ahead of node time an operation may be dated.
+/// How far an operation's start time may be ahead of node time.
 const STARTED_AHEAD_MS: u64 = 10_000;
 
 /// The state of a node outside the core.
@@ -54,13 +54,14 @@ enum OutsideState {
 }
 
 impl World {
-    /// Ends the safety phase, heals a core, freezes the other nodes, and checks that the core serves.
+    /// Ends the safety phase, heals a core, freezes the other nodes, and checks that the core serves
+    /// requests.
     pub(super) fn run_core_phase(&mut self) {
         // Until bootstrap completes, the cluster legitimately waits for all its nodes.
         let is_founded = self.hosts.iter().all(|host| host.has_served);
         let hosts = self.hosts.len();
-        // Node time follows the members' clocks. If those are far apart, a membership change can move it
-        // backwards, leaving operations in flight dated in the future.
+        // Node time follows the members' clocks. If the clocks are far apart, a membership change can move
+        // node time backwards, so that operations in flight appear to start in the future.
         let may_time_jump = self.swarm.changes_ring() && !self.swarm.clocks_agree_within(STARTED_AHEAD_MS);
         if hosts < 3 || !is_founded || may_time_jump || !self.violations.is_empty() {
             return;

@@ -1,5 +1,5 @@
-//! Tracks which nodes rely on data on other nodes' disks. A node does so once it has told a client that
-//! another node has a write, or has received a member's vote on a ring version.
+//! Tracks which nodes rely on data on other nodes' disks. A node gains a dependency once it has told a client
+//! that another node has a write, or has received a member's vote on a ring version.
 //!
 //! ```text
 //! client ◀── committed ── coordinator                     relies on each node named in the response

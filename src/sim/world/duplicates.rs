@@ -5,9 +5,9 @@
 //!  n2' ──────▶ n1, n3      sends its boot record; a node that relies on data missing from the copy objects, and n2' exits
 //! ```
 //!
-//! Once a node has heard from the clone, it sends the original's messages there. This mirrors the transport,
-//! which prefers the connection with the higher incarnation when two have the same identity. The original
-//! therefore gets no responses from such nodes while the clone runs.
+//! Once a node has received a message from the clone, it sends the clone everything addressed to the
+//! original. This mirrors the transport, which prefers the connection with the higher incarnation when two
+//! have the same identity. The original therefore gets no responses from such nodes while the clone runs.
 //!
 //! As in [`backups`](super::backups), the copy is always one that other nodes can detect, and the clone must
 //! exit before it becomes readable. If no node that could detect it is available, the simulated operator
@@ -119,8 +119,8 @@ impl World {
         self.duplicates
     }
 
-    /// Diverts a message to the second process if the sender has heard from that process. Otherwise returns
-    /// the message.
+    /// Diverts a message to the second process if the sender has received a message from that process.
+    /// Otherwise returns the message.
     pub(super) fn divert_to_duplicate(
         &mut self,
         from: usize,

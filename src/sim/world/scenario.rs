@@ -33,7 +33,7 @@ use crate::protocol::wire::client::{Insert, ListKeys, Read, Request, RingRequest
 use crate::protocol::wire::keys::KEYS_MAX;
 pub(super) use calls::Calls;
 
-/// The extra time of a slow disk, in thousandths of the usual one.
+/// The extra latency of a slow disk, in thousandths of its normal latency.
 const SLOWNESS: u64 = 100_000;
 
 /// The duration of a kill or pause: effectively for ever, until the scenario ends it.

@@ -1,4 +1,5 @@
-//! Executes schedules step by step, waiting for their triggers.
+//! Executes *schedules*, the scripted sequences of faults and requests in `sim::schedules`. A step can wait
+//! for an event, its *trigger*.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -40,7 +41,7 @@ const FAULT_SPAN_MAX: Duration = Duration::from_secs(120);
 /// The extra delay of a clogged link.
 const CLOG_DELAY: Duration = Duration::from_secs(3);
 
-/// The extra time of a slow disk, in thousandths of the usual one.
+/// The extra latency of a slow disk, in thousandths of its normal latency.
 const SLOWNESS: u64 = 100_000;
 
 /// A schedule in progress.

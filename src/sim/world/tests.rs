@@ -144,7 +144,7 @@ fn recent_copy_is_detected_by_nodes_that_rely_on_missing_writes() {
         assert_eq!(
             (world.hosts[0].copied, world.counts.disks_lost),
             (CopyState::Original, 1),
-            "seed {seed}: denied"
+            "seed {seed}: the stale copy was not detected"
         );
     }
 }
@@ -170,7 +170,10 @@ fn zombie_exits_and_the_recovered_node_keeps_running() {
         let is_of_zombie = |operation: &Operation| operation.client > 8 && is_committed(operation);
         world.declare_lost(0, Duration::from_secs(5), Duration::from_secs(1));
         world.go_on(Duration::from_secs(4));
-        assert!(world.duplicate.is_some() && world.serves(0), "seed {seed}: both run");
+        assert!(
+            world.duplicate.is_some() && world.serves(0),
+            "seed {seed}: both processes should be running"
+        );
         let written = world.workload.history.operations.iter().filter(|op| is_of_zombie(op)).count();
         assert!(written > 0, "seed {seed}: the old process has acknowledged nothing");
         world.go_on(Duration::from_secs(4));

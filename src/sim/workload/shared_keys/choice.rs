@@ -190,6 +190,6 @@ mod tests {
                 return;
             }
         }
-        panic!("never on one key: {missing:?}");
+        panic!("features never combined on one key: {missing:?}");
     }
 }
