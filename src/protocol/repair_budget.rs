@@ -172,7 +172,7 @@ impl RepairBudget {
         }
     }
 
-    /// The current rate in thousandths of the configured one.
+    /// The current rate in thousandths of the configured rate.
     #[must_use]
     pub fn ease_per_mille(&self) -> u64 {
         self.ease_per_mille

@@ -68,7 +68,7 @@ pub enum Effect {
 pub struct Counts {
     /// Sessions that this node initiated and completed.
     pub rounds: u64,
-    /// Those sessions that ended after the first hash, because everything was equal.
+    /// Completed sessions that ended after the first hash, because everything was equal.
     pub rounds_equal: u64,
     /// Slots compared individually.
     pub slots_compared: u64,

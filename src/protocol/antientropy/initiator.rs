@@ -111,7 +111,7 @@ pub(super) struct Progress {
     pub(super) repaired: u64,
     /// Records transferred in either direction.
     pub(super) moved: u64,
-    /// Bytes of those records.
+    /// Bytes of the transferred records.
     pub(super) bytes: u64,
 }
 
@@ -200,7 +200,7 @@ impl Initiator {
         slots * per_slot + self.push.len() as u64
     }
 
-    /// Estimates the size of those records, from the average per record so far.
+    /// Estimates the size of the records still to be transferred, from the average per record so far.
     pub(super) fn debt_bytes(&self) -> u64 {
         let per_record = self.progress.bytes.checked_div(self.progress.moved).unwrap_or(0);
         self.debt_keys() * per_record

@@ -588,7 +588,8 @@ impl AntiEntropy {
         self.initiator.as_ref().map_or(0, Initiator::debt_keys)
     }
 
-    /// Estimates the size of those records; 0 until the first record has been transferred.
+    /// Estimates the size of the records still to be transferred; 0 until the first record has been
+    /// transferred.
     #[must_use]
     pub fn debt_bytes(&self) -> u64 {
         self.initiator.as_ref().map_or(0, Initiator::debt_bytes)

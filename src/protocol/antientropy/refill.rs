@@ -92,13 +92,13 @@ impl Refill {
         &self.unsynchronised
     }
 
-    /// Whether records are being pulled. A concurrent session might fetch the same ones.
+    /// Whether records are being pulled. A concurrent session might fetch the same records.
     pub(super) fn is_pulling(&self) -> bool {
         self.sources.values().any(|source| matches!(source.step, Step::Pulling(_)))
     }
 
-    /// Sets the slots that are not readable and those to rebuild. A slot that loses data again during its
-    /// rebuild starts over.
+    /// Sets the unreadable slots, and the subset to rebuild. A slot that loses data again during its rebuild
+    /// starts over.
     pub(super) fn set_slots(&mut self, now: Moment, voteless: SlotSet, refillable: SlotSet) {
         self.voteless = voteless;
         self.refillable = refillable;

@@ -120,7 +120,7 @@ impl Question {
     }
 }
 
-/// What one source's step needs to know about the rebuild as a whole.
+/// The state of the whole rebuild, as needed by one source's step.
 pub(super) struct Context<'a> {
     pub(super) node: NodeId,
     /// The slots to copy.

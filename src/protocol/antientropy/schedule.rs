@@ -52,9 +52,9 @@ struct PeerState {
     is_requested: bool,
     /// The peer's incarnation if it is reachable.
     incarnation: Option<Incarnation>,
-    /// That incarnation, if a session has started since the peer came back.
+    /// The peer's incarnation, if a session has started since it became reachable.
     begun_with: Option<Incarnation>,
-    /// That incarnation, if such a session has completed.
+    /// The peer's incarnation, if a session that started after it became reachable has completed.
     compared_with: Option<Incarnation>,
     /// Slots with a write that one of the two nodes could not deliver to the other.
     missed: BTreeSet<Slot>,

@@ -374,7 +374,7 @@ impl World {
     fn run_until_equal(&mut self, limit: Duration) -> Duration {
         let begun = self.now;
         while !self.are_equal() {
-            assert!(self.now.since(begun) < limit, "not equal after {limit:?}");
+            assert!(self.now.since(begun) < limit, "not converged after {limit:?}");
             self.run(Duration::from_millis(50));
         }
         self.now.since(begun)

@@ -85,7 +85,7 @@ pub(super) fn split_bits(range: HashRange) -> u32 {
 }
 
 /// The log₂ of the number of buckets for a slot with this many keys. There are about √keys buckets, because
-/// finding one differing record costs the hashes of all buckets plus those of the keys in one.
+/// finding one differing record costs the hashes of all buckets plus the hashes of the keys in one bucket.
 pub(super) fn bucket_bits(keys: u64) -> u32 {
     if keys < BUCKETS_FROM { 0 } else { keys.ilog2().div_ceil(2).min(10) }
 }

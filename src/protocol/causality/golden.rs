@@ -65,7 +65,7 @@ fn apply(puts: impl IntoIterator<Item = Put>) -> Record {
     puts.into_iter().fold(Record::default(), |record, put| {
         match Record::apply(&Change::Put(put), Some(&record)) {
             Applied::Changed { record, amnesia: false } => record,
-            other => panic!("the put came out as {other:?}"),
+            other => panic!("unexpected put result: {other:?}"),
         }
     })
 }

@@ -34,7 +34,7 @@ fn assert_is_canonical(record: &Record) {
 fn assert_pair_laws(a: &Record, b: &Record, issued: &BTreeSet<Dot>) {
     let equal = a == b;
     assert_eq!(codec::encode(a) == codec::encode(b), equal, "equal records have equal bytes");
-    assert_eq!(a.hash(b"key") == b.hash(b"key"), equal, "and equal hashes");
+    assert_eq!(a.hash(b"key") == b.hash(b"key"), equal, "equal records have equal hashes");
 
     let join = a.merged(b);
     assert_eq!(join, b.merged(a), "commutativity");
@@ -54,7 +54,7 @@ fn assert_pair_laws(a: &Record, b: &Record, issued: &BTreeSet<Dot>) {
             let operation = of(dot).expect("a dot killed by a merge belongs to an operation");
             let other_died =
                 |&other: &Dot| of(other) == Some(operation) && (a.is_dead(other) || b.is_dead(other));
-            assert!(issued.iter().any(other_died), "{dot} died for no reason");
+            assert!(issued.iter().any(other_died), "{dot} is dead, but no other attempt of its operation is");
         }
     }
     assert_is_canonical(&join);
@@ -249,8 +249,8 @@ fn merge_order_can_decide_whether_a_retry_survives_beyond_the_window() {
     let buried = first_attempt.merged(&overwritten).merged(busy);
     let surfaced = first_attempt.merged(&busy.merged(&overwritten));
     let dot = first_attempt.siblings()[0].dot;
-    assert!(buried.is_dead(dot), "the attempts met before they were forgotten");
-    assert!(!surfaced.is_dead(dot), "they were forgotten before they met");
+    assert!(buried.is_dead(dot), "the attempts were merged before they left the window");
+    assert!(!surfaced.is_dead(dot), "the attempts left the window before they were merged");
     assert_ne!(buried, surfaced);
     // When the two records meet, the dot ends up dead on both sides, even though their contexts and marks are
     // equal.

@@ -158,7 +158,7 @@ impl FallbackNodes {
         self.assign(write, holders, node);
     }
 
-    /// Gives up on outstanding hints, and reports their replicas to anti-entropy.
+    /// Stops waiting for outstanding hints, and reports their replicas to anti-entropy.
     pub fn abandon(&self, key: &[u8], node: &mut LocalNode<'_>) {
         for assignment in self.assignments.iter().filter(|assignment| assignment.is_open()) {
             node.report_missed_write(assignment.owner, key);

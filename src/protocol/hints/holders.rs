@@ -128,7 +128,7 @@ impl HintHolders {
         self.suspects_entry()
     }
 
-    /// Removes nodes that have left the ring and been released. Anything that they still send is refused,
+    /// Removes former members whose data is no longer needed. Anything that they still send is refused,
     /// because they do not know the current ring version. Returns the entries for the disk to write.
     pub fn release(&mut self, is_released: impl Fn(NodeId) -> bool) -> Vec<(MetaKey, Option<Bytes>)> {
         let mut changed = Vec::new();

@@ -162,7 +162,7 @@ impl BootRecords {
         }
     }
 
-    /// Whether the member's most recently heard process is known to run from a stale copy.
+    /// Whether the member's process that last contacted this node is known to run from a stale copy.
     pub(super) fn is_rejected(&self, member: NodeId) -> bool {
         self.rejected.contains(&member)
     }
@@ -245,7 +245,7 @@ mod tests {
         assert_eq!(third.0.last, second.0.last);
         let mut records = BootRecords::new(third.clone(), BTreeMap::new());
         assert_eq!(records.entry_with_vote(), with_vote(&third).entry());
-        assert!(!records.claim().votes, "not before it is durable");
+        assert!(!records.claim().votes, "the run is not confirmed until that is durable");
         records.grant_vote();
         records.on_own_write(Lsn(80));
         records.on_log_durable(Lsn(90));
@@ -308,7 +308,7 @@ mod tests {
         let next = OwnBootRecord::next(Some(&with_vote(&old)), Incarnation(10), Lsn(600), 2);
         assert!(next.0.comes_after(&BootRecord { position: Lsn(600), ..old.0.now }));
         let again = OwnBootRecord::next(None, Incarnation(9), Lsn(500), 3);
-        assert!(!again.0.comes_after(&old.0.now), "the same directory once more, from a backup");
+        assert!(!again.0.comes_after(&old.0.now), "a backup of the same directory is stale");
     }
 
     #[test]

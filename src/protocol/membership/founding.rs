@@ -207,7 +207,7 @@ impl Founding {
         FoundingAction::Send(to, self.candidate_message(now, rng))
     }
 
-    /// This node's own entry, and as many of the recently heard candidates as fit in a message.
+    /// This node's own entry, and as many recently seen candidates as fit in a message.
     fn candidate_message(&self, now: Moment, rng: &mut Rng) -> Body {
         let mut others: Vec<&Entry> = self
             .recent_candidates(now)
@@ -405,7 +405,7 @@ impl Founding {
                 if mine.ballot > promise.ballot {
                     return;
                 }
-                // A later proposal from the same proposer releases the earlier one.
+                // A later proposal from the same proposer supersedes the earlier proposal.
             }
             Some(mine) if mine.proposer == self.own.id && from < self.own.id => {
                 self.yielded_to = Some((from, now));

@@ -41,7 +41,7 @@ impl HeardCandidates {
 /// Obstacles observed during bootstrap.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FoundingDiagnosis {
-    /// Pairs of candidates that cannot hear each other although a third hears both, and since when.
+    /// Pairs of candidates that cannot reach each other although both reach a third, and since when.
     disconnected_pairs: BTreeMap<(NodeId, NodeId), Moment>,
     /// What the node is waiting for, and since when.
     waits: Option<(String, Moment)>,

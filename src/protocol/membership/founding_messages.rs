@@ -41,7 +41,7 @@ fn location(entry: &Entry) -> String {
     entry.addresses.first().map_or_else(|| "without an address".to_owned(), |address| format!("at {address}"))
 }
 
-/// Lists some of the `count` pairs of nodes that cannot hear each other.
+/// Lists some of the `count` pairs of nodes that cannot reach each other.
 pub(super) fn disconnected(pairs: &[(&Entry, &Entry)], count: usize) -> String {
     let pair =
         |(a, b): &(&Entry, &Entry)| format!("{} ({}) and {} ({})", a.name, location(a), b.name, location(b));

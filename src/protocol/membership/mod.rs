@@ -570,8 +570,8 @@ impl Membership {
         self.ring_entries.get(&id).map_or(0, |entry| entry.amnesia)
     }
 
-    /// This node's wall clock minus the median of all clocks it hears, in milliseconds: positive if this clock is
-    /// ahead.
+    /// This node's wall clock minus the median of all the clocks that it has sampled, in milliseconds:
+    /// positive if this clock is ahead.
     #[must_use]
     pub fn clock_offset(&self) -> i64 {
         self.clocks.offset()

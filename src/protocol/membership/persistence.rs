@@ -415,7 +415,7 @@ mod tests {
             .collect()
     }
 
-    /// Delivers an update about the member from the other one and returns the writes that follow.
+    /// Delivers `entry` to the member in gossip from node 2, and returns the writes that follow.
     fn tell(member: &mut Membership, entry: Entry) -> Vec<(PersistToken, Entry)> {
         let body = Body::Items { updates: vec![MemberUpdate { entry, health: Health::Alive }] };
         let mut out = Vec::new();

@@ -30,7 +30,7 @@ use crate::protocol::wire::ring_request::{EDITS_MAX, RingAnswer, RingRequest};
 /// How often a node outside the ring asks to join, or polls for newer ring versions.
 const JOIN_EVERY: Duration = Duration::from_secs(1);
 
-/// How often such a node tells its operator what it is waiting for.
+/// How often a node outside the ring reports what it is waiting for.
 const WAIT_NOTICE_EVERY: Duration = Duration::from_secs(60);
 
 /// How many members it asks. The first of them is the leader, unless this node is wrong about who is down.

@@ -395,7 +395,7 @@ fn corrupt_slot_is_closed_and_announced_before_its_corrupt_records_are_dropped()
     let before = harness.node.ring_view().unwrap().slot(slot).digest;
     let out = find_damage(&mut harness, slot);
     assert!(out.contains(&Output::Notice(Notice::DamageFound { slots: 1, why: DamageKind::Damaged })));
-    assert_ne!(harness.node.dot_issuer.actor(), actor, "before its next dot");
+    assert_ne!(harness.node.dot_issuer.actor(), actor, "the actor is replaced before the next dot");
     assert_eq!(harness.node.slots().status(slot), SlotStatus::Closed);
     let keys = |disk: &[(Ticket, DiskRequest)]| -> Vec<MetaKey> {
         let entries = disk.iter().filter_map(|(_, request)| match request {

@@ -526,7 +526,7 @@ fn driver_that_restarts_often_still_removes_old_tombstones() {
     let mut lives = 0;
     while owners.held(&key).iter().flatten().count() > 0 {
         lives += 1;
-        assert!(lives < 100, "it is never forgotten");
+        assert!(lives < 100, "the tombstone was never garbage-collected");
         let reaper = Reaper::new(NodeId(driver as u64 + 1), &ReapConfig::default(), rng.bits());
         owners.owners[driver].reaper = reaper;
         owners.with(driver, |reaper, env| reaper.begin(env.now));

@@ -37,9 +37,9 @@ use crate::protocol::slots::table::{SlotEvent, SlotTable};
 use crate::protocol::storage::op::DamageKind;
 use crate::protocol::time::Moment;
 
-/// The minimum interval between raising the amnesia generation. Each raise changes the digests of all this
-/// node's slots, so every node recomputes digests and restarts its operations and anti-entropy sessions on
-/// those slots. Slots found corrupt in the meantime are closed immediately and covered by the next
+/// The minimum interval between increases of the amnesia generation. Each increase changes the digests of all
+/// this node's slots, so every node recomputes digests and restarts its operations and anti-entropy sessions
+/// on those slots. Slots found corrupt in the meantime are closed immediately and covered by the next
 /// generation.
 const RAISE_PAUSE: Duration = Duration::from_secs(5);
 
@@ -54,7 +54,7 @@ pub struct RecoveryEnv<'a> {
     /// Whether the node is sure that it never stored slots under a ring version later than `view`. After
     /// losing its disk, it has to find that out.
     pub is_ring_known: bool,
-    /// Members that an operator has given up as lost. Their replies are not waited for.
+    /// Members that an operator has force-removed (`--data-lost`). Their replies are not waited for.
     pub given_up: Vec<NodeId>,
     /// Whether the node is serving. Until it is, recovery neither raises a generation nor contacts members.
     pub is_serving: bool,
@@ -304,7 +304,7 @@ impl Recovery {
         let is_disk_lost = !self.slots.unfenced().is_empty();
         if is_disk_lost && !std::mem::replace(&mut self.are_holders_suspected, true) {
             // While any slot is unfenced, a crash leads back here, so there is no need to wait for this to be
-            // durable. It only has to precede what follows it in the log.
+            // durable. It only has to be logged before any later change.
             out.push(Effect::SuspectHintHolders(self.slots.unfenced().clone()));
         }
         let durable = env.membership.durable_amnesia();

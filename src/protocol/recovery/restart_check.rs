@@ -16,7 +16,7 @@
 //!   that have confirmed form a majority together with this node. Waiting for more would block the slot while
 //!   replicas are down.
 //!
-//! Members that an operator has given up count as having confirmed, since they no longer remember anything.
+//! Force-removed members (`--data-lost`) count as having confirmed, since they no longer remember anything.
 //!
 //! The rule for ring changes is stricter: the node takes part once all members have confirmed, or after
 //! [`RING_SILENCE_MAX`] if at least one has. A forgotten Paxos promise could let two rings be chosen for one

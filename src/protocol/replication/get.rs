@@ -111,7 +111,7 @@ impl Get {
         for owner in stale {
             if !repair(owner, &self.read.key, &record, epoch, env) {
                 // The repair budget is exhausted, so leave the repair to an anti-entropy session with the
-                // stale replica. If the local replica is the stale one, use another replica that replied.
+                // stale replica. If the local replica is stale, use another replica that replied.
                 let peer = if owner == env.node.id {
                     from.iter().find(|other| **other != owner)
                 } else {

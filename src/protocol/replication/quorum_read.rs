@@ -26,7 +26,7 @@ pub(super) struct QuorumRead {
     asked: SmallVec<[(NodeId, Moment); 3]>,
     /// In a digest read, the number of replicas to ask once the local read completes.
     deferred: usize,
-    /// In a digest read, the local record and the hash that was sent to those replicas.
+    /// In a digest read, the local record and the hash that was sent to the other replicas.
     known: Option<(RecordHash, Record)>,
     replies: SmallVec<[(NodeId, Reply); 2]>,
     /// Replicas that were asked again because their first reply predated a GC round that another replica has
@@ -138,8 +138,8 @@ impl QuorumRead {
         match event {
             Event::Fetched { from, reply } => self.on_reply(from, reply, env),
             Event::Equal { from, reply } => self.on_equal(from, reply, env),
-            // The other replicas probably have to sync the record too. Ask them now, so that the waits
-            // overlap.
+            // The local read is waiting for a log sync, and the other replicas probably will too. Ask them
+            // now, so that the waits overlap.
             Event::AwaitsSync => {
                 self.ask_more(0, env);
                 QuorumStatus::Pending
@@ -199,8 +199,8 @@ impl QuorumRead {
     /// Discards replies that predate a GC round which another replica has completed. They may contain a value
     /// whose tombstone has been removed.
     ///
-    /// Each such replica is asked once more. If its second reply is also outdated, it has lost the epoch that
-    /// it agreed to, and counts as having declined.
+    /// Each such replica is asked once more. If its second reply is also outdated, the replica has lost its
+    /// record of that GC round, and is treated as having declined.
     fn withdraw_outdated_replies(&mut self, env: &mut ReplicationEnv<'_>) {
         let committed = self.replies.iter().map(|(_, reply)| reply.committed).max().unwrap_or_default();
         let is_outdated = |reply: &Reply| reply.raised < committed;
@@ -219,7 +219,8 @@ impl QuorumRead {
         }
     }
 
-    /// Handles a replica's refusal. It is retried later, unless its copy is corrupt or being rebuilt.
+    /// Handles a replica's refusal by asking another replica. The refusing replica is asked again later,
+    /// unless its copy is corrupt or being rebuilt.
     pub(super) fn on_refusal(
         &mut self,
         from: NodeId,
@@ -264,8 +265,8 @@ impl QuorumRead {
         self.quorum.status()
     }
 
-    /// Handles a change in reachability. If too few replicas are left, the read fails early instead of
-    /// waiting for its next resend.
+    /// Handles a change in reachability. If too few replicas are left, brings the next check forward, so that
+    /// the read fails within `resend_after` unless they come back.
     pub(super) fn on_members_change(&mut self, env: &ReplicationEnv<'_>) {
         if !self.quorum.is_possible(|owner| env.node.can_reach(owner)) {
             self.resend_at = env.recheck_at().min(self.resend_at);

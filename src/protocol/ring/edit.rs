@@ -73,7 +73,7 @@ impl RingEdit {
         }
     }
 
-    /// The member that this edit gives up, if any.
+    /// The member that this edit force-removes (`--data-lost`), if any.
     #[must_use]
     pub fn given_up(&self) -> Option<NodeId> {
         match self {
@@ -193,7 +193,7 @@ mod tests {
         let finished = finish(&next);
         assert!(finished.members().ids().eq([3, 4, 5].map(NodeId)));
         let [third, _, fifth] = finished.members().as_slice() else { panic!() };
-        assert_eq!((third.weight.get(), fifth.place), (7, Place(2)), "it has the slots of the replaced one");
+        assert_eq!((third.weight.get(), fifth.place), (7, Place(2)), "the new node inherits the old place");
         assert!(finished.is_released(NodeId(2)) && finished.handing_over() == [NodeId(1)]);
         assert_eq!(applied(&finished, &edits), Ok(None));
     }

@@ -52,7 +52,7 @@ impl HashRange {
             None => (self.0 >> (self.bits() - SLOT_BITS), self.0 >> (self.bits() - SLOT_BITS)),
         };
         let slot = |range: u32| {
-            // Without the leading one, 14 bits are left.
+            // Without the leading 1 bit, 14 bits are left.
             #[expect(clippy::expect_used, reason = "any 14-bit number is a valid slot")]
             Slot::new((range ^ 1 << SLOT_BITS) as u16).expect("any 14-bit number is a valid slot")
         };

@@ -142,8 +142,8 @@ pub struct VersionedRing {
     /// removing.
     #[serde(default)]
     lost: Vec<NodeId>,
-    /// The lost members that the current change *gives up*, sorted: nothing waits for them, and any data that
-    /// only they held is gone.
+    /// The lost members that the current change force-removes ("gives up", `--data-lost`), sorted: nothing
+    /// waits for them, and any data that only they held is gone.
     #[serde(default)]
     given_up: Vec<NodeId>,
     /// Nodes whose admission an operator cancelled, sorted. They are not admitted automatically.
@@ -257,7 +257,7 @@ impl VersionedRing {
         self.retired.iter().copied()
     }
 
-    /// Whether the node is a former member whose data is no longer needed.
+    /// Whether the node is a former member whose data is no longer needed ("released").
     #[must_use]
     pub fn is_released(&self, node: NodeId) -> bool {
         self.is_retired(node) && self.handing_over.binary_search(&node).is_err()
@@ -421,8 +421,8 @@ impl VersionedRing {
 }
 
 /// How many of these replicas must be read to see every write acknowledged by a majority, that is, enough to
-/// intersect every majority. Given-up replicas have no data; if too few others remain, all of those are
-/// needed.
+/// intersect every majority. Force-removed replicas have no data; if too few replicas remain, all of them
+/// must be read.
 #[must_use]
 pub fn enough_owners(owners: &[NodeId], given_up: &[NodeId]) -> usize {
     let left = owners.iter().filter(|owner| !given_up.contains(owner)).count();

@@ -557,7 +557,7 @@ mod tests {
             let (old, new) = (before.slot(slot), after.slot(slot));
             assert!(
                 old.quorum_sets().eq([old.read_set()]),
-                "the present owners decide while the others copy"
+                "the old replicas form the quorum while the new ones copy"
             );
             let view = present.slot(slot);
             if new.is_owner(NodeId(6)) {

@@ -190,8 +190,8 @@ impl Agreement {
     }
 
     /// Proposes the next version. A competing proposal may win; [`Effect::Adopted`] reports the outcome. The
-    /// [voters](VersionedRing::voters) are computed from the given-up members in the ring plus those in
-    /// `given_up`.
+    /// [voters](VersionedRing::voters) are computed from the members that the ring already force-removes,
+    /// plus `given_up`.
     ///
     /// Returns false and does nothing if `next` is not a valid successor, or if this node is already
     /// proposing or adopting a version.

@@ -104,7 +104,7 @@ impl ChangeLeader {
         self.edits.extend(edits.into_iter().map(|edit| (edit, now)));
     }
 
-    /// The members that pending edits give up.
+    /// The members that pending edits force-remove (`--data-lost`).
     pub fn given_up(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.edits.iter().filter_map(|(edit, _)| edit.given_up())
     }
@@ -158,7 +158,7 @@ impl ChangeLeader {
             |node: NodeId| env.ring.members().contains(node) && !env.ring.given_up().contains(&node);
         let next = match env.ring.stage() {
             RingStage::Stable => self.begin(env),
-            // The current change cannot complete without the members that are now being given up.
+            // The current change cannot complete without the members that are now being force-removed.
             _ if self.given_up().any(is_given_up_anew) => env.ring.cancel(),
             RingStage::Preparing { .. } => self.prepare(env),
             RingStage::Joint { .. } => self.complete(env),
@@ -186,8 +186,8 @@ impl ChangeLeader {
         self.answers.get(&node).is_some_and(|(at, ..)| now.since(*at) < ANSWER_VALID)
     }
 
-    /// Releases former members that have handed off their data, or else starts a change for pending joins and
-    /// edits.
+    /// Stops tracking former members that have handed off their data, or else starts a change for pending
+    /// joins and edits.
     fn begin(&mut self, env: &LeaderEnv<'_>) -> Option<VersionedRing> {
         let has_handed_over: Vec<NodeId> =
             env.ring.handing_over().iter().copied().filter(|node| self.is_done(*node, env)).collect();

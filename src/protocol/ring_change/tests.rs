@@ -72,7 +72,7 @@ impl Cluster {
         let agreement = Agreement::new(id, first, SavedRing::parse(&host.disk).unwrap(), actor, rng);
         let newest = agreement.newest().version();
         if newest < host.newest {
-            self.violation = Some(format!("{id} has forgotten {:?}, which was in force", host.newest));
+            self.violation = Some(format!("{id} has forgotten {:?}, which it had adopted", host.newest));
         }
         // A version may have become durable just before the crash, without taking effect.
         host.newest = newest;
@@ -312,7 +312,7 @@ fn lose_a_vote() -> Cluster {
 #[test]
 fn member_that_lost_its_disk_votes_again_only_after_asking_the_others() {
     let mut cluster = lose_a_vote();
-    assert_eq!(cluster.hosts[&NodeId(3)].newest, RingVersion::FIRST, "node 2 has no vote");
+    assert_eq!(cluster.hosts[&NodeId(3)].newest, RingVersion::FIRST, "node 2 may not vote yet");
     for _ in 0..5 {
         cluster.now = cluster.now + Duration::from_secs(5);
         for id in 1..=3 {

@@ -40,7 +40,7 @@ type IndexEntry = (Lsn, Option<KeyState>);
 #[derive(Debug, Default)]
 pub(super) struct Memtable {
     active: Generation,
-    /// What the current flush has yet to write.
+    /// The data that the current flush has yet to write.
     frozen: Generation,
     /// The LSN at which the current flush froze the memtable.
     flush_end: Option<Lsn>,

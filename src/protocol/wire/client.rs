@@ -315,7 +315,7 @@ pub struct Status {
     pub slots_owned: u32,
     /// The number of client requests in flight.
     pub requests: u32,
-    /// The offset of the node's clock from the median of the clocks it has heard, in milliseconds.
+    /// The offset of the node's clock from the median of the clocks that it has sampled, in milliseconds.
     pub clock_offset_ms: i64,
     /// Gauges, and counters since startup, sorted by name. The server adds its own to those of the protocol.
     pub counts: Vec<(String, u64)>,

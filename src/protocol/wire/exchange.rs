@@ -130,8 +130,8 @@ pub enum Exchange {
         voteless: Vec<Slot>,
         /// Slots the responder cannot report on.
         closed: Vec<Slot>,
-        /// The tombstone GC state of every slot that has had a GC round. The requester must forget what the
-        /// other replicas have collected.
+        /// The tombstone GC state of every slot that has had a GC round. The requester must drop the
+        /// tombstones that the other replicas have garbage-collected.
         epochs: Vec<(Slot, ReapState)>,
     },
     /// Requests one page of a slot's records.

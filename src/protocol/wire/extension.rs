@@ -90,7 +90,7 @@ pub(super) trait Extensible: Serialize + DeserializeOwned {
     /// Extracts the fields that the version 1 encoding omits.
     fn extension(&self) -> Option<Extension>;
 
-    /// Restores those fields after decoding.
+    /// Restores the omitted fields after decoding.
     fn extend(&mut self, extension: Extension);
 
     /// Appends the encoded message. Protocol version 1 drops the extension.

@@ -189,7 +189,7 @@ mod tests {
         let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
         let header = (PEER_FRAME_BYTES_MAX as u32).to_le_bytes();
         reader.feed(Bytes::copy_from_slice(&header), &mut Vec::new()).unwrap();
-        let State::Payload { arrived, .. } = &reader.state else { panic!("a payload is expected") };
+        let State::Payload { arrived, .. } = &reader.state else { panic!("expected a payload") };
         assert!(arrived.capacity() <= 2 * TRUSTED_BYTES);
         assert!(!reader.is_between_frames());
     }

@@ -74,7 +74,7 @@ pub enum Body {
     },
     /// Proposes the initial members of a cluster.
     Propose {
-        /// The proposer's durable proposal counter. A later proposal releases earlier ones.
+        /// The proposer's durable proposal counter. A later proposal supersedes earlier ones.
         ballot: u64,
         /// The replication factor.
         replicas: Replicas,

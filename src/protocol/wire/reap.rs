@@ -42,7 +42,8 @@ pub enum Reap {
         /// The tombstones the driver wants to remove and the records it wants to compact.
         keys: Vec<CertifiedKey>,
     },
-    /// The sender has durably raised its GC epoch. `equal` describes what it held *before* doing so.
+    /// The sender has durably raised its GC epoch. `equal` describes the records that it held *before* doing
+    /// so.
     Agreed {
         slot: Slot,
         epoch: ReapEpoch,

@@ -15,7 +15,8 @@ use crate::protocol::ring::version::{RingVersion, VersionedRing};
 /// The maximum number of edits in one request.
 pub const EDITS_MAX: usize = 1_000;
 
-/// Fetches the ring and optionally requests changes. Only the leader of ring changes acts on those.
+/// Fetches the ring and optionally requests changes. Only the leader of ring changes acts on the requested
+/// edits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RingRequest {
     /// The requested edits. The node discards them after a few seconds unless the request is repeated.

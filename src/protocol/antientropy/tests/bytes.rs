@@ -93,9 +93,9 @@ fn bytes_sent_stay_below_three_times_the_differing_bytes() {
     for shape in shapes {
         let (divergent, moved) = measure(&shape);
         let times = moved as f64 / divergent as f64;
-        println!("{}: {divergent} bytes differed, {moved} were moved, {times:.2} times", shape.name);
+        println!("{}: {divergent} bytes differed, {moved} were sent, ratio {times:.2}", shape.name);
         let most = 3 * divergent + PATH_BYTES;
-        assert!(moved <= most, "{}: {moved} bytes for {divergent}", shape.name);
+        assert!(moved <= most, "{}: sent {moved} bytes to repair {divergent}", shape.name);
         assert!(moved >= divergent / 2, "{}: the measurement is wrong", shape.name);
     }
 }

@@ -88,7 +88,7 @@ fn writes_in_flight_are_not_sent_by_anti_entropy() {
     }
     let counts = world.hosts[0].exchanges.counts();
     assert!(counts.rounds > 15 && counts.rounds_equal < counts.rounds, "{counts:?}: differences were seen");
-    assert!(counts.slots_compared > 30, "{counts:?}: and compared again");
+    assert!(counts.slots_compared > 30, "{counts:?}: differing slots were compared again");
     assert!(world.moved() <= 3, "{} records were sent needlessly", world.moved());
 }
 

@@ -38,7 +38,7 @@ impl World {
 }
 
 /// Each key is stored on two of its three replicas, chosen at random, like a write that reached a bare
-/// majority. Those that the lost disk held must be restored.
+/// majority. The keys that were on the lost disk must be restored.
 #[test]
 fn rebuild_restores_every_acknowledged_write_despite_network_faults() {
     for seed in 0..8 {

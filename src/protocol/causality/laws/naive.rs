@@ -96,7 +96,7 @@ impl NaiveRecord {
             self.seen.difference(&self.dead).map(|dot| (*dot, self.value_of(*dot))).collect();
         let real_live: Vec<(Dot, Option<Bytes>)> =
             real.siblings().iter().map(|sibling| (sibling.dot, sibling.value.clone())).collect();
-        assert_eq!(real_live, live, "living siblings");
+        assert_eq!(real_live, live, "live siblings");
         for &dot in issued {
             assert_eq!(real.context().covers(dot), self.seen.contains(&dot), "has {dot} been seen?");
             assert_eq!(real.is_dead(dot), self.dead.contains(&dot), "is {dot} dead?");

@@ -233,7 +233,7 @@ impl Explorer {
             Applied::Changed { amnesia: true, .. } => return Err(Violation::FalseAlarm),
             Applied::Changed { record, .. } => replica.record = record,
             Applied::Unchanged { .. } => {}
-            other => panic!("a merge came out as {other:?}"),
+            other => panic!("unexpected merge result: {other:?}"),
         }
         self.check_nothing_vanished(to)
     }
@@ -274,7 +274,7 @@ impl Explorer {
                         match Record::apply(&Change::Put(Put { base: Some(Record::default()), ..put }), None)
                         {
                             Applied::Changed { record, .. } => record,
-                            other => panic!("a put on nothing came out as {other:?}"),
+                            other => panic!("unexpected result of a put on an absent key: {other:?}"),
                         }
                     }
                     _ => self.replicas[replica].record.clone(),
@@ -293,7 +293,7 @@ impl Explorer {
             Applied::Refused(Refusal::Amnesia) => Err(Violation::FalseAlarm),
             // The put hit a limit, such as the one on siblings. The client gets no context.
             Applied::Refused(_) => Ok(()),
-            Applied::Unchanged { .. } => panic!("a put without effect"),
+            Applied::Unchanged { .. } => panic!("the put had no effect"),
         }
     }
 

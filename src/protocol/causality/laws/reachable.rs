@@ -169,7 +169,7 @@ impl Run {
                         assert_eq!(record, to.record);
                         record
                     }
-                    other => panic!("a merge came out as {other:?}"),
+                    other => panic!("unexpected merge result: {other:?}"),
                 };
                 to.record = merged.clone();
                 to.naive.merge(&naive);
@@ -219,7 +219,7 @@ impl Run {
                 at.record = record;
             }
             Applied::Refused(Refusal::NotANumber) => return,
-            other => panic!("an addition came out as {other:?}"),
+            other => panic!("unexpected increment result: {other:?}"),
         }
         let (record, naive) = (at.record.clone(), at.naive.clone());
         self.check_against_oracle(&record, &naive);
@@ -264,7 +264,7 @@ impl Run {
                 at.naive = naive_before;
                 return None;
             }
-            other => panic!("a put came out as {other:?}"),
+            other => panic!("unexpected put result: {other:?}"),
         };
         at.record = record.clone();
         let naive = at.naive.clone();

@@ -43,13 +43,13 @@ pub enum Refusal {
     /// The stored record is corrupt and has not been rebuilt yet.
     #[error("the coordinator's copy of the key is corrupt; try again through another node")]
     Lost,
-    /// The coordinator has lost some of its own writes: another replica has seen writes by its actor that it
-    /// does not have, or this put's dot has already been used. Writing again as that actor would supersede
-    /// the lost writes on other replicas, so the node takes a new actor first.
+    /// The coordinator has lost some of its own writes: another replica has writes by the coordinator's actor
+    /// that the coordinator is missing, or this put's dot has already been used. Writing again as that actor
+    /// would supersede the lost writes on other replicas, so the node takes a new actor first.
     #[error("the coordinator has lost some of its own writes and is switching to a new actor id; try again")]
     Amnesia,
-    /// The context covers writes that this replica has not merged. It knows neither their values nor their
-    /// operations, so it must read from a majority first.
+    /// The context covers writes that this replica has not merged. The replica has neither the values nor the
+    /// operation ids of those writes, so it must catch up from a majority first.
     #[error("the coordinator is missing writes that the context covers; try again")]
     Behind,
     /// The record was read before a GC round that this replica has since completed. It may contain a value
@@ -68,7 +68,7 @@ pub enum Refusal {
     /// An increment that would overflow an `i64`.
     #[error("the counter would overflow: its range is -2^63 to 2^63 - 1")]
     CounterOverflow,
-    /// A put or delete of a counter whose context does not cover all the partial sums.
+    /// A put or delete of a counter, with a context that does not cover all of its partial sums.
     #[error("the key is a counter: increment it, or read it and write with the context from that read")]
     UnseenCounter,
     /// A plain write to a register.

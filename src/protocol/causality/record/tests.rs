@@ -60,7 +60,7 @@ fn apply(record: &Record, put: Put) -> Applied {
 fn after(record: &Record, put: Put) -> Record {
     match apply(record, put) {
         Applied::Changed { record, amnesia: false } => record,
-        other => panic!("the put came out as {other:?}"),
+        other => panic!("unexpected put result: {other:?}"),
     }
 }
 
@@ -267,7 +267,7 @@ fn record_with_unknown_writes_by_the_local_actor_reveals_amnesia() {
         let change = Change::Merge { record: record.clone(), own, age: RecordAge::default() };
         match Record::apply(&change, Some(&before)) {
             Applied::Changed { amnesia, .. } => amnesia,
-            other => panic!("the merge came out as {other:?}"),
+            other => panic!("unexpected merge result: {other:?}"),
         }
     };
     assert!(detects_amnesia(&lost, Actor(1)), "Ann has forgotten her second write");
@@ -377,7 +377,7 @@ fn expiring(context: &[Dot], dot: Dot, value: &str, at: u64) -> Put {
 fn value_is_visible_until_it_expires() {
     let record =
         after(&after(&Record::default(), expiring(&[], dot_a(1), "tea", 900)), put(&[], dot_b(1), "milk"));
-    assert_eq!(record.gone_from(), None, "milk stays");
+    assert_eq!(record.gone_from(), None, "milk never expires");
     assert_eq!(
         (record.expiry_of(&"tea".into()), record.expiry_of(&"milk".into())),
         (Some(WallTime(900)), None)

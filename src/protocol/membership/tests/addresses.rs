@@ -32,7 +32,7 @@ fn a_cluster_reconnects_after_all_addresses_changed() {
     assert!(all.iter().all(|&a| all.iter().all(|&b| a == b || !network.at(a).is_reachable(b))));
     all.iter().for_each(|&id| tell_names(&mut network, id));
     let healed = network.run_until(30, |network| network.all_agree() && all_reach_each_other(network));
-    println!("one view {healed} ms after the names were looked up");
+    println!("views converged {healed} ms after the DNS lookup");
     // The new addresses survive a restart.
     network.run_for(Duration::from_secs(10));
     all.iter().for_each(|&id| network.restart(id));

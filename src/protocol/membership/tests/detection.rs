@@ -33,7 +33,7 @@ fn the_only_survivor_declares_the_others_down() {
     network.crash(Network::id(1));
     network.crash(Network::id(3));
     let noticed = network.run_until(30, Network::all_agree);
-    println!("the only survivor of three: {noticed} ms");
+    println!("the only survivor of three noticed after {noticed} ms");
 }
 
 #[test]

@@ -252,7 +252,7 @@ impl Network {
                     assert_eq!(recovered.cluster.as_ref(), Some(cluster), "served before it was durable");
                 }
                 Effect::Changed => {}
-                // Only a restored disk causes these, which these tests do not cover.
+                // Only a restored disk causes these effects, and no test here covers that.
                 Effect::Denied { .. } | Effect::ClaimConfirmed(_) | Effect::VoteDurable => {}
                 Effect::NameTaken(member) => {
                     self.hosts.get_mut(&id).unwrap().name_taken_by = Some(member.id);

@@ -34,7 +34,7 @@ fn partitioned_halves_declare_each_other_down_and_reconnect() {
         network.run_for(Duration::from_secs(seconds));
         network.cuts.clear();
         let healed = network.run_until(10, Network::all_agree);
-        println!("{} | {} for {seconds} s: one view {healed} ms after healing", left.len(), right.len());
+        println!("{} | {} for {seconds} s: converged {healed} ms after healing", left.len(), right.len());
     }
 }
 
@@ -46,7 +46,7 @@ fn views_converge_after_a_one_way_partition() {
         network.run_for(Duration::from_secs(120));
         network.cuts.clear();
         let healed = network.run_until(10, Network::all_agree);
-        println!("one-way {left} of {size}: one view after {healed} ms");
+        println!("one-way {left} of {size}: converged after {healed} ms");
     }
 }
 
@@ -94,7 +94,7 @@ fn nodes_that_join_later_are_learners_outside_the_ring() {
         network.add(number, Network::config(number, None, &[1]));
     }
     let joined = network.run_until(20, |network| network.all_serve() && network.all_agree());
-    println!("47 latecomers through one seed: one view after {joined} ms");
+    println!("47 nodes joining through one seed: converged after {joined} ms");
     for (id, view) in network.running() {
         assert_eq!(view.ring_members().count(), 3);
         let is_founder = ids(1..=3).contains(&id);

@@ -163,7 +163,7 @@ fn slots_open_when_all_members_have_confirmed_the_directory() {
     let (again, _) = Harness::start(harness.meta, 2);
     let claim = again.node.membership().claim();
     assert_eq!(claim.last.map(|last| last.nonce), Some(asked.nonce));
-    assert!(!claim.votes, "not yet for this boot");
+    assert!(!claim.votes, "this boot is not confirmed yet");
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn check_waits_for_a_down_member_until_the_request_is_resent() {
     harness = Harness::checking_from(meta);
     harness.pass_time(Duration::from_millis(100));
     owners.iter().chain(&strangers[1..]).for_each(|member| drop(harness.answer(*member, None)));
-    assert_eq!(harness.node.slots().status(slot), SlotStatus::Closed, "that is what an old directory says");
+    assert_eq!(harness.node.slots().status(slot), SlotStatus::Closed, "the stored health may be stale");
     harness.pass_time(Duration::from_millis(500));
     assert_eq!(harness.node.slots().status(slot), SlotStatus::Votes);
 }
@@ -299,7 +299,7 @@ fn copy_that_predates_an_acknowledgement_is_rejected_without_a_heartbeat() {
         let mut harness = confirmed_with_peer_of(&peer);
         let said = format!("{acknowledgement:?}");
         harness.handle(Input::Peer { from: PEER, message: acknowledgement });
-        assert!(harness.disk.is_empty(), "{said} costs a write");
+        assert!(harness.disk.is_empty(), "{said} caused a disk write");
         let copy = OwnBootRecord::next(Some(&peer), Incarnation(2), Lsn(39), 22);
         let remembered = BootRecord { position: Lsn(40), ..peer.claim().now };
         assert_eq!(harness.answer_to_claim_of(&copy), Some(remembered), "{said}");

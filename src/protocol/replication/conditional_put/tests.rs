@@ -123,7 +123,7 @@ fn writes_to_one_key_are_serialised_and_pass_their_result_to_the_next() {
     };
     assert_eq!(done.outcome, Outcome::Committed);
     let refused = written_answer(second);
-    assert_eq!(refused.found.unwrap().values[0].value, Some("new".into()), "the second had waited for it");
+    assert_eq!(refused.found.unwrap().values[0].value, Some("new".into()), "the second write sees the first");
     assert_eq!(
         harness.coordinator.len(),
         1,

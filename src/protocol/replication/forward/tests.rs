@@ -242,7 +242,7 @@ fn replica_with_a_skewed_clock_forwards_writes_but_not_reads() {
     assert_eq!(harness.disk_requests.len(), 2, "a forwarded write is not forwarded again");
     harness.peers.unreachable = vec![B, C];
     harness.send_request(Request::Write(Write { w: crate::protocol::wire::client::Level::One, ..put("v") }));
-    assert_eq!(harness.disk_requests.len(), 3, "no other owner can be reached");
+    assert_eq!(harness.disk_requests.len(), 3, "no other replica is reachable");
 }
 
 #[test]
@@ -264,16 +264,16 @@ fn increment_goes_to_a_second_replica_only_after_the_first_has_refused_it() {
     assert_eq!(out, [harness.forward(owners[0], TIMEOUT * 7 / 8, addition(1))]);
     let out = harness.wait_for(FIRST_PAUSE);
     let left = (TIMEOUT - FIRST_PAUSE) * 7 / 8;
-    assert_eq!(out, [harness.forward(owners[0], left, addition(2))], "it recognises the attempt");
+    assert_eq!(out, [harness.forward(owners[0], left, addition(2))], "the same replica deduplicates it");
     let out = harness.send_request(addition(2));
-    assert_eq!(outcome(&out), (Outcome::Unknown, Some(Code::OperationExpired)), "it may go elsewhere");
+    assert_eq!(outcome(&out), (Outcome::Unknown, Some(Code::OperationExpired)), "a retry may go elsewhere");
 
     let (mut harness, owners) = non_owner();
     harness.send_request(addition(1));
     let out = harness.answered_by(owners[0], refused(Code::Overloaded));
     assert_eq!(out, [harness.forward(owners[1], TIMEOUT * 7 / 8, addition(1))]);
     let out = harness.wait_for(FIRST_PAUSE);
-    assert_eq!(out, [harness.forward(owners[1], left, addition(2))], "not to the one that has refused");
+    assert_eq!(out, [harness.forward(owners[1], left, addition(2))], "the refusing replica is skipped");
 }
 
 #[test]

@@ -76,7 +76,7 @@ fn only_absent_keys_are_written_and_each_needs_its_own_quorum() {
     );
     assert_eq!(stored(&mut harness, B, &["a", "refused"]), []);
     assert_eq!(harness.sync_disk(), []);
-    assert_eq!(stored(&mut harness, B, &["a", "b"]), [], "an owner replies once");
+    assert_eq!(stored(&mut harness, B, &["a", "b"]), [], "a duplicate reply is ignored");
     assert_eq!(outcomes(&stored(&mut harness, C, &["refused", "refused"])), "c---?");
 }
 

@@ -89,7 +89,7 @@ fn listing_needs_replies_from_a_majority_of_replicas() {
     assert_eq!(asked.iter().map(|(node, _)| *node).collect::<Vec<_>>(), [B, C]);
     let request = asked[0].1;
     assert_eq!(reply(&mut harness, B, request, &[("a", Values)]), []);
-    assert_eq!(reply(&mut harness, B, request, &[("a", Values)]), [], "a second copy of the answer");
+    assert_eq!(reply(&mut harness, B, request, &[("a", Values)]), [], "a duplicate reply is ignored");
     let expected = Answer::Keys(listed(&["a", "b"], &[], None));
     assert_eq!(reply(&mut harness, C, request, &[("b", Values)]), [expected]);
 }
@@ -121,7 +121,11 @@ fn listing_restarts_when_the_ring_changes() {
     assert_eq!(reply(&mut harness, B, request, &[("a", Values)]), []);
     let fresh = asked(&harness.change_ring(&[OWN, B]))[0].1;
     assert_ne!(fresh, request);
-    assert_eq!(reply(&mut harness, C, request, &[("a", Values)]), [], "an answer under the old ring");
+    assert_eq!(
+        reply(&mut harness, C, request, &[("a", Values)]),
+        [],
+        "a reply under the old ring is ignored"
+    );
     assert_eq!(reply(&mut harness, B, fresh, &[]), []);
     assert_eq!(answers(harness.run_disk()), [Answer::Keys(listed(&[], &[], None))]);
 }

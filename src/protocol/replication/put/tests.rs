@@ -311,7 +311,7 @@ fn put_reports_the_same_sibling_count_as_a_get() {
     assert_eq!(
         (told.siblings, told.context),
         (2, context),
-        "the deletion, and the value that it has not seen"
+        "the deletion and the concurrent value both remain"
     );
 }
 
@@ -386,7 +386,7 @@ fn acks_under_an_old_digest_do_not_count_under_a_new_one() {
     assert_eq!(
         out,
         [harness.replicate(B, &record), harness.replicate(C, &record)],
-        "the record is sent to all owners again"
+        "the record is resent to all replicas"
     );
     assert_ne!(harness.last_request(), before);
     // Late acknowledgements under the old digest carry the old request id and are ignored.

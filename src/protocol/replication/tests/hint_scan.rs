@@ -41,7 +41,7 @@ fn hint_from_an_earlier_run_is_found_and_delivered() {
     assert_eq!(harness.tick_hints(Duration::ZERO), []);
     assert_eq!(harness.run_disk(), []);
     assert_eq!((harness.hints.len(), harness.hints.is_scan_complete()), (1, true));
-    assert_eq!(ask_for_hints(&mut harness), [], "it keeps a hint");
+    assert_eq!(ask_for_hints(&mut harness), [], "the node holds a hint");
 
     harness.tick_hints(Duration::from_millis(100));
     let sent = targets(&harness.run_disk());

@@ -190,7 +190,7 @@ fn hint_is_removed_only_after_every_replica_has_it_on_disk() {
     assert_eq!(
         sorted(sent.iter().map(|(node, ..)| *node).collect()),
         [B, C],
-        "the owners that can be reached"
+        "the hint is sent to the reachable replicas"
     );
     assert!(is_replay(request));
     acknowledge(&mut harness, B, request);
@@ -198,7 +198,7 @@ fn hint_is_removed_only_after_every_replica_has_it_on_disk() {
     assert_eq!(
         run_replay(&mut harness, REPLAY_EVERY * 100),
         [],
-        "owners that have acknowledged the hint are not sent it again"
+        "the hint is not resent to replicas that have acknowledged it"
     );
 
     harness.peers.unreachable.clear();
@@ -417,7 +417,7 @@ fn replay_acks_under_an_old_digest_do_not_count() {
     owners.iter().for_each(|owner| acknowledge(&mut harness, *owner, request));
     assert!(!harness.disk_requests.iter().any(|(_, request)| matches!(request, DiskRequest::Remove { .. })));
     let again = replays(&harness.run_disk());
-    assert_eq!(again.len(), owners.len(), "all owners are sent the hint again");
+    assert_eq!(again.len(), owners.len(), "the hint is resent to all replicas");
     owners.iter().for_each(|owner| acknowledge(&mut harness, *owner, again[0].1));
     assert!(harness.disk_requests.iter().any(|(_, request)| matches!(request, DiskRequest::Remove { .. })));
 }

@@ -33,7 +33,7 @@ fn put_needs_a_majority_of_both_old_and_new_replicas() {
     assert_eq!(asked(&harness.run_disk()), sorted(vec![leaving, staying, new]));
     harness.sync_disk();
     let entry = harness.stored().siblings()[0].dot.at;
-    assert_eq!(harness.stored_by(leaving, entry), [], "two of the present owners, and one of the next");
+    assert_eq!(harness.stored_by(leaving, entry), [], "two old replicas, but only one new replica");
     let out = harness.stored_by(new, entry);
     let [Output::Respond { answer: Answer::Written(written), .. }] = &out[..] else { panic!("{out:?}") };
     assert_eq!((written.outcome, &written.acks), (Outcome::Committed, &vec![OWN, leaving, new]));
@@ -46,7 +46,7 @@ fn get_needs_a_majority_of_both_old_and_new_replicas() {
     harness.records.insert(key(), record.clone());
     assert_eq!(harness.send_request(Request::Read(get())), []);
     assert_eq!(asked(&harness.run_disk()), sorted(vec![leaving, staying, new]));
-    assert_eq!(harness.fetched_from(new, None), [], "one of the present owners, and two of the next");
+    assert_eq!(harness.fetched_from(new, None), [], "two new replicas, but only one old replica");
     let out = harness.fetched_from(leaving, Some(&record));
     assert_eq!(read_answer(&out).values.len(), 1);
 }

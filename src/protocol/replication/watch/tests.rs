@@ -57,8 +57,8 @@ fn logs_are_merged_in_causal_order_and_repairs_are_not_reported() {
     assert_eq!(report(&[two, two, none], &[(C, one), (C, two)]), "");
     assert_eq!(report(&[two, none], &[(B, one)]), "2", "never older than what a replica had");
     assert_eq!(report(&[one, one, none], &[(C, rival)]), "5+7");
-    assert_eq!(report(&[none], &[(OWN, one)]), "?", "one owner does not know what was reported");
-    assert_eq!(report(&[none; 3], &[(NodeId(99), one)]), "?", "a hint may predate a reaped delete");
+    assert_eq!(report(&[none], &[(OWN, one)]), "?", "a single replica cannot settle the state");
+    assert_eq!(report(&[none; 3], &[(NodeId(99), one)]), "?", "a hint may predate tombstone GC");
 }
 
 #[test]
@@ -71,9 +71,9 @@ fn only_chosen_states_of_a_register_are_reported() {
     assert_eq!(
         report(&[third, third, first], &[(C, third)]),
         "3",
-        "B may have logged it before it was an owner"
+        "B may have logged it before it was a replica"
     );
-    assert_eq!(report(&[first; 2], &[(OWN, dropped)]), "?", "the silent owner may have voted");
+    assert_eq!(report(&[first; 2], &[(OWN, dropped)]), "?", "the silent replica may have voted");
     assert_eq!(report(&[first; 3], &[(OWN, dropped), (B, late_vote)]), "?");
     assert_eq!(report(&[first; 3], &[(OWN, dropped), (B, third), (B, fourth), (C, fourth)]), "3 4");
 }

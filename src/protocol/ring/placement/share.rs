@@ -37,7 +37,7 @@ pub(super) struct ZoneTarget {
 pub(super) struct PlacementTargets {
     /// The number of replicas per slot.
     pub(super) owners: usize,
-    /// How many of those replicas remain once every zone has its minimum quota.
+    /// The number of replicas per slot that remain once every zone has its minimum quota.
     pub(super) extra: usize,
     /// The zones, sorted by name.
     pub(super) zones: Vec<ZoneTarget>,

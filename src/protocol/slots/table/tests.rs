@@ -14,7 +14,7 @@ fn slot(index: u16) -> Slot {
 
 /// The table as it is after a crash and a restart.
 fn restarted(table: &mut SlotTable) -> SlotTable {
-    let bytes = table.save().expect("it changed");
+    let bytes = table.save().expect("the table has changed");
     SlotTable::recover(bytes.as_ref()).unwrap()
 }
 

@@ -36,7 +36,7 @@ impl Current {
     }
 }
 
-/// What a lookup is likely to find. This sets the lookup order, because every structure consulted costs CPU
+/// The predicted result of a lookup. This sets the lookup order, because every structure consulted costs CPU
 /// cache misses.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Expectation {

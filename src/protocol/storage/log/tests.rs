@@ -98,7 +98,7 @@ fn torn_tail_is_truncated_at_any_offset() {
             let found = scan(&[(1, &bytes)]).unwrap();
             // The padding after the body is not part of the group.
             let end = if found.end == Lsn(5) { whole.len() - 7..whole.len() } else { first..whole.len() };
-            assert!(end.contains(&at), "cut at {at} gave {:?}", found.end);
+            assert!(end.contains(&at), "truncating at {at} gave {:?}", found.end);
         }
     }
 }

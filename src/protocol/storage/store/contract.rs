@@ -179,7 +179,7 @@ fn damage_is_told_from_absence(mut store: impl Store) {
         let bad = Replacement::new(slot(1), Bytes::from_static(b"k"), cut);
         store.replace(&[bad], Lsn(1)).unwrap();
         let found = store.get(slot(1), b"k").unwrap();
-        assert_eq!(found.map(|value| value.open(b"k")), Some(Err(Damaged)), "cut at {length}");
+        assert_eq!(found.map(|value| value.open(b"k")), Some(Err(Damaged)), "truncated at {length}");
     }
 }
 

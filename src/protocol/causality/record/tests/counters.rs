@@ -16,7 +16,7 @@ fn shown(record: &Record) -> Vec<Bytes> {
 fn refusal(record: &Record, put: Put) -> Refusal {
     match apply(record, put) {
         Applied::Refused(refusal) => refusal,
-        other => panic!("the put came out as {other:?}"),
+        other => panic!("unexpected put result: {other:?}"),
     }
 }
 
@@ -96,7 +96,7 @@ fn compacted(record: &Record, epoch: u64, writing: &[Actor]) -> Record {
     let round = Compact { certified, epoch, writing: writing.to_vec(), marks_before };
     match Record::apply(&Change::Compact(round), Some(record)) {
         Applied::Changed { record, .. } | Applied::Unchanged { record } => record,
-        other => panic!("the round came out as {other:?}"),
+        other => panic!("unexpected GC round result: {other:?}"),
     }
 }
 

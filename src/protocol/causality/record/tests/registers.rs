@@ -130,7 +130,7 @@ fn retries_get_the_first_decision() {
     assert_eq!(
         decide(&register, 11, &earlier_attempt).1,
         Decision::Refused,
-        "although the key is absent now"
+        "the first decision stands, although the key is absent now"
     );
     let mut busy = register;
     for number in 0..OPERATIONS_MAX as u64 {
@@ -156,7 +156,7 @@ fn garbage_collected_register_accepts_plain_values_again() {
     };
     let Applied::Changed { record: closed, .. } = Record::apply(&Change::Compact(round), Some(&deleted))
     else {
-        panic!("the round changes the record")
+        panic!("expected the GC round to change the record")
     };
     assert!(!closed.is_register() && closed.gone_from().is_some(), "the next round removes it");
     let plain = after(&closed, put(&[], dot_a(9), "plain"));

@@ -102,7 +102,7 @@ impl World {
         if self.engine.last() > before {
             assert_eq!(*lsn, self.engine.last());
             let (Applied::Changed { record, .. } | Applied::Adopted { record, .. }) = expected else {
-                panic!("an entry for {expected:?}")
+                panic!("unexpected log entry for {expected:?}")
             };
             self.model.records.push((*lsn, slot, key, Some(record)));
         } else {
