@@ -205,7 +205,7 @@ proptest! {
     }
 
     #[test]
-    fn all_laws_except_associativity_hold_beyond_the_window(steps in proptest::collection::vec(step(), 40..120)) {
+    fn only_associativity_may_fail_beyond_the_window(steps in proptest::collection::vec(step(), 40..120)) {
         // At four-second intervals, sixteen operations fill the window.
         let mut world = Run::with_interval(4_000);
         steps.iter().for_each(|step| world.step(*step));
