@@ -5,7 +5,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use super::reads::Reads;
-use super::{DiskOperation, ObservedHost, Observer};
+use super::{DiskOperation, ObservedHost, Observer, RecordSummary};
 use crate::protocol::id::NodeId;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::storage::op::{Lsn, Ticket};
@@ -56,7 +56,8 @@ impl Observer {
             if lsn <= observed.synced {
                 // The record was observed after its entry was synced, so no later sync reported it.
                 replica.durable = summary;
-            } else if !summary.extends(&replica.durable) {
+            } else if *summary == RecordSummary::default() || !summary.extends(&replica.durable) {
+                // The removal of a closed register forgets no dot and no open ballot, so `extends` misses it.
                 replica.may_be_gone = true;
             }
         }
