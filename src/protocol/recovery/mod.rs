@@ -248,6 +248,11 @@ impl Recovery {
             Event::SlotsDurable => self.report_end(now, env, out),
             Event::MembersChanged => self.on_members_change(now, env, out),
             Event::RingChanged => {
+                // Slots gained since the start must wait for confirmation too. No slot opens before the run
+                // is confirmed, so close them all; `on_members_change` releases the ones stored elsewhere.
+                if !env.membership.claim().votes {
+                    self.slots.close_until_confirmed();
+                }
                 self.on_members_change(now, env, out);
                 self.check_directory(now, env, out);
             }
