@@ -140,9 +140,28 @@ impl World {
         let Some(number) = self.duplicate.as_ref().filter(meets).map(|duplicate| duplicate.number) else {
             return Some(message);
         };
+        if let PeerMessage::Gossip(Gossip { body: Body::Known { nonce, boot_record: None }, .. }) = &message {
+            self.clone_confirmed(*nonce);
+        }
         let event = DuplicateEvent::Hears { from: id, message: Box::new(message) };
         self.enqueue_for_duplicate(number, event);
         None
+    }
+
+    /// A member has confirmed the boot claim with this nonce. If it is the clone's claim, and a member has
+    /// lost its newer boot record since the clone started, only nodes that rely on missing data must detect
+    /// the clone. That holds even if the member learns the record again later.
+    fn clone_confirmed(&mut self, nonce: u64) {
+        let Some(original) = self.duplicate.as_ref().map(|duplicate| duplicate.original) else { return };
+        if self.is_copy_old(original) {
+            return;
+        }
+        let Some(duplicate) = &mut self.duplicate else { return };
+        let machine = &mut duplicate.machine;
+        let claimed = machine.process.as_ref().map(|process| process.node.membership().claim().now.nonce);
+        if claimed == Some(nonce) && machine.copied == CopyState::KnownOutdated {
+            machine.copied = CopyState::LacksAcknowledged;
+        }
     }
 
     pub(super) fn enqueue_for_duplicate(&mut self, number: u64, event: DuplicateEvent) {
