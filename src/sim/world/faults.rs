@@ -1,6 +1,9 @@
 //! Injects and ends the individual faults of a run.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
+
+use bytes::Bytes;
 
 use super::super::faults::{Fault, FaultKind};
 use super::super::host;
@@ -10,6 +13,12 @@ use crate::check::invariants::{Invariant, Violation};
 use crate::protocol::input::Input;
 use crate::protocol::ring::version::RingVersion;
 use crate::protocol::time::Moment;
+
+/// The time limit for anti-entropy to repair the keys that no client compares. Several of its slowest cycles.
+const CONVERGENCE_MAX: Duration = Duration::from_secs(120);
+
+/// How often the disks are compared meanwhile.
+const COMPARE_DISKS_EVERY: Duration = Duration::from_secs(1);
 
 /// The time allowed for anti-entropy sessions that started before the replicas converged.
 const EXCHANGES_END_MAX: Duration = Duration::from_secs(5);
@@ -166,7 +175,37 @@ impl World {
         self.enqueue(self.now + down, Event::Start { host: index });
     }
 
-    /// Checks that anti-entropy sends no records once the replicas have converged and writes have stopped.
+    /// A key whose record differs between the disks of its replicas.
+    fn divergent_key(&mut self) -> Option<Bytes> {
+        // Listing a corrupt disk would consume the report of its corruption. Its peers list the same keys.
+        let sound = self.hosts.iter_mut().filter(|host| !host.disk.is_rotten());
+        let keys: BTreeSet<_> = sound.flat_map(|host| host.disk.keys()).collect();
+        let views = self.hosts.iter().filter_map(|host| host.process.as_ref()?.node.ring_view());
+        let view = views.max_by_key(|view| view.version())?;
+        keys.into_iter().find_map(|(slot, key)| {
+            let replicas = view.slot(slot).read_set().iter().filter_map(|node| self.ids.get(node));
+            let records: Vec<_> = replicas.filter_map(|host| self.hosts[*host].disk.peek(&key)).collect();
+            records.windows(2).any(|pair| pair[0] != pair[1]).then_some(key)
+        })
+    }
+
+    /// Checks that the replicas of all keys converge. The clients compare only the keys of the main workload,
+    /// and not those of the probes, such as counters and registers.
+    fn check_disks_converge(&mut self) {
+        let deadline = self.now + CONVERGENCE_MAX;
+        while self.violations.is_empty()
+            && let Some(key) = self.divergent_key()
+        {
+            if self.now >= deadline {
+                let key = String::from_utf8_lossy(&key);
+                let evidence = format!("the replicas of {key} still differ after {CONVERGENCE_MAX:?}");
+                return self.violations.push(Violation::general(Invariant::Convergence, evidence));
+            }
+            self.run_until(self.now + COMPARE_DISKS_EVERY, |_| false);
+        }
+    }
+
+    /// Checks that the replicas converge once writes have stopped, and that anti-entropy then sends nothing.
     pub(super) fn check_exchanges_idle(&mut self) {
         let versions = |world: &World| -> Vec<Option<RingVersion>> {
             let nodes = world.hosts.iter().map(|host| host.process.as_ref().map(|process| &process.node));
@@ -177,6 +216,7 @@ impl World {
             processes.map(|process| process.node.exchanges().keys_sent).sum::<u64>()
         };
         while self.violations.is_empty() {
+            self.check_disks_converge();
             // Let sessions that started before convergence finish.
             self.run_until(self.now + EXCHANGES_END_MAX, |_| false);
             let (ring, before) = (versions(self), moved(self));
