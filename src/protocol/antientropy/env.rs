@@ -56,7 +56,8 @@ pub enum Effect {
     },
     /// The rebuild made progress.
     Refilled {
-        /// Slots for which enough other replicas have confirmed the new amnesia generation.
+        /// Slots for which enough other replicas have confirmed the new amnesia generation and sent their GC
+        /// epochs.
         fenced: Vec<Slot>,
         /// Slots that have been copied from enough other replicas.
         refilled: Vec<Slot>,

@@ -18,6 +18,10 @@
 //! durably. After that, its acknowledgements can never form a quorum with one that this node gave before the
 //! loss. Anything it acknowledged earlier is in its store, and gets copied.
 //!
+//! A source's reply to a comparison also carries the GC epochs of the compared slots. After a lost disk, a
+//! slot is reported as fenced, and so starts to accept writes, only once its epochs have arrived. Otherwise
+//! its records would be sent with too low an epoch, and the replicas would discard them as garbage-collected.
+//!
 //! A slot is *copied* from a source once this node has merged everything that the source held at some moment
 //! after the fence. Later writes arrive through normal replication.
 //!
@@ -211,10 +215,14 @@ impl Refill {
         let context = Context { node, wanted: &self.wanted, refillable: &self.refillable, taken };
         let was_fenced = source.is_fenced;
         act(&mut source, &context, env);
-        let (fences, newly_copied) =
-            (source.is_fenced && !was_fenced, std::mem::take(&mut source.newly_copied));
+        let newly_copied = std::mem::take(&mut source.newly_copied);
+        let mut fenced = std::mem::take(&mut source.newly_compared);
+        if source.is_fenced && !was_fenced {
+            // Slots that were copied under an earlier digest are not compared again.
+            fenced.extend(source.copied.iter());
+        }
         self.sources.insert(node, source);
-        let fenced = if fences { self.fenced() } else { Vec::new() };
+        fenced.retain(|slot| self.is_fenced(*slot));
         let to_check = if std::mem::take(&mut self.has_ring_changed) {
             self.wanted.iter().collect()
         } else {
@@ -248,17 +256,20 @@ impl Refill {
         }
     }
 
-    /// The slots for which enough sources have confirmed the new amnesia generation.
-    fn fenced(&self) -> Vec<Slot> {
-        let is_fence = |node: NodeId, slot: Slot| {
-            self.sources.get(&node).is_some_and(|source| source.is_fenced && source.shared.has(slot))
+    /// Whether enough sources have confirmed the new amnesia generation, and this node has the GC epochs of a
+    /// lost slot.
+    fn is_fenced(&self, slot: Slot) -> bool {
+        let Some((own, view)) = self.ring.as_ref().filter(|_| self.refillable.contains(slot)) else {
+            return false;
         };
-        let Some((_, view)) = &self.ring else { return Vec::new() };
-        let is_fenced = |slot: &Slot| {
-            let mut sets = view.slot(*slot).quorum_sets();
-            sets.all(|owners| has_enough(view, owners, |node| is_fence(node, *slot)))
-        };
-        self.refillable.iter().filter(is_fenced).collect()
+        let slot_view = view.slot(slot);
+        let source = |node: NodeId| self.sources.get(&node).filter(|source| source.has_compared(slot));
+        let others = || slot_view.read_set().iter().filter(|owner| *owner != own).map(|node| source(*node));
+        // A source that is rebuilding the slot may have lost the epochs too.
+        let has_epochs = others().flatten().any(|source| !source.voteless.contains(slot))
+            || others().all(|source| source.is_some());
+        let mut sets = slot_view.quorum_sets();
+        has_epochs && sets.all(|owners| has_enough(view, owners, |node| source(node).is_some()))
     }
 
     /// Whether a lost slot again holds everything that this node may have acknowledged and any replica still

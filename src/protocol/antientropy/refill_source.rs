@@ -48,6 +48,10 @@ pub(super) struct RefillSource {
     present: SlotSet,
     /// Whether the source has replied under the current digest.
     pub(super) is_fenced: bool,
+    /// Slots that the source has compared under the current digest. Its replies carried their GC epochs.
+    compared: SlotSet,
+    /// Slots compared since the last check for slots that can accept writes.
+    pub(super) newly_compared: Vec<Slot>,
     /// Slots copied from the source while they were readable there.
     pub(super) copied: SlotSet,
     /// Slots copied from the source while they were not readable there.
@@ -144,6 +148,8 @@ impl RefillSource {
             shared,
             present,
             is_fenced: false,
+            compared: SlotSet::new(),
+            newly_compared: Vec::new(),
             copied,
             copied_without_vote: SlotSet::new(),
             newly_copied: Vec::new(),
@@ -156,7 +162,20 @@ impl RefillSource {
 
     /// Schedules a quick retry after the source refused a request.
     pub(super) fn refused(&mut self, now: Moment) {
-        self.step = Step::Idle { until: now + ROUND_PAUSE / 4 };
+        self.abandon_request(now + ROUND_PAUSE / 4);
+    }
+
+    /// Gives up on the request in flight and pauses. A comparison is repeated after the pause, and a pull in
+    /// the next round.
+    fn abandon_request(&mut self, until: Moment) {
+        if let Step::ComparingSlots { slots, .. } = std::mem::replace(&mut self.step, Step::Idle { until }) {
+            slots.into_iter().rev().for_each(|slot| self.to_compare.push_front(slot));
+        }
+    }
+
+    /// Whether the source has confirmed this node's amnesia generation and sent the slot's GC epochs.
+    pub(super) fn has_compared(&self, slot: Slot) -> bool {
+        self.is_fenced && (self.compared.contains(slot) || self.copied.contains(slot))
     }
 
     pub(super) fn question(&self) -> Option<&Question> {
@@ -213,9 +232,7 @@ impl RefillSource {
         }
         let Some(question) = self.question_mut() else { return };
         if question.attempts >= ATTEMPTS_MAX {
-            // The next round retries these slots.
-            self.step = Step::Idle { until: env.now + ROUND_PAUSE };
-            return;
+            return self.abandon_request(env.now + ROUND_PAUSE);
         }
         question.attempts += 1;
         question.pause *= 2;
@@ -234,13 +251,18 @@ impl RefillSource {
         let is_open = |slot: &Slot| context.wanted.contains(*slot) && !self.copied.contains(*slot);
         self.differing.retain(is_open);
         self.to_compare.retain(is_open);
-        if let Some(at) = self.differing.iter().position(|slot| !context.taken.contains(slot)) {
-            let Some(slot) = self.differing.remove(at) else { return };
-            let mut listing = Listing::new(slot);
-            listing.ask(env);
-            self.step = Step::Listing { listing };
-        } else if !self.differing.is_empty() {
-            self.step = Step::Idle { until: env.now + RETRY_TAKEN_SLOT_AFTER };
+        // After a lost disk, a slot refuses writes until it has been compared, so that comes before any pull.
+        let is_urgent = |slot: &Slot| context.refillable.contains(*slot) && !self.compared.contains(*slot);
+        if !self.differing.is_empty() && !self.to_compare.iter().any(is_urgent) {
+            let free = self.differing.iter().position(|slot| !context.taken.contains(slot));
+            self.step = match free.and_then(|at| self.differing.remove(at)) {
+                Some(slot) => {
+                    let mut listing = Listing::new(slot);
+                    listing.ask(env);
+                    Step::Listing { listing }
+                }
+                None => Step::Idle { until: env.now + RETRY_TAKEN_SLOT_AFTER },
+            };
         } else if !self.to_compare.is_empty() || self.start_round(context) {
             let count = self.to_compare.len().min(SLOTS_PER_MESSAGE);
             let slots: Vec<Slot> = self.to_compare.drain(..count).collect();
@@ -303,6 +325,8 @@ impl RefillSource {
             (set(comparison.differing), set(comparison.voteless), set(comparison.closed));
         let mut has_got_on = false;
         for slot in slots.into_iter().filter(|slot| !closed.contains(*slot)) {
+            self.compared.insert(slot);
+            self.newly_compared.push(slot);
             if voteless.contains(slot) {
                 self.voteless.insert(slot);
             } else {

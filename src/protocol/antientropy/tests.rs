@@ -21,6 +21,7 @@ use crate::protocol::ring::entry::{Entry, Name, Phase, Stage};
 use crate::protocol::ring::member::{Weight, Zone};
 use crate::protocol::ring::replicas::Replicas;
 use crate::protocol::ring::slot::{SLOTS, Slot};
+use crate::protocol::ring::slot_set::SlotSet;
 use crate::protocol::ring::view::RingView;
 use crate::protocol::rng::Rng;
 use crate::protocol::storage::engine::Engine;
@@ -75,6 +76,8 @@ struct Host {
     exchanges: AntiEntropy,
     untrusted: BTreeSet<Slot>,
     fenced: BTreeSet<Slot>,
+    /// The slots that are still being rebuilt.
+    lost: SlotSet,
     refilled: BTreeSet<Slot>,
     ticket: u64,
 }
@@ -227,6 +230,7 @@ impl World {
                 exchanges,
                 untrusted: BTreeSet::new(),
                 fenced: BTreeSet::new(),
+                lost: SlotSet::new(),
                 refilled: BTreeSet::new(),
                 ticket: 0,
             });
@@ -270,8 +274,14 @@ impl World {
             match effect {
                 Effect::Send { to, message } => self.send(from, to, message),
                 Effect::Refilled { fenced, refilled } => {
-                    self.hosts[from].fenced.extend(fenced);
-                    self.hosts[from].refilled.extend(refilled);
+                    let host = &mut self.hosts[from];
+                    host.fenced.extend(fenced);
+                    if !refilled.is_empty() {
+                        // As on a real node, rebuilt slots become readable.
+                        host.lost.subtract(&refilled.iter().copied().collect());
+                        host.exchanges.refill(self.now, host.lost.clone(), host.lost.clone());
+                    }
+                    host.refilled.extend(refilled);
                 }
                 Effect::Merge { token, key, record, epoch } => {
                     let host = &mut self.hosts[from];

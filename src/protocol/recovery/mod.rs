@@ -92,7 +92,7 @@ pub enum Event {
     RingChanged,
     /// The rebuild made progress.
     Refilled {
-        /// Slots for which enough other replicas have seen the new generation.
+        /// Slots for which enough other replicas have seen the new generation and sent their GC epochs.
         fenced: Vec<Slot>,
         /// Slots that have been completely rebuilt.
         refilled: Vec<Slot>,

@@ -24,7 +24,7 @@
 //!
 //! | condition | set by | cleared by |
 //! | --- | --- | --- |
-//! | *unfenced*: an old process of this node may still be running on the lost disk, and acting as the same replica under the old generation | recovering without the disk | `Fenced`: enough other replicas have seen the new generation that the old process cannot reach a quorum |
+//! | *unfenced*: an old process of this node may still be running on the lost disk, and acting as the same replica under the old generation. The slot's GC epochs are unknown too | recovering without the disk | `Fenced`: enough other replicas have seen the new generation that the old process cannot reach a quorum, and have sent the epochs |
 //! | *unconfirmed*: the data directory may be a stale copy | starting from an existing data directory | `Confirmed`: enough members have confirmed that the directory is up to date |
 //!
 //! The stage and the conditions together determine how requests are handled:
@@ -90,7 +90,8 @@ pub enum SlotEvent {
     Refilled,
     /// This node is not a replica of the slot, so there is nothing to rebuild.
     NotOwned,
-    /// An old process of this node can no longer reach a quorum of the slot's replicas.
+    /// An old process of this node can no longer reach a quorum of the slot's replicas, and this node has
+    /// adopted their GC epochs.
     Fenced,
     /// Enough members have confirmed that the data directory is not a stale copy.
     Confirmed,

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::protocol::ring::member::RingMember;
-use crate::protocol::ring::slot_set::SlotSet;
 use crate::protocol::ring::version::{RingMembers, VersionedRing};
 
 impl World {
@@ -22,6 +21,7 @@ impl World {
         let id = self.hosts[host].id;
         let (view, now) = (self.view(1), self.now);
         let owned: SlotSet = slots.iter().filter(|slot| view.slot(*slot).is_owner(id)).collect();
+        self.hosts[host].lost = owned.clone();
         self.hosts[host].exchanges.refill(now, owned.clone(), owned);
     }
 
@@ -91,6 +91,23 @@ fn rebuild_needs_both_other_replicas_and_ignores_an_unfenced_one() {
     let took = world.run_until_refilled(0, Duration::from_secs(10));
     assert_eq!(world.hosts[0].refilled.len(), usize::from(SLOTS));
     assert!(took > Duration::ZERO);
+}
+
+#[test]
+fn all_slots_are_compared_and_fenced_before_any_is_pulled() {
+    let mut world = World::new(3);
+    for number in 0..50 {
+        world.put(&[0, 1, 2], &key(number), &record(1, number as u64, 20));
+    }
+    world.lose_disk(0, &[1, 2]);
+    let (begun, mut counts) = (world.now, BTreeSet::new());
+    while world.hosts[0].fenced.len() < usize::from(SLOTS) {
+        assert!(world.now.since(begun) < Duration::from_secs(5));
+        counts.insert(world.hosts[0].fenced.len());
+        world.run(Duration::from_millis(1));
+    }
+    assert!(counts.len() > 2, "a reply fences only the slots that it compares");
+    assert!(world.hosts[0].exchanges.refilling().1 < 25, "only the faster source has started pulling");
 }
 
 #[test]
