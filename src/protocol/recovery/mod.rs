@@ -248,10 +248,12 @@ impl Recovery {
             Event::SlotsDurable => self.report_end(now, env, out),
             Event::MembersChanged => self.on_members_change(now, env, out),
             Event::RingChanged => {
-                // Slots gained since the start must wait for confirmation too. No slot opens before the run
-                // is confirmed, so close them all; `on_members_change` releases the ones stored elsewhere.
-                if !env.membership.claim().votes {
+                // The directory may be stale, and so may the ring that its slots were opened under. Check all
+                // slots again, against their new replicas. Those that pass reopen within this call.
+                if !self.is_ring_confirmed(env.membership) {
                     self.slots.close_until_confirmed();
+                    self.release_unowned(env);
+                    self.check_directory(now, env, out);
                 }
                 self.on_members_change(now, env, out);
                 self.check_directory(now, env, out);
