@@ -38,7 +38,7 @@ pub fn tick(env: &mut HintsEnv<'_>) {
         // A late tick means that the node is busy, so the budget slows down all repair.
         env.repair_budget.on_wakeup(now, env.store.next_replay_at);
     }
-    let after = env.store.replay_cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
+    let after = env.store.replay_cursor.clone().map_or(Bound::Unbounded, Bound::Excluded);
     let checks_max = env.config.replay_batch * CHECKS_PER_REPLAY;
     let range = env.store.hints.range((after, Bound::Unbounded)).take(checks_max);
     let keys: Vec<HintKey> = range.map(|(key, _)| key.clone()).collect();
@@ -51,11 +51,10 @@ pub fn tick(env: &mut HintsEnv<'_>) {
         replayed += usize::from(read_if_deliverable(key, env));
     }
     let has_reached_end = checked == keys.len() && keys.len() < checks_max;
-    if !has_reached_end {
-        env.store.replay_cursor = match checked.checked_sub(1) {
-            Some(last) => keys.get(last).cloned(),
-            None => None,
-        };
+    if has_reached_end {
+        env.store.replay_cursor = None;
+    } else if let Some(last) = checked.checked_sub(1) {
+        env.store.replay_cursor = keys.get(last).cloned();
     }
     env.store.next_replay_at = if has_reached_end {
         now + env.config.replay_every

@@ -434,3 +434,27 @@ fn replay_waits_for_the_repair_budget() {
     assert_eq!(run_replay(&mut harness, REPLAY_EVERY), []);
     assert_eq!(run_replay(&mut harness, Duration::from_secs(30)).len(), 1);
 }
+
+#[test]
+fn replay_continues_where_it_stopped_after_a_tick_without_budget() {
+    let mut harness = hint_holder();
+    harness.hint_config.replay_batch = 1;
+    for (request, key) in [(3, "a"), (4, "b")] {
+        let (request, digest) = (RequestId(request), harness.view.slot(Slot::of_key(key.as_bytes())).digest);
+        let (epoch, key, record) = (ReapEpoch(0), key.into(), written(7, Some("v1")));
+        harness.receive(B, PeerMessage::Hint { request, digest, epoch, target: STRANGER, key, record });
+    }
+    harness.run_disk();
+    let replayed_key = |harness: &mut Harness, after| {
+        harness.tick_hints(after);
+        harness.run_disk().into_iter().find_map(|output| match output {
+            Output::Send { message: PeerMessage::Replicate { key, .. }, .. } => Some(key),
+            _ => None,
+        })
+    };
+    let first = replayed_key(&mut harness, REPLAY_EVERY).unwrap();
+    let now = harness.now.monotonic;
+    harness.repair_budget.charge(now, 5_000, 0);
+    assert_eq!(replayed_key(&mut harness, REPLAY_EVERY), None);
+    assert_ne!(replayed_key(&mut harness, Duration::from_secs(30)).unwrap(), first);
+}
