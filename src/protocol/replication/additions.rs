@@ -30,8 +30,8 @@ pub struct RecentAdditions {
     order: VecDeque<(Moment, OperationId)>,
     /// Every increment since this moment is remembered for as long as it can be retried.
     complete_since: Moment,
-    /// When the process started, by its wall clock.
-    started: WallTime,
+    /// When the process started.
+    started: Moment,
 }
 
 /// An increment that this node has executed.
@@ -63,7 +63,7 @@ impl RecentAdditions {
     #[must_use]
     pub fn new(now: Now) -> RecentAdditions {
         let (known, order) = Default::default();
-        RecentAdditions { known, order, complete_since: now.monotonic, started: now.wall }
+        RecentAdditions { known, order, complete_since: now.monotonic, started: now.monotonic }
     }
 
     /// Looks up earlier attempts of an increment.
@@ -79,9 +79,10 @@ impl RecentAdditions {
     }
 
     /// Whether the increment is old enough that a peer may have forwarded it to this node before the last
-    /// restart.
-    pub(super) fn may_be_older(&self, operation: OperationId) -> bool {
-        operation.started < self.started.plus(CLOCK_SKEW_MAX)
+    /// restart. Operations start in node time, which a process does not know yet when it starts, so its start
+    /// is derived from its uptime.
+    pub(super) fn may_be_older(&self, operation: OperationId, now: Moment, node_time: WallTime) -> bool {
+        operation.started < node_time.minus(now.since(self.started)).plus(CLOCK_SKEW_MAX)
     }
 
     /// Remembers an increment, and evicts entries that are too old or over the limit.

@@ -140,7 +140,7 @@ pub(super) struct Harness {
     pub(super) dots: DotIssuer,
     pub(super) disk_tracker: DiskTracker,
     ballots: BallotIssuer,
-    additions: RecentAdditions,
+    pub(super) additions: RecentAdditions,
     pub(super) latency: Latency,
     read_affinity: ReadAffinity,
     insert_acks: PendingAcks,

@@ -31,7 +31,8 @@ pub(super) fn start(
 ) -> Result<State, (Outcome, Problem)> {
     let slot = env.node.slots.of_key(&write.key);
     let (slot, digest) = (slot.slot, slot.digest);
-    match env.additions.find(write.operation, env.node.now.monotonic) {
+    let now = env.node.now.monotonic;
+    match env.additions.find(write.operation, now) {
         Memory::Executed(Execution { dot, digest: before, .. }) => {
             if before != digest || dot.actor != env.dots.actor() {
                 return Err(forgotten());
@@ -45,14 +46,15 @@ pub(super) fn start(
         Memory::Forgotten if write.attempt > 1 => Err(forgotten()),
         // This may be a duplicate of a message that the node handled before it restarted.
         Memory::Forgotten
-            if matches!(origin, Origin::Peer { .. }) && env.additions.may_be_older(write.operation) =>
+            if matches!(origin, Origin::Peer { .. })
+                && env.additions.may_be_older(write.operation, now, env.node.node_time()) =>
         {
             Err(forgotten())
         }
         Memory::Nothing | Memory::Forgotten => {
             let dot = issue(request, write, VersionVector::new(), None, ReapEpoch::default(), env)?;
             let execution = Execution { dot, digest, is_made: false };
-            env.additions.add(write.operation, Memory::Executed(execution), env.node.now.monotonic);
+            env.additions.add(write.operation, Memory::Executed(execution), now);
             Ok(State::Applying { issued: dot })
         }
     }

@@ -1,6 +1,8 @@
 //! Tests for counter increments.
 
 use super::*;
+use crate::protocol::causality::OperationId;
+use crate::protocol::replication::additions::RecentAdditions;
 
 fn add(number: i64) -> Write {
     Write { adds: Some(number), ..delete() }
@@ -32,9 +34,27 @@ fn retry_is_unknown_if_an_earlier_process_may_have_applied_it() {
     assert!(harness.disk_requests.is_empty());
     // By then, any increment from before the restart is too old to be retried.
     harness.wait_for(Duration::from_secs(71));
-    let operation = crate::protocol::causality::OperationId { started: harness.now.wall, ..add(5).operation };
+    let operation = OperationId { started: harness.now.wall, ..add(5).operation };
     start_put(&mut harness, Write { attempt: 2, operation, ..add(5) });
     assert_eq!(sum(&harness), ["5"]);
+}
+
+#[test]
+fn forwarded_increment_is_compared_with_the_restart_in_node_time() {
+    let hour = Duration::from_secs(3_600);
+    for (wall, clock_offset) in [(WALL.minus(hour), -3_600_000), (WALL.plus(hour), 3_600_000)] {
+        let mut harness = Harness::new();
+        (harness.now.wall, harness.peers.clock_offset) = (wall, clock_offset);
+        harness.additions = RecentAdditions::new(harness.now);
+        let uptime = Duration::from_secs(30);
+        harness.wait_for(uptime);
+        let started_at = |started| Write { operation: OperationId { started, nonce: 1 }, ..add(5) };
+        harness.receive_forwarded(B, 1, Request::Write(started_at(WALL)));
+        assert!(harness.disk_requests.is_empty(), "the previous process may have applied it");
+        harness.receive_forwarded(B, 2, Request::Write(started_at(WALL.plus(uptime))));
+        harness.run_disk();
+        assert_eq!(sum(&harness), ["5"]);
+    }
 }
 
 #[test]
