@@ -240,6 +240,7 @@ fn state(status: &Status) -> String {
     let state = match (&status.waiting_for, counter(status, "slots_refilling")) {
         (Some(waiting), _) => waiting.clone(),
         (None, Some(slots @ 1..)) => format!("refilling {slots} slots"),
+        (None, _) if has_lost_ring_vote(status) => "restoring its ring vote".to_owned(),
         (None, _) => "serving".to_owned(),
     };
     disk_full_note(status).map_or(state.clone(), |short| format!("{state}, {short}"))
@@ -259,9 +260,14 @@ pub(crate) fn disk_full_note(status: &Status) -> Option<String> {
     ))
 }
 
+fn has_lost_ring_vote(status: &Status) -> bool {
+    counter(status, "ring_vote_lost") > Some(0)
+}
+
 fn is_well(status: &Status) -> bool {
     let is_refilling = counter(status, "slots_refilling").is_some_and(|slots| slots > 0);
-    status.waiting_for.is_none() && !is_refilling && disk_full_note(status).is_none()
+    let is_recovering = is_refilling || has_lost_ring_vote(status);
+    status.waiting_for.is_none() && !is_recovering && disk_full_note(status).is_none()
 }
 
 /// Looks up a metric by name.

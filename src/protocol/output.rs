@@ -96,7 +96,7 @@ pub enum Notice {
         /// The estimated time remaining, available once the first slot is done.
         left_for: Option<Duration>,
     },
-    /// All of the node's slots are readable again.
+    /// Recovery is complete: all of the node's slots are readable again, and it can vote on ring changes.
     Whole {
         /// The number of records rebuilt.
         records: u64,

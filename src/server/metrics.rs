@@ -74,6 +74,7 @@ const COUNTS: &[(&str, &str, &str)] = &[
     ("ring_slots_copied", "ring_slots_copied", "Slots copied so far in the current ring change."),
     ("ring_slots_gained", "ring_slots_gained", "Slots that the node gains in the current ring change."),
     ("ring_version", "ring_version", "Version of the ring."),
+    ("ring_vote_lost", "ring_vote_lost", "1 after a disk loss, until the node can vote on ring changes."),
     ("slots_doubted", "slots_doubted_total", "Slots that needed a rebuild."),
     ("slots_refilled", "slots_refilled_total", "Slots rebuilt from other replicas."),
     ("slots_refilling", "slots_refilling", "Slots being rebuilt, and excluded from read quorums."),

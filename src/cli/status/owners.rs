@@ -176,6 +176,10 @@ pub(super) mod tests {
         assert_eq!(healthy(3).cut(2, 3).why_not_stop(1), "n2 cannot reach n3");
         assert_eq!(healthy(3).with_count(2, "ready", 0).why_not_stop(1), "n2 is still checking its data");
         assert!(healthy(3).with_count(2, "slots_refilling", 1).why_not_stop(1).contains("n2 is not ready"));
+        assert_eq!(
+            healthy(3).with_count(2, "ring_vote_lost", 1).why_not_stop(1),
+            "n2 is not ready: restoring its ring vote"
+        );
         assert!(healthy(3).with_count(1, "exchange_peers_pending", 1).why_not_stop(1).contains("comparing"));
         // This client cannot reach n1, but n2 can.
         assert_eq!(healthy(3).silent(1).silent(3).why_not_stop(1), "n3 is not responding");

@@ -189,7 +189,10 @@ impl Nemesis {
     fn refilling(&mut self) -> Option<String> {
         let is_refilled = |status: &Status| {
             let has_no_slot_left = |(name, count): &(String, u64)| name == "slots_refilling" && *count == 0;
-            status.waiting_for.is_none() && status.counts.iter().any(has_no_slot_left)
+            let cannot_vote = |(name, count): &(String, u64)| name == "ring_vote_lost" && *count > 0;
+            status.waiting_for.is_none()
+                && status.counts.iter().any(has_no_slot_left)
+                && !status.counts.iter().any(cannot_vote)
         };
         let is_there =
             |report: &NodeReport| report.state != State::Left && !self.abandoned.contains(&report.name);

@@ -5,7 +5,7 @@ use crate::protocol::disk_tracker::DiskPurpose;
 use crate::protocol::output::Output;
 #[cfg(test)]
 use crate::protocol::planted::{self, Planted};
-use crate::protocol::recovery::{Effect, Event, Recovery, RecoveryEnv};
+use crate::protocol::recovery::{Effect, Event, Recovery, RecoveryEnv, slots_to_rebuild};
 use crate::protocol::storage::op::{DiskRequest, MetaKey};
 use crate::protocol::time::Now;
 
@@ -23,6 +23,13 @@ impl Node {
             records_refilled: self.antientropy.refilling().1,
         };
         (&mut self.recovery, env)
+    }
+
+    /// The number of slots that this node reports as being rebuilt.
+    #[must_use]
+    pub fn slots_to_rebuild(&self) -> usize {
+        let unconfirmed_view = self.view.as_ref().filter(|_| self.has_forgotten_votes());
+        slots_to_rebuild(self.recovery.slots(), unconfirmed_view, self.membership.own())
     }
 
     pub(super) fn tell_recovery(&mut self, now: Now, event: Event, out: &mut Vec<Output>) {

@@ -434,7 +434,7 @@ impl Node {
                     self.disk_tracker.ask(DiskPurpose::Ring(token.0), request, out);
                 }
                 Effect::Adopted(_) => self.update_ring(now, out),
-                Effect::VoteRestored => self.tell_recovery(now, Event::MembersChanged, out),
+                Effect::VoteRestored => self.tell_recovery(now, Event::RingVoteRestored, out),
             }
         }
     }

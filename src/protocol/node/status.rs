@@ -6,6 +6,7 @@ use super::{Node, RunState};
 use crate::protocol::antientropy::Counts;
 use crate::protocol::id::NodeId;
 use crate::protocol::local_node::node_time;
+use crate::protocol::recovery::RING_VOTE_LOST;
 use crate::protocol::ring::entry::{Entry, Stage};
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::ring::version::{RingStage, RingVersion, VersionedRing};
@@ -70,12 +71,14 @@ impl Node {
         }
         let without_vote = self.recovery.slots().without_vote();
         let slots = without_vote.iter().filter(|slot| view.slot(*slot).is_owner(self.id())).count();
-        (slots > 0).then(|| {
-            format!(
+        if slots > 0 {
+            return Some(format!(
                 "{slots} of the node's slots have yet to be confirmed by, or rebuilt from, the other \
                  replicas"
-            )
-        })
+            ));
+        }
+        // An orchestrator replaces the next machine once this one is ready.
+        self.has_forgotten_votes().then(|| RING_VOTE_LOST.to_owned())
     }
 
     /// The number of slots for which this node cannot reach a majority of the replicas.
@@ -156,9 +159,10 @@ impl Node {
             ("repair_rate_per_mille", self.antientropy.ease_per_mille()),
             ("ring_changing", u64::from(self.ring().is_some_and(|ring| *ring.stage() != RingStage::Stable))),
             ("ring_version", self.ring().map_or(0, |ring| ring.version().0)),
+            ("ring_vote_lost", u64::from(self.has_forgotten_votes())),
             ("slots_doubted", recovery.slots_damaged),
             ("slots_refilled", recovery.slots_refilled),
-            ("slots_refilling", slots.incomplete().len() as u64),
+            ("slots_refilling", self.slots_to_rebuild() as u64),
             ("slots_synchronising", self.antientropy.unsynchronised().len() as u64),
             ("slots_without_quorum", self.slots_without_quorum()),
             ("staleness_reads_compared", self.counts.staleness.compared),

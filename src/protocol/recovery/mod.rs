@@ -23,6 +23,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::refill_progress::RefillProgress;
+pub use self::refill_progress::{RING_VOTE_LOST, slots_to_rebuild};
 use self::restart_check::{RestartCheck, Verdict};
 use crate::protocol::config::NodeConfig;
 use crate::protocol::id::NodeId;
@@ -52,7 +53,7 @@ pub struct RecoveryEnv<'a> {
     /// The current placement, once the node has a ring.
     pub view: Option<&'a RingView>,
     /// Whether the node is sure that it never stored slots under a ring version later than `view`. After
-    /// losing its disk, it has to find that out.
+    /// losing its disk, it finds that out by restoring its ring vote.
     pub is_ring_known: bool,
     /// Members that an operator has force-removed (`--data-lost`). Their replies are not waited for.
     pub given_up: Vec<NodeId>,
@@ -90,6 +91,8 @@ pub enum Event {
     MembersChanged,
     /// Durable member entries changed, and so did placement or slot digests.
     RingChanged,
+    /// The ring vote that was lost with the disk is durably restored.
+    RingVoteRestored,
     /// The rebuild made progress.
     Refilled {
         /// Slots for which enough other replicas have seen the new generation and sent their GC epochs.
@@ -247,6 +250,10 @@ impl Recovery {
             }
             Event::SlotsDurable => self.report_end(now, env, out),
             Event::MembersChanged => self.on_members_change(now, env, out),
+            Event::RingVoteRestored => {
+                self.on_members_change(now, env, out);
+                self.report_end(now, env, out);
+            }
             Event::RingChanged => {
                 // The directory may be stale, and so may the ring that its slots were opened under. Check all
                 // slots again, against their new replicas. Those that pass reopen within this call.
@@ -385,21 +392,27 @@ impl Recovery {
         if env.view.is_none() {
             return;
         }
-        let slots_left = self.slots.incomplete().len();
+        let is_vote_lost = !env.is_ring_known;
+        let slots_left =
+            slots_to_rebuild(&self.slots, env.view.filter(|_| is_vote_lost), env.membership.own());
         match &mut self.progress {
+            Some(progress) if slots_left == 0 && is_vote_lost => {
+                out.extend(progress.warn_of_lost_vote(now).map(Effect::Notice));
+            }
             Some(progress) => {
                 out.extend(progress.report(now, slots_left, env.records_refilled).map(Effect::Notice));
             }
-            None if slots_left > 0 => {
+            None if slots_left > 0 || is_vote_lost => {
                 self.progress = Some(RefillProgress::begin(now, slots_left, env.records_refilled));
             }
             None => {}
         }
     }
 
-    /// Reports to operators that all slots are rebuilt, once that is durable.
+    /// Reports to operators that all slots are rebuilt and the ring vote is restored, once both are durable.
+    /// They may then replace the next disk.
     fn report_end(&mut self, now: Moment, env: &RecoveryEnv<'_>, out: &mut Vec<Effect>) {
-        let is_whole = self.slots.incomplete().is_empty() && !self.is_saving;
+        let is_whole = self.slots.incomplete().is_empty() && !self.is_saving && env.is_ring_known;
         if let Some(progress) = self.progress.take_if(|_| is_whole) {
             out.push(Effect::Notice(progress.end(now, env.records_refilled)));
         }

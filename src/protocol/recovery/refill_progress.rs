@@ -3,12 +3,39 @@
 use std::time::Duration;
 
 use crate::protocol::output::Notice;
+use crate::protocol::ring::entry::{Entry, Stage};
+use crate::protocol::ring::view::RingView;
+use crate::protocol::slots::table::SlotTable;
 use crate::protocol::time::Moment;
 
 /// The interval between progress reports.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
-/// A rebuild of one or more slots, from the first loss until all of them are readable again.
+/// The interval between warnings that only the ring vote is still missing.
+const WARN_EVERY: Duration = Duration::from_secs(60);
+
+/// Why a node that has rebuilt its slots has not recovered yet.
+pub const RING_VOTE_LOST: &str = "the node lost its disk and cannot vote on ring changes yet: it needs \
+                                  replies from a majority of the other members. Do not replace another \
+                                  disk until then";
+
+/// The number of slots to report as being rebuilt.
+///
+/// `unconfirmed_view` is the view of a node that has not restored its ring vote. Such a node keeps the slots
+/// of other replicas closed too, in case it has forgotten a later ring version, but has nothing to copy for
+/// them. They count only if the view is evidently outdated, because it predates the node's join.
+#[must_use]
+pub fn slots_to_rebuild(slots: &SlotTable, unconfirmed_view: Option<&RingView>, own: &Entry) -> usize {
+    let is_plausible =
+        |view: &&RingView| own.phase.stage != Stage::Active || view.members().any(|node| node == own.id);
+    let mut incomplete = slots.incomplete();
+    if let Some(view) = unconfirmed_view.filter(is_plausible) {
+        incomplete.retain(|slot| view.slot(slot).is_owner(own.id));
+    }
+    incomplete.len()
+}
+
+/// A recovery, from the first loss until all slots are readable and the node can vote on ring changes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RefillProgress {
     begun_at: Moment,
@@ -51,7 +78,16 @@ impl RefillProgress {
         })
     }
 
-    /// The final report, once all slots are readable.
+    /// Returns a warning if one is due. Replaces [`report`](RefillProgress::report) while the ring vote is
+    /// all that is missing.
+    pub(super) fn warn_of_lost_vote(&mut self, now: Moment) -> Option<Notice> {
+        (now >= self.next_report).then(|| {
+            self.next_report = now + WARN_EVERY;
+            Notice::Trouble(RING_VOTE_LOST.to_owned())
+        })
+    }
+
+    /// The final report.
     pub(super) fn end(self, now: Moment, records: u64) -> Notice {
         Notice::Whole { records: records - self.records_before, took: now.since(self.begun_at) }
     }

@@ -53,8 +53,8 @@ pub enum Effect {
     },
     /// This version is now durable and in effect on this node.
     Adopted(VersionedRing),
-    /// This node can vote again after losing its disk. It is now known never to have taken part in a version
-    /// later than its latest.
+    /// This node can vote again after losing its disk, even if it restarts. It is now known never to have
+    /// taken part in a version later than its latest.
     VoteRestored,
 }
 
@@ -94,7 +94,7 @@ enum AfterWrite {
     Respond { to: NodeId, version: RingVersion, response: Box<Response<VersionedRing>> },
     /// Adopt the first of the versions in `adopting`.
     Adopt,
-    /// Nothing to do: replies that depend on the restored acceptor state wait for their own, later writes.
+    /// Report that the acceptor state is restored. Replies that depend on it wait for later writes.
     Vote,
 }
 
@@ -177,10 +177,10 @@ impl Agreement {
         self.adopted.values().next_back().unwrap_or_else(|| unreachable!())
     }
 
-    /// Whether this node lost its disk and has not recovered its acceptor state yet.
+    /// Whether this node lost its disk and has not durably recovered its acceptor state yet.
     #[must_use]
     pub fn has_forgotten_votes(&self) -> bool {
-        self.forgotten.is_some()
+        self.forgotten.is_some() || self.writes.values().any(|then| matches!(then, AfterWrite::Vote))
     }
 
     /// Whether this node has a proposal in flight.
@@ -312,7 +312,8 @@ impl Agreement {
                 out.push(Effect::Send { to, message });
             }
             Some(AfterWrite::Adopt) => self.adopt_first(out),
-            Some(AfterWrite::Vote) | None => {}
+            Some(AfterWrite::Vote) => out.push(Effect::VoteRestored),
+            None => {}
         }
     }
 
@@ -384,7 +385,6 @@ impl Agreement {
                 (self.voter, self.forgotten) = (voter, None);
                 let vote = (MetaKey::RingVote, Some(encode(&self.voter)));
                 self.persist(vec![vote, (MetaKey::ForgottenVotes, None)], AfterWrite::Vote, out);
-                out.push(Effect::VoteRestored);
             }
         }
         let Some(proposer) = &mut self.proposer else { return };

@@ -161,7 +161,7 @@ impl World {
         self.enqueue(self.now + ASK_AGAIN, Event::Start { host: index });
     }
 
-    /// Checks that by the end every node is readable for all its slots.
+    /// Checks that by the end every node is readable for all its slots, and can vote on ring changes.
     pub(super) fn check_slots_refilled(&mut self) {
         if !self.violations.is_empty() {
             return;
@@ -172,6 +172,9 @@ impl World {
             let left = trust.incomplete().len() + trust.unconfirmed().len();
             if left > 0 {
                 let evidence = format!("{} is still not readable for {left} slots", host::name(index));
+                self.violations.push(Violation::general(Invariant::Liveness, evidence));
+            } else if process.node.has_forgotten_votes() {
+                let evidence = format!("{} still cannot vote on ring changes", host::name(index));
                 self.violations.push(Violation::general(Invariant::Liveness, evidence));
             }
         }

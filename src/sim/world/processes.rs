@@ -114,6 +114,12 @@ impl World {
                 self.compare_views();
             }
             Notice::Whole { .. } => {
+                // The operator may now replace another disk, and too many lost votes cannot be restored.
+                let process = self.hosts[index].process.as_ref();
+                if process.is_some_and(|process| process.node.has_forgotten_votes()) {
+                    return self
+                        .report_malfunction(index, "reported its recovery before it could vote on the ring");
+                }
                 self.hosts[index].needs_refill = false;
                 self.trigger(Trigger::Refilled(index));
             }

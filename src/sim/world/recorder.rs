@@ -183,7 +183,7 @@ impl World {
             ring_version: node.ring().map_or(0, |ring| ring.version().0),
             keys: None,
             hints: node.hints().len() as u64,
-            slots_refilling: node.slots().incomplete().len() as u64,
+            slots_refilling: node.slots_to_rebuild() as u64,
             clock_offset_s: (node.membership().clock_offset() + 500).div_euclid(1_000),
         }
     }

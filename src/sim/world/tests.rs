@@ -14,8 +14,8 @@ use crate::check::invariants::Invariant;
 use crate::protocol::ring::slot::Slot;
 use crate::protocol::storage::op::{DamageKind, DiskReply};
 
-/// A fault-free cluster that is serving active clients.
-fn at_work(seed: u64, nodes: u16) -> World {
+/// A fault-free cluster whose clients have not started.
+fn bootstrapped(seed: u64, nodes: u16) -> World {
     let options = Options {
         nodes: Some(nodes),
         replicas: Some(Replicas::THREE),
@@ -29,6 +29,12 @@ fn at_work(seed: u64, nodes: u16) -> World {
         world.enqueue(world.now, Event::Start { host });
     }
     world.run_until(world.now + FOUNDING_MAX, World::all_serve);
+    world
+}
+
+/// A fault-free cluster that is serving active clients.
+fn at_work(seed: u64, nodes: u16) -> World {
+    let mut world = bootstrapped(seed, nodes);
     world.workload.begin(world.now, &mut world.actions);
     world.run_client_actions();
     world.go_on(Duration::from_secs(2));
@@ -184,6 +190,30 @@ fn zombie_exits_and_the_recovered_node_keeps_running() {
             "seed {seed}: the recovered process was stopped"
         );
         assert_eq!(world.violations, [], "seed {seed}");
+    }
+}
+
+#[test]
+fn node_that_cannot_restore_its_ring_vote_finishes_rebuilding_but_stays_unready() {
+    let mut world = bootstrapped(1, 5);
+    world.go_on(Duration::from_secs(2));
+    // With n3 paused, n1 and n2 get only two of the three promises that they need. Then n3 loses its disk.
+    world.pause(2, Duration::from_secs(60));
+    for hosts in [&[0, 1][..], &[2]] {
+        for &host in hosts {
+            world.crash(host, Duration::from_secs(1), "crashes");
+            world.lose_disk(host);
+        }
+        world.go_on(Duration::from_secs(20));
+    }
+    assert_eq!(world.violations, []);
+    for host in &world.hosts[..3] {
+        let node = &host.process.as_ref().unwrap().node;
+        let counts = node.status(host.clock.now(world.now)).counts;
+        let count = |name: &str| counts.iter().find(|(known, _)| known == name).unwrap().1;
+        assert_eq!((count("slots_refilling"), count("ring_vote_lost")), (0, 1));
+        assert!(node.why_unready().unwrap().contains("cannot vote on ring changes"));
+        assert!(host.needs_refill, "the node reported its recovery");
     }
 }
 
