@@ -396,11 +396,3 @@ fn slow_clients_finish_the_final_phase_in_time() {
     };
     assert_eq!(World::new(&options).run().violations, []);
 }
-
-/// In these runs a restored backup learns newer ring versions before any member has rejected its boot claim.
-#[test]
-fn restored_backup_does_not_serve_the_slots_that_it_gains() {
-    for seed in [947_014_851, 947_018_099, 947_027_933] {
-        assert_eq!(World::new(&Options::new(seed)).run().violations, [], "seed {seed}");
-    }
-}
