@@ -39,68 +39,33 @@
 //!
 //! # Working on Starling
 //!
-//! ```text
-//! server ──▶ protocol ◀── sim        real sockets and disks; I/O-free logic; simulated network, disk and clock
-//! client ──▶ protocol::{wire, ring}  the client library
-//! http   ──▶ {client, server}        a node's HTTP API
-//! cli    ──▶ {client, http, lab, sim, server}
-//! ```
-//!
-//! * `protocol` holds the core logic: causality, the ring, replication, gossip and repair. It is
-//!   deterministic. It uses no clocks, sockets, disks, threads or hash-map order, and receives time and
-//!   randomness as arguments.
-//! * `server` runs a `protocol::node::Node` on top of QUIC, a write-ahead log and sled.
-//! * `sim` runs whole clusters of the same `Node` in virtual time.
-//!
-//! Start reading at `protocol::node::Node`.
+//! This package only re-exports the member crates of its workspace, which are in `src/`.
+//! `docs/architecture.md` describes them. Start reading at `starling_protocol::node::Node`.
 
-#[doc(hidden)]
-#[allow(rustdoc::private_intra_doc_links, reason = "read with --document-private-items")]
-pub mod check;
-// `.clippy.toml` bans clocks and hash maps, which would make `protocol` and `sim` non-deterministic. Modules
-// that do real I/O are exempt.
-#[cfg(feature = "cli")]
-#[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "does real I/O")]
-#[doc(hidden)]
-#[allow(rustdoc::private_intra_doc_links, reason = "read with --document-private-items")]
-pub mod cli;
 #[cfg(feature = "client")]
-#[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "does real I/O")]
-pub mod client;
-#[cfg(feature = "cli")]
-#[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "does real I/O")]
-mod http;
-#[cfg(feature = "cli")]
-#[allow(clippy::disallowed_types, reason = "formats the client library's timestamps")]
-mod json;
-#[cfg(feature = "cli")]
-#[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "does real I/O")]
+#[doc(inline)]
+pub use starling_client as client;
 #[doc(hidden)]
-#[allow(rustdoc::private_intra_doc_links, reason = "read with --document-private-items")]
-pub mod lab;
-#[doc(hidden)]
-#[allow(rustdoc::private_intra_doc_links, reason = "read with --document-private-items")]
-pub mod protocol;
-#[cfg(feature = "server")]
-#[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "does real I/O")]
-#[doc(hidden)]
-#[allow(rustdoc::private_intra_doc_links, reason = "read with --document-private-items")]
-pub mod server;
-#[doc(hidden)]
-#[allow(rustdoc::private_intra_doc_links, reason = "read with --document-private-items")]
-pub mod sim;
-#[cfg(feature = "cli")]
-mod text;
+pub use starling_core::units;
 #[cfg(feature = "transport")]
-#[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "does real I/O")]
 #[doc(hidden)]
-#[allow(rustdoc::private_intra_doc_links, reason = "read with --document-private-items")]
-pub mod transport;
+pub use starling_transport as transport;
+#[cfg(feature = "cli")]
 #[doc(hidden)]
-#[allow(rustdoc::private_intra_doc_links, reason = "read with --document-private-items")]
-pub mod units;
+pub use {starling_check as check, starling_cli as cli, starling_lab as lab, starling_sim as sim};
 
-/// Unit tests use the binary's allocator, which makes the simulator faster.
-#[cfg(all(test, feature = "cli"))]
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+/// The data model and the wire protocol. With the `server` feature, also the node's state machines.
+#[doc(hidden)]
+pub mod protocol {
+    pub use starling_core::*;
+    #[cfg(feature = "server")]
+    pub use starling_protocol::*;
+}
+
+/// A node and its data directory.
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub mod server {
+    pub use starling_server::*;
+    pub use starling_store as disk;
+}

@@ -82,8 +82,8 @@ fn files_named_in_docs_exist() {
         for name in quoted(&read(document)) {
             if name.ends_with(".rs") && !name.contains(' ') {
                 seen += 1;
-                // A path may be relative to the repository root, `src` or `src/protocol`.
-                let places = ["", "src", "src/protocol"];
+                // A path may be relative to the repository root, `src`, `src/core` or `src/protocol`.
+                let places = ["", "src", "src/core", "src/protocol"];
                 if !places.iter().any(|place| root().join(place).join(&name).exists()) {
                     missing.push(format!("{document}: {name}"));
                 }
@@ -180,7 +180,7 @@ fn scenarios_and_the_design_pages_name_each_other() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// The tree in `docs/architecture.md` lists every directory in `src` and `src/protocol`.
+/// The tree in `docs/architecture.md` lists every directory in `src`, `src/core` and `src/protocol`.
 #[test]
 fn the_architecture_lists_all_modules() {
     let text = read("docs/architecture.md");
@@ -188,7 +188,7 @@ fn the_architecture_lists_all_modules() {
     let listed: BTreeSet<&str> =
         tree.lines().filter_map(|line| line.split_once("── ")?.1.split(['/', ' ']).next()).collect();
     let mut missing = Vec::new();
-    for folder in ["src", "src/protocol"] {
+    for folder in ["src", "src/core", "src/protocol"] {
         let entries = fs::read_dir(root().join(folder)).unwrap().map(|entry| entry.unwrap().path());
         let modules = entries.filter(|path| path.is_dir());
         missing.extend(modules.filter(|path| !listed.contains(path.file_name().unwrap().to_str().unwrap())));

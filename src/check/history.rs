@@ -19,11 +19,10 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use crate::protocol::causality::{Dot, Record, Sibling};
-use crate::protocol::id::NodeId;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Level, Outcome};
+use starling_core::causality::{Dot, Record, Sibling};
+use starling_core::id::NodeId;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Level, Outcome};
 
 pub use registers::{REGISTER_OPERATIONS_MAX, Register, RegisterAction, RegisterOperation, RegisterResult};
 

@@ -5,6 +5,10 @@
 use std::time::SystemTime;
 
 use serde::Serialize;
+use starling_core::causality::Record;
+use starling_core::id::NodeId;
+use starling_core::wire::client::{Code, Explanation, Outcome, Problem, ReadAnswer, Written};
+pub(crate) use starling_gateway::json::{ErrorJson, to_line};
 
 use super::key_list::{self, KeyList};
 use super::node_names::NodeNames;
@@ -12,10 +16,6 @@ use super::operation::{Action, Operation};
 use super::reaping::{self, ReapingJson};
 use super::status::duration_text;
 use super::text::{self, Text};
-pub(crate) use crate::json::{ErrorJson, to_line};
-use crate::protocol::causality::Record;
-use crate::protocol::id::NodeId;
-use crate::protocol::wire::client::{Code, Explanation, Outcome, Problem, ReadAnswer, Written};
 
 /// The result of one operation.
 #[derive(Clone, Debug, PartialEq, Eq)]

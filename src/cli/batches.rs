@@ -8,8 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use futures_lite::future::block_on;
-
-use crate::client::{Client, Get, ReadError, Reading};
+use starling_client::{Client, Get, ReadError, Reading};
 
 /// The byte budget for the values in a batch.
 pub(crate) const BYTES_MAX: usize = 8 << 20;

@@ -3,10 +3,11 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use starling_transport::authority::{Authority, Issued};
+use starling_transport::identity::Role;
+
 use super::failure::{CommandResult, Failure};
 use super::output;
-use crate::transport::authority::{Authority, Issued};
-use crate::transport::identity::Role;
 
 /// Create a certificate authority (CA) and issue certificates
 #[derive(Debug, clap::Args)]
@@ -45,7 +46,7 @@ enum CertCommand {
         #[arg(long, value_name = "DIR")]
         authority: PathBuf,
         /// Cluster name, as in `starling node --cluster`
-        #[arg(long, default_value = crate::server::config::CLUSTER_DEFAULT)]
+        #[arg(long, default_value = starling_server::config::CLUSTER_DEFAULT)]
         cluster: String,
         /// Node name, as in `starling node --name`
         #[arg(long)]
@@ -83,7 +84,9 @@ enum CertCommand {
 }
 
 pub(super) fn parse_role(text: &str) -> Result<Role, String> {
-    text.to_lowercase().parse().map_err(|error: crate::transport::identity::IdentityError| error.to_string())
+    text.to_lowercase()
+        .parse()
+        .map_err(|error: starling_transport::identity::IdentityError| error.to_string())
 }
 
 fn parse_host(text: &str) -> Result<String, String> {

@@ -1,9 +1,10 @@
 //! The conditional-write flags of `starling put` and `starling delete`.
 
+use starling_core::causality::Condition;
+
 use super::failure::Failure;
 use super::operation::parse_version;
 use super::text;
-use crate::protocol::causality::Condition;
 
 /// The precondition of a write.
 #[derive(Debug, clap::Args)]

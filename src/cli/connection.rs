@@ -4,16 +4,17 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use starling_client::ConnectOptions;
+use starling_core::ring::entry::Name;
+use starling_lab::record::LabRecord;
+use starling_server::config::ADDRESS_DEFAULT;
+use starling_transport::authority::Authority;
+use starling_transport::certificate::Credentials;
+use starling_transport::identity::Role;
+
 use super::connection_settings::{Addresses, ConnectionSettings};
 use super::failure::Failure;
 use super::operation::parse_duration;
-use crate::client::ConnectOptions;
-use crate::lab::record::LabRecord;
-use crate::protocol::ring::entry::Name;
-use crate::server::config::ADDRESS_DEFAULT;
-use crate::transport::authority::Authority;
-use crate::transport::certificate::Credentials;
-use crate::transport::identity::Role;
 
 /// Cluster addresses and client credentials.
 #[derive(Clone, Debug, Default, clap::Args)]

@@ -14,10 +14,10 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
+use starling_server::config::{ConfigError, load_toml};
+use starling_transport::authority::config_directory;
 
 use super::failure::Failure;
-use crate::server::config::{ConfigError, load_toml};
-use crate::transport::authority::config_directory;
 
 const FILE_NAME: &str = "client.toml";
 

@@ -2,6 +2,8 @@
 
 mod prefix;
 
+use starling_core::causality::ContextToken;
+
 use self::prefix::PrefixArgs;
 use super::condition::ConditionArgs;
 use super::connection::ConnectionArgs;
@@ -9,7 +11,6 @@ use super::failure::CommandResult;
 use super::oneshot;
 use super::operation::{Action, Options, QuorumArgs};
 use super::output::OutputOptions;
-use crate::protocol::causality::ContextToken;
 
 /// Delete a key, or every key with a prefix
 #[derive(Debug, clap::Args)]

@@ -1,5 +1,7 @@
 //! `starling explain`: shows which replica holds which sibling.
 
+use starling_core::wire::client::Explanation;
+
 use super::answer;
 use super::connection::ConnectionArgs;
 use super::failure::CommandResult;
@@ -7,7 +9,6 @@ use super::node_names::NodeNames;
 use super::oneshot;
 use super::operation::{Action, Options};
 use super::output::{Columns, OutputOptions, coloured};
-use crate::protocol::wire::client::Explanation;
 
 /// Show each replica's copy of a key
 #[derive(Debug, clap::Args)]

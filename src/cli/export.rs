@@ -9,6 +9,8 @@ use bytes::Bytes;
 use futures_lite::future::block_on;
 use memchr::memrchr;
 use serde::{Deserialize, Serialize};
+use starling_client::{ReadError, Reading};
+use starling_gateway::json;
 
 use super::answer::to_line;
 use super::batches::{Batches, sized};
@@ -20,8 +22,6 @@ use super::operation;
 use super::output;
 use super::session::Session;
 use super::text::{self, Text};
-use crate::client::{ReadError, Reading};
-use crate::json;
 
 /// Export keys and values to a JSON Lines file
 #[derive(Debug, clap::Args)]

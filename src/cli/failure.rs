@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::process::ExitCode;
 
-use crate::transport::pem::holds_private_key;
+use starling_transport::pem::holds_private_key;
 
 /// Printed instead of a message that contains a private key.
 const WITHHELD: &str = "the error message is hidden because it contains a private key. Save the key in a \

@@ -2,12 +2,13 @@
 
 use std::path::PathBuf;
 
+use starling_core::wire::client::Level;
+
 use super::connection::ConnectionArgs;
 use super::failure::CommandResult;
 use super::oneshot;
 use super::operation::{Action, Options, parse_level};
 use super::output::OutputOptions;
-use crate::protocol::wire::client::Level;
 
 /// Read the values of one or more keys
 #[derive(Debug, clap::Args)]

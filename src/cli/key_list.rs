@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
+use starling_client::{Client, ReadError};
+use starling_core::wire::client::{Problem, ReadAnswer};
 
 use super::answer::{ErrorJson, to_line};
 use super::batches::{BYTES_MAX, Batches, sized, value_bytes};
 use super::operation::Operation;
 use super::text::{self, Text};
-use crate::client::{Client, ReadError};
-use crate::protocol::wire::client::{Problem, ReadAnswer};
 
 /// The result of a `list`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

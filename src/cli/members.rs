@@ -11,16 +11,16 @@ use std::collections::BTreeMap;
 
 use futures_lite::future::block_on;
 use serde::Serialize;
+use starling_client::Client;
+use starling_core::id::NodeId;
+use starling_core::ring::entry::Stage;
+use starling_core::wire::client::{Health, MemberView, Topology};
 
 use super::answer::to_line;
 use super::connection::ConnectionArgs;
 use super::failure::{CommandResult, Failure};
 use super::output::{self, Columns, coloured};
 use super::session::Session;
-use crate::client::Client;
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::entry::Stage;
-use crate::protocol::wire::client::{Health, MemberView, Topology};
 pub(crate) use copying::CopyProgress;
 pub(crate) use progress::{ask_reachable, change_text};
 
@@ -198,12 +198,13 @@ pub(crate) fn natural_order(name: &str) -> (String, u64, String) {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::id::{ClusterId, Incarnation, Place};
+    use starling_core::ring::entry::{Entry, Name, Phase};
+    use starling_core::ring::member::{Weight, Zone};
+    use starling_core::ring::replicas::Replicas;
+    use starling_core::time::WallTime;
+
     use super::*;
-    use crate::protocol::id::{ClusterId, Incarnation, Place};
-    use crate::protocol::ring::entry::{Entry, Name, Phase};
-    use crate::protocol::ring::member::{Weight, Zone};
-    use crate::protocol::ring::replicas::Replicas;
-    use crate::protocol::time::WallTime;
 
     pub(super) fn topology() -> Topology {
         let member = |number: u64| MemberView {

@@ -11,13 +11,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_lite::future::block_on;
+use starling_gateway::Gateway;
+use starling_server::config::{HttpSettings, JoinMode, LogFormat, LogSettings, Settings};
+use starling_server::{NodeHandle, Observer, Recovery, ServerOptions};
 
 use self::loading::{Loaded, Sources};
 use self::reload::Reloader;
 use super::failure::{CommandResult, Failure};
-use crate::http::Gateway;
-use crate::server::config::{HttpSettings, JoinMode, LogFormat, LogSettings, Settings};
-use crate::server::{NodeHandle, Observer, Recovery, ServerOptions};
 
 /// Run a node
 #[derive(Debug, clap::Args)]

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::entry::Name;
-use crate::protocol::wire::client::MemberView;
+use starling_core::id::NodeId;
+use starling_core::ring::entry::Name;
+use starling_core::wire::client::MemberView;
 
 /// Node names by ID. A node whose name is unknown is shown by its ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

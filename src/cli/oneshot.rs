@@ -4,6 +4,9 @@
 use std::io::{IsTerminal, stdout};
 use std::path::Path;
 
+use starling_core::causality::ContextToken;
+use starling_core::wire::client::Written;
+
 use super::answer::{self, Answer};
 use super::connection::ConnectionArgs;
 use super::failure::{CommandResult, Failure};
@@ -11,8 +14,6 @@ use super::operation::{self, Action, Operation, Options};
 use super::output::{self, OutputOptions};
 use super::session::Session;
 use super::text;
-use crate::protocol::causality::ContextToken;
-use crate::protocol::wire::client::Written;
 
 /// Parses a context given on the command line.
 pub(crate) fn parse_context(text: &str) -> Result<ContextToken, String> {
@@ -50,8 +51,8 @@ pub(crate) fn run_all(
     let mut session = match Session::connect(connection) {
         Ok(session) => session,
         Err(Failure::Failed(message)) if shown.json => {
-            let problem = crate::protocol::wire::client::Problem::new(
-                crate::protocol::wire::client::Code::Connection,
+            let problem = starling_core::wire::client::Problem::new(
+                starling_core::wire::client::Code::Connection,
                 message.clone(),
             );
             for operation in &operations {

@@ -25,16 +25,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::Value;
+use starling_core::causality::{Condition, ContextToken};
+use starling_core::ring::entry::Name;
+use starling_core::units::{self, Bare, Kind};
+use starling_core::wire::client::Level;
+pub(crate) use starling_gateway::text::{parse_level, parse_number, parse_ttl};
 
 pub(crate) use self::quorum::QuorumArgs;
 use super::put;
 use super::text::{self, Text};
 use super::words::{self, did_you_mean};
-use crate::protocol::causality::{Condition, ContextToken};
-use crate::protocol::ring::entry::Name;
-use crate::protocol::wire::client::Level;
-pub(crate) use crate::text::{parse_level, parse_number, parse_ttl};
-use crate::units::{self, Bare, Kind};
 
 /// An operation on a key.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::{Condition, ContextToken};
+use starling_core::wire::frame::CLIENT_REQUEST_BYTES_MAX;
 
 use super::condition::ConditionArgs;
 use super::connection::ConnectionArgs;
@@ -13,9 +15,7 @@ use super::failure::CommandResult;
 use super::operation::{Action, Options, QuorumArgs, parse_ttl};
 use super::output::OutputOptions;
 use super::{oneshot, text};
-use crate::cli::failure::Failure;
-use crate::protocol::causality::{Condition, ContextToken};
-use crate::protocol::wire::frame::CLIENT_REQUEST_BYTES_MAX;
+use crate::failure::Failure;
 
 /// Store a value
 #[derive(Debug, clap::Args)]

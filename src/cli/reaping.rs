@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use serde::Serialize;
+use starling_core::id::NodeId;
+use starling_core::wire::client::{Obstacle, ReapCause, Reaping};
 
 use super::answer::ErrorJson;
 use super::node_names::NodeNames;
-use crate::protocol::id::NodeId;
-use crate::protocol::wire::client::{Obstacle, ReapCause, Reaping};
 
 /// The reason as JSON.
 #[derive(Serialize)]
@@ -89,8 +89,9 @@ fn rounded(ms: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::wire::client::{Code, Problem, ReapWait};
+
     use super::*;
-    use crate::protocol::wire::client::{Code, Problem, ReapWait};
 
     fn names() -> NodeNames {
         [(NodeId(1), "n1".to_owned()), (NodeId(4), "n4".to_owned())].into_iter().collect()

@@ -2,6 +2,11 @@
 
 use futures_lite::future::block_on;
 use serde::Serialize;
+use starling_client::Client;
+use starling_core::ring::placement::Ring;
+use starling_core::ring::slot::{SLOTS, Slot};
+use starling_core::ring::view::RingView;
+use starling_core::wire::client::Topology;
 
 use super::answer::to_line;
 use super::connection::ConnectionArgs;
@@ -11,11 +16,6 @@ use super::node_names::NodeNames;
 use super::output::{self, Columns, OutputOptions};
 use super::session::Session;
 use super::text::{self, Text};
-use crate::client::Client;
-use crate::protocol::ring::placement::Ring;
-use crate::protocol::ring::slot::{SLOTS, Slot};
-use crate::protocol::ring::view::RingView;
-use crate::protocol::wire::client::Topology;
 
 /// Show each node's share of the ring, or the replicas of a key
 #[derive(Debug, clap::Args)]
@@ -160,10 +160,11 @@ fn rounded(share: f64) -> f64 {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::id::NodeId;
+    use starling_core::ring::member::RingMember;
+    use starling_core::ring::replicas::Replicas;
+
     use super::*;
-    use crate::protocol::id::NodeId;
-    use crate::protocol::ring::member::RingMember;
-    use crate::protocol::ring::replicas::Replicas;
 
     fn ring() -> (Ring, NodeNames) {
         let members: Vec<_> = (1..=3).map(|id| RingMember::new(NodeId(id))).collect();

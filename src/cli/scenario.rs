@@ -4,14 +4,14 @@
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
+use starling_check::scenario::{Outcome, Scenario};
+use starling_lab::cluster::Lab;
+use starling_lab::scenario::run_scenario;
+use starling_sim::Recording;
 
 use super::answer::to_line;
 use super::failure::{Done, Failure};
 use super::output;
-use crate::check::scenario::{Outcome, Scenario};
-use crate::lab::cluster::Lab;
-use crate::lab::scenario::run_scenario;
-use crate::sim::{self, Recording};
 
 /// The result of a scenario as JSON.
 #[derive(Serialize)]
@@ -53,7 +53,7 @@ pub(crate) fn simulate(
 ) -> Done {
     let scenario = read(file)?;
     let recording = trace.as_ref().map(|(recording, _)| recording.clone()).unwrap_or_default();
-    let outcome = sim::run_scenario(&scenario, seed, recording, &mut |line| tell(line, json));
+    let outcome = starling_sim::run_scenario(&scenario, seed, recording, &mut |line| tell(line, json));
     match trace {
         Some((_, Some(file))) => {
             let text = outcome.timeline.join("\n") + "\n";

@@ -7,6 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future::{block_on, or};
+use starling_client::{AskError, Client, Condition, ConnectOptions, Context, ReadError};
+use starling_core::causality::ContextToken;
+use starling_core::id::NodeId;
+use starling_core::ring::entry::Name;
+use starling_core::wire::client::{Code, Outcome, Problem, Written};
 
 use super::answer::Answer;
 use super::connection::ConnectionArgs;
@@ -14,11 +19,6 @@ use super::failure::Failure;
 use super::key_list::KeyList;
 use super::node_names::{NodeNames, find_member};
 use super::operation::{Action, LAST_CONTEXT, Operation, Options};
-use crate::client::{AskError, Client, Condition, ConnectOptions, Context, ReadError};
-use crate::protocol::causality::ContextToken;
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::entry::Name;
-use crate::protocol::wire::client::{Code, Outcome, Problem, Written};
 
 /// How long an interactive operation waits when too few replicas are available, unless a deadline was given.
 /// Scripts wait until the default deadline instead, because nodes may need 2 s to reconnect after `heal`.

@@ -11,15 +11,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use starling_check::invariants::Invariant;
+use starling_core::ring::replicas::Replicas;
+use starling_core::units::{self, Bare};
+use starling_sim::campaign::Totals;
+use starling_sim::faults::{FAULT_KINDS, FaultKind};
+use starling_sim::shrink::{self, Shrunk};
+use starling_sim::{Options, Recording, Report};
+
 use super::answer::to_line;
 use super::failure::{Done, Failure};
-use crate::check::invariants::Invariant;
-use crate::protocol::ring::replicas::Replicas;
-use crate::sim::campaign::Totals;
-use crate::sim::faults::{FAULT_KINDS, FaultKind};
-use crate::sim::shrink::{self, Shrunk};
-use crate::sim::{Options, Recording, Report};
-use crate::units::{self, Bare};
 use progress::Progress;
 use summary::{Pace, ReportJson};
 use workers::CampaignEvent;
@@ -383,7 +384,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::cli::{Cli, Command};
+    use crate::{Cli, Command};
 
     #[test]
     fn reported_command_reproduces_the_run() {

@@ -7,19 +7,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
+use starling_check::invariants;
+use starling_core::units;
+use starling_lab::soak::Soak;
+use starling_lab::soak::evidence::{Evidence, FILE};
+use starling_lab::soak::fault::FaultKind;
+use starling_lab::soak::history_recorder::{Counts, HistoryRecorder};
+use starling_lab::soak::options::SoakOptions;
+use starling_lab::soak::report::SoakReport;
 
 use super::answer::to_line;
 use super::failure::{Done, Failure};
 use super::lab::{TemporaryDirectory, catch_signals};
 use super::output::{self, Columns};
-use crate::check::invariants;
-use crate::lab::soak::Soak;
-use crate::lab::soak::evidence::{Evidence, FILE};
-use crate::lab::soak::fault::FaultKind;
-use crate::lab::soak::history_recorder::{Counts, HistoryRecorder};
-use crate::lab::soak::options::SoakOptions;
-use crate::lab::soak::report::SoakReport;
-use crate::units;
 
 /// Inject faults into a real cluster under load, and check the client history
 #[derive(Debug, clap::Args)]
@@ -341,7 +341,7 @@ struct ViolationJson {
 
 impl ResultJson {
     fn of(report: &SoakReport, kept: Option<&Path>) -> ResultJson {
-        let violation = |timeline: crate::lab::soak::violation_timeline::ViolationTimeline| ViolationJson {
+        let violation = |timeline: starling_lab::soak::violation_timeline::ViolationTimeline| ViolationJson {
             invariant: timeline.violation.invariant.number(),
             name: timeline.violation.invariant.json_name(),
             key: timeline.violation.key.as_ref().map(|key| String::from_utf8_lossy(key).into_owned()),
@@ -379,7 +379,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::cli::{Cli, Command};
+    use crate::{Cli, Command};
 
     fn parse(line: &str) -> Result<SoakArgs, clap::Error> {
         Cli::try_parse_from(line.split(' ')).map(|cli| match cli.command {

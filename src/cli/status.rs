@@ -11,6 +11,10 @@ use std::time::Duration;
 
 use futures_lite::future::block_on;
 use serde::Serialize;
+use starling_client::{Client, ConnectOptions};
+use starling_core::ring::entry::Name;
+use starling_core::wire::client::{Problem, Status};
+use starling_gateway::json::StatusJson;
 
 use self::health::ClusterHealth;
 pub(crate) use self::owners::Owners;
@@ -24,10 +28,6 @@ use super::members::{CopyProgress, change_text, natural_order};
 use super::operation::parse_wait;
 use super::output::{self, Columns, coloured};
 use super::session::{Session, ask_problem};
-use crate::client::{Client, ConnectOptions};
-use crate::json::StatusJson;
-use crate::protocol::ring::entry::Name;
-use crate::protocol::wire::client::{Problem, Status};
 
 /// Show the status of every node and the health of the cluster
 #[derive(Debug, clap::Args)]
@@ -288,9 +288,10 @@ pub(crate) fn duration_text(millis: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::id::{Incarnation, NodeId};
+    use starling_core::wire::client::Code;
+
     use super::*;
-    use crate::protocol::id::{Incarnation, NodeId};
-    use crate::protocol::wire::client::Code;
 
     fn answers() -> Vec<(Name, Result<Status, Problem>)> {
         let status = Status {

@@ -3,12 +3,13 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
+use starling_gateway::tokens::{self, Tokens};
+use starling_transport::{Identity, Role};
+
 use super::cert::parse_role;
 use super::failure::{CommandResult, Failure};
 use super::files;
 use super::output::{self, Columns};
-use crate::http::tokens::{self, Tokens};
-use crate::transport::{Identity, Role};
 
 /// Issue and revoke bearer tokens for HTTP clients
 #[derive(Debug, clap::Args)]

@@ -4,15 +4,15 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use futures_lite::future::block_on;
+use starling_client::{Cursor, ReadError, Reading, WatchEvent};
+use starling_gateway::json::{EventJson, to_line};
+use starling_gateway::text;
 
 use super::connection::ConnectionArgs;
 use super::failure::{CommandResult, Failure};
 use super::files;
 use super::output::{self, OutputOptions};
 use super::session::Session;
-use crate::client::{Cursor, ReadError, Reading, WatchEvent};
-use crate::json::{EventJson, to_line};
-use crate::text;
 
 /// Watch keys for changes
 #[derive(Debug, clap::Args)]

@@ -143,7 +143,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(crate::protocol::rng::seeded_cases(256))]
+        #![proptest_config(starling_core::rng::seeded_cases(256))]
 
         #[test]
         fn words_are_split_as_in_a_shell(line in "[a-c #\"'\\\\\n]{0,12}") {

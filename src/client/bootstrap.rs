@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use async_io::Timer;
 use async_std::channel::{self, Sender};
 use bytes::Bytes;
+use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, Request, Topology};
+use starling_transport::{Endpoint, Link, Protocol};
 
 use super::clock;
 use super::error::{ConnectError, SeedError};
-use crate::protocol::wire::client::{Answer, AnswerFrame, ClientFrame, Request, Topology};
-use crate::transport::{Endpoint, Link, Protocol};
 
 /// The delay before the next seed is tried (as in RFC 8305, *Happy Eyeballs*). Long enough that we do not
 /// contact every seed each time, short enough that a dead seed costs little.

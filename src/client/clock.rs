@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use crate::protocol::time::WallTime;
+use starling_core::time::WallTime;
 
 /// Reads the local monotonic clock. The client never reads the local wall clock, which may be wrong.
 #[expect(clippy::disallowed_methods, reason = "the only place where the client reads a clock")]

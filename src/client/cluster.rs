@@ -13,6 +13,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use event_listener::{Event, EventListener};
+use starling_core::id::NodeId;
+use starling_core::rng::Rng;
+use starling_core::wire::client::{Code, Problem};
+use starling_transport::stagger::{NEXT_ADDRESS_AFTER, first_success};
+use starling_transport::{BindError, Endpoint, EndpointOptions, Identity, Link, Protocol};
 
 use super::bootstrap::{self, ContactedNode};
 use super::clock;
@@ -22,11 +27,6 @@ use super::latency::ReadLatencies;
 use super::options::ConnectOptions;
 use super::routing::{Candidate, Candidates, Reachability, Refusals};
 use super::throttle::Throttle;
-use crate::protocol::id::NodeId;
-use crate::protocol::rng::Rng;
-use crate::protocol::wire::client::{Code, Problem};
-use crate::transport::stagger::{NEXT_ADDRESS_AFTER, first_success};
-use crate::transport::{BindError, Endpoint, EndpointOptions, Identity, Link, Protocol};
 
 /// A node whose dial has taken longer than this counts as [`Reachability::Doubtful`].
 const DIAL_DOUBTFUL_AFTER: Duration = Duration::from_millis(100);

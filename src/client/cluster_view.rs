@@ -4,15 +4,16 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use starling_core::id::NodeId;
+use starling_core::ring::Ring;
+use starling_core::ring::entry::{Name, Stage};
+use starling_core::ring::member::RingMember;
+use starling_core::ring::replicas::Replicas;
+use starling_core::ring::slot::Slot;
+use starling_core::time::WallTime;
+use starling_core::wire::client::{Health, MemberView, Topology};
+
 use super::clock::NodeTime;
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::Ring;
-use crate::protocol::ring::entry::{Name, Stage};
-use crate::protocol::ring::member::RingMember;
-use crate::protocol::ring::replicas::Replicas;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::time::WallTime;
-use crate::protocol::wire::client::{Health, MemberView, Topology};
 
 /// A topology response and the ring computed from it. Immutable: each refresh creates a new view.
 #[derive(Debug)]
@@ -121,6 +122,6 @@ fn shared_ring(members: &[RingMember], replicas: Replicas) -> Arc<Ring> {
     ring
 }
 
-fn ring_member(entry: &crate::protocol::ring::entry::Entry) -> RingMember {
+fn ring_member(entry: &starling_core::ring::entry::Entry) -> RingMember {
     RingMember { node: entry.id, place: entry.place, zone: entry.zone.clone(), weight: entry.weight }
 }

@@ -5,12 +5,12 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::Condition;
+use starling_core::wire::client::{ReadAnswer, Written};
 
 use super::error::WriteError;
 use super::put::Put;
 use super::receipt::Receipt;
-use crate::protocol::causality::Condition;
-use crate::protocol::wire::client::{ReadAnswer, Written};
 
 /// A put or delete guarded by a [`Condition`]. Set any options, then await it.
 ///

@@ -7,15 +7,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use starling_core::codec;
+use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, Code, Problem, Request};
+use starling_core::wire::client_frame::unsupported;
+use starling_core::wire::envelope::ProtocolVersion;
+use starling_core::wire::frame::CLIENT_REQUEST_BYTES_MAX;
+use starling_transport::link::{CloseCode, Link, LinkError, LinkReceiver, LinkSender, PushError};
 
 use super::clock;
 use super::replies::{AttemptReply, Reply, ReplySender};
-use crate::protocol::codec;
-use crate::protocol::wire::client::{Answer, AnswerFrame, ClientFrame, Code, Problem, Request};
-use crate::protocol::wire::client_frame::unsupported;
-use crate::protocol::wire::envelope::ProtocolVersion;
-use crate::protocol::wire::frame::CLIENT_REQUEST_BYTES_MAX;
-use crate::transport::link::{CloseCode, Link, LinkError, LinkReceiver, LinkSender, PushError};
 
 /// An upper bound on the size of a request, excluding its key, value and context.
 const REQUEST_OVERHEAD_BYTES: usize = 256;

@@ -4,10 +4,9 @@ use std::fmt;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use starling_core::causality::ContextToken;
+use starling_core::codec;
 use thiserror::Error;
-
-use crate::protocol::causality::ContextToken;
-use crate::protocol::codec;
 
 /// The causal context of one key: the set of writes that a client has seen (Version Vector). A write that
 /// carries a context replaces exactly those writes.

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::wire::client::{Code, Level, Problem};
 use thiserror::Error;
 
 use super::error::WriteError;
 use super::list::KeyPage;
 use super::{Client, bytes_of};
-use crate::protocol::wire::client::{Code, Level, Problem};
 
 /// Keys per listing request.
 const PAGE_KEYS: u64 = 1_000;

@@ -1,4 +1,4 @@
-//! The client side of a [direct read](crate::protocol::replication::direct_read): sends the requests and
+//! The client side of a [direct read](starling_protocol::replication::direct_read): sends the requests and
 //! collects the responses.
 
 use std::sync::Arc;
@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+use starling_core::id::NodeId;
+use starling_core::ring::entry::Name;
+use starling_core::wire::client::{DirectRead, Level, ReadAnswer, Request};
+use starling_core::wire::direct_read::agreed;
 
 use super::cluster::Cluster;
 use super::connection::Attempt;
 use super::replies::{Reply, ReplyReceiver};
 use super::routing::{self, Preference, Reachability};
 use super::{Client, clock};
-use crate::protocol::id::NodeId;
-use crate::protocol::replication::direct_read::agreed;
-use crate::protocol::ring::entry::Name;
-use crate::protocol::wire::client::{DirectRead, Level, ReadAnswer, Request};
 
 /// The replicas that a direct read queries. The first returns the values; the others return only a hash.
 pub(super) type Owners = SmallVec<[NodeId; 3]>;
@@ -109,13 +109,8 @@ impl DirectRequests {
 impl Client {
     /// Performs one direct read from the named nodes, whether or not they are replicas of the key. Returns
     /// `None` unless they agree.
-    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only lab scenarios choose the nodes"))]
-    pub(crate) async fn get_from(
-        &self,
-        key: &Bytes,
-        names: &[String],
-        deadline: Duration,
-    ) -> Option<ReadAnswer> {
+    #[doc(hidden)]
+    pub async fn get_from(&self, key: &Bytes, names: &[String], deadline: Duration) -> Option<ReadAnswer> {
         let mut nodes = Owners::new();
         for name in names {
             nodes.push(self.node(&Name::new(name.clone()).ok()?).await?);

@@ -3,16 +3,16 @@
 use std::fmt;
 use std::net::SocketAddr;
 
+use starling_core::causality::Dot;
+use starling_core::id::NodeId;
+use starling_core::ring::entry::Name;
+use starling_core::wire::client::Problem;
+use starling_transport::BindError;
 use thiserror::Error;
 
 use super::operation::Failure;
 use super::outcome::OperationOutcome;
 use super::receipt::Receipt;
-use crate::protocol::causality::Dot;
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::entry::Name;
-use crate::protocol::wire::client::Problem;
-use crate::transport::BindError;
 
 /// The client could not connect. Nothing was changed.
 #[derive(Debug, Error)]

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_lite::future;
+use starling_core::id::NodeId;
+use starling_core::wire::client::{Answer, Code, Level, Problem, Read, ReadAnswer, Request};
 
 use super::clock;
 use super::cluster::Cluster;
@@ -17,8 +19,6 @@ use super::options::{CommonOptions, ReadOptions};
 use super::outcome::AttemptOutcome;
 use super::reading::Reading;
 use super::throttle::Throttle;
-use crate::protocol::id::NodeId;
-use crate::protocol::wire::client::{Answer, Code, Level, Problem, Read, ReadAnswer, Request};
 
 /// A read request. Set any options, then await it. Created by [`Client::get`](super::Client::get).
 #[derive(Clone)]

@@ -8,13 +8,14 @@ impl Reading {
     ///
     /// Leases written by 0.2.0 clients have no other marker. Ordinary data of the same shape matches too,
     /// which is the safer mistake: releasing a lease would let two holders run.
-    pub(crate) fn may_be_held_lease(&self) -> bool {
+    #[doc(hidden)]
+    pub fn may_be_held_lease(&self) -> bool {
         self.expires().is_some() && matches!(self.values(), [value] if before_nonce(value).is_some())
     }
 }
 
 /// The part of a lease's value before its nonce of 16 hex digits.
-pub(crate) fn before_nonce(value: &[u8]) -> Option<&[u8]> {
+pub fn before_nonce(value: &[u8]) -> Option<&[u8]> {
     let (rest, [b' ', nonce @ ..]) = value.split_last_chunk::<17>()? else { return None };
     nonce.iter().all(u8::is_ascii_hexdigit).then_some(rest)
 }

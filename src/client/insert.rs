@@ -1,10 +1,14 @@
-//! [Bulk inserts](crate::protocol::wire::insert), which `starling import` uses for new keys.
+//! [Bulk inserts](starling_core::wire::insert), which `starling import` uses for new keys.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_io::Timer;
 use bytes::Bytes;
+use starling_core::causality::OperationId;
+use starling_core::id::NodeId;
+use starling_core::wire::client::{Answer, Code, Level, Request};
+use starling_core::wire::insert::{Insert, Insertion};
 
 use super::cluster::Cluster;
 use super::operation::{self, Interpretation, Operation, Target};
@@ -12,10 +16,6 @@ use super::options::CommonOptions;
 use super::outcome::{AttemptOutcome, OperationOutcome};
 use super::routing::{self, Preference};
 use super::{Client, batch, clock, retry};
-use crate::protocol::causality::OperationId;
-use crate::protocol::id::NodeId;
-use crate::protocol::wire::client::{Answer, Code, Level, Request};
-use crate::protocol::wire::insert::{Insert, Insertion};
 
 /// Shorter than the usual deadline, since a timeout only means falling back to individual puts.
 const DEADLINE: Duration = Duration::from_secs(2);
@@ -26,7 +26,8 @@ impl Client {
     ///
     /// Returns one outcome per entry, in order, and the operation id with which a put can
     /// [retry](super::Put::repeating) an entry.
-    pub(crate) async fn insert(&self, entries: &[(Bytes, Bytes)], w: Level) -> (Vec<Insertion>, OperationId) {
+    #[doc(hidden)]
+    pub async fn insert(&self, entries: &[(Bytes, Bytes)], w: Level) -> (Vec<Insertion>, OperationId) {
         let nonce = self.cluster.with_rng(|rng| rng.bits());
         let operation = OperationId { started: self.cluster.view().time_at(clock::now()), nonce };
         let groups = group_by_owner(&self.cluster, entries);

@@ -3,6 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_core::id::NodeId;
+use starling_core::ring::entry::Name;
+use starling_core::wire::client::{
+    AdminAnswer, AdminRequest, Answer, ChangePage, Explanation, LocalRecord, NodeSettings, PollChanges,
+    ReadLocal, Request, RingAnswer, RingRequest, Status, Topology,
+};
+
 use super::cluster::Cluster;
 use super::error::{AdminError, AskError, ReadError};
 use super::operation::{self, Interpretation, Operation, Target};
@@ -10,12 +17,6 @@ use super::options::CommonOptions;
 use super::outcome::AttemptOutcome;
 use super::topology_refresh::{GetTopology, refresh};
 use super::{Client, bytes_of};
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::entry::Name;
-use crate::protocol::wire::client::{
-    AdminAnswer, AdminRequest, Answer, ChangePage, Explanation, LocalRecord, NodeSettings, PollChanges,
-    ReadLocal, Request, RingAnswer, RingRequest, Status, Topology,
-};
 
 impl Client {
     /// Reports which replica holds which sibling of a key, and what is blocking garbage collection of its
@@ -63,12 +64,8 @@ impl Client {
 
     /// Fetches the versioned ring from the named node, or from any node. If that node leads ring changes, it
     /// also starts the change that `request` asks for.
-    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only the CLI changes the ring"))]
-    pub(crate) async fn ring(
-        &self,
-        node: Option<&Name>,
-        request: RingRequest,
-    ) -> Result<RingAnswer, AskError> {
+    #[doc(hidden)]
+    pub async fn ring(&self, node: Option<&Name>, request: RingRequest) -> Result<RingAnswer, AskError> {
         let extract = |answer| match answer {
             Answer::Ring(ring) => Some(ring),
             _ => None,
@@ -83,8 +80,8 @@ impl Client {
     }
 
     /// Fetches the named node's local record of a key, without consulting other replicas. Does not retry.
-    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only used by the lab"))]
-    pub(crate) async fn local_record(&self, node: &Name, key: &[u8]) -> Result<LocalRecord, AskError> {
+    #[doc(hidden)]
+    pub async fn local_record(&self, node: &Name, key: &[u8]) -> Result<LocalRecord, AskError> {
         let target = Target::Node(self.node(node).await.ok_or_else(|| AskError::NoSuchNode(node.clone()))?);
         let extract = |answer| match answer {
             Answer::LocalRecord(local) => Some(local),
@@ -101,7 +98,8 @@ impl Client {
     }
 
     /// Polls once for a watch. Returns the page and the node that sent it.
-    pub(crate) async fn poll_changes(&self, ask: PollChanges) -> Result<(ChangePage, NodeId), ReadError> {
+    #[doc(hidden)]
+    pub async fn poll_changes(&self, ask: PollChanges) -> Result<(ChangePage, NodeId), ReadError> {
         let extract = |answer| match answer {
             Answer::Changes(page) => Some(page),
             _ => None,
@@ -123,8 +121,8 @@ impl Client {
     }
 
     /// Fetches the named node's settings.
-    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only used by the CLI"))]
-    pub(crate) async fn settings(&self, node: &Name) -> Result<NodeSettings, AskError> {
+    #[doc(hidden)]
+    pub async fn settings(&self, node: &Name) -> Result<NodeSettings, AskError> {
         let target = Target::Node(self.node(node).await.ok_or_else(|| AskError::NoSuchNode(node.clone()))?);
         let extract = |answer| match answer {
             Answer::Settings(settings) => Some(settings),

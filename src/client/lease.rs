@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use starling_core::causality::Condition;
+use starling_core::wire::client::{Code, Problem};
 
 use super::clock;
 use super::conditional_put::{Decided, Found};
 use super::error::WriteError;
 use super::{Client, bytes_of};
-use crate::protocol::causality::Condition;
-use crate::protocol::wire::client::{Code, Problem};
 
 /// How much earlier than everyone else the holder considers its lease expired. Node clocks may differ by half
 /// a second.
@@ -101,7 +101,8 @@ pub(super) async fn acquire(
 
 impl Lease {
     /// Follows the holder in the stored value, so that backups can tell leases from data.
-    pub(crate) const MARKER: &str = " (starling-lease)";
+    #[doc(hidden)]
+    pub const MARKER: &str = " (starling-lease)";
 
     /// Returns the fencing token, which is higher than that of any earlier lease with this name. A resource
     /// that remembers the highest token it has seen can reject a holder that has not yet noticed that its

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::wire::client::{Answer, ListKeys, ListedKeys, Request};
+use starling_core::wire::keys::{KEYS_MAX, KeyRange};
 
 use super::cluster::Cluster;
 use super::error::ReadError;
@@ -15,9 +17,6 @@ use super::operation::{self, Interpretation, Operation, Target};
 use super::options::CommonOptions;
 use super::outcome::AttemptOutcome;
 use super::{batch, clock};
-use crate::protocol::storage::op::KeyRange;
-use crate::protocol::wire::client::{Answer, ListKeys, ListedKeys, Request};
-use crate::protocol::wire::keys::KEYS_MAX;
 
 /// The page size unless [`List::limit`] overrides it.
 const LIMIT_DEFAULT: usize = 1_000;

@@ -19,6 +19,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
+use starling_core::id::NodeId;
+use starling_core::wire::client::{Answer, Code, Problem, Request};
 
 use super::clock;
 use super::cluster::Cluster;
@@ -29,8 +31,6 @@ use super::replies::{AttemptReply, Reply, ReplyReceiver};
 use super::retry;
 use super::routing::{self, Candidate, Candidates, Preference, Reachability};
 use super::throttle::{Permit, Throttle};
-use crate::protocol::id::NodeId;
-use crate::protocol::wire::client::{Answer, Code, Problem, Request};
 
 /// A kind of operation: the requests it sends and how it interprets their responses.
 pub(super) trait Operation {

@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::protocol::ring::entry::Name;
-use crate::protocol::wire::client::Level;
-use crate::transport::certificate::Credentials;
+use starling_core::ring::entry::Name;
+use starling_core::wire::client::Level;
+use starling_transport::certificate::Credentials;
 
 /// Options for [`Client::connect`](super::Client::connect).
 #[derive(Clone, Debug)]

@@ -7,6 +7,10 @@ use std::time::{Duration, SystemTime};
 
 use async_io::Timer;
 use bytes::Bytes;
+use starling_core::causality::{Condition, ContextToken, Dot, OPERATION_LIFETIME, OperationId};
+use starling_core::id::NodeId;
+use starling_core::time::WallTime;
+use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Request, Write, Written};
 
 use super::clock;
 use super::cluster::Cluster;
@@ -17,10 +21,6 @@ use super::options::WriteOptions;
 use super::outcome::{AttemptOutcome, OperationOutcome};
 use super::receipt::Receipt;
 use super::throttle::Throttle;
-use crate::protocol::causality::{Condition, ContextToken, Dot, OPERATION_LIFETIME, OperationId};
-use crate::protocol::id::NodeId;
-use crate::protocol::time::WallTime;
-use crate::protocol::wire::client::{Answer, Code, Level, Outcome, Problem, Request, Write, Written};
 
 /// The delay before a write that was rejected as expired is retried as a new operation.
 const BEGIN_ANEW_AFTER: Duration = Duration::from_millis(50);
@@ -107,8 +107,8 @@ impl Put {
 
     /// Turns the write into a retry of a bulk insert of the same value. If the insert was applied, the
     /// context has no effect.
-    #[cfg(feature = "cli")]
-    pub(crate) fn repeating(self, operation: OperationId) -> Put {
+    #[doc(hidden)]
+    pub fn repeating(self, operation: OperationId) -> Put {
         Put { repeats: Some(operation), ..self }
     }
 
@@ -229,7 +229,8 @@ impl Put {
     }
 
     /// Runs a conditional write, or a plain write whose key may turn out to be a register.
-    pub(crate) async fn decide(self) -> Result<Decided, WriteError> {
+    #[doc(hidden)]
+    pub async fn decide(self) -> Result<Decided, WriteError> {
         match self.run_attempts().await {
             Ok((key, mut success)) => Ok(match success.value.found.take() {
                 Some(found) => Decided::NotDone((*found).into()),

@@ -4,13 +4,13 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use starling_core::causality::{ContextToken, Sibling};
+use starling_core::id::NodeId;
+use starling_core::time::WallTime;
+use starling_core::wire::client::{self, Problem};
 use thiserror::Error;
 
 use super::context::Context;
-use crate::protocol::causality::{ContextToken, Sibling};
-use crate::protocol::id::NodeId;
-use crate::protocol::time::WallTime;
-use crate::protocol::wire::client::{self, Problem};
 
 /// The result of a read: the key's current values, and the context that a write needs to replace them.
 ///
@@ -137,8 +137,8 @@ impl Reading {
     }
 
     /// The expiry time of each value.
-    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only backups need it"))]
-    pub(crate) fn expiries(&self) -> impl Iterator<Item = Option<WallTime>> {
+    #[doc(hidden)]
+    pub fn expiries(&self) -> impl Iterator<Item = Option<WallTime>> {
         let others =
             (1..self.values.len()).map(|number| self.others_expire.get(number - 1).copied().flatten());
         others.chain([self.expires]).take(self.values.len())
@@ -194,10 +194,11 @@ impl From<Reading> for ReadAnswer {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::causality::Dot;
+    use starling_core::id::Actor;
+    use starling_core::time::Timestamp;
+
     use super::*;
-    use crate::protocol::causality::Dot;
-    use crate::protocol::id::Actor;
-    use crate::protocol::time::Timestamp;
 
     fn sibling(actor: u64, at: u64, value: Option<&'static str>) -> Sibling {
         Sibling { dot: Dot { actor: Actor(actor), at: Timestamp(at) }, value: value.map(Bytes::from) }

@@ -1,11 +1,11 @@
 //! The result of a committed write.
 
 use bytes::Bytes;
+use starling_core::causality::Dot;
+use starling_core::id::NodeId;
+use starling_core::wire::client::Written;
 
 use super::context::Context;
-use crate::protocol::causality::Dot;
-use crate::protocol::id::NodeId;
-use crate::protocol::wire::client::Written;
 
 /// The result of a committed write: one that is on disk on as many nodes as its consistency level requires.
 #[derive(Clone, Debug, PartialEq, Eq)]

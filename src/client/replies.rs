@@ -18,10 +18,10 @@ use std::task::{Poll, Waker};
 use std::time::Instant;
 
 use smallvec::SmallVec;
+use starling_core::wire::client::{Answer, Problem};
 
 use super::connection::Connection;
 use super::shared_timer;
-use crate::protocol::wire::client::{Answer, Problem};
 
 /// How an attempt ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -210,10 +210,10 @@ mod tests {
     use std::time::Duration;
 
     use async_std::task;
+    use starling_core::wire::client::Code;
 
     use super::super::clock;
     use super::*;
-    use crate::protocol::wire::client::Code;
 
     fn reply_to(attempt: u32) -> AttemptReply {
         let reply = Reply::NotSent(Problem::new(Code::Connection, "nobody there"));

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::protocol::rng::Rng;
-use crate::protocol::wire::client::Code;
+use starling_core::rng::Rng;
+use starling_core::wire::client::Code;
 
 /// The longest wait before the first retry.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);

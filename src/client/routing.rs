@@ -3,9 +3,8 @@
 use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
-
-use crate::protocol::id::NodeId;
-use crate::protocol::rng::Rng;
+use starling_core::id::NodeId;
+use starling_core::rng::Rng;
 
 /// How well this client can reach a node, best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -39,7 +39,7 @@ pub(super) async fn pause(span: Duration) {
 }
 
 /// Sleeps until `moment`. All tasks that wait for the same instant share one timer.
-pub(crate) async fn at(moment: Instant) {
+pub async fn at(moment: Instant) {
     if let Some(listener) = listen(moment) {
         listener.await;
     }

@@ -4,6 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use async_io::Timer;
+use starling_core::wire::client::{Answer, Problem, Request, Topology};
 
 use super::clock;
 use super::cluster::Cluster;
@@ -11,7 +12,6 @@ use super::cluster_view::ClusterView;
 use super::operation::{self, Interpretation, Operation, Target};
 use super::options::CommonOptions;
 use super::outcome::AttemptOutcome;
-use crate::protocol::wire::client::{Answer, Problem, Request, Topology};
 
 /// The minimum interval between refreshes, however many are requested.
 const REFRESH_PAUSE: Duration = Duration::from_millis(100);

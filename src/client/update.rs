@@ -11,6 +11,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use starling_core::wire::client::{Code, Problem};
 
 use super::clock;
 use super::cluster::Cluster;
@@ -21,7 +22,6 @@ use super::options::{ReadOptions, WriteOptions};
 use super::put::Put;
 use super::reading::Reading;
 use super::receipt::Receipt;
-use crate::protocol::wire::client::{Code, Problem};
 
 /// The maximum number of writes in one update. Any siblings that remain are left for the next update to
 /// merge.

@@ -12,14 +12,14 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use futures_lite::stream::{self, Stream, StreamExt};
+use starling_core::watch::WatchState;
+use starling_core::wire::changes::Checkpoint;
+use starling_core::wire::client::{Level, ListKeys, ReadAnswer};
 use thiserror::Error;
 
 use super::error::ReadError;
 use super::reading::Reading;
 use super::{Client, clock};
-use crate::protocol::replication::watch::WatchState;
-use crate::protocol::wire::changes::Checkpoint;
-use crate::protocol::wire::client::{Level, ListKeys, ReadAnswer};
 
 /// The delay between polls: the minimum, used after a change, and the maximum, reached when idle.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(200));

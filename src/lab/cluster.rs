@@ -13,14 +13,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
+use starling_check::scenario::link_faults::LinkFaults;
+use starling_client::{Client, ConnectOptions};
+use starling_core::ring::entry::Name;
+use starling_core::wire::client::{Health, RingRequest, Status, Topology};
 
 use super::process::{NodeProcess, STOP_DEADLINE, State};
 use super::record::{LabError, LabLock, LabRecord, free_addresses, is_free};
 use super::supervisor::Supervisor;
-use crate::check::scenario::link_faults::LinkFaults;
-use crate::client::{Client, ConnectOptions};
-use crate::protocol::ring::entry::Name;
-use crate::protocol::wire::client::{Health, RingRequest, Status, Topology};
 
 /// How long a node may take to respond after it is started.
 const START_DEADLINE: Duration = Duration::from_secs(60);

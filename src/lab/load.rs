@@ -11,9 +11,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
+use starling_check::snapshot::Traffic;
+use starling_client::Client;
 
-use crate::check::snapshot::Traffic;
-use crate::client::Client;
 use checker::WriteChecker;
 pub use checker::WriteCounts;
 

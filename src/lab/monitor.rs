@@ -6,17 +6,17 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_lite::future::zip;
+use starling_check::snapshot::{
+    self, ActorNames, FaultyLink, Held, KeySnapshot, NodeSnapshot, Placement, ProcessState, Rings, Snapshot,
+};
+use starling_client::{Client, ConnectOptions};
+use starling_core::codec;
+use starling_core::ring::entry::Name;
+use starling_core::ring::version::VersionedRing;
+use starling_core::wire::client::{LocalRecord, RingRequest, Status, Topology};
 
 use super::cluster::layout::SharedLayout;
 use super::process::State;
-use crate::check::snapshot::{
-    self, ActorNames, FaultyLink, Held, KeySnapshot, NodeSnapshot, Placement, ProcessState, Rings, Snapshot,
-};
-use crate::client::{Client, ConnectOptions};
-use crate::protocol::codec;
-use crate::protocol::ring::entry::Name;
-use crate::protocol::ring::version::VersionedRing;
-use crate::protocol::wire::client::{LocalRecord, RingRequest, Status, Topology};
 
 /// A node that takes longer than this is shown as unresponsive.
 const ANSWER_DEADLINE: Duration = Duration::from_millis(1_500);

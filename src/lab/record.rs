@@ -6,11 +6,10 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use starling_transport::authority::{Authority, AuthorityError, CONFIG_DIR_VARIABLE, development_directory};
+use starling_transport::certificate::{Credentials, CredentialsError};
+use starling_transport::identity::Role;
 use thiserror::Error;
-
-use crate::transport::authority::{Authority, AuthorityError, CONFIG_DIR_VARIABLE, development_directory};
-use crate::transport::certificate::{Credentials, CredentialsError};
-use crate::transport::identity::Role;
 
 const FILE: &str = "lab.json";
 const LOCK: &str = "lab.lock";

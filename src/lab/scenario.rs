@@ -5,20 +5,18 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
+use starling_check::scenario::command::{Command, WAIT_DEFAULT};
+use starling_check::scenario::script::SimFault;
+use starling_check::scenario::target::{
+    ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetOperation, TargetRequest, direct_answer,
+};
+use starling_check::scenario::{Outcome, Scenario, run_on};
+use starling_client::{AskError, Bytes, Client, Condition, Context, ReadError, WriteError};
+use starling_core::id::NodeId;
+use starling_core::wire::client::{Answer, Code, Inserted, ListedKeys, Outcome as Verdict, Problem, Written};
 
 use super::cluster::Lab;
 use super::process::State;
-use crate::check::scenario::command::{Command, WAIT_DEFAULT};
-use crate::check::scenario::script::SimFault;
-use crate::check::scenario::target::{
-    ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetOperation, TargetRequest, direct_answer,
-};
-use crate::check::scenario::{Outcome, Scenario, run_on};
-use crate::client::{AskError, Bytes, Client, Condition, Context, ReadError, WriteError};
-use crate::protocol::id::NodeId;
-use crate::protocol::wire::client::{
-    Answer, Code, Inserted, ListedKeys, Outcome as Verdict, Problem, Written,
-};
 
 /// Runs a scenario on a freshly started lab.
 ///

@@ -7,17 +7,18 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use starling_core::causality::{Dot, Record, RecordHash};
+use starling_core::id::{Actor, Lsn, NodeId, ReapEpoch, RequestId, SessionId};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::view::SlotDigest;
+use starling_core::time::Timestamp;
+use starling_core::wire::digest_read::FetchUnlessEqual;
+use starling_core::wire::insert::InsertReply;
+use starling_core::wire::keys::KeyPage;
+use starling_core::wire::ring::OfferAnswer;
 
-use crate::protocol::causality::{Dot, Record, RecordHash};
-use crate::protocol::id::{Actor, NodeId, ReapEpoch, RequestId, SessionId};
-use crate::protocol::output::Output;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::view::SlotDigest;
-use crate::protocol::storage::op::{DiskRequest, HashedRecord, KeyPage, Lsn, Ticket};
-use crate::protocol::time::Timestamp;
-use crate::protocol::wire::digest_read::FetchUnlessEqual;
-use crate::protocol::wire::insert::InsertReply;
-use crate::protocol::wire::ring::OfferAnswer;
+use crate::output::Output;
+use crate::storage::op::{DiskRequest, HashedRecord, Ticket};
 
 /// Why a disk request was made. Determines which handler receives the reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,7 +74,7 @@ pub enum DiskPurpose {
     /// A record of a bulk insert that another node coordinates.
     Insert {
         /// Identifies the [pending
-        /// acknowledgement](crate::protocol::replication::insert::replica::PendingAcks).
+        /// acknowledgement](crate::replication::insert::replica::PendingAcks).
         number: u64,
         /// The record's index in its message.
         place: usize,
@@ -105,13 +106,13 @@ pub enum DiskPurpose {
     /// A request from the consensus on ring versions, with the caller's token.
     Ring(u64),
     /// Persists which newly acquired slots have been synchronised. The number comes from
-    /// [`Synchronisation::finish`](crate::protocol::ring_change::Synchronisation::finish).
+    /// [`Synchronisation::finish`](crate::ring_change::Synchronisation::finish).
     Synchronised(u64),
-    /// Persists the [slot table](crate::protocol::slots::table::SlotTable).
+    /// Persists the [slot table](crate::slots::table::SlotTable).
     SlotTable,
     /// Drops the corrupt records of a slot, so that the slot can be rebuilt.
     Mend(Slot),
-    /// Adds a node to a slot's durable [hint-holder list](crate::protocol::hints::holders::HintHolders). The
+    /// Adds a node to a slot's durable [hint-holder list](crate::hints::holders::HintHolders). The
     /// operation sends the hint once the entry is durable.
     Register(Slot, NodeId, RequestId),
     /// Any other update of the hint-holder list, such as removing holders or adding suspects after a disk
@@ -127,7 +128,7 @@ pub enum DiskPurpose {
         target: NodeId,
         /// The key.
         key: Bytes,
-        /// The bytes that the [hint store](crate::protocol::hints::store::HintStore) has reserved for the hint.
+        /// The bytes that the [hint store](crate::hints::store::HintStore) has reserved for the hint.
         bytes: u64,
     },
     /// Persists a hint's GC epoch. Nothing waits for it, because the hint itself follows it in the log.
@@ -163,7 +164,7 @@ pub struct EqualReply {
     pub committed: ReapEpoch,
 }
 
-/// A [direct read](crate::protocol::replication::direct_read) in progress.
+/// A [direct read](crate::replication::direct_read) in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PendingDirectRead {
     /// The client's connection.

@@ -2,14 +2,15 @@
 
 use std::net::SocketAddr;
 
-use crate::protocol::config::NodeConfig;
-use crate::protocol::id::{NodeId, SessionId};
-use crate::protocol::ring::version::VersionedRing;
-use crate::protocol::storage::op::DiskReply;
-use crate::protocol::wire::client::Request;
-use crate::protocol::wire::peer::PeerMessage;
+use starling_core::config::NodeConfig;
+use starling_core::id::{NodeId, SessionId};
+use starling_core::ring::version::VersionedRing;
+use starling_core::wire::client::Request;
+use starling_core::wire::peer::PeerMessage;
 
-/// An event for a [`Node`](crate::protocol::node::Node) to handle. Inputs are handled one at a time, and the
+use crate::storage::op::DiskReply;
+
+/// An event for a [`Node`](crate::node::Node) to handle. Inputs are handled one at a time, and the
 /// node's state changes in that order (Singular Update Queue).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {

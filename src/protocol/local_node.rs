@@ -2,23 +2,23 @@
 //! disk and outputs.
 
 use bytes::Bytes;
+use starling_core::causality::{Change, Record, RecordAge};
+use starling_core::id::{Actor, NodeId, ReapEpoch, RequestId};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::slot_set::SlotSet;
+use starling_core::ring::view::{RingView, SlotView};
+use starling_core::time::{Now, WallTime};
+use starling_core::wire::boot::LogProgress;
+use starling_core::wire::peer::PeerMessage;
 
-use crate::protocol::causality::{Change, Record, RecordAge};
-use crate::protocol::disk_tracker::{DiskPurpose, DiskTracker, Reply};
-use crate::protocol::id::{Actor, NodeId, ReapEpoch, RequestId};
-use crate::protocol::output::{Destination, Output};
-use crate::protocol::peers::Peers;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::slot_set::SlotSet;
-use crate::protocol::ring::view::{RingView, SlotView};
-use crate::protocol::slots::reap::ReapTable;
-use crate::protocol::slots::table::{SlotStatus, SlotTable};
-use crate::protocol::storage::op::DiskRequest;
-use crate::protocol::time::{Now, WallTime};
-use crate::protocol::wire::boot::LogProgress;
-use crate::protocol::wire::peer::PeerMessage;
+use crate::disk_tracker::{DiskPurpose, DiskTracker, Reply};
+use crate::output::{Destination, Output};
+use crate::peers::Peers;
+use crate::slots::reap::ReapTable;
+use crate::slots::table::{SlotStatus, SlotTable};
+use crate::storage::op::DiskRequest;
 
 /// The number of disk requests and sync waiters allowed for each client request that may be in flight. With
 /// three replicas, a node works for its own clients and for those of two other coordinators.
@@ -29,7 +29,7 @@ const DISK_WAITERS_PER_REQUEST: usize = 4;
 pub struct RecordAtEpoch {
     /// The record.
     pub record: Record,
-    /// The reading node's [`ReapState::raised`](crate::protocol::slots::reap::ReapState::raised) at the time
+    /// The reading node's [`ReapState::raised`](starling_core::wire::reap::ReapState::raised) at the time
     /// of the read.
     pub epoch: ReapEpoch,
 }
@@ -48,7 +48,7 @@ pub struct LocalSlots<'a> {
 }
 
 impl<'a> LocalSlots<'a> {
-    /// The replicas of a key's slot, and the [`SlotDigest`](crate::protocol::ring::view::SlotDigest) that two
+    /// The replicas of a key's slot, and the [`SlotDigest`](starling_core::ring::view::SlotDigest) that two
     /// nodes compare to check that they agree on them.
     #[must_use]
     pub fn of_key(&self, key: &[u8]) -> SlotView<'a> {
@@ -65,7 +65,7 @@ impl<'a> LocalSlots<'a> {
     /// quorums. It is not readable while it may be missing records that this node has acknowledged.
     #[must_use]
     pub fn votes_for(&self, key: &[u8]) -> bool {
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         if planted::is(Planted::VotelessAnswers) {
             return true;
         }

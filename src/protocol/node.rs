@@ -7,10 +7,10 @@
 //! | --- | --- |
 //! | `requests` | peer messages and client requests |
 //! | `disk` | disk replies and log syncs |
-//! | `membership` | effects of [membership](crate::protocol::membership), and new rings |
-//! | `exchanges`, `reaping`, `hints` | [anti-entropy](crate::protocol::antientropy), [tombstone GC](crate::protocol::reaper), hinted handoff |
-//! | `recovery` | effects of slot [recovery](crate::protocol::recovery) |
-//! | `ring` | [ring changes](crate::protocol::ring_change) |
+//! | `membership` | effects of [membership](crate::membership), and new rings |
+//! | `exchanges`, `reaping`, `hints` | [anti-entropy](crate::antientropy), [tombstone GC](crate::reaper), hinted handoff |
+//! | `recovery` | effects of slot [recovery](crate::recovery) |
+//! | `ring` | [ring changes](crate::ring_change) |
 //! | `start` | loading persisted state, and the first outputs |
 //! | `status` | responses to `status` and `topology` |
 
@@ -28,43 +28,43 @@ mod status;
 
 use std::net::SocketAddr;
 
-use crate::protocol::antientropy::AntiEntropy;
-use crate::protocol::causality::Keyring;
-use crate::protocol::codec;
-use crate::protocol::config::NodeConfig;
-use crate::protocol::consensus::BallotIssuer;
-use crate::protocol::disk_tracker::{DiskPurpose, DiskTracker};
-use crate::protocol::hints::holders::HintHolders;
-use crate::protocol::hints::store::HintStore;
-use crate::protocol::id::{Actor, ClusterId, Incarnation, NodeId};
-use crate::protocol::input::Input;
-use crate::protocol::local_node::{LocalNode, LocalSlots};
-use crate::protocol::membership::Membership;
-use crate::protocol::output::{Notice, Output};
-use crate::protocol::peers::Peers;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::reaper::Reaper;
-use crate::protocol::recovery::Recovery;
-use crate::protocol::replication::additions::RecentAdditions;
-use crate::protocol::replication::coordinator::Coordinator;
-use crate::protocol::replication::dot_issuer::DotIssuer;
-use crate::protocol::replication::env::ReplicationEnv;
-use crate::protocol::replication::insert::replica::PendingAcks;
-use crate::protocol::replication::latency::Latency;
-use crate::protocol::replication::read_affinity::ReadAffinity;
-use crate::protocol::replication::staleness::Staleness;
-use crate::protocol::ring::entry::Entry;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::view::RingView;
-use crate::protocol::ring_change::{Agreement, ChangeLeader, SavedRing, Synchronisation};
-use crate::protocol::rng::Rng;
-use crate::protocol::slots::reap::ReapTable;
-use crate::protocol::slots::table::SlotTable;
-use crate::protocol::storage::op::{DiskRequest, MetaKey};
-use crate::protocol::time::{Moment, Now};
-use crate::protocol::wire::peer::Hello;
+use starling_core::causality::Keyring;
+use starling_core::codec;
+use starling_core::config::NodeConfig;
+use starling_core::consensus::BallotIssuer;
+use starling_core::id::{Actor, ClusterId, Incarnation, NodeId};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::entry::Entry;
+use starling_core::ring::slot::Slot;
+use starling_core::ring::view::RingView;
+use starling_core::rng::Rng;
+use starling_core::time::{Moment, Now};
+use starling_core::wire::peer::Hello;
 
+use crate::antientropy::AntiEntropy;
+use crate::disk_tracker::{DiskPurpose, DiskTracker};
+use crate::hints::holders::HintHolders;
+use crate::hints::store::HintStore;
+use crate::input::Input;
+use crate::local_node::{LocalNode, LocalSlots};
+use crate::membership::Membership;
+use crate::output::{Notice, Output};
+use crate::peers::Peers;
+use crate::reaper::Reaper;
+use crate::recovery::Recovery;
+use crate::replication::additions::RecentAdditions;
+use crate::replication::coordinator::Coordinator;
+use crate::replication::dot_issuer::DotIssuer;
+use crate::replication::env::ReplicationEnv;
+use crate::replication::insert::replica::PendingAcks;
+use crate::replication::latency::Latency;
+use crate::replication::read_affinity::ReadAffinity;
+use crate::replication::staleness::Staleness;
+use crate::ring_change::{Agreement, ChangeLeader, SavedRing, Synchronisation};
+use crate::slots::reap::ReapTable;
+use crate::slots::table::SlotTable;
+use crate::storage::op::{DiskRequest, MetaKey};
 use pause_detector::PauseDetector;
 pub use start::{Identity, Start, StartError};
 pub use status::ResourceUsage;
@@ -453,9 +453,9 @@ impl Node {
 
 impl Peers for Membership {
     fn is_reachable(&self, node: NodeId) -> bool {
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         if planted::is(Planted::HearsayRoutes) {
-            return self.health(node) == Some(crate::protocol::wire::client::Health::Alive);
+            return self.health(node) == Some(starling_core::wire::client::Health::Alive);
         }
         Membership::is_reachable(self, node)
     }

@@ -3,13 +3,14 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::protocol::causality::Dot;
-use crate::protocol::id::{NodeId, SessionId};
-use crate::protocol::ring::version::VersionedRing;
-use crate::protocol::storage::op::{DamageKind, DiskRequest, Ticket};
-use crate::protocol::wire::boot::{BootClaim, BootRecord};
-use crate::protocol::wire::client::Answer;
-use crate::protocol::wire::peer::PeerMessage;
+use starling_core::causality::Dot;
+use starling_core::id::{NodeId, SessionId};
+use starling_core::ring::version::VersionedRing;
+use starling_core::wire::boot::{BootClaim, BootRecord};
+use starling_core::wire::client::Answer;
+use starling_core::wire::peer::PeerMessage;
+
+use crate::storage::op::{DamageKind, DiskRequest, Ticket};
 
 /// The recipient of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +26,7 @@ pub enum Destination {
     Address(SocketAddr),
 }
 
-/// An action that a [`Node`](crate::protocol::node::Node) asks its driver to perform. Outputs are plain data,
+/// An action that a [`Node`](crate::node::Node) asks its driver to perform. Outputs are plain data,
 /// so tests can compare them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
@@ -71,7 +72,7 @@ pub enum Notice {
         /// The member.
         member: NodeId,
         /// Its new health.
-        health: crate::protocol::wire::client::Health,
+        health: starling_core::wire::client::Health,
     },
     /// The node is switching to a new actor, because it has lost writes of the old one or its clock has
     /// jumped back.
@@ -133,7 +134,7 @@ pub enum Notice {
     /// A problem that needs an operator's attention, for example a cluster that cannot bootstrap as
     /// configured.
     Trouble(String),
-    /// The node has drained its operations after [`Input::Stop`](crate::protocol::input::Input::Stop), and
+    /// The node has drained its operations after [`Input::Stop`](crate::input::Input::Stop), and
     /// the disk may be closed.
     Stopped,
 }

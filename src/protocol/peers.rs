@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use crate::protocol::id::{Incarnation, NodeId};
-use crate::protocol::ring::entry::Entry;
+use starling_core::id::{Incarnation, NodeId};
+use starling_core::ring::entry::Entry;
 
 /// This node's current view of the other members.
 pub trait Peers {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::protocol::config::ExchangeConfig;
-use crate::protocol::time::Moment;
+use starling_core::config::ExchangeConfig;
+use starling_core::time::Moment;
 
 /// Listing this many keys costs as much as reading and sending one record.
 pub const LISTED_PER_KEY: u64 = 32;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use crate::protocol::time::{Moment, Now, WallTime};
+use starling_core::time::{Moment, Now, WallTime};
 
 /// Converts the machine's monotonic and wall clocks to the protocol's types.
 #[derive(Clone, Copy, Debug)]

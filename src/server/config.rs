@@ -13,16 +13,16 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use starling_core::config::NodeConfig;
+use starling_core::ring::entry::Name;
+use starling_core::ring::member::{Weight, Zone};
+use starling_core::ring::replicas::Replicas;
+use starling_store::DiskOptions;
+use starling_transport::pem::holds_private_key;
 use thiserror::Error;
 
 pub use self::tables::*;
-use super::disk::DiskOptions;
 use super::host_names::{self, HostNames, Resolver};
-use crate::protocol::config::NodeConfig;
-use crate::protocol::ring::entry::Name;
-use crate::protocol::ring::member::{Weight, Zone};
-use crate::protocol::ring::replicas::Replicas;
-use crate::transport::pem::holds_private_key;
 
 /// The default address that nodes listen on and clients connect to.
 pub const ADDRESS_DEFAULT: &str = "127.0.0.1:7400";

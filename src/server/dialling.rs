@@ -5,20 +5,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future;
-
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::entry::Name;
-use crate::protocol::wire::envelope::{self, Kind, ProtocolVersion};
-use crate::protocol::wire::peer::{Hello, PeerMessage};
-use crate::protocol::wire::program::Program;
-use crate::transport::endpoint::Endpoint;
-use crate::transport::identity::Identity;
-use crate::transport::link::{CloseCode, LinkReceiver, LinkSender};
-use crate::transport::stagger::{NEXT_ADDRESS_AFTER, first_success};
-use crate::transport::tls::Protocol;
+use starling_core::id::NodeId;
+use starling_core::ring::entry::Name;
+use starling_core::wire::envelope::{self, Kind, ProtocolVersion};
+use starling_core::wire::peer::{Hello, PeerMessage};
+use starling_core::wire::program::Program;
+use starling_transport::endpoint::Endpoint;
+use starling_transport::identity::Identity;
+use starling_transport::link::{CloseCode, LinkReceiver, LinkSender};
+use starling_transport::stagger::{NEXT_ADDRESS_AFTER, first_success};
+use starling_transport::tls::Protocol;
 
 /// The version that this process reports to other nodes.
-pub(super) const PROGRAM_VERSION: &str = env!("STARLING_VERSION");
+pub const PROGRAM_VERSION: &str = env!("STARLING_VERSION");
 
 /// Time limit for the other side's hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);

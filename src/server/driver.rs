@@ -9,26 +9,26 @@ use async_std::channel::{Receiver, Sender, bounded};
 use event_listener::Event;
 use futures_lite::future;
 use prometheus::proto::MetricFamily;
+use starling_core::id::{Incarnation, NodeId, SessionId};
+use starling_core::ring::version::{RingStage, RingVersion, VersionedRing};
+use starling_core::time::{Moment, Now};
+use starling_core::wire::client::{
+    Answer, AnswerFrame, Code, NodeProgram, NodeSettings, Problem, Program, Programs, Status,
+};
+use starling_core::wire::peer::{Hello, PeerMessage};
+use starling_protocol::input::Input;
+use starling_protocol::node::Node;
+use starling_protocol::output::{Notice, Output};
+use starling_protocol::storage::op::DiskReply;
+use starling_store::{Disk, DiskOptions, Poisoned};
+use starling_transport::link::{CloseCode, LinkSender, PushError};
 
 use super::RunError;
 use super::clock::Clock;
 use super::dialling::PROGRAM_VERSION;
-use super::disk::{Disk, DiskOptions, Poisoned};
 use super::metrics::{self, RequestMetrics};
 use super::peers::Peers;
 use super::process_status;
-use crate::protocol::id::{Incarnation, NodeId, SessionId};
-use crate::protocol::input::Input;
-use crate::protocol::node::Node;
-use crate::protocol::output::{Notice, Output};
-use crate::protocol::ring::version::{RingStage, RingVersion, VersionedRing};
-use crate::protocol::storage::op::DiskReply;
-use crate::protocol::time::{Moment, Now};
-use crate::protocol::wire::client::{
-    Answer, AnswerFrame, Code, NodeProgram, NodeSettings, Problem, Program, Programs, Status,
-};
-use crate::protocol::wire::peer::{Hello, PeerMessage};
-use crate::transport::link::{CloseCode, LinkSender, PushError};
 
 /// Outputs are executed in groups of this many, so that a group's records fit in the CPU cache.
 const PREFETCH_GROUP: usize = 64;

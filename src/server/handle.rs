@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
 use prometheus::proto::MetricFamily;
+use starling_core::wire::client::{NodeSettings, Status};
+use starling_protocol::input::Input;
+use starling_transport::{BindError, CloseCode, Credentials};
 
 use super::config::ServerConfig;
 use super::driver::Driver;
-use crate::protocol::input::Input;
-use crate::protocol::wire::client::{NodeSettings, Status};
-use crate::transport::{BindError, CloseCode, Credentials};
 
 /// A handle to a node in this process. It does not keep the node alive, and does nothing once the node has
 /// stopped.

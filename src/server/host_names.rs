@@ -14,9 +14,10 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use starling_protocol::input::Input;
+
 use super::config::ConfigError;
 use super::driver::Driver;
-use crate::protocol::input::Input;
 
 /// The lookup interval while a name is unresolved or a node is unreachable.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);

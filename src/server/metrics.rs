@@ -5,11 +5,11 @@ mod requests;
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 use prometheus::{Counter, Gauge, Opts};
+use starling_core::wire::client::{NodeSettings, Status};
+use starling_transport::validity::Lifetime;
 
 pub(super) use self::requests::RequestMetrics;
 use super::dialling::PROGRAM_VERSION;
-use crate::protocol::wire::client::{NodeSettings, Status};
-use crate::transport::validity::Lifetime;
 
 /// The status counts that need no conversion: name in the status, metric name after `starling_`, and help
 /// text.

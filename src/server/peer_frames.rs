@@ -1,13 +1,13 @@
 //! Decodes frames from other nodes.
 
 use bytes::Bytes;
+use starling_core::codec;
+use starling_core::id::NodeId;
+use starling_core::wire::envelope::{self, Frame, Kind};
+use starling_core::wire::peer::PeerMessage;
+use starling_transport::link::{CloseCode, LinkSender};
 
 use super::driver::Driver;
-use crate::protocol::codec;
-use crate::protocol::id::NodeId;
-use crate::protocol::wire::envelope::{self, Frame, Kind};
-use crate::protocol::wire::peer::PeerMessage;
-use crate::transport::link::{CloseCode, LinkSender};
 
 /// Decodes a peer's frames and passes the messages to the node. A message that was added in version 2 is
 /// skipped or refused individually if it is unknown or does not decode. Any other malformed frame closes the

@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future;
+use starling_core::codec;
+use starling_core::id::{Incarnation, NodeId};
+use starling_core::time::Moment;
+use starling_core::wire::envelope::{self, ProtocolVersion};
+use starling_core::wire::peer::{Hello, PeerMessage};
+use starling_core::wire::program::Program;
+use starling_protocol::output::Destination;
+use starling_transport::endpoint::Endpoint;
+use starling_transport::link::{CloseCode, Link, LinkError, LinkReceiver, LinkSender, PushError};
 
 use super::clock::Clock;
 use super::dialling::{self, DialFailure, Dialled, exchange_hellos, is_same_node};
 use super::driver::Driver;
 use super::peer_frames;
-use crate::protocol::codec;
-use crate::protocol::id::{Incarnation, NodeId};
-use crate::protocol::output::Destination;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::envelope::{self, ProtocolVersion};
-use crate::protocol::wire::peer::{Hello, PeerMessage};
-use crate::protocol::wire::program::Program;
-use crate::transport::endpoint::Endpoint;
-use crate::transport::link::{CloseCode, Link, LinkError, LinkReceiver, LinkSender, PushError};
 
 /// Limits on the number and total size of the messages queued while a connection is being opened. Further
 /// messages are dropped, which the protocol tolerates.

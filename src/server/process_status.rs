@@ -1,11 +1,11 @@
 //! Adds process-level statistics to a node's status.
 
 use nix::sys::resource::{UsageWho, getrusage};
+use starling_core::wire::client::Status;
+use starling_protocol::node::Node;
+use starling_store::Disk;
 
-use super::disk::Disk;
 use super::peers::Peers;
-use crate::protocol::node::Node;
-use crate::protocol::wire::client::Status;
 
 /// Adds CPU time, memory, disk statistics, the number of connections, and the days until the node's
 /// certificate expires. Sorts all counts by name.

@@ -1,7 +1,7 @@
 //! The secret that lets a restarted node reset connections to its previous process. It is stored in
 //! `DIR/reset`.
 //!
-//! See [`transport::closed_connections`](crate::transport::closed_connections). The secret is not part of the
+//! See [`transport::closed_connections`](starling_transport::closed_connections). The secret is not part of the
 //! node's durable state. If it is lost or corrupt, a new one is created, and peers of the previous process
 //! wait for their idle timeouts instead.
 
@@ -10,7 +10,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use crate::transport::ResetSecret;
+use starling_transport::ResetSecret;
 
 /// Loads the secret from the directory, which the caller has locked, or creates one. Returns `None` if it cannot be
 /// stored.

@@ -6,10 +6,11 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Weak;
 use std::time::Duration;
 
+use starling_core::config::CLOCK_SKEW_MAX;
+
 use super::dialling::{self, DialFailure};
 use super::driver::Driver;
 use super::peers;
-use crate::protocol::config::CLOCK_SKEW_MAX;
 
 /// Interval between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

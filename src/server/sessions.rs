@@ -4,18 +4,18 @@
 use std::sync::{Arc, Weak};
 
 use async_std::channel::Sender;
-
-use super::driver::Driver;
-use crate::protocol::input::Input;
-use crate::protocol::wire::client::{
+use starling_core::wire::client::{
     AdminAnswer, AdminRequest, Answer, AnswerFrame, ClientFrame, Code, Direction, Problem, Request, Write,
 };
-use crate::protocol::wire::client_frame::{ReceivedRequest, unsupported};
-use crate::transport::endpoint::Endpoint;
-use crate::transport::faults::Faults;
-use crate::transport::identity::{Identity, Role};
-use crate::transport::link::{CloseCode, Link, LinkSender};
-use crate::transport::validity::Lifetime;
+use starling_core::wire::client_frame::{ReceivedRequest, unsupported};
+use starling_protocol::input::Input;
+use starling_transport::endpoint::Endpoint;
+use starling_transport::faults::Faults;
+use starling_transport::identity::{Identity, Role};
+use starling_transport::link::{CloseCode, Link, LinkSender};
+use starling_transport::validity::Lifetime;
+
+use super::driver::Driver;
 
 const EXPIRED: &str =
     "the client certificate or its CA has expired: issue a new certificate with `starling cert client`";

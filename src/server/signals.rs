@@ -12,7 +12,7 @@ use signal_hook::{SigId, flag};
 
 /// Receives signals until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Signals {
+pub struct Signals {
     /// Receives one byte per signal.
     received: Async<UnixStream>,
     has_received_any: Arc<AtomicBool>,
@@ -20,7 +20,7 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    pub(crate) fn listen(numbers: &[i32]) -> io::Result<Signals> {
+    pub fn listen(numbers: &[i32]) -> io::Result<Signals> {
         let (received, sender) = UnixStream::pair()?;
         let mut signals = Signals {
             received: Async::new(received)?,
@@ -40,7 +40,7 @@ impl Signals {
     }
 
     /// Waits for the next signal.
-    pub(crate) async fn next(&mut self) {
+    pub async fn next(&mut self) {
         // Signals that arrive together count as one, because some programs signal a process and then its
         // whole group. The sending end stays open as long as the handlers do, so any other result is a
         // permanent error.

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::check::history::{Action, Ending, History};
-use crate::check::invariants::Invariant;
+use starling_check::history::{Action, Ending, History};
+use starling_check::invariants::Invariant;
 
 /// For each invariant, the number of items that its checker examined in a run. [`unit()`] says what the items
 /// are.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::protocol::time::{Moment, Now, WallTime};
+use starling_core::time::{Moment, Now, WallTime};
 
 /// The wall clock at the start of a run, on a machine without skew: a moment in November 2026.
 const EPOCH: WallTime = WallTime(1_795_000_000_000);

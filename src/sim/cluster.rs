@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use starling_core::config::NodeConfig;
+use starling_core::ring::member::{Weight, Zone};
+use starling_core::ring::replicas::Replicas;
+use starling_core::rng::Rng;
+
 use super::options::Options;
-use crate::protocol::config::NodeConfig;
-use crate::protocol::ring::member::{Weight, Zone};
-use crate::protocol::ring::replicas::Replicas;
-use crate::protocol::rng::Rng;
 
 /// The maximum number of initial members.
 const FOUNDERS_MAX: usize = 30;

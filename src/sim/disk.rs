@@ -10,23 +10,22 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use crate::protocol::causality::{Record, Refusal};
-use crate::protocol::id::NodeId;
+use starling_core::causality::{Record, Refusal};
+use starling_core::id::{Lsn, NodeId};
 #[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::rng::Rng;
-use crate::protocol::storage::engine::Engine;
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::rng::Rng;
 #[cfg(test)]
-use crate::protocol::storage::engine::Feed;
-use crate::protocol::storage::history::HistoryQuery;
-use crate::protocol::storage::log::{Group, LogId, Scan, Scanner, SegmentName};
-use crate::protocol::storage::op::{DamageKind, DiskReply, DiskRequest, Lsn, MetaKey, Ticket};
+use starling_core::stored_value::StoredValue;
+use starling_core::wire::history::HistoryQuery;
+use starling_protocol::storage::engine::Engine;
 #[cfg(test)]
-use crate::protocol::storage::store::StoredValue;
-use crate::protocol::storage::store::{MemoryStore, Replacement, Store, sums_of};
-use crate::protocol::storage::suspect_slots::SuspectSlots;
+use starling_protocol::storage::engine::Feed;
+use starling_protocol::storage::log::{Group, LogId, Scan, Scanner, SegmentName};
+use starling_protocol::storage::op::{DamageKind, DiskReply, DiskRequest, MetaKey, Ticket};
+use starling_protocol::storage::store::{MemoryStore, Replacement, Store, sums_of};
+use starling_protocol::storage::suspect_slots::SuspectSlots;
 
 /// The size at which a new segment starts. Small, so that checkpoints and recovery span several segments.
 const SEGMENT_BYTES: usize = 128 << 10;

@@ -9,12 +9,13 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
+use starling_check::history::{Action, History, Operation, WriteId};
+use starling_check::invariants::{Invariant, Violation};
+use starling_core::time::Moment;
+
 use super::clock;
 use super::host;
 use super::report::{Line, Report, Topic, counted};
-use crate::check::history::{Action, History, Operation, WriteId};
-use crate::check::invariants::{Invariant, Violation};
-use crate::protocol::time::Moment;
 
 /// The maximum number of lines. `--trace` has no limit.
 const LINES_MAX: usize = 60;

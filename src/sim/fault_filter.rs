@@ -7,8 +7,9 @@
 
 use std::collections::BTreeSet;
 
+use starling_core::time::Moment;
+
 use super::faults::FaultKind;
-use crate::protocol::time::Moment;
 
 /// A fault that was injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,10 +9,10 @@ mod shapes;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use starling_core::rng::Rng;
+
 use super::clock::micros;
 use super::network::NetworkConditions;
-use crate::protocol::rng::Rng;
-
 pub use kind::{FAULT_KINDS, FaultKind};
 pub(super) use shapes::both_ways;
 

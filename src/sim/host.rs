@@ -4,17 +4,17 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::ClusterSecret;
+use starling_core::config::NodeConfig;
+use starling_core::id::NodeId;
+use starling_core::ring::entry::Name;
+use starling_core::time::{Moment, WallTime};
+use starling_protocol::local_node::node_time;
+use starling_protocol::node::Node;
 
 use super::clock::Clock;
 use super::disk::Disk;
 use super::world::{CopyState, DiskCopy};
-use crate::protocol::causality::ClusterSecret;
-use crate::protocol::config::NodeConfig;
-use crate::protocol::id::NodeId;
-use crate::protocol::local_node::node_time;
-use crate::protocol::node::Node;
-use crate::protocol::ring::entry::Name;
-use crate::protocol::time::{Moment, WallTime};
 
 /// The maximum slowdown of a disk, in thousandths of the usual time. Equal to the most severe single fault.
 const SLOWNESS_MAX: u64 = 100_000;

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use starling_core::rng::Rng;
+use starling_core::time::Moment;
+use starling_core::wire::client::Fault;
+
 use super::clock::micros;
-use crate::protocol::rng::Rng;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::Fault;
 
 /// Delay, loss, duplication and reordering that apply to all links, in addition to partitions and clogs.
 #[derive(Clone, Debug, PartialEq, Eq)]

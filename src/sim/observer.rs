@@ -19,6 +19,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use starling_check::invariants::{Invariant, Violation};
+use starling_core::causality::{Applied, Change, Dot, OperationId, Record, Refusal, VersionVector};
+use starling_core::id::{Lsn, NodeId, SessionId};
+use starling_core::ring::slot::Slot;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Request};
+use starling_core::wire::peer::PeerMessage;
+use starling_protocol::input::Input;
+use starling_protocol::storage::op::{DiskReply, DiskRequest, MetaKey, Stored, Ticket};
 
 use super::host::{self, Host};
 use super::invariants::bounds::Caps;
@@ -26,16 +35,6 @@ use super::invariants::hint_removal;
 use super::invariants::honest_contexts::{ExecutedWrite, KeyWrites, RecordSummary};
 use super::invariants::issued_dots::Dots;
 use super::invariants::repair_only_adds::{self, ExpectedWrites};
-use crate::check::invariants::{Invariant, Violation};
-use crate::protocol::causality::{Applied, Change, Dot, OperationId, Record, Refusal, VersionVector};
-use crate::protocol::id::{NodeId, SessionId};
-use crate::protocol::input::Input;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::storage::op::{DiskReply, DiskRequest, Lsn, MetaKey, Stored, Ticket};
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Answer, Request};
-use crate::protocol::wire::peer::PeerMessage;
-
 use reads::Reads;
 
 /// Everything that was observed so far.
@@ -584,7 +583,7 @@ struct ObservedRecord<'a> {
 }
 
 /// The cluster secret, needed to decode the contexts in responses.
-pub(super) type ContextSecret<'a> = Option<&'a crate::protocol::causality::ClusterSecret>;
+pub(super) type ContextSecret<'a> = Option<&'a starling_core::causality::ClusterSecret>;
 
 pub(super) use reads::Origin;
 

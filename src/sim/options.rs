@@ -5,9 +5,9 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::ring::replicas::Replicas;
 
 use super::faults::FaultKind;
-use crate::protocol::ring::replicas::Replicas;
 
 /// The options of one run. `None` means that the value is derived from the seed.
 #[derive(Clone, Debug, PartialEq, Eq)]

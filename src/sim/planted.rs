@@ -18,33 +18,33 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use starling_check::invariants::{Invariant, Violation};
+use starling_core::causality::{Applied, Change, Dot, OperationId, Put, Record};
+use starling_core::codec;
+use starling_core::config::{CLOCK_SKEW_MAX, Limits, NodeConfig};
+use starling_core::id::{Incarnation, Lsn, NodeId, ReapEpoch, RequestId};
+pub(super) use starling_core::planted::Planted;
+use starling_core::planted::{self, PlantedGuard};
+use starling_core::ring::member::Zone;
+use starling_core::ring::slot::Slot;
+use starling_core::rng::Rng;
+use starling_core::time::{Timestamp, WallTime};
+use starling_core::wire::boot::{BootClaim, LogProgress};
+use starling_core::wire::client::{Answer, Health, Outcome, Request};
+use starling_core::wire::digest_read::Equal;
+use starling_core::wire::exchange::Exchange;
+use starling_core::wire::gossip::{Body, Gossip};
+use starling_core::wire::peer::PeerMessage;
+use starling_core::wire::ring::RingMessage;
+use starling_protocol::node::{Node, Start};
+use starling_protocol::output::Destination;
+use starling_protocol::storage::op::{DiskReply, DiskRequest, MetaKey};
 
 use self::catalog::Entry;
 use self::profiles::ExtraFault;
 use super::disk::Disk;
 use super::faults::Swarm;
 use super::workload::Profile as Clients;
-use crate::check::invariants::{Invariant, Violation};
-use crate::protocol::causality::{Applied, Change, Dot, OperationId, Put, Record};
-use crate::protocol::codec;
-use crate::protocol::config::{CLOCK_SKEW_MAX, Limits, NodeConfig};
-use crate::protocol::id::{Incarnation, NodeId, ReapEpoch, RequestId};
-use crate::protocol::node::{Node, Start};
-use crate::protocol::output::Destination;
-pub(super) use crate::protocol::planted::Planted;
-use crate::protocol::planted::{self, PlantedGuard};
-use crate::protocol::ring::member::Zone;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::rng::Rng;
-use crate::protocol::storage::op::{DiskReply, DiskRequest, Lsn, MetaKey};
-use crate::protocol::time::{Timestamp, WallTime};
-use crate::protocol::wire::boot::{BootClaim, LogProgress};
-use crate::protocol::wire::client::{Answer, Health, Outcome, Request};
-use crate::protocol::wire::digest_read::Equal;
-use crate::protocol::wire::exchange::Exchange;
-use crate::protocol::wire::gossip::{Body, Gossip};
-use crate::protocol::wire::peer::PeerMessage;
-use crate::protocol::wire::ring::RingMessage;
 
 /// Which bug a run plants, and under which profile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

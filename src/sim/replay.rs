@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
+use starling_check::history::{Ending, History};
+use starling_check::scenario::Scenario;
+use starling_check::snapshot::{Placement, Snapshot, Traffic};
+use starling_core::time::Moment;
 
 use super::options::{Options, Recording};
 use super::world::recorder::Recorder;
 use super::world::{World, scenario};
-use crate::check::history::{Ending, History};
-use crate::check::scenario::Scenario;
-use crate::check::snapshot::{Placement, Snapshot, Traffic};
-use crate::protocol::time::Moment;
 
 /// Lets another thread monitor and cancel a run.
 #[derive(Debug, Default)]
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn frames_distinguish_departed_nodes_from_down_nodes() {
-        use crate::check::snapshot::ProcessState::{Down, Left, Running};
+        use starling_check::snapshot::ProcessState::{Down, Left, Running};
         let script = "then leave n1\nthen wait\nthen kill n2\nthen remove n2\nthen wait\nthen wipe n3";
         let replay =
             Replay::of_scenario(&Scenario::parse(script).unwrap(), 1, Duration::ZERO, Arc::default())

@@ -4,6 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use starling_check::history::History;
+use starling_check::invariants::Violation;
+use starling_core::ring::replicas::Replicas;
+use starling_core::time::Moment;
+
 use super::check_counts::CheckCounts;
 use super::failure_trace::FailureTrace;
 use super::fault_filter::{InjectedFault, is_single};
@@ -11,10 +16,6 @@ use super::faults::{FaultKind, Swarm};
 use super::options::Options;
 use super::trace::DiskContent;
 pub use super::trace::{Line, Topic};
-use crate::check::history::History;
-use crate::check::invariants::Violation;
-use crate::protocol::ring::replicas::Replicas;
-use crate::protocol::time::Moment;
 
 /// The report of a run.
 #[derive(Clone, Debug)]

@@ -1,7 +1,8 @@
 //! How scenarios run in the simulator: expectations, clients, and steps that fail.
 
+use starling_check::scenario::{Outcome, Scenario};
+
 use super::{Recording, run_scenario};
-use crate::check::scenario::{Outcome, Scenario};
 
 fn run(text: &str) -> Outcome {
     let scenario = Scenario::parse(text).unwrap_or_else(|error| panic!("{error}"));

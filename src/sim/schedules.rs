@@ -3,7 +3,7 @@
 //!
 //! A schedule assigns roles to hosts according to their relation to one key, and is a list of [`Step`]s for
 //! those roles. It has no assertions; the usual checkers see its clients' operations. The seed's random
-//! faults continue meanwhile, so no two executions are alike. Unlike a scenario ([`crate::check::scenario`]),
+//! faults continue meanwhile, so no two executions are alike. Unlike a scenario ([`starling_check::scenario`]),
 //! a schedule makes random choices and can wait for events inside nodes and disks.
 
 mod repair;
@@ -11,11 +11,12 @@ mod ring_changes;
 
 use std::time::Duration;
 
+use starling_core::ring::version::RingStage;
+use starling_core::rng::Rng;
+use starling_core::wire::client::Level;
+
 use super::faults::both_ways;
 use super::workload::Task;
-use crate::protocol::ring::version::RingStage;
-use crate::protocol::rng::Rng;
-use crate::protocol::wire::client::Level;
 
 /// One step of a schedule. Hosts are indexes; clients are numbers within the schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]

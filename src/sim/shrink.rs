@@ -16,10 +16,11 @@ use std::fmt;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
+use starling_check::invariants::Invariant;
+
 use super::faults::FaultKind;
 use super::options::{Options, Recording};
 use super::report::{Report, counted};
-use crate::check::invariants::Invariant;
 
 /// The default limit on the number of runs.
 pub const RUNS_MAX: u32 = 300;

@@ -6,19 +6,18 @@ mod traffic;
 use std::fmt::Write as _;
 
 use bytes::Bytes;
+use starling_core::causality::{Record, Sibling};
+use starling_core::id::RequestId;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Level, Outcome, Request, Write};
+use starling_core::wire::exchange::Exchange;
+use starling_core::wire::insert::{InsertMessage, InsertReply, Insertion};
+use starling_core::wire::peer::PeerMessage;
+use starling_core::wire::reap::Reap;
+use starling_protocol::storage::op::{DamageKind, DiskReply, Stored};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::options::Recording;
-use crate::protocol::causality::{Record, Sibling};
-use crate::protocol::id::RequestId;
-use crate::protocol::storage::op::{DamageKind, DiskReply, Stored};
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Answer, Level, Outcome, Request, Write};
-use crate::protocol::wire::exchange::Exchange;
-use crate::protocol::wire::insert::{InsertMessage, InsertReply, Insertion};
-use crate::protocol::wire::peer::PeerMessage;
-use crate::protocol::wire::reap::Reap;
-
 pub use line::{Line, Topic};
 pub(super) use traffic::{DiskContent, SendOutcome};
 
@@ -68,7 +67,7 @@ impl Trace {
     /// Adds the encoding of a message to the hash, and returns the bytes.
     pub(super) fn content<T: serde::Serialize>(&mut self, content: &T) -> &[u8] {
         self.scratch.clear();
-        crate::protocol::codec::encode_into(content, &mut self.scratch);
+        starling_core::codec::encode_into(content, &mut self.scratch);
         self.hasher.update(&self.scratch);
         &self.scratch
     }
@@ -76,7 +75,7 @@ impl Trace {
     /// Like `content`, for a message that is encoded with field names.
     pub(super) fn named_content<T: serde::Serialize>(&mut self, content: &T) {
         self.scratch.clear();
-        crate::protocol::codec::encode_named_into(content, &mut self.scratch);
+        starling_core::codec::encode_named_into(content, &mut self.scratch);
         self.hasher.update(&self.scratch);
     }
 
@@ -414,7 +413,7 @@ pub(super) fn show_answer(answer: &Answer) -> String {
 pub(super) fn show_disk_reply(reply: &DiskReply) -> String {
     match reply {
         DiskReply::Applied { lsn, applied, .. } => {
-            use crate::protocol::causality::Applied;
+            use starling_core::causality::Applied;
             match applied {
                 Applied::Changed { record, amnesia } => {
                     let amnesia = if *amnesia { ", which reveals lost writes" } else { "" };

@@ -17,16 +17,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use super::host::Host;
-use crate::check::history::{Action, Basis, Ending, FinalReads, History, Operation, Seen, WriteId};
-use crate::protocol::causality::{ContextToken, OperationId};
-use crate::protocol::rng::Rng;
-use crate::protocol::time::{Moment, WallTime};
-use crate::protocol::wire::client::{
+use starling_check::history::{Action, Basis, Ending, FinalReads, History, Operation, Seen, WriteId};
+use starling_core::causality::{ContextToken, OperationId};
+use starling_core::rng::Rng;
+use starling_core::time::{Moment, WallTime};
+use starling_core::wire::client::{
     Answer, Code, Explanation, Level, Outcome, Read, ReadAnswer, Request, Write, Written,
 };
 
+use super::host::Host;
 use probe::Probe;
 pub(super) use profile::Profile;
 use tasks::Route;

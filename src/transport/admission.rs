@@ -14,7 +14,7 @@ use super::latch::Latch;
 
 /// The open connections of one listener.
 #[derive(Clone, Default)]
-pub(crate) struct Admission(Arc<Mutex<State>>);
+pub struct Admission(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
@@ -25,7 +25,7 @@ struct State {
 }
 
 /// One connection's place under the limit (unrelated to ring slots). Freed on drop.
-pub(crate) struct Slot {
+pub struct Slot {
     admission: Admission,
     source: IpAddr,
     id: u64,
@@ -34,7 +34,7 @@ pub(crate) struct Slot {
 
 impl Admission {
     /// Admits a connection as anonymous. Returns `None` if `max` authenticated connections are open.
-    pub(crate) fn admit(&self, address: IpAddr, max: usize, anonymous_max: usize) -> Option<Arc<Slot>> {
+    pub fn admit(&self, address: IpAddr, max: usize, anonymous_max: usize) -> Option<Arc<Slot>> {
         let mut state = self.lock();
         let room = max.saturating_sub(state.authenticated).min(anonymous_max);
         if room == 0 {
@@ -86,8 +86,8 @@ impl State {
 
 impl Slot {
     /// Protects the connection from eviction.
-    #[cfg(any(test, feature = "cli"))]
-    pub(crate) fn authenticate(&self) {
+    #[cfg(any(test, feature = "http3"))]
+    pub fn authenticate(&self) {
         let mut state = self.admission.lock();
         if state.remove_anonymous(self.source, self.id).is_some() {
             state.authenticated += 1;
@@ -95,7 +95,7 @@ impl Slot {
     }
 
     /// Completes when the connection must close to make room.
-    pub(crate) async fn evicted(&self) {
+    pub async fn evicted(&self) {
         self.evicted.wait().await;
     }
 }

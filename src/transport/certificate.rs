@@ -35,7 +35,7 @@ pub struct Credentials {
 
 /// The certificate chain with which the other side of a connection authenticated.
 #[derive(Clone, Debug)]
-pub struct PeerCertificate(pub(crate) Vec<CertificateDer<'static>>);
+pub struct PeerCertificate(pub Vec<CertificateDer<'static>>);
 
 /// Credentials could not be loaded or are invalid.
 #[derive(Debug, Error)]
@@ -203,10 +203,10 @@ impl Credentials {
     /// Verifies the certificate the way a peer or client that dials this node would. Loading only verifies it as a TLS
     /// client certificate.
     #[cfg_attr(
-        not(feature = "cli"),
+        not(feature = "http3"),
         expect(dead_code, reason = "only `starling node` loads server certificates")
     )]
-    pub(crate) fn verify_as_server(&self) -> Result<(), String> {
+    pub fn verify_as_server(&self) -> Result<(), String> {
         let name = ServerName::try_from(NODE_SERVER_NAME).map_err(|error| error.to_string())?;
         self.authorities
             .verify_server_cert(&self.chain[0], &self.chain[1..], &name, &[], UnixTime::now())

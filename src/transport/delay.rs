@@ -152,8 +152,9 @@ async fn run_delay_line(shared: Arc<DelayQueue>, raw: Arc<RawSocket>) {
 mod tests {
     use std::net::UdpSocket;
 
+    use starling_core::rng::Rng;
+
     use super::*;
-    use crate::protocol::rng::Rng;
 
     fn line() -> (DelayLine, Arc<Faults>, Arc<RawSocket>) {
         let raw = Arc::new(RawSocket::new(UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap());

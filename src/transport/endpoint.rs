@@ -26,6 +26,7 @@ use async_std::channel::{Receiver, Sender, bounded};
 use quinn::{
     ClientConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig, TransportConfig, VarInt,
 };
+use starling_core::wire::envelope::ProtocolVersion;
 
 use self::acceptor::Acceptor;
 use self::greeting::{GreetingError, close, dialler_greeting};
@@ -41,7 +42,6 @@ use super::runtime::{AsyncStd, within};
 use super::socket::{self, Socket};
 use super::tls::{self, Protocol};
 use super::validity::Lifetime;
-use crate::protocol::wire::envelope::ProtocolVersion;
 
 /// The largest path MTU to probe for, in bytes. Loopback and jumbo frames support it, which nearly halves the
 /// CPU time of 1 KiB requests; other paths settle on whatever they support. Ten datagrams are sent per system

@@ -12,132 +12,11 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
-use thiserror::Error;
-
-use crate::protocol::rng::Rng;
-pub use crate::protocol::wire::fault::{Direction, Fault, FaultRule, Injected};
-
-/// The range of the extra delay for a reordered datagram: long enough for later datagrams to overtake it,
-/// short enough that QUIC does not declare it lost.
-const REORDER_HOLD_MILLIS: (u64, u64) = (2, 10);
-
-/// The maximum delay plus jitter, in milliseconds. A datagram delayed beyond QUIC's timeouts is as good as
-/// lost, so configure loss instead.
-pub const DELAY_MILLIS_MAX: u32 = 60_000;
-
-/// A rule is invalid. The table is unchanged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum FaultError {
-    /// A probability above one.
-    #[error("a probability cannot exceed 1000 per mille")]
-    Probability,
-    /// A delay beyond [`DELAY_MILLIS_MAX`].
-    #[error("delay plus jitter cannot exceed {DELAY_MILLIS_MAX} ms")]
-    Delay,
-    /// Inbound datagrams can only be dropped, by a cut or by random loss.
-    #[error("inbound datagrams can only be dropped; delay, duplicate or reorder them at the sender")]
-    InboundOnlyCutOrLoss,
-}
-
-/// What happens to one datagram.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    /// Dropped because the link is cut.
-    Cut,
-    /// Dropped by random loss.
-    Lost,
-    /// Sent, possibly delayed or duplicated.
-    Delivered {
-        /// The delay; zero for none.
-        after: Duration,
-        /// The delay of the duplicate, if there is one.
-        again_after: Option<Duration>,
-        /// Whether `after` includes the extra delay for reordering.
-        is_reordered: bool,
-    },
-}
-
-impl Fate {
-    const UNTOUCHED: Fate = Fate::Delivered { after: Duration::ZERO, again_after: None, is_reordered: false };
-
-    /// The delay of each copy that is sent.
-    pub fn deliveries(self) -> impl Iterator<Item = Duration> {
-        let copies = match self {
-            Fate::Cut | Fate::Lost => [None, None],
-            Fate::Delivered { after, again_after, .. } => [Some(after), again_after],
-        };
-        copies.into_iter().flatten()
-    }
-}
-
-impl Fault {
-    /// Drops all datagrams; valid for both directions.
-    pub const CUT: Fault = Fault {
-        cut: true,
-        delay_ms: 0,
-        jitter_ms: 0,
-        loss_per_mille: 0,
-        duplicate_per_mille: 0,
-        reorder_per_mille: 0,
-    };
-
-    /// Decides what happens to one datagram. All randomness comes from `rng`.
-    #[must_use]
-    pub fn fate(&self, rng: &mut Rng) -> Fate {
-        if self.cut {
-            return Fate::Cut;
-        }
-        if rng.chance(self.loss_per_mille.into()) {
-            return Fate::Lost;
-        }
-        let mut after = self.delay(rng);
-        let is_reordered = rng.chance(self.reorder_per_mille.into());
-        if is_reordered {
-            after += Duration::from_millis(rng.between(REORDER_HOLD_MILLIS.0, REORDER_HOLD_MILLIS.1));
-        }
-        let again_after = rng.chance(self.duplicate_per_mille.into()).then(|| self.delay(rng));
-        Fate::Delivered { after, again_after, is_reordered }
-    }
-
-    fn delay(&self, rng: &mut Rng) -> Duration {
-        if self.delay_ms == 0 && self.jitter_ms == 0 {
-            return Duration::ZERO;
-        }
-        let (mean, jitter) = (u64::from(self.delay_ms) * 1_000, u64::from(self.jitter_ms) * 1_000);
-        Duration::from_micros(rng.between(mean.saturating_sub(jitter), mean + jitter))
-    }
-
-    fn check(&self, direction: Direction) -> Result<(), FaultError> {
-        let probabilities = [self.loss_per_mille, self.duplicate_per_mille, self.reorder_per_mille];
-        if probabilities.into_iter().any(|probability| probability > 1_000) {
-            return Err(FaultError::Probability);
-        }
-        if self.delay_ms.saturating_add(self.jitter_ms) > DELAY_MILLIS_MAX {
-            return Err(FaultError::Delay);
-        }
-        let inbound_part = Fault { cut: self.cut, loss_per_mille: self.loss_per_mille, ..Fault::default() };
-        if direction == Direction::Inbound && *self != inbound_part {
-            return Err(FaultError::InboundOnlyCutOrLoss);
-        }
-        Ok(())
-    }
-}
-
-impl Injected {
-    fn count(&mut self, fate: Fate) {
-        match fate {
-            Fate::Cut => self.cut += 1,
-            Fate::Lost => self.lost += 1,
-            Fate::Delivered { after, again_after, is_reordered } => {
-                self.delayed += u64::from(!after.is_zero());
-                self.duplicated += u64::from(again_after.is_some());
-                self.reordered += u64::from(is_reordered);
-            }
-        }
-    }
-}
+use starling_core::rng::Rng;
+pub use starling_core::wire::fault::{
+    DELAY_MILLIS_MAX, Direction, Fate, Fault, FaultError, FaultRule, Injected,
+};
 
 /// A node's table of fault rules, shared by its socket and its admin request handler.
 #[derive(Debug)]
@@ -258,6 +137,8 @@ fn canonical(address: SocketAddr) -> SocketAddr {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     const PEER: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 7_001);
@@ -366,7 +247,7 @@ mod tests {
             fault: Fault::CUT,
             injected: Injected::default(),
         };
-        let bytes = crate::protocol::codec::encode(&rule);
-        assert_eq!(crate::protocol::codec::decode::<FaultRule>(&bytes).unwrap(), rule);
+        let bytes = starling_core::codec::encode(&rule);
+        assert_eq!(starling_core::codec::decode::<FaultRule>(&bytes).unwrap(), rule);
     }
 }

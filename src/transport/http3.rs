@@ -1,9 +1,9 @@
 //! HTTP/3 connections, which share the node's UDP port with its links.
 
-#[cfg(feature = "cli")]
-pub(crate) mod connection;
-#[cfg(feature = "cli")]
-pub(crate) mod streams;
+#[cfg(feature = "http3")]
+pub mod connection;
+#[cfg(feature = "http3")]
+pub mod streams;
 
 use std::net::SocketAddr;
 

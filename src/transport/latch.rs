@@ -4,7 +4,7 @@ use async_std::channel::{Receiver, Sender, bounded};
 
 /// Starts unset, and stays set once it has been set. Clones share the flag.
 #[derive(Clone)]
-pub(crate) struct Latch(Sender<()>, Receiver<()>);
+pub struct Latch(Sender<()>, Receiver<()>);
 
 impl Default for Latch {
     fn default() -> Latch {
@@ -14,15 +14,15 @@ impl Default for Latch {
 }
 
 impl Latch {
-    pub(crate) fn set(&self) {
+    pub fn set(&self) {
         self.0.close();
     }
 
-    pub(crate) fn is_set(&self) -> bool {
+    pub fn is_set(&self) -> bool {
         self.0.is_closed()
     }
 
-    pub(crate) async fn wait(&self) {
+    pub async fn wait(&self) {
         // Nothing is ever sent, so this returns when the channel is closed.
         let _ = self.1.recv().await;
     }

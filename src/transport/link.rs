@@ -22,19 +22,18 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use quinn::{ConnectionError, ReadError, RecvStream, SendStream, VarInt, WriteError};
+use starling_core::wire::envelope::ProtocolVersion;
+use starling_core::wire::frame::{
+    CLIENT_REQUEST_BYTES_MAX, FrameReader, FrameTooLong, PEER_FRAME_BYTES_MAX, RESPONSE_BYTES_MAX,
+};
 use thiserror::Error;
 
 use super::certificate::Credentials;
 use super::identity::Identity;
+pub use super::outbox::PushError;
 use super::outbox::{Outbox, WriterStep};
 use super::tls::{Protocol, peer_certificate};
 use super::validity::Lifetime;
-use crate::protocol::wire::envelope::ProtocolVersion;
-use crate::protocol::wire::frame::{
-    CLIENT_REQUEST_BYTES_MAX, FrameReader, FrameTooLong, PEER_FRAME_BYTES_MAX, RESPONSE_BYTES_MAX,
-};
-
-pub use super::outbox::PushError;
 
 /// QUIC stream priority of the bulk stream. The default is 0, so data of the main stream is sent first.
 const BULK_PRIORITY: i32 = -1;

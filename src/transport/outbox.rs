@@ -7,9 +7,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use event_listener::Event;
+use starling_core::wire::frame;
 use thiserror::Error;
-
-use crate::protocol::wire::frame;
 
 /// A buffer that one large batch has grown beyond this size is shrunk back to it.
 const BUFFER_KEPT_BYTES_MAX: usize = 1 << 20;

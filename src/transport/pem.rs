@@ -118,7 +118,7 @@ impl Block {
 }
 
 /// Whether `text` contains all or part of a private key. Such text must never appear in messages.
-pub(crate) fn holds_private_key(text: &str) -> bool {
+pub fn holds_private_key(text: &str) -> bool {
     text.contains("PRIVATE KEY-----")
 }
 

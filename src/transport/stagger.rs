@@ -8,11 +8,11 @@ use std::time::Duration;
 use async_io::Timer;
 
 /// Delay before the next address of the same node is dialled in parallel, as RFC 8305 recommends.
-pub(crate) const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
+pub const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
 
 /// Starts the attempts in order, each one as soon as an earlier one fails or `delay` has passed. Returns the
 /// first success and drops the other attempts. If all fail, returns the errors in the order they occurred.
-pub(crate) async fn first_success<A, T, E>(
+pub async fn first_success<A, T, E>(
     attempts: impl IntoIterator<Item = A>,
     delay: Duration,
 ) -> Result<T, Vec<E>>

@@ -12,12 +12,12 @@ use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::CertificateDer;
 use rustls::{AlertDescription, CertificateError, ClientConfig, ServerConfig};
 use serde::{Deserialize, Serialize};
+use starling_core::wire::envelope::ProtocolVersion;
 use thiserror::Error;
 
 use super::certificate::{Credentials, FileRole, PeerCertificate};
 use super::identity::{Identity, IdentityError, NODE_SERVER_NAME};
 use super::{http3, validity};
-use crate::protocol::wire::envelope::ProtocolVersion;
 
 /// The protocol of a link. Protocol and version are negotiated in the handshake (ALPN, RFC 7301).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -168,7 +168,7 @@ fn not_valid_yet_message(what: &str, now: i64, begin: i64) -> String {
 }
 
 /// Formats a Unix timestamp in UTC.
-pub(crate) fn format_utc(seconds: i64) -> String {
+pub fn format_utc(seconds: i64) -> String {
     match OffsetDateTime::from_unix_timestamp(seconds) {
         Ok(at) => format!(
             "{}-{:02}-{:02} {:02}:{:02}:{:02} UTC",

@@ -21,10 +21,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use starling::protocol::causality::{Applied, Change, Dot, OperationId, Put, VersionVector};
 use starling::protocol::config::Limits;
-use starling::protocol::id::Actor;
+use starling::protocol::id::{Actor, Lsn};
 use starling::protocol::ring::slot::Slot;
 use starling::protocol::rng::Rng;
-use starling::protocol::storage::op::{DiskReply, DiskRequest, Lsn, Stored, Ticket};
+use starling::protocol::storage::op::{DiskReply, DiskRequest, Stored, Ticket};
 use starling::protocol::time::{Timestamp, WallTime};
 use starling::server::disk::{Disk, DiskOptions};
 

@@ -1,8 +1,7 @@
 //! The history of registers: keys that are updated by conditional writes (CAS).
 
 use bytes::Bytes;
-
-use crate::protocol::time::Moment;
+use starling_core::time::Moment;
 
 /// A register, and the operations of all clients on it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

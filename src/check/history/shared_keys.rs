@@ -6,10 +6,10 @@
 //! multiple of 4^[`SHARED_OPERATIONS_MAX`] or a string.
 
 use bytes::Bytes;
+use starling_core::time::Moment;
+use starling_core::wire::client::Outcome;
 
 use super::Counter;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::Outcome;
 
 /// The number of operations on a shared key, not counting the final read.
 pub const SHARED_OPERATIONS_MAX: usize = 26;

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use crate::protocol::causality::{ContextToken, Dot, VersionVector};
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::ReadAnswer;
+use starling_core::causality::{ContextToken, Dot, VersionVector};
+use starling_core::time::Moment;
+use starling_core::wire::client::ReadAnswer;
 
 /// The history of a watch. All fields except `sessions` cover the time since its last reset.
 #[derive(Clone, Debug, Default)]

@@ -20,11 +20,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use starling_core::time::Moment;
+use starling_core::wire::client::Level;
+
 use super::super::history::{Basis, History, Operation, Seen, WriteId};
 use super::supersession::{Superseded, Writes};
 use super::{Invariant, Violation, seconds};
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::Level;
 
 /// Checks every read whose quorum overlaps every majority against the atomic reads that ended before it
 /// started.

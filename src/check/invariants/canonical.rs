@@ -1,11 +1,12 @@
 //! Invariant 5, for the final records on the replicas: equal records have identical encodings.
 //!
-//! The simulator checks messages as well. The property tests in [`causality`](crate::protocol::causality)
+//! The simulator checks messages as well. The property tests in [`causality`](starling_core::causality)
 //! check the merge laws.
+
+use starling_core::codec;
 
 use super::super::history::History;
 use super::{Invariant, Violation};
-use crate::protocol::codec;
 
 /// Checks that two final records have the same encoding and hash if and only if they are equal.
 #[must_use]

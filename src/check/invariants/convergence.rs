@@ -5,9 +5,10 @@
 //! converge. The other half compare the records before any read. In those runs anti-entropy alone must make
 //! the replicas converge, and must send no more records once they match.
 
+use starling_core::causality::Record;
+
 use super::super::history::History;
 use super::{Invariant, Violation};
-use crate::protocol::causality::Record;
 
 /// Compares the final records on the replicas.
 #[must_use]

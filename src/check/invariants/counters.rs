@@ -2,10 +2,10 @@
 //! was not applied never counts, and no increment counts twice.
 
 use bytes::Bytes;
+use starling_core::wire::client::Outcome;
 
 use super::super::history::{ADDITIONS_MAX, Addition, Counter, History, Sum};
 use super::{Invariant, Violation, seconds};
-use crate::protocol::wire::client::Outcome;
 
 /// Checks every read of a counter. Each increment occupies its own base-4 digit of the sum.
 #[must_use]
@@ -68,8 +68,9 @@ fn number_in(value: &Bytes) -> Option<i64> {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::time::Moment;
+
     use super::*;
-    use crate::protocol::time::Moment;
 
     #[test]
     fn reports_lost_or_double_counted_increments() {

@@ -105,10 +105,11 @@ fn check_key(history: &History, key: &bytes::Bytes, operations: &[usize]) -> Opt
 
 #[cfg(test)]
 mod tests {
+    use starling_core::time::Moment;
+    use starling_core::wire::client::Level;
+
     use super::super::fixture::HistoryBuilder;
     use super::*;
-    use crate::protocol::time::Moment;
-    use crate::protocol::wire::client::Level;
 
     #[test]
     fn reports_missing_value_that_was_read_even_if_its_write_is_unknown() {

@@ -15,13 +15,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+use starling_core::causality::{OperationId, Record};
+use starling_core::time::Moment;
+
 use super::super::history::{Basis, Ending, History, WriteId};
 use super::supersession::Writes;
 use super::{Invariant, Violation, seconds};
-use bytes::Bytes;
-
-use crate::protocol::causality::{OperationId, Record};
-use crate::protocol::time::Moment;
 
 /// Checks the final record of each key on every replica.
 #[must_use]
@@ -125,10 +125,11 @@ fn list(record: Option<&Record>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::id::NodeId;
+    use starling_core::wire::client::Level;
+
     use super::super::fixture::{HistoryBuilder, record, record_of};
     use super::*;
-    use crate::protocol::id::NodeId;
-    use crate::protocol::wire::client::Level;
 
     fn violation_text(builder: &HistoryBuilder) -> String {
         let violations = check(&builder.history);

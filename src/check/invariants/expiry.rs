@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use starling_core::time::Moment;
+
 use super::super::history::{ExpiringValue, History};
 use super::{Invariant, Violation, seconds};
-use crate::protocol::time::Moment;
 
 /// The maximum clock error of a node in runs that use TTLs.
 pub(super) const CLOCKS_WITHIN: Duration = Duration::from_millis(1_500);

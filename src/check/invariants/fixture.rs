@@ -3,52 +3,46 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-
-use super::super::history::{Action, Basis, Ending, FinalReads, History, Operation, Seen, WriteId};
-use crate::protocol::causality::{
+use starling_core::causality::{
     Applied, Change, ConditionalWrite, Dot, Guard, OperationId, Put, Record, RecordAge,
 };
-use crate::protocol::config::Limits;
-use crate::protocol::consensus::Ballot;
-use crate::protocol::id::{Actor, NodeId, ReapEpoch};
-use crate::protocol::time::{Moment, Timestamp, WallTime};
-use crate::protocol::wire::client::Level;
+use starling_core::config::Limits;
+use starling_core::consensus::Ballot;
+use starling_core::id::{Actor, NodeId, ReapEpoch};
+use starling_core::time::{Moment, Timestamp, WallTime};
+use starling_core::wire::client::Level;
+
+use super::super::history::{Action, Basis, Ending, FinalReads, History, Operation, Seen, WriteId};
 
 /// Builds a history, one key at a time. Each operation gets its own client.
-pub(super) struct HistoryBuilder {
+pub struct HistoryBuilder {
     pub(super) history: History,
     key: Bytes,
 }
 
 impl HistoryBuilder {
-    pub(super) fn new(owners: usize) -> HistoryBuilder {
+    pub fn new(owners: usize) -> HistoryBuilder {
         let reaped = Some(Default::default());
         let history = History { owners, retries_are_exact: true, reaped, ..History::default() };
         HistoryBuilder { history, key: Bytes::from_static(b"k") }
     }
 
     /// Switches to another key for the operations added from now on.
-    pub(super) fn on(&mut self, key: &'static str) -> &mut HistoryBuilder {
+    pub fn on(&mut self, key: &'static str) -> &mut HistoryBuilder {
         self.key = Bytes::from_static(key.as_bytes());
         self
     }
 
-    pub(super) fn put(&mut self, id: u64, shown: &[u64], when: Range<u64>) -> &mut HistoryBuilder {
+    pub fn put(&mut self, id: u64, shown: &[u64], when: Range<u64>) -> &mut HistoryBuilder {
         self.put_of(Level::Majority, id, shown, when)
     }
 
-    pub(super) fn put_of(
-        &mut self,
-        w: Level,
-        id: u64,
-        shown: &[u64],
-        when: Range<u64>,
-    ) -> &mut HistoryBuilder {
+    pub fn put_of(&mut self, w: Level, id: u64, shown: &[u64], when: Range<u64>) -> &mut HistoryBuilder {
         self.write(id, false, basis(shown), w, when, Ending::Committed(Some(dot(id))))
     }
 
     /// Marks the last write as sloppy, so that hints count towards its quorum.
-    pub(super) fn sloppy(&mut self) -> &mut HistoryBuilder {
+    pub fn sloppy(&mut self) -> &mut HistoryBuilder {
         if let Some(Operation { action: Action::Write { sloppy, .. }, .. }) =
             self.history.operations.last_mut()
         {
@@ -57,33 +51,33 @@ impl HistoryBuilder {
         self
     }
 
-    pub(super) fn unknown_put(&mut self, id: u64, shown: &[u64], when: Range<u64>) -> &mut HistoryBuilder {
+    pub fn unknown_put(&mut self, id: u64, shown: &[u64], when: Range<u64>) -> &mut HistoryBuilder {
         self.write(id, false, basis(shown), Level::Majority, when, Ending::Unknown)
     }
 
-    pub(super) fn failed_put(&mut self, id: u64, shown: &[u64], when: Range<u64>) -> &mut HistoryBuilder {
+    pub fn failed_put(&mut self, id: u64, shown: &[u64], when: Range<u64>) -> &mut HistoryBuilder {
         self.write(id, false, basis(shown), Level::Majority, when, Ending::NotApplied)
     }
 
     /// A put with a context that is not valid for its key.
-    pub(super) fn wrong_put(&mut self, id: u64, when: Range<u64>, ending: Ending) -> &mut HistoryBuilder {
+    pub fn wrong_put(&mut self, id: u64, when: Range<u64>, ending: Ending) -> &mut HistoryBuilder {
         self.write(id, false, Basis::Nothing, Level::Majority, when, ending)
     }
 
-    pub(super) fn delete(&mut self, id: u64, shown: &[u64], when: Range<u64>) -> &mut HistoryBuilder {
+    pub fn delete(&mut self, id: u64, shown: &[u64], when: Range<u64>) -> &mut HistoryBuilder {
         self.write(id, true, basis(shown), Level::Majority, when, Ending::Committed(None))
     }
 
     /// A delete without a context.
-    pub(super) fn blind_delete(&mut self, id: u64, when: Range<u64>) -> &mut HistoryBuilder {
+    pub fn blind_delete(&mut self, id: u64, when: Range<u64>) -> &mut HistoryBuilder {
         self.write(id, true, Basis::CurrentValues, Level::Majority, when, Ending::Committed(None))
     }
 
-    pub(super) fn read(&mut self, shown: &[u64], when: Range<u64>) -> &mut HistoryBuilder {
+    pub fn read(&mut self, shown: &[u64], when: Range<u64>) -> &mut HistoryBuilder {
         self.read_of(Level::Majority, shown, when)
     }
 
-    pub(super) fn read_of(&mut self, r: Level, shown: &[u64], when: Range<u64>) -> &mut HistoryBuilder {
+    pub fn read_of(&mut self, r: Level, shown: &[u64], when: Range<u64>) -> &mut HistoryBuilder {
         let values = shown.iter().map(|id| (WriteId(*id), dot(*id))).collect();
         self.add(
             Action::Read { r, atomic: false },
@@ -92,16 +86,11 @@ impl HistoryBuilder {
         )
     }
 
-    pub(super) fn atomic_read(&mut self, shown: &[u64], when: Range<u64>) -> &mut HistoryBuilder {
+    pub fn atomic_read(&mut self, shown: &[u64], when: Range<u64>) -> &mut HistoryBuilder {
         self.atomic_read_of(Level::Majority, shown, when)
     }
 
-    pub(super) fn atomic_read_of(
-        &mut self,
-        r: Level,
-        shown: &[u64],
-        when: Range<u64>,
-    ) -> &mut HistoryBuilder {
+    pub fn atomic_read_of(&mut self, r: Level, shown: &[u64], when: Range<u64>) -> &mut HistoryBuilder {
         self.read_of(r, shown, when);
         if let Some(last) = self.history.operations.last_mut() {
             last.action = Action::Read { r, atomic: true };
@@ -110,7 +99,7 @@ impl HistoryBuilder {
     }
 
     /// Adds the final read from all replicas.
-    pub(super) fn final_reads(&mut self, shown: &[u64]) -> &mut HistoryBuilder {
+    pub fn final_reads(&mut self, shown: &[u64]) -> &mut HistoryBuilder {
         self.read_of(Level::All, shown, 1_000..1_010);
         let read = self.history.operations.len() - 1;
         self.history.final_reads.insert(self.key.clone(), FinalReads { read, owners: Vec::new() });
@@ -118,7 +107,7 @@ impl HistoryBuilder {
     }
 
     /// Sets the final record on each replica.
-    pub(super) fn held(&mut self, owners: &[&[u64]]) -> &mut HistoryBuilder {
+    pub fn held(&mut self, owners: &[&[u64]]) -> &mut HistoryBuilder {
         if let Some(final_reads) = self.history.final_reads.get_mut(&self.key) {
             final_reads.owners = (1_u64..)
                 .zip(owners)
@@ -163,25 +152,25 @@ fn basis(shown: &[u64]) -> Basis {
 }
 
 /// The dot with this number. Each block of a hundred numbers belongs to a different actor.
-pub(crate) fn dot(number: u64) -> Dot {
+pub fn dot(number: u64) -> Dot {
     Dot { actor: Actor(1 + number / 100), at: Timestamp(number) }
 }
 
 /// Builds a record from (dot, value) pairs. Each sibling gets its own operation id.
-pub(crate) fn record(siblings: &[(u64, u64)]) -> Record {
+pub fn record(siblings: &[(u64, u64)]) -> Record {
     let siblings: Vec<_> = siblings.iter().map(|&(number, value)| (number, value, number)).collect();
     record_of(&siblings)
 }
 
 /// Builds a record with one sibling for each (dot, value, operation) triple.
-pub(crate) fn record_of(siblings: &[(u64, u64, u64)]) -> Record {
+pub fn record_of(siblings: &[(u64, u64, u64)]) -> Record {
     siblings.iter().fold(Record::default(), |record, &(number, value, operation)| {
         written(&record, &put(number, Some(value), operation, &[]))
     })
 }
 
 /// A put with these dot, value and operation numbers, whose context covers the dots in `covered`.
-pub(crate) fn put(number: u64, value: Option<u64>, operation: u64, covered: &[u64]) -> Put {
+pub fn put(number: u64, value: Option<u64>, operation: u64, covered: &[u64]) -> Put {
     Put {
         context: covered.iter().map(|number| dot(*number)).collect(),
         dot: dot(number),
@@ -196,7 +185,7 @@ pub(crate) fn put(number: u64, value: Option<u64>, operation: u64, covered: &[u6
 }
 
 /// The record after applying the put.
-pub(crate) fn written(record: &Record, put: &Put) -> Record {
+pub fn written(record: &Record, put: &Put) -> Record {
     match Record::apply(&Change::Put(put.clone()), Some(record)) {
         Applied::Changed { record, .. } => record,
         other => panic!("{other:?}"),
@@ -208,12 +197,12 @@ fn ballot(number: u64) -> Ballot {
 }
 
 /// The record after promising the ballot with this number.
-pub(crate) fn promised(record: &Record, number: u64) -> Record {
+pub fn promised(record: &Record, number: u64) -> Record {
     record.merged(&Record::promise(ballot(number), ReapEpoch::default()))
 }
 
 /// The register's next state when `value` is written under ballot `number`.
-pub(crate) fn voted(record: &Record, number: u64, value: u64) -> Record {
+pub fn voted(record: &Record, number: u64, value: u64) -> Record {
     let write = ConditionalWrite {
         guard: Guard::Nothing,
         value: Some(WriteId(value).to_value()),

@@ -39,10 +39,11 @@ pub fn check(history: &History) -> Vec<Violation> {
 mod tests {
     use std::collections::BTreeSet;
 
+    use starling_core::time::Moment;
+    use starling_core::wire::client::Level;
+
     use super::*;
-    use crate::check::history::{Action, Basis, Ending, Operation, WriteId};
-    use crate::protocol::time::Moment;
-    use crate::protocol::wire::client::Level;
+    use crate::history::{Action, Basis, Ending, Operation, WriteId};
 
     #[test]
     fn reports_insert_after_a_majority_write() {

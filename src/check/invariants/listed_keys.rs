@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use starling_core::wire::client::Level;
 
 use super::super::history::{
     Action, Basis, Ending, History, Listing, Operation, Register, RegisterAction, RegisterOperation,
@@ -15,7 +16,6 @@ use super::super::history::{
 use super::expiry::{self, CLOCKS_WITHIN};
 use super::supersession::Writes;
 use super::{Invariant, Violation, counters, regular_reads, seconds};
-use crate::protocol::wire::client::Level;
 
 /// Checks every page, and that the healed cluster listed all its keys.
 #[must_use]
@@ -186,11 +186,12 @@ fn is_possible(register: &Register, listing: &Listing, exists: bool) -> bool {
 mod tests {
     use std::time::Duration;
 
+    use starling_core::time::Moment;
+    use starling_core::wire::client::Outcome;
+
     use super::super::super::history::{Addition, Counter, ExpiringValue};
     use super::super::fixture::HistoryBuilder;
     use super::*;
-    use crate::protocol::time::Moment;
-    use crate::protocol::wire::client::Outcome;
 
     /// The number of violations when an unbounded page includes the key, and when it omits it.
     fn violations(history: &History, when: (u64, u64)) -> (usize, usize) {

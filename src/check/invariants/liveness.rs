@@ -35,9 +35,10 @@ pub fn check(history: &History) -> Vec<Violation> {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::time::Moment;
+
     use super::super::fixture::HistoryBuilder;
     use super::*;
-    use crate::protocol::time::Moment;
 
     #[test]
     fn reports_operation_that_misses_its_deadline() {

@@ -44,9 +44,9 @@
 use std::fmt;
 
 use bytes::Bytes;
+use starling_core::time::Moment;
 
 use super::history::History;
-use crate::protocol::time::Moment;
 
 pub mod atomic_reads;
 pub mod canonical;
@@ -341,5 +341,5 @@ fn seconds(at: Moment) -> String {
     }
 }
 
-#[cfg(test)]
-pub(crate) mod fixture;
+#[cfg(any(test, feature = "test-support"))]
+pub mod fixture;

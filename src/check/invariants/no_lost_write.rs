@@ -5,10 +5,11 @@
 //! same then applies to the successor. It is not enough that a context covers the write's dot. Reused dots
 //! and contexts that cover too much would pass that test, and those are the bugs that lose writes.
 
+use starling_core::time::Moment;
+
 use super::super::history::History;
 use super::supersession::Writes;
 use super::{Invariant, Violation, seconds};
-use crate::protocol::time::Moment;
 
 /// Checks every key that was read from all replicas at the end.
 #[must_use]

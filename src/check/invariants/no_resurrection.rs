@@ -17,10 +17,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use starling_core::time::Moment;
+
 use super::super::history::{Basis, History, WriteId};
 use super::supersession::Writes;
 use super::{Invariant, Violation, seconds};
-use crate::protocol::time::Moment;
 
 /// Checks every successful read from all replicas against the committed writes.
 #[must_use]
@@ -66,9 +67,10 @@ pub fn check(history: &History) -> Vec<Violation> {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::wire::client::Level;
+
     use super::super::fixture::HistoryBuilder;
     use super::*;
-    use crate::protocol::wire::client::Level;
 
     #[test]
     fn reports_deleted_value_that_is_read_again() {

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use starling_core::causality::Dot;
 
 use super::super::history::{Ending, History, WriteId};
 use super::{Invariant, Violation, seconds};
-use crate::protocol::causality::Dot;
 
 /// Checks that every value a client read had been written to that key, and that no dot has two values.
 #[must_use]

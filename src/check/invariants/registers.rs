@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use starling_core::time::Moment;
 
 use super::super::history::{
     History, REGISTER_OPERATIONS_MAX, Register, RegisterAction, RegisterOperation, RegisterResult,
 };
 use super::expiry::CLOCKS_WITHIN;
 use super::{Invariant, Violation, seconds};
-use crate::protocol::time::Moment;
 
 /// Checks each register independently.
 #[must_use]

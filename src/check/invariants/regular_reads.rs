@@ -15,10 +15,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use starling_core::wire::client::Level;
+
 use super::super::history::{Basis, Ending, History, IndexedWrite, WriteId};
 use super::supersession::{Superseded, Writes};
 use super::{Invariant, Violation, seconds};
-use crate::protocol::wire::client::Level;
 
 /// Checks every successful read against the committed writes whose quorums it overlaps.
 #[must_use]

@@ -17,12 +17,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use starling_core::time::Moment;
+use starling_core::wire::client::Outcome;
+
 use super::super::history::shared_keys::{Replaces, SharedAction, SharedKey, SharedOperation};
 use super::super::history::{History, Listing};
 use super::expiry::CLOCKS_WITHIN;
 use super::{Invariant, Violation, seconds};
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::Outcome;
 
 /// All attempts of a write have passed their deadline this long after it started.
 const ATTEMPTS_END_WITHIN: Duration = Duration::from_secs(5);

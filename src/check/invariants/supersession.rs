@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use starling_core::causality::{Dot, OPERATION_LIFETIME, OPERATIONS_MAX};
+use starling_core::time::Moment;
+
 use super::super::history::{Basis, Ending, History, IndexedWrite, WriteId};
-use crate::protocol::causality::{Dot, OPERATION_LIFETIME, OPERATIONS_MAX};
-use crate::protocol::time::Moment;
 
 /// The maximum clock skew that affects the order of operations, in histories where retries are deduplicated.
 const CLOCKS_DIFFER_MAX: Duration = Duration::from_secs(5);

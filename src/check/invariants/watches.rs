@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use starling_core::causality::Dot;
+use starling_core::time::Moment;
 
 use super::super::history::watch::{KeyVersion, Report, Watched, WatchedKey};
 use super::super::history::{
     Basis, Ending, History, Register, RegisterAction, RegisterOperation, RegisterResult, WriteId,
 };
 use super::{Invariant, Violation, registers, seconds};
-use crate::protocol::causality::Dot;
-use crate::protocol::time::Moment;
 
 /// Checks the run's watch, if it has one.
 #[must_use]

@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::{ContextToken, Record, Sibling};
+use starling_core::time::{Moment, WallTime};
+use starling_core::wire::changes::{ChangePage, KeyChange, PollChanges, WatchCursor};
+use starling_core::wire::client::{Answer, Level, Outcome, Problem, ReadAnswer, Written};
+use starling_core::wire::insert::Insertion;
 
 use super::super::history::{Action, Basis, Ending, FinalReads, History, Operation, Seen, WriteId};
 use super::command::Command;
 use super::expectation::StepResult;
 use super::script::{ClientOperation, ClientRequest, ContextSource, Scenario, SimFault, Step, StepAction};
 use super::target::{ReplicaContent, Reply, ScenarioTarget, TargetOperation, TargetRequest, names};
-use crate::protocol::causality::{ContextToken, Record, Sibling};
-use crate::protocol::time::{Moment, WallTime};
-use crate::protocol::wire::changes::{ChangePage, KeyChange, PollChanges, WatchCursor};
-use crate::protocol::wire::client::{Answer, Level, Outcome, Problem, ReadAnswer, Written};
-use crate::protocol::wire::insert::Insertion;
 
 /// The maximum number of keys to try when searching for one with the requested replicas. With five nodes, one
 /// key in sixty matches.
@@ -308,7 +308,7 @@ impl Clients {
                 StepResult { contents, equal, actors, ..StepResult::default() }
             }
             Answer::Topology(topology) => {
-                let view = |member: &crate::protocol::wire::client::MemberView| {
+                let view = |member: &starling_core::wire::client::MemberView| {
                     (member.entry.name.as_str().to_owned(), member.health, member.reachable)
                 };
                 let mut members: Vec<_> = topology.members.iter().map(view).collect();
@@ -518,7 +518,7 @@ fn latest_of(siblings: &[Sibling]) -> Option<String> {
 }
 
 /// Converts a record to the terms that scripts use.
-pub(crate) fn content_of(record: Option<&Record>) -> ReplicaContent {
+pub fn content_of(record: Option<&Record>) -> ReplicaContent {
     let Some(record) = record else { return ReplicaContent::Nothing };
     // At time zero nothing has expired, so expired values are included.
     let values = values_of(record.shown_at(WallTime::default()).siblings());

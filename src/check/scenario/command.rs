@@ -18,7 +18,7 @@
 
 use std::time::Duration;
 
-use crate::units::{self, Bare, Kind};
+use starling_core::units::{self, Bare, Kind};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {

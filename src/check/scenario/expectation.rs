@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use starling_core::wire::client::{Health, Outcome};
+
 use super::target::{ReplicaContent, TargetKind};
-use crate::protocol::wire::client::{Health, Outcome};
 
 /// One `expect` line.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use starling_core::wire::client::Fault;
+
 use super::command::{FaultChange, Links};
-use crate::protocol::wire::client::Fault;
 
 /// The faults on each directed link (sender, receiver). The lab has to remember them, because a node forgets
 /// its faults when it restarts.

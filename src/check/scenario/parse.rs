@@ -15,11 +15,12 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
+use starling_core::ring::replicas::Replicas;
+use starling_core::units::{self, Bare, Kind};
+
 use self::requests::client_request;
 use super::command::{self, Command, VERBS};
 use super::script::{ClientOperation, ClientRequest, KeyOwners, Scenario, Step, StepAction, StepStart};
-use crate::protocol::ring::replicas::Replicas;
-use crate::units::{self, Bare, Kind};
 
 mod arguments;
 mod expectations;

@@ -12,10 +12,11 @@
 
 use std::time::Duration;
 
+use starling_core::wire::client::{Health, Outcome};
+
 use super::expectation::StepResult;
 use super::script::StepStart;
 use super::target::ReplicaContent;
-use crate::protocol::wire::client::{Health, Outcome};
 
 /// Faster responses are shown without a duration. Longer durations are rounded to half a second.
 const PROMPT_ANSWER_MAX: Duration = Duration::from_millis(900);

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use starling_core::wire::client::Level;
+
 use super::super::invariants::{self, Violation};
 use super::clients::Clients;
 use super::expectation::StepResult;
 use super::report_text;
 use super::script::{Scenario, Step, StepAction, StepStart};
 use super::target::{ReplicaContent, Reply, ScenarioTarget, TargetOperation, TargetRequest};
-use crate::protocol::wire::client::Level;
 
 /// How long a key's replicas may take to converge after the last step.
 const CONVERGENCE_MAX: Duration = Duration::from_secs(30);
@@ -223,7 +224,7 @@ impl ScenarioRun<'_> {
                 continue;
             }
             before.clone_from(&contents);
-            let show = |(owner, held): (&crate::protocol::id::NodeId, &ReplicaContent)| {
+            let show = |(owner, held): (&starling_core::id::NodeId, &ReplicaContent)| {
                 format!("{} {}", self.target.name(*owner), report_text::content(held))
             };
             let all: Vec<String> = owners.iter().zip(&contents).map(show).collect();

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use starling_core::causality::Condition;
+use starling_core::ring::replicas::Replicas;
+use starling_core::wire::client::Level;
+
 use super::command::Command;
 use super::expectation::Expectation;
 use super::parse::{self, ScenarioError};
-use crate::protocol::causality::Condition;
-use crate::protocol::ring::replicas::Replicas;
-use crate::protocol::wire::client::Level;
 
 /// A scenario: the cluster, the steps, and the expected results.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,12 +4,12 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::{Condition, ContextToken};
+use starling_core::id::NodeId;
+use starling_core::wire::client::{Answer, Code, Level, PollChanges, Problem, ReadAnswer};
 
 use super::command::Command;
 use super::script::SimFault;
-use crate::protocol::causality::{Condition, ContextToken};
-use crate::protocol::id::NodeId;
-use crate::protocol::wire::client::{Answer, Code, Level, PollChanges, Problem, ReadAnswer};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TargetKind {

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-
-use crate::protocol::causality::{Dot, Record, Sibling};
-use crate::protocol::id::Actor;
-use crate::protocol::ring::slot::Slot;
+use starling_core::causality::{Dot, Record, Sibling};
+use starling_core::id::Actor;
+use starling_core::ring::slot::Slot;
 
 /// Longer values are truncated for display.
 const VALUE_CHARS_MAX: usize = 80;

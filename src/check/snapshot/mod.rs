@@ -8,13 +8,12 @@ mod traffic;
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use starling_core::wire::client::{Fault, Health, MemberView};
 
+use super::scenario::link_faults;
 pub use key::{ActorNames, Held, KeySnapshot};
 pub use ring::{Placement, RingSnapshot, Rings};
 pub use traffic::Traffic;
-
-use super::scenario::link_faults;
-use crate::protocol::wire::client::{Fault, Health, MemberView};
 
 /// A cluster at one moment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -4,12 +4,11 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::Ring;
-use crate::protocol::ring::replicas::Replicas;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::version::{RingMembers, VersionedRing};
+use starling_core::id::NodeId;
+use starling_core::ring::Ring;
+use starling_core::ring::replicas::Replicas;
+use starling_core::ring::slot::Slot;
+use starling_core::ring::version::{RingMembers, VersionedRing};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RingSnapshot {

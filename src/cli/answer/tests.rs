@@ -1,10 +1,10 @@
 use bytes::Bytes;
+use starling_core::causality::{ContextToken, Dot, Sibling};
+use starling_core::id::Actor;
+use starling_core::time::Timestamp;
+use starling_core::time::WallTime;
 
 use super::*;
-use crate::protocol::causality::{ContextToken, Dot, Sibling};
-use crate::protocol::id::Actor;
-use crate::protocol::time::Timestamp;
-use crate::protocol::time::WallTime;
 
 fn names() -> NodeNames {
     [(NodeId(1), "n1".to_owned()), (NodeId(2), "n2".to_owned())].into_iter().collect()
@@ -104,8 +104,8 @@ fn explain_result_as_json() {
     let explanation = Explanation {
         slot: 7,
         replicas: vec![
-            crate::protocol::wire::client::ReplicaView { node: NodeId(1), reachable: true, record: Ok(None) },
-            crate::protocol::wire::client::ReplicaView {
+            starling_core::wire::client::ReplicaView { node: NodeId(1), reachable: true, record: Ok(None) },
+            starling_core::wire::client::ReplicaView {
                 node: NodeId(2),
                 reachable: false,
                 record: Err(unavailable()),

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future::block_on;
+use starling_client::Client;
 
 use super::directory::Chain;
 use super::file::Record;
-use crate::cli::batches::{BYTES_MAX, KEYS_MAX};
-use crate::cli::failure::Failure;
-use crate::client::Client;
+use crate::batches::{BYTES_MAX, KEYS_MAX};
+use crate::failure::Failure;
 
 /// A key that is in the backup, in the cluster, or in both.
 pub(super) struct Pair {

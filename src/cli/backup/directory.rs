@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::file::{Header, REMEDY, Reader, Record};
-use crate::cli::failure::Failure;
+use crate::failure::Failure;
 
 const FULL: &str = "full.jsonl.gz";
 const INCREMENTAL: &str = "incremental.jsonl.gz";

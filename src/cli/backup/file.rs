@@ -18,13 +18,13 @@ use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use starling_client::Reading;
+use starling_gateway::json::to_line;
+use starling_gateway::text::Text;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::cli::failure::Failure;
-use crate::cli::files;
-use crate::client::Reading;
-use crate::json::to_line;
-use crate::text::Text;
+use crate::failure::Failure;
+use crate::files;
 
 /// The format version that this release reads and writes.
 pub(super) const FORMAT: u32 = 1;

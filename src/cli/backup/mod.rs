@@ -12,6 +12,10 @@ use std::time::{Duration, Instant};
 use futures_lite::future::block_on;
 use indicatif::HumanBytes;
 use serde::Serialize;
+use starling_client::Client;
+use starling_gateway::json::to_line;
+use starling_gateway::text;
+use starling_transport::validity::format_utc;
 
 use self::comparison::Comparison;
 use self::directory::{Chain, Directory};
@@ -23,10 +27,6 @@ use super::failure::{CommandResult, Failure};
 use super::lease::values::is_marked;
 use super::session::Session;
 use super::{files, operation, output};
-use crate::client::Client;
-use crate::json::to_line;
-use crate::text;
-use crate::transport::validity::format_utc;
 
 /// The maximum number of files in a backup chain. When it is reached, the next backup is full.
 const CHAIN_FILES_MAX: usize = 30;

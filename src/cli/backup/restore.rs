@@ -6,20 +6,20 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use futures_lite::future::block_on;
+use starling_client::{Client, Code, Problem, Put, Reading};
+use starling_gateway::json::to_line;
+use starling_gateway::text;
 
 use super::comparison::{Comparison, Pair};
 use super::directory::Directory;
 use super::file::Record;
 use super::{Progress, title};
-use crate::cli::batches::{Batches, sized};
-use crate::cli::connection::ConnectionArgs;
-use crate::cli::failure::{CommandResult, Failure};
-use crate::cli::lease::values::{HELD, is_saved_lease};
-use crate::cli::session::Session;
-use crate::cli::{operation, output};
-use crate::client::{Client, Code, Problem, Put, Reading};
-use crate::json::to_line;
-use crate::text;
+use crate::batches::{Batches, sized};
+use crate::connection::ConnectionArgs;
+use crate::failure::{CommandResult, Failure};
+use crate::lease::values::{HELD, is_saved_lease};
+use crate::session::Session;
+use crate::{operation, output};
 
 /// How many keys are reported by name for each kind of problem.
 const NAMED_KEYS_MAX: u64 = 10;

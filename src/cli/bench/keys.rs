@@ -1,6 +1,6 @@
 //! Key distributions for `starling bench`.
 
-use crate::protocol::rng::Rng;
+use starling_core::rng::Rng;
 
 /// The Zipf exponent that YCSB uses. With 10,000 keys, the hottest key gets a tenth of all operations.
 const EXPONENT: f64 = 0.99;

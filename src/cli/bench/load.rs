@@ -5,12 +5,12 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use starling_client::{Client, Context, WriteError, shared_timer};
+use starling_core::rng::Rng;
+use starling_core::wire::client::{Code, Level};
 
 use super::keys::KeyPicker;
 use super::latencies::Latencies;
-use crate::client::{Client, Context, WriteError, shared_timer};
-use crate::protocol::rng::Rng;
-use crate::protocol::wire::client::{Code, Level};
 
 /// Long enough to wait out a storage engine that has fallen behind.
 const PRELOAD_DEADLINE: Duration = Duration::from_secs(60);

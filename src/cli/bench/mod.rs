@@ -11,6 +11,9 @@ use std::time::{Duration, Instant};
 use async_std::task::{block_on, sleep, spawn};
 use nix::sys::resource::{UsageWho, getrusage};
 use serde::Serialize;
+use starling_client::Client;
+use starling_core::units;
+use starling_core::wire::client::Level;
 
 use self::keys::{Distribution, KeyPicker};
 use self::latencies::{Latencies, OperationStats, round, stats};
@@ -21,9 +24,6 @@ use super::failure::{CommandResult, Failure};
 use super::output::{self, Columns};
 use super::session::Session;
 use super::status;
-use crate::client::Client;
-use crate::protocol::wire::client::Level;
-use crate::units;
 
 /// The concurrency of the preload, regardless of `--in-flight`.
 const PRELOAD_WORKERS: usize = 256;

@@ -5,14 +5,14 @@ use std::io::{IsTerminal, Write, stderr, stdin};
 use bytes::Bytes;
 use futures_lite::future::block_on;
 use serde::Serialize;
+use starling_client::{Code, DeletePrefix, Level, Problem};
+use starling_gateway::json::{ErrorJson, to_line};
+use starling_gateway::text;
 
-use crate::cli::connection::ConnectionArgs;
-use crate::cli::failure::{CommandResult, Failure};
-use crate::cli::output::{self, OutputOptions};
-use crate::cli::session::Session;
-use crate::client::{Code, DeletePrefix, Level, Problem};
-use crate::json::{ErrorJson, to_line};
-use crate::text;
+use crate::connection::ConnectionArgs;
+use crate::failure::{CommandResult, Failure};
+use crate::output::{self, OutputOptions};
+use crate::session::Session;
 
 /// The number of keys deleted between progress updates.
 const STEP_KEYS: u64 = 1_000;

@@ -1,4 +1,4 @@
-//! Workers that insert new keys in [bulk](crate::protocol::wire::insert). All other records are passed on to
+//! Workers that insert new keys in [bulk](starling_core::wire::insert). All other records are passed on to
 //! the [single-record workers](super::load).
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use async_std::channel::{Receiver, Sender};
+use starling_client::Client;
+use starling_core::wire::client::Level;
+use starling_core::wire::insert::{INSERT_ENTRIES_MAX, Insertion};
 
 use super::load::{Doubt, Event, Job, Loaded};
 use super::queue::JobQueue;
-use crate::cli::lease::values::is_marked;
-use crate::client::Client;
-use crate::protocol::wire::client::Level;
-use crate::protocol::wire::insert::{INSERT_ENTRIES_MAX, Insertion};
+use crate::lease::values::is_marked;
 
 /// The number of batches in flight, so that the nodes can process some while others are being synced.
 const BATCHES: usize = 4;

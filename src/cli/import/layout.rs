@@ -9,7 +9,7 @@ use super::parse;
 use super::source::Encoding;
 use super::table::{Columns, Table, find_columns, guess_delimiter};
 use super::window::{RECORD_BYTES_MAX, Window};
-use crate::cli::failure::Failure;
+use crate::failure::Failure;
 
 /// The input formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

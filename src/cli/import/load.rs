@@ -5,14 +5,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use async_std::channel::{Receiver, Sender};
+use starling_client::{Client, ReadError, WriteError};
+use starling_core::causality::OperationId;
+use starling_core::ring::slot::key_hash;
+use starling_core::wire::client::{Code, Level};
 
 use super::parse::KeyValue;
 use super::queue::JobQueue;
-use crate::cli::lease::values::{HELD, is_saved_lease};
-use crate::client::{Client, ReadError, WriteError};
-use crate::protocol::causality::OperationId;
-use crate::protocol::ring::slot::key_hash;
-use crate::protocol::wire::client::{Code, Level};
+use crate::lease::values::{HELD, is_saved_lease};
 
 /// A record to be loaded.
 pub(super) struct Job {

@@ -19,11 +19,11 @@ use std::time::{Duration, Instant};
 use async_std::channel::{Receiver, Sender, unbounded};
 use futures_lite::future::block_on;
 use signal_hook::consts::{SIGINT, SIGTERM};
+use starling_client::Client;
 
 use super::connection::ConnectionArgs;
 use super::failure::{CommandResult, Failure};
 use super::session::Session;
-use crate::client::Client;
 
 mod bulk;
 mod layout;
@@ -84,7 +84,7 @@ pub(crate) struct ImportArgs {
     in_flight: Option<u16>,
     /// How many replicas must have each record on disk: one, majority, all or a number
     #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = super::operation::parse_level)]
-    w: crate::protocol::wire::client::Level,
+    w: starling_core::wire::client::Level,
     /// How long to keep retrying when the cluster does not accept records
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = super::operation::parse_duration)]
     patience: Duration,

@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 
 use super::rows::Cells;
 use super::table::Table;
-use crate::cli::text::{Text, parse_bytes};
+use crate::text::{Text, parse_bytes};
 
 /// The name of the column or field that holds the expiry time.
 pub(super) const EXPIRY: &str = "expires_at_ms";

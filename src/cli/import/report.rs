@@ -7,8 +7,8 @@ use serde::Serialize;
 
 use super::load::{Finished, Loaded, NotLoaded};
 use super::records::MalformedRecord;
-use crate::cli::answer::to_line;
-use crate::cli::output;
+use crate::answer::to_line;
+use crate::output;
 
 /// The summary of an import.
 #[derive(Debug, Default, PartialEq, Serialize)]

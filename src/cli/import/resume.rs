@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::window::TextPosition;
-use crate::cli::answer::to_line;
-use crate::cli::failure::Failure;
+use crate::answer::to_line;
+use crate::failure::Failure;
 
 /// The settings that must match, in addition to the text itself, for an import to be resumed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

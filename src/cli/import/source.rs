@@ -14,7 +14,7 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, poll};
 
 use super::zstd_frames::ZstdFrames;
-use crate::cli::failure::Failure;
+use crate::failure::Failure;
 
 /// The maximum number of bytes examined to detect the format.
 const HEAD_BYTES: usize = 64 << 10;

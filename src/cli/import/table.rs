@@ -8,7 +8,7 @@ use super::layout::Layout;
 use super::parse::is_expiry;
 use super::rows::{Cells, RowEnd, RowScan};
 use super::warnings::expiry_hint;
-use crate::cli::failure::Failure;
+use crate::failure::Failure;
 
 /// The format of a table.
 #[derive(Clone, Debug, PartialEq, Eq)]

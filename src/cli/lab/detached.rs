@@ -1,21 +1,22 @@
 //! Runs a detached lab in a background process with its own session, until it receives `stop`.
 //!
 //! Its hidden command and its log file call this process the "supervisor". It is distinct from the
-//! [supervisor](crate::lab::supervisor) that kills the nodes if the lab process is killed.
+//! [supervisor](starling_lab::supervisor) that kills the nodes if the lab process is killed.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use starling_lab::cluster::Lab;
+use starling_lab::program;
+use starling_lab::record::LabRecord;
+
 use super::super::failure::{CommandResult, Failure};
 use super::super::output;
 use super::events::Events;
 use super::interpreter::Interpreter;
 use super::web;
-use crate::lab::cluster::Lab;
-use crate::lab::program;
-use crate::lab::record::LabRecord;
 
 /// The hidden command that runs a detached lab.
 pub(crate) const COMMAND: &str = "lab-supervisor";

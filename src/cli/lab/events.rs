@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
+use starling_lab::control::{self, ControlReply, ControlRequest};
 
 use super::super::completion::Completion;
 use super::super::failure::Failure;
@@ -17,7 +18,6 @@ use super::super::output::OutputOptions;
 use super::super::prompt::{PromptText, say, without_prompt};
 use super::super::terminal::{CloseTerminalOnDrop, Terminal};
 use super::interpreter::WORDS;
-use crate::lab::control::{self, ControlReply, ControlRequest};
 
 const PROMPT: PromptText = PromptText {
     prompt: "lab>",

@@ -1,11 +1,11 @@
 //! The lab's `http` command, which prints what an HTTP client needs to reach the nodes.
 
 use futures_lite::future::block_on;
+use starling_client::{Name, Role};
+use starling_lab::cluster::Lab;
+use starling_lab::process::TOKENS_FILE;
 
-use crate::cli::token;
-use crate::client::{Name, Role};
-use crate::lab::cluster::Lab;
-use crate::lab::process::TOKENS_FILE;
+use crate::token;
 
 const TOKEN_NAME: &str = "lab";
 

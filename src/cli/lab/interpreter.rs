@@ -6,6 +6,13 @@ use std::sync::atomic::AtomicBool;
 
 use futures_lite::future::block_on;
 use serde::Serialize;
+use starling_check::scenario::command::{Command, VERBS, node};
+use starling_lab::cluster::{Lab, NodeReport};
+use starling_lab::control::{ControlReply, ControlRequest};
+use starling_lab::load::Load;
+use starling_lab::monitor::Monitor;
+use starling_lab::process::State;
+use starling_lab::program;
 
 use super::super::answer::to_line;
 use super::super::members::{self, matrix};
@@ -17,13 +24,6 @@ use super::super::words::{self, did_you_mean};
 use super::super::{ring, status, text};
 use super::events::{Origin, WebCommands};
 use super::{http, load, rolling_restart, web};
-use crate::check::scenario::command::{Command, VERBS, node};
-use crate::lab::cluster::{Lab, NodeReport};
-use crate::lab::control::{ControlReply, ControlRequest};
-use crate::lab::load::Load;
-use crate::lab::monitor::Monitor;
-use crate::lab::process::State;
-use crate::lab::program;
 
 /// The names of all commands, for completion.
 pub(super) const WORDS: &[&str] = &[

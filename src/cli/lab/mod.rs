@@ -7,14 +7,14 @@ use std::sync::atomic::AtomicBool;
 
 use signal_hook::SigId;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use starling_lab::cluster::{Lab, NodeReport};
+use starling_lab::control::{self, ControlReply, ControlRequest};
+use starling_lab::record::LabRecord;
 
 use super::failure::{CommandResult, Failure};
 use super::output::{self, OutputOptions};
 use super::prompt::say;
 use super::terminal::Terminal;
-use crate::lab::cluster::{Lab, NodeReport};
-use crate::lab::control::{self, ControlReply, ControlRequest};
-use crate::lab::record::LabRecord;
 
 mod detached;
 mod events;

@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cli::output;
-use crate::cli::status::wait_until_caught_up;
-use crate::lab::cluster::Lab;
+use starling_lab::cluster::Lab;
+
+use crate::output;
+use crate::status::wait_until_caught_up;
 
 /// How long the cluster may take to catch up before the first restart, and after each.
 const WAIT: (Duration, Duration) = (Duration::from_secs(90), Duration::from_secs(600));
@@ -31,7 +32,7 @@ pub(super) fn run(lab: &mut Lab) -> Result<Vec<String>, String> {
 fn wait(lab: &mut Lab, span: Duration) -> Result<(), String> {
     let (options, spinner) = (lab.connect_options(lab.record().addresses())?, output::spinner(""));
     wait_until_caught_up(&options, span, |why| {
-        spinner.set_message(crate::cli::escape::controls(why).into_owned());
+        spinner.set_message(crate::escape::controls(why).into_owned());
         lab.publish_layout();
         !lab.is_interrupted() && absent_member(lab).is_none()
     })

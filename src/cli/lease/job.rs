@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal::{self, SIGCONT, SIGHUP, SIGKILL, SIGTERM, SIGUSR1, SIGUSR2};
 use nix::sys::signal::{kill, killpg};
 use nix::unistd::{Pid, getpgrp};
+use starling_client::Lease;
 
 use super::processes::{Descendants, Process};
 use super::signals::Received;
 use super::watchdog::{Report, Watchdog};
 use super::{GRACE_DEFAULT, LeaseArgs, POLL_INTERVAL};
-use crate::cli::failure::Failure;
-use crate::client::Lease;
+use crate::failure::Failure;
 
 /// How long descendants may outlive the command before the user is told about them.
 const LINGER_NOTICE_AFTER: Duration = Duration::from_secs(1);

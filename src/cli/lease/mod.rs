@@ -11,6 +11,7 @@ use std::thread::{JoinHandle, sleep, spawn};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
+use starling_client::{Acquired, Client, Code, Found, Lease, WriteError};
 
 use self::job::Job;
 use self::signals::Signals;
@@ -19,7 +20,6 @@ use super::connection::ConnectionArgs;
 use super::failure::{CommandResult, Failure};
 use super::operation::{parse_ttl, parse_wait};
 use super::session::Session;
-use crate::client::{Acquired, Client, Code, Found, Lease, WriteError};
 
 /// How often the job and pending signals are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

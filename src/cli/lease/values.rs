@@ -3,8 +3,8 @@
 //! A lease is a register with an expiring value `HOLDER (starling-lease) NONCE`. 0.2.0 clients omit the
 //! marker, so their leases can only be recognised by their shape, which ordinary data may have too.
 
-use crate::client::Lease;
-use crate::client::held_lease::before_nonce;
+use starling_client::Lease;
+use starling_client::held_lease::before_nonce;
 
 /// The holder, if the value has the shape of a lease of any version.
 pub(super) fn holder(value: &[u8]) -> Option<&[u8]> {

@@ -27,13 +27,13 @@ use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
 use nix::unistd::{Pid, close, setpgid};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use starling_client::Lease;
+use starling_gateway::json::to_line;
 
 use super::processes::{Descendants, Process};
 use super::{LeaseArgs, POLL_INTERVAL};
-use crate::cli::THREADS_VARIABLE;
-use crate::cli::failure::{CommandResult, Failure};
-use crate::client::Lease;
-use crate::json::to_line;
+use crate::THREADS_VARIABLE;
+use crate::failure::{CommandResult, Failure};
 
 /// The hidden command that runs a watchdog.
 pub(crate) const WATCHDOG_COMMAND: &str = "lease-watchdog";
@@ -71,7 +71,7 @@ impl Watchdog {
         let ((deadline_reader, deadlines), (reports, report_writer)) = (io::pipe()?, io::pipe()?);
         fcntl(&deadline_reader, FcntlArg::F_SETFD(FdFlag::empty()))?;
         fcntl(&report_writer, FcntlArg::F_SETFD(FdFlag::empty()))?;
-        let mut command = crate::lab::program::command()?;
+        let mut command = starling_lab::program::command()?;
         command.arg(WATCHDOG_COMMAND).arg(deadline_of(lease)?.to_string());
         command.args([deadline_reader.as_raw_fd(), report_writer.as_raw_fd()].map(|fd| fd.to_string()));
         command.env("STARLING_LEASE", &args.name).env("STARLING_LEASE_TOKEN", lease.token().to_string());

@@ -4,22 +4,22 @@ use std::io::{IsTerminal, Write, stdin};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
+use starling_client::Client;
+use starling_core::ring::edit::{self, RingEdit};
+use starling_core::ring::entry::{Entry, Name};
+use starling_core::ring::member::{RingMember, Weight, Zone};
+use starling_core::ring::version::{RingStage, VersionedRing};
+use starling_core::wire::client::{Code, MemberView, Problem, RingAnswer, RingRequest, Topology};
+use starling_core::wire::ring::RingWait;
 
 use super::natural_order;
 use super::preview::Preview;
 use super::progress::{ask, ask_reachable, progress_text};
-use crate::cli::connection::{ConnectionArgs, parse_name};
-use crate::cli::failure::{CommandResult, Failure};
-use crate::cli::node_names::{NodeNames, find_member};
-use crate::cli::output;
-use crate::cli::session::Session;
-use crate::client::Client;
-use crate::protocol::ring::edit::{self, RingEdit};
-use crate::protocol::ring::entry::{Entry, Name};
-use crate::protocol::ring::member::{RingMember, Weight, Zone};
-use crate::protocol::ring::version::{RingStage, VersionedRing};
-use crate::protocol::wire::client::{Code, MemberView, Problem, RingAnswer, RingRequest, Topology};
-use crate::protocol::wire::ring::RingWait;
+use crate::connection::{ConnectionArgs, parse_name};
+use crate::failure::{CommandResult, Failure};
+use crate::node_names::{NodeNames, find_member};
+use crate::output;
+use crate::session::Session;
 
 /// How often to resend the request. The ring-change leader forgets it after a few seconds.
 const REPEAT_EVERY: Duration = Duration::from_secs(1);
@@ -412,7 +412,7 @@ fn follow(
                 if progress.is_hidden() && text != said {
                     eprintln!("{text}");
                 }
-                progress.set_message(crate::cli::escape::controls(&text).into_owned());
+                progress.set_message(crate::escape::controls(&text).into_owned());
                 said = text;
             }
             Err(problem) if is_refusal(&problem) => {

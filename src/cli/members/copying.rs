@@ -1,7 +1,7 @@
 //! The progress of the data transfer during a ring change.
 
-use crate::cli::output;
-use crate::cli::status::{Answers, counter, duration_text};
+use crate::output;
+use crate::status::{Answers, counter, duration_text};
 
 /// How much all nodes together have copied for the current ring change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use futures_lite::future::block_on;
 use serde::Serialize;
+use starling_check::snapshot;
+use starling_client::Client;
+use starling_core::ring::entry::Name;
+use starling_core::wire::client::{Health, MemberView, Topology};
 
 use super::{health_name, natural_order};
-use crate::check::snapshot;
-use crate::cli::answer::to_line;
-use crate::cli::output::{Columns, coloured};
-use crate::client::Client;
-use crate::protocol::ring::entry::Name;
-use crate::protocol::wire::client::{Health, MemberView, Topology};
+use crate::answer::to_line;
+use crate::output::{Columns, coloured};
 
 /// The timeout for each node, unless `--deadline` is given.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use futures_lite::future::block_on;
+use starling_client::{Client, Name};
 
-use crate::cli::connection::{ConnectionArgs, parse_name};
-use crate::cli::failure::{CommandResult, Failure};
-use crate::cli::node_names::find_member;
-use crate::cli::operation::parse_wait;
-use crate::cli::output;
-use crate::cli::status::{Owners, connect_options, wait_for};
-use crate::client::{Client, Name};
+use crate::connection::{ConnectionArgs, parse_name};
+use crate::failure::{CommandResult, Failure};
+use crate::node_names::find_member;
+use crate::operation::parse_wait;
+use crate::output;
+use crate::status::{Owners, connect_options, wait_for};
 
 /// Check that a node can be stopped without losing a quorum
 #[derive(Debug, clap::Args)]
@@ -57,7 +57,7 @@ impl OkToStopArgs {
                 eprintln!("waiting: {why}");
             }
             why.clone_into(&mut reported);
-            progress.set_message(crate::cli::escape::controls(why).into_owned());
+            progress.set_message(crate::escape::controls(why).into_owned());
             true
         };
         let (timeout, stable) = (self.wait.unwrap_or_default(), self.stable.unwrap_or_default());

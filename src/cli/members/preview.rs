@@ -1,13 +1,14 @@
 //! Previews the effect of a ring change.
 
-use crate::cli::node_names::NodeNames;
-use crate::cli::output::Columns;
-use crate::cli::status::{Answers, counter};
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::placement::Ring;
-use crate::protocol::ring::slot::{SLOTS, Slot};
-use crate::protocol::ring::version::{VersionedRing, enough_owners};
-use crate::protocol::wire::client::Topology;
+use starling_core::id::NodeId;
+use starling_core::ring::placement::Ring;
+use starling_core::ring::slot::{SLOTS, Slot};
+use starling_core::ring::version::{VersionedRing, enough_owners};
+use starling_core::wire::client::Topology;
+
+use crate::node_names::NodeNames;
+use crate::output::Columns;
+use crate::status::{Answers, counter};
 
 /// The plan for a ring change: each node's share before and after, and how much data must be copied.
 pub(super) struct Preview {

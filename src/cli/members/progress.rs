@@ -1,16 +1,16 @@
 //! Reports the progress of a ring change, and what it is waiting for.
 
 use futures_lite::future::block_on;
+use starling_client::Client;
+use starling_core::id::NodeId;
+use starling_core::ring::entry::Name;
+use starling_core::ring::version::RingStage;
+use starling_core::wire::client::{Problem, RingAnswer, RingRequest};
 
 use super::copying::CopyProgress;
-use crate::cli::node_names::NodeNames;
-use crate::cli::session::ask_problem;
-use crate::cli::status::{Answers, ask_nodes, counter};
-use crate::client::Client;
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::entry::Name;
-use crate::protocol::ring::version::RingStage;
-use crate::protocol::wire::client::{Problem, RingAnswer, RingRequest};
+use crate::node_names::NodeNames;
+use crate::session::ask_problem;
+use crate::status::{Answers, ask_nodes, counter};
 
 /// Sends a request to the ring-change leader. If the leader is not known yet, any node is asked first.
 pub(super) fn ask(

@@ -1,6 +1,6 @@
 //! Logs warnings before and after a node's credentials expire.
 
-use crate::transport::validity::Lifetime;
+use starling_transport::validity::Lifetime;
 
 /// Warns once a day when the certificate is due for renewal.
 #[derive(Default)]

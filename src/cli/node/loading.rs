@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
-use crate::http::GatewayConfig;
-use crate::http::tokens::Tokens;
-use crate::server::NodeHandle;
-use crate::server::config::{CredentialFiles, ServerConfig, Settings, secrets};
-use crate::transport::{Authority, Credentials, Identity};
+use starling_gateway::GatewayConfig;
+use starling_gateway::tokens::Tokens;
+use starling_server::NodeHandle;
+use starling_server::config::{CredentialFiles, ServerConfig, Settings, secrets};
+use starling_transport::{Authority, Credentials, Identity};
 
 /// Where the settings come from.
 pub(super) struct Sources {

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 
+use starling_server::config::{LogConfig, LogFormat};
 use tracing::Level;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::{Targets, filter_fn};
@@ -12,9 +13,8 @@ use tracing_subscriber::registry::Registry;
 use tracing_subscriber::reload;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::cli::failure::Failure;
-use crate::cli::{escape, output};
-use crate::server::config::{LogConfig, LogFormat};
+use crate::failure::Failure;
+use crate::{escape, output};
 
 /// A handle for changing the log filter at runtime.
 pub(super) type FilterHandle = reload::Handle<Targets, Registry>;

@@ -11,13 +11,14 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::cli::failure::{CommandResult, Failure};
-use crate::client::{Client, ConnectOptions};
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::entry::{Entry, Name, Stage};
-use crate::protocol::wire::client::Topology;
-use crate::server::disk::{LOST_FOLDER_PREFIX, is_node_file};
-use crate::server::{self, Observer, Recovery, RunError, ServerOptions};
+use starling_client::{Client, ConnectOptions};
+use starling_core::id::NodeId;
+use starling_core::ring::entry::{Entry, Name, Stage};
+use starling_core::wire::client::Topology;
+use starling_server::{Observer, Recovery, RunError, ServerOptions};
+use starling_store::{LOST_FOLDER_PREFIX, is_node_file};
+
+use crate::failure::{CommandResult, Failure};
 
 /// How long to wait for the other members to notice that the node is down: it may have been killed a moment ago.
 const DETECTION_MAX: Duration = Duration::from_secs(30);
@@ -37,7 +38,7 @@ pub(super) async fn run(
 ) -> CommandResult {
     let (name, seeds) = (&launch.node.name, &launch.node.seeds);
     let mut until = std::pin::pin!(until);
-    let lost = match server::run(launch.clone(), observer.clone(), until.as_mut()).await {
+    let lost = match starling_server::run(launch.clone(), observer.clone(), until.as_mut()).await {
         Err(error) if matches!(launch.recovery, Recovery::Wanted) && error.is_data_loss() => error,
         outcome => return outcome.map_err(failure),
     };
@@ -60,7 +61,7 @@ pub(super) async fn run(
         "rejoining the cluster under this node's previous identity"
     );
     let launch = ServerOptions { recovery: Recovery::As(Box::new(known)), ..launch };
-    server::run(launch, observer, until).await.map_err(failure)
+    starling_server::run(launch, observer, until).await.map_err(failure)
 }
 
 fn failure(error: RunError) -> Failure {
@@ -228,13 +229,14 @@ fn first_free(path: impl Fn(u32) -> PathBuf) -> Option<PathBuf> {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::id::{ClusterId, Incarnation, Place};
+    use starling_core::ring::entry::Phase;
+    use starling_core::ring::member::{Weight, Zone};
+    use starling_core::ring::replicas::Replicas;
+    use starling_core::time::WallTime;
+    use starling_core::wire::client::{Health, MemberView};
+
     use super::*;
-    use crate::protocol::id::{ClusterId, Incarnation, Place};
-    use crate::protocol::ring::entry::Phase;
-    use crate::protocol::ring::member::{Weight, Zone};
-    use crate::protocol::ring::replicas::Replicas;
-    use crate::protocol::time::WallTime;
-    use crate::protocol::wire::client::{Health, MemberView};
 
     fn name(number: u64) -> Name {
         Name::new(format!("n{number}")).unwrap()

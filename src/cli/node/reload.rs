@@ -10,17 +10,17 @@ use std::time::{Duration, Instant};
 use async_std::future::timeout;
 use futures_lite::future::block_on;
 use signal_hook::consts::SIGHUP;
+use starling_core::wire::client::NodeSettings;
+use starling_gateway::Gateway;
+use starling_gateway::tokens::Tokens;
+use starling_server::signals::Signals;
+use starling_server::{NodeHandle, Observer};
+use starling_transport::pem::holds_private_key;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::expiry::ExpiryWarnings;
 use super::loading::{self, Loaded, Sources};
 use super::log::{FilterHandle, log_filter};
-use crate::http::Gateway;
-use crate::http::tokens::Tokens;
-use crate::protocol::wire::client::NodeSettings;
-use crate::server::signals::Signals;
-use crate::server::{NodeHandle, Observer};
-use crate::transport::pem::holds_private_key;
 
 /// How often the files are polled. A change is applied only after two identical polls, so that a copy in
 /// progress can finish.

@@ -1,7 +1,8 @@
 //! The quorum flags of `starling put`, `delete` and `increment`.
 
+use starling_core::wire::client::Level;
+
 use super::{Options, parse_level};
-use crate::protocol::wire::client::Level;
 
 /// Which nodes must acknowledge a write.
 #[derive(Debug, clap::Args)]

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Serialize;
+use starling_sim::campaign::Totals;
+use starling_sim::faults::FaultKind;
+use starling_sim::report::Counts;
+use starling_sim::{Report, check_counts};
 
 use super::super::output::Columns;
 use super::progress::span;
-use crate::sim::campaign::Totals;
-use crate::sim::faults::FaultKind;
-use crate::sim::report::Counts;
-use crate::sim::{Report, check_counts};
 
 /// The result of one seed as JSON.
 #[derive(Serialize)]
@@ -181,8 +181,9 @@ fn thousands(number: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use starling_sim::{Options, run};
+
     use super::*;
-    use crate::sim::{Options, run};
 
     #[test]
     fn digits_are_grouped() {

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::Duration;
 
-use crate::sim::campaign::SeedOrder;
-use crate::sim::{self, Options, Report};
+use starling_sim::campaign::SeedOrder;
+use starling_sim::{Options, Report};
 
 /// The maximum time between two events.
 const TICK: Duration = Duration::from_millis(200);
@@ -45,7 +45,7 @@ pub(super) fn run_all(
             scope.spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= seeds.end || sender.send(sim::run(&options(seed))).is_err() {
+                    if seed >= seeds.end || sender.send(starling_sim::run(&options(seed))).is_err() {
                         return;
                     }
                 }

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
+use starling_core::id::NodeId;
+use starling_core::ring::slot::Slot;
+use starling_core::ring::view::RingView;
+use starling_core::wire::client::{Status, Topology};
 
 use super::{Answers, counter, disk_full_note, duration_text};
-use crate::cli::members::CopyProgress;
-use crate::cli::output;
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::view::RingView;
-use crate::protocol::wire::client::{Status, Topology};
+use crate::members::CopyProgress;
+use crate::output;
 
 /// The health of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -265,13 +265,14 @@ struct HealthJson<'a> {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::id::{ClusterId, Incarnation, Place};
+    use starling_core::ring::entry::{Entry, Name, Phase, Stage};
+    use starling_core::ring::member::{Weight, Zone};
+    use starling_core::ring::replicas::Replicas;
+    use starling_core::time::WallTime;
+    use starling_core::wire::client::{Code, Health as MemberHealth, MemberView, Problem};
+
     use super::*;
-    use crate::protocol::id::{ClusterId, Incarnation, Place};
-    use crate::protocol::ring::entry::{Entry, Name, Phase, Stage};
-    use crate::protocol::ring::member::{Weight, Zone};
-    use crate::protocol::ring::replicas::Replicas;
-    use crate::protocol::time::WallTime;
-    use crate::protocol::wire::client::{Code, Health as MemberHealth, MemberView, Problem};
 
     fn name(id: u64) -> Name {
         Name::new(format!("n{id}")).unwrap()

@@ -1,8 +1,9 @@
 //! Health checks over the members that own slots. Other members are ignored: they hold no replicas, and may be gone for good.
 
+use starling_client::{Client, MemberView, Name, NodeId, Stage, Status, Topology};
+
 use super::{Answers, ask_nodes, counter, is_well, state};
-use crate::cli::members::natural_order;
-use crate::client::{Client, MemberView, Name, NodeId, Stage, Status, Topology};
+use crate::members::natural_order;
 
 /// The members that own slots, sorted by name.
 pub(crate) struct Owners(pub(super) Vec<Owner>);
@@ -113,15 +114,16 @@ fn first(problems: impl IntoIterator<Item = String>) -> Result<(), String> {
 
 #[cfg(test)]
 pub(super) mod tests {
+    use starling_client::Incarnation;
+
     use super::*;
-    use crate::client::Incarnation;
 
     fn name(id: u64) -> Name {
         Name::new(format!("n{id}")).unwrap()
     }
 
     /// Healthy owners n1, n2 and so on.
-    pub(in crate::cli::status) fn healthy(count: u64) -> Owners {
+    pub(in crate::status) fn healthy(count: u64) -> Owners {
         let status = |id| Status {
             node: NodeId(id),
             name: name(id),
@@ -145,16 +147,16 @@ pub(super) mod tests {
     }
 
     impl Owners {
-        pub(in crate::cli::status) fn with(mut self, id: usize, change: impl FnOnce(&mut Status)) -> Owners {
+        pub(in crate::status) fn with(mut self, id: usize, change: impl FnOnce(&mut Status)) -> Owners {
             change(self.0[id - 1].status.as_mut().unwrap());
             self
         }
 
-        pub(in crate::cli::status) fn with_count(self, id: usize, count: &str, value: u64) -> Owners {
+        pub(in crate::status) fn with_count(self, id: usize, count: &str, value: u64) -> Owners {
             self.with(id, |status| status.counts.push((count.to_owned(), value)))
         }
 
-        pub(in crate::cli::status) fn silent(mut self, id: usize) -> Owners {
+        pub(in crate::status) fn silent(mut self, id: usize) -> Owners {
             self.0[id - 1].status = None;
             self
         }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use futures_lite::future::block_on;
 use serde::Serialize;
+use starling_client::Client;
 
 use super::Answers;
-use crate::client::Client;
 
 /// Settings that differ between nodes, need a restart, or failed to reload.
 #[derive(Debug, Default, Serialize)]

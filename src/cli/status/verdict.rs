@@ -3,11 +3,11 @@
 use std::fmt;
 
 use serde::Serialize;
+use starling_core::config::CLOCK_SKEW_MAX;
 
 use super::health::SlotCounts;
 use super::settings::SettingsReport;
 use super::{Answers, Owners, days_until_expiry};
-use crate::protocol::config::CLOCK_SKEW_MAX;
 
 /// The state of the cluster in a word, and the reason.
 #[derive(Debug, Serialize)]

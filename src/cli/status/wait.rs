@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
+use starling_client::{Client, ConnectOptions};
 
 use super::Owners;
-use crate::client::{Client, ConnectOptions};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -1,13 +1,13 @@
 //! Pushes link faults to the lab's nodes.
 
 use futures_lite::future::block_on;
+use starling_check::scenario::link_faults::LinkFaults;
+use starling_client::{AdminError, Client};
+use starling_core::ring::entry::Name;
+use starling_core::wire::client::{AdminAnswer, AdminRequest, Code};
 
 use super::super::process::State;
 use super::Lab;
-use crate::check::scenario::link_faults::LinkFaults;
-use crate::client::{AdminError, Client};
-use crate::protocol::ring::entry::Name;
-use crate::protocol::wire::client::{AdminAnswer, AdminRequest, Code};
 
 impl Lab {
     /// Changes the link faults and applies them on the running nodes. Paused and stopped nodes get them when

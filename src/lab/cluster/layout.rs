@@ -3,9 +3,10 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use starling_check::scenario::link_faults::LinkFaults;
+
 use super::super::process::State;
 use super::Lab;
-use crate::check::scenario::link_faults::LinkFaults;
 
 /// The processes of a lab, and the faults between them.
 #[derive(Clone, Debug, Default)]

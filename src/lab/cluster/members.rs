@@ -3,16 +3,16 @@
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
+use starling_client::AskError;
+use starling_core::id::NodeId;
+use starling_core::ring::edit::RingEdit;
+use starling_core::ring::entry::Name;
+use starling_core::ring::version::{RingStage, VersionedRing};
+use starling_core::wire::client::{Code, RingAnswer, RingRequest, Status};
 
 use super::super::process::{NodeProcess, State};
 use super::super::record::{LabError, NodeRecord, free_addresses};
 use super::Lab;
-use crate::client::AskError;
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::edit::RingEdit;
-use crate::protocol::ring::entry::Name;
-use crate::protocol::ring::version::{RingStage, VersionedRing};
-use crate::protocol::wire::client::{Code, RingAnswer, RingRequest, Status};
 
 /// How long a command waits for a change to start. After that, `wait` keeps resending the request.
 const BEGIN_MAX: Duration = Duration::from_secs(10);

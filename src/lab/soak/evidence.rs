@@ -20,15 +20,15 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use starling_check::history::{Action, Basis, Ending, FinalReads, History, Operation, Seen, WriteId};
+use starling_core::causality::Dot;
+use starling_core::codec;
+use starling_core::id::{Actor, NodeId};
+use starling_core::time::{Moment, Timestamp};
+use starling_core::wire::client::Level;
 
 use super::history_recorder::ClusterEvent;
 use super::violation_timeline;
-use crate::check::history::{Action, Basis, Ending, FinalReads, History, Operation, Seen, WriteId};
-use crate::protocol::causality::Dot;
-use crate::protocol::codec;
-use crate::protocol::id::{Actor, NodeId};
-use crate::protocol::time::{Moment, Timestamp};
-use crate::protocol::wire::client::Level;
 
 /// The name of the history file in a soak's directory.
 pub const FILE: &str = "history.jsonl";
@@ -340,8 +340,9 @@ fn level(text: &str) -> Option<Level> {
 mod tests {
     use std::collections::BTreeMap;
 
+    use starling_core::causality::Record;
+
     use super::*;
-    use crate::protocol::causality::Record;
 
     #[test]
     fn evidence_round_trips_through_a_file() {

@@ -4,9 +4,9 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::check::scenario::command::{FaultChange, Links};
-use crate::check::scenario::link_faults::LinkFaults;
-use crate::protocol::rng::Rng;
+use starling_check::scenario::command::{FaultChange, Links};
+use starling_check::scenario::link_faults::LinkFaults;
+use starling_core::rng::Rng;
 
 /// A kind of fault, as the command line names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use async_std::task::{sleep, spawn};
+use starling_check::history::FinalReads;
+use starling_client::{Client, Level};
 
 use super::history_recorder::{HistoryRecorder, ReadRequest};
-use crate::check::history::FinalReads;
-use crate::client::{Client, Level};
 
 /// The number of keys read concurrently.
 const READERS: usize = 16;

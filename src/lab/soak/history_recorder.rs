@@ -5,10 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-
-use crate::check::history::{Action, Basis, Ending, FinalReads, History, Operation, Seen, WriteId};
-use crate::client::{Client, Level, Put, Reading, Receipt, WriteError};
-use crate::protocol::time::Moment;
+use starling_check::history::{Action, Basis, Ending, FinalReads, History, Operation, Seen, WriteId};
+use starling_client::{Client, Level, Put, Reading, Receipt, WriteError};
+use starling_core::time::Moment;
 
 /// Records the operations of all clients.
 ///

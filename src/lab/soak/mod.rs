@@ -31,13 +31,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
+use starling_client::Client;
+use starling_core::ring::entry::Name;
+use starling_core::rng::Rng;
 
 use super::cluster::Lab;
 use super::record::{LabError, LabRecord};
-use crate::client::Client;
-use crate::protocol::ring::entry::Name;
-use crate::protocol::rng::Rng;
-
 use evidence::Evidence;
 use fault::FaultKind;
 use history_recorder::HistoryRecorder;

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use starling_check::invariants::{Invariant, Violation};
+use starling_core::rng::Rng;
+use starling_core::wire::client::Status;
+
 use super::super::cluster::{Lab, NodeReport};
 use super::super::process::State;
 use super::fault::{Fault, FaultKind, ScheduledFault};
 use super::history_recorder::HistoryRecorder;
-use crate::check::invariants::{Invariant, Violation};
-use crate::protocol::rng::Rng;
-use crate::protocol::wire::client::Status;
 
 /// How often the nemesis checks for faults that are due to start or end.
 const TICK: Duration = Duration::from_millis(10);

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_check::history::{Ending, History};
+use starling_check::invariants::{self, Violation};
+use starling_core::time::Moment;
+
 use super::evidence::Evidence;
 use super::history_recorder::Counts;
 use super::nemesis::NemesisReport;
 use super::violation_timeline::ViolationTimeline;
-use crate::check::history::{Ending, History};
-use crate::check::invariants::{self, Violation};
-use crate::protocol::time::Moment;
 
 /// The result of a soak.
 #[derive(Clone, Debug)]
@@ -104,10 +105,10 @@ impl Gaps {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use starling_check::history::{Action, Operation, Seen};
+    use starling_core::wire::client::Level;
 
     use super::*;
-    use crate::check::history::{Action, Operation, Seen};
-    use crate::protocol::wire::client::Level;
 
     #[test]
     fn gaps_include_start_and_end() {

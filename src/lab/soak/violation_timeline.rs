@@ -3,11 +3,12 @@
 use std::fmt;
 use std::time::Duration;
 
+use starling_check::history::{Action, Basis, Ending, History, Operation, WriteId};
+use starling_check::invariants::Violation;
+use starling_core::time::Moment;
+use starling_core::wire::client::Level;
+
 use super::history_recorder::ClusterEvent;
-use crate::check::history::{Action, Basis, Ending, History, Operation, WriteId};
-use crate::check::invariants::Violation;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::Level;
 
 /// The timeline begins this long before the violation and ends this long after it.
 const MARGIN: Duration = Duration::from_secs(5);

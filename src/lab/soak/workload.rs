@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_std::task::{JoinHandle, block_on, sleep, spawn};
+use starling_check::history::{Basis, Seen, WriteId};
+use starling_client::{Client, Context, Level};
+use starling_core::rng::Rng;
 
 use super::super::cluster::Lab;
 use super::history_recorder::{HistoryRecorder, ReadRequest, WriteRequest};
-use crate::check::history::{Basis, Seen, WriteId};
-use crate::client::{Client, Context, Level};
-use crate::protocol::rng::Rng;
 
 /// The maximum number of contexts that a client keeps for later writes.
 const HELD_MAX: usize = 32;

@@ -1,15 +1,15 @@
 //! The environment shared by both sides of a session: the local disk, the network and the repair budget.
 
 use bytes::Bytes;
+use starling_core::causality::Record;
+use starling_core::id::{NodeId, ReapEpoch};
+use starling_core::ring::shared_slots::PairDigest;
+use starling_core::ring::slot::Slot;
+use starling_core::time::Moment;
+use starling_core::wire::exchange::{EXCHANGE_BYTES_MAX, Exchange, Item};
 
-use crate::protocol::causality::Record;
-use crate::protocol::id::{NodeId, ReapEpoch};
-use crate::protocol::repair_budget::RepairBudget;
-use crate::protocol::ring::shared_slots::PairDigest;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::storage::op::DiskRequest;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::exchange::{EXCHANGE_BYTES_MAX, Exchange, Item};
+use crate::repair_budget::RepairBudget;
+use crate::storage::op::DiskRequest;
 
 /// Keys per page of a listing. Reading a page blocks the node for a fraction of a millisecond.
 const PAGE_KEYS: usize = 256;

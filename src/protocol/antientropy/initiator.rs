@@ -18,18 +18,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::{Applied, Record, RecordHash};
+use starling_core::id::NodeId;
+use starling_core::ring::hash_range::HashRange;
+use starling_core::ring::shared_slots::SharedSlots;
+use starling_core::ring::slot::Slot;
+use starling_core::time::Moment;
+use starling_core::wire::exchange::{Exchange, ExchangeRefusal, Parts, QuestionId, Salt, ShortHash};
 
 use super::env::{ExchangeEnv, Token};
 use super::listing::{Listing, ListingProgress, items};
 use super::tree::{SlotSums, bucket_hashes, short_record_hash, slots_touched, split_bits};
-use crate::protocol::causality::{Applied, Record, RecordHash};
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::hash_range::HashRange;
-use crate::protocol::ring::shared_slots::SharedSlots;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::storage::op::{DiskRequest, Page, Stored};
-use crate::protocol::time::Moment;
-use crate::protocol::wire::exchange::{Exchange, ExchangeRefusal, Parts, QuestionId, Salt, ShortHash};
+use crate::storage::op::{DiskRequest, Page, Stored};
 
 /// How long to wait for writes in flight: twice a coordinator's retransmission timeout.
 pub(super) const SETTLE_DELAY: Duration = Duration::from_millis(500);

@@ -1,15 +1,15 @@
 //! Lists the keys of one slot with the hashes of their records, page by page.
 
 use bytes::Bytes;
+use starling_core::causality::{Record, RecordHash};
+use starling_core::id::ReapEpoch;
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::wire::exchange::Item;
 
 use super::env::{ExchangeEnv, Token};
-use crate::protocol::causality::{Record, RecordHash};
-use crate::protocol::id::ReapEpoch;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::storage::op::{Page, Stored};
-use crate::protocol::wire::exchange::Item;
+use crate::storage::op::{Page, Stored};
 
 /// A listing in progress.
 #[derive(Debug)]
@@ -64,7 +64,7 @@ impl Listing {
         env.budget.charge_listing(env.now, page.entries.len() as u64 + 1);
         self.entries.extend(page.entries);
         self.after = page.next;
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         if planted::is(Planted::ExchangeOfOnePage) {
             self.after = None;
         }

@@ -36,6 +36,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::Applied;
+use starling_core::config::ExchangeConfig;
+use starling_core::id::{Incarnation, NodeId};
+use starling_core::ring::shared_slots::{PairDigest, SharedSlots};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::slot_set::SlotSet;
+use starling_core::ring::view::RingView;
+use starling_core::rng::Rng;
+use starling_core::time::Moment;
+use starling_core::wire::exchange::{Exchange, ExchangeRefusal, Item, QuestionId, Salt};
 
 use self::env::ExchangeEnv;
 pub use self::env::{Counts, Effect, Token};
@@ -46,20 +56,10 @@ use self::refill_source::SlotComparison;
 use self::responder::{RangeComparison, Responder};
 use self::schedule::ExchangeSchedule;
 use self::tree::SlotSums;
-use crate::protocol::causality::Applied;
-use crate::protocol::config::ExchangeConfig;
-use crate::protocol::id::{Incarnation, NodeId};
-use crate::protocol::peers::Peers;
-use crate::protocol::repair_budget::RepairBudget;
-use crate::protocol::ring::shared_slots::{PairDigest, SharedSlots};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::slot_set::SlotSet;
-use crate::protocol::ring::view::RingView;
-use crate::protocol::rng::Rng;
-use crate::protocol::slots::table::SlotStatus;
-use crate::protocol::storage::op::{DiskReply, Page, Stored};
-use crate::protocol::time::Moment;
-use crate::protocol::wire::exchange::{Exchange, ExchangeRefusal, Item, QuestionId, Salt};
+use crate::peers::Peers;
+use crate::repair_budget::RepairBudget;
+use crate::slots::table::SlotStatus;
+use crate::storage::op::{DiskReply, Page, Stored};
 
 /// How often to check which peers are reachable.
 const REACHABILITY_INTERVAL: Duration = Duration::from_secs(1);

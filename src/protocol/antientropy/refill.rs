@@ -37,23 +37,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use starling_core::causality::Applied;
+use starling_core::id::NodeId;
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::shared_slots::SharedSlots;
+use starling_core::ring::slot::Slot;
+use starling_core::ring::slot_set::SlotSet;
+use starling_core::ring::version::enough_owners;
+use starling_core::ring::view::RingView;
+use starling_core::time::Moment;
+use starling_core::wire::exchange::{Item, QuestionId, Salt};
 
 use super::env::{Effect, ExchangeEnv, Token};
 use super::refill_source::{Context, RefillSource, SlotComparison, Step};
 use super::tree::SlotSums;
-use crate::protocol::causality::Applied;
-use crate::protocol::id::NodeId;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::shared_slots::SharedSlots;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::slot_set::SlotSet;
-use crate::protocol::ring::version::enough_owners;
-use crate::protocol::ring::view::RingView;
-use crate::protocol::slots::table::SlotStatus;
-use crate::protocol::storage::op::Page;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::exchange::{Item, QuestionId, Salt};
+use crate::slots::table::SlotStatus;
+use crate::storage::op::Page;
 
 /// The slots that are being copied from other replicas, and their progress.
 #[derive(Debug, Default)]
@@ -293,7 +293,7 @@ impl Refill {
         let holds_all = |node: NodeId| {
             if node == *own { !self.voteless.contains(slot) } else { self.is_copied(node, slot) }
         };
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         if planted::is(Planted::CopiedFromOneReplica) {
             return view.ring().owners(slot).iter().copied().any(holds_all);
         }
@@ -387,18 +387,19 @@ impl Refill {
 /// Whether enough of these replicas satisfy `is_counted`; see [`enough_owners`].
 fn has_enough(view: &RingView, owners: &[NodeId], is_counted: impl Fn(NodeId) -> bool) -> bool {
     let given_up = view.given_up();
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     let given_up = if planted::is(Planted::GivenUpWaitedFor) { &[] } else { given_up };
     owners.iter().filter(|owner| is_counted(**owner)).count() >= enough_owners(owners, given_up)
 }
 
 #[cfg(test)]
 mod tests {
+    use starling_core::id::ClusterId;
+    use starling_core::ring::member::RingMember;
+    use starling_core::ring::replicas::Replicas;
+    use starling_core::ring::version::{RingMembers, VersionedRing};
+
     use super::*;
-    use crate::protocol::id::ClusterId;
-    use crate::protocol::ring::member::RingMember;
-    use crate::protocol::ring::replicas::Replicas;
-    use crate::protocol::ring::version::{RingMembers, VersionedRing};
 
     #[test]
     fn all_remaining_replicas_must_be_copied_after_a_forced_removal() {

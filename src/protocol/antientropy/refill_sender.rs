@@ -9,17 +9,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use starling_core::id::NodeId;
+use starling_core::ring::hash_range::HashRange;
+use starling_core::ring::shared_slots::SharedSlots;
+use starling_core::ring::slot::Slot;
+use starling_core::wire::exchange::{ContentHash, Exchange, Item, QuestionId, Salt};
 
 use super::env::{ExchangeEnv, RECORDS_PER_MESSAGE, Token};
 use super::listing::items;
 use super::tree::{SlotSums, full_record_hash};
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::hash_range::HashRange;
-use crate::protocol::ring::shared_slots::SharedSlots;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::slots::table::SlotStatus;
-use crate::protocol::storage::op::{DiskRequest, Page, Stored};
-use crate::protocol::wire::exchange::{ContentHash, Exchange, Item, QuestionId, Salt};
+use crate::slots::table::SlotStatus;
+use crate::storage::op::{DiskRequest, Page, Stored};
 
 /// The replies in progress, keyed by the disk request that each is waiting for.
 #[derive(Debug, Default)]

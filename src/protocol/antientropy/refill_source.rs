@@ -5,21 +5,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::Applied;
+use starling_core::id::NodeId;
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::hash_range::HashRange;
+use starling_core::ring::shared_slots::SharedSlots;
+use starling_core::ring::slot::Slot;
+use starling_core::ring::slot_set::SlotSet;
+use starling_core::time::Moment;
+use starling_core::wire::exchange::{ContentHash, Exchange, Item, QuestionId, Salt};
 
 use super::env::{ExchangeEnv, Token};
 use super::listing::{Listing, ListingProgress};
 use super::tree::{SlotSums, full_record_hash};
-use crate::protocol::causality::Applied;
-use crate::protocol::id::NodeId;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::hash_range::HashRange;
-use crate::protocol::ring::shared_slots::SharedSlots;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::slot_set::SlotSet;
-use crate::protocol::storage::op::{DiskRequest, Page};
-use crate::protocol::time::Moment;
-use crate::protocol::wire::exchange::{ContentHash, Exchange, Item, QuestionId, Salt};
+use crate::storage::op::{DiskRequest, Page};
 
 /// Slots per comparison message: about ten kilobytes.
 const SLOTS_PER_MESSAGE: usize = 1_024;
@@ -347,7 +347,7 @@ impl RefillSource {
     /// already known.
     fn mark_copied(&mut self, slot: Slot) -> bool {
         let is_voteless = self.voteless.contains(slot);
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let is_voteless = is_voteless && !planted::is(Planted::VotelessCounted);
         let copied = if is_voteless { &mut self.copied_without_vote } else { &mut self.copied };
         let is_news = copied.insert(slot);
@@ -440,7 +440,7 @@ impl RefillSource {
 
     fn page_is_done(&mut self, context: &Context<'_>, env: &mut ExchangeEnv<'_>) {
         let Step::Pulling(pulling) = &mut self.step else { return };
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         if planted::is(Planted::RefillOfOnePage) {
             pulling.next = None;
         }

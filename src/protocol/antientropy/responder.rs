@@ -9,18 +9,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::RecordHash;
+use starling_core::id::NodeId;
+use starling_core::ring::hash_range::HashRange;
+use starling_core::ring::shared_slots::SharedSlots;
+use starling_core::ring::slot::{Slot, key_hash};
+use starling_core::time::Moment;
+use starling_core::wire::exchange::{ContentHash, Exchange, Parts, QuestionId, Salt, ShortHash};
 
 use super::env::{ExchangeEnv, Token};
 use super::listing::{Listing, ListingProgress, items};
 use super::tree::{SlotSums, bucket_bits, bucket_hashes, short_record_hash, slots_touched, split_bits};
-use crate::protocol::causality::RecordHash;
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::hash_range::HashRange;
-use crate::protocol::ring::shared_slots::SharedSlots;
-use crate::protocol::ring::slot::{Slot, key_hash};
-use crate::protocol::storage::op::{DiskRequest, Page, Stored};
-use crate::protocol::time::Moment;
-use crate::protocol::wire::exchange::{ContentHash, Exchange, Parts, QuestionId, Salt, ShortHash};
+use crate::storage::op::{DiskRequest, Page, Stored};
 
 /// After this long without a request, another peer may start a session.
 const INITIATOR_TIMEOUT: Duration = Duration::from_secs(2);

@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use starling_core::id::{Incarnation, NodeId};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::shared_slots::{PairDigest, SharedSlots};
+use starling_core::ring::slot::Slot;
+use starling_core::rng::Rng;
+use starling_core::time::Moment;
+
 use super::initiator::ExchangeResult;
-use crate::protocol::id::{Incarnation, NodeId};
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::shared_slots::{PairDigest, SharedSlots};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::rng::Rng;
-use crate::protocol::time::Moment;
 
 /// The delay before a follow-up to a session that transferred records. The follow-up catches writes that
 /// arrived too late for the first session.
@@ -30,7 +31,7 @@ const RETRY_MIN: Duration = Duration::from_secs(1);
 /// The maximum number of slots with undelivered writes to remember per peer. Hash comparison finds the rest.
 const MISSED_MAX: usize = 1_024;
 
-/// Slots per [`Exchange::Nudge`](crate::protocol::wire::exchange::Exchange::Nudge).
+/// Slots per [`Exchange::Nudge`](starling_core::wire::exchange::Exchange::Nudge).
 pub(super) const NUDGED_MAX: usize = 256;
 
 /// The peers that share slots with this node, and when the next session with each is due.
@@ -116,7 +117,7 @@ impl ExchangeSchedule {
     pub(super) fn shared_under(&self, digest: PairDigest, node: NodeId) -> Option<Arc<SharedSlots>> {
         let shared = self.shared(node)?;
         let is_same_ring = shared.digest() == digest;
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let is_same_ring = is_same_ring || planted::is(Planted::AnyDigestCopied);
         is_same_ring.then(|| Arc::clone(shared))
     }
@@ -231,7 +232,7 @@ impl ExchangeSchedule {
             peer.retry = RETRY_MIN;
         }
         let is_requested = peer.is_requested;
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let is_requested = is_requested && !planted::is(Planted::RequestedExchangeForgotten);
         let pause = match end {
             ExchangeResult::Equal | ExchangeResult::Unmoved if is_requested => AFTER_TRANSFER,

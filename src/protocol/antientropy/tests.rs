@@ -11,25 +11,25 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use ::bytes::Bytes;
+use starling_core::causality::{Applied, Change, Dot, OperationId, Put, Record, RecordAge, RecordHash};
+use starling_core::config::{ExchangeConfig, Limits};
+use starling_core::id::{Actor, ClusterId, Incarnation, NodeId, Place};
+use starling_core::ring::entry::{Entry, Name, Phase, Stage};
+use starling_core::ring::member::{Weight, Zone};
+use starling_core::ring::replicas::Replicas;
+use starling_core::ring::slot::{SLOTS, Slot};
+use starling_core::ring::slot_set::SlotSet;
+use starling_core::ring::view::RingView;
+use starling_core::rng::Rng;
+use starling_core::time::{Moment, Timestamp, WallTime};
+use starling_core::wire::exchange::Exchange;
 
 use super::{AntiEntropy, Effect};
-use crate::protocol::causality::{Applied, Change, Dot, OperationId, Put, Record, RecordAge, RecordHash};
-use crate::protocol::config::{ExchangeConfig, Limits};
-use crate::protocol::id::{Actor, ClusterId, Incarnation, NodeId, Place};
-use crate::protocol::peers::Peers;
-use crate::protocol::ring::entry::{Entry, Name, Phase, Stage};
-use crate::protocol::ring::member::{Weight, Zone};
-use crate::protocol::ring::replicas::Replicas;
-use crate::protocol::ring::slot::{SLOTS, Slot};
-use crate::protocol::ring::slot_set::SlotSet;
-use crate::protocol::ring::view::RingView;
-use crate::protocol::rng::Rng;
-use crate::protocol::storage::engine::Engine;
-use crate::protocol::storage::log::{LogId, Scanner};
-use crate::protocol::storage::op::{DiskReply, DiskRequest, Stored, Ticket};
-use crate::protocol::storage::store::MemoryStore;
-use crate::protocol::time::{Moment, Timestamp, WallTime};
-use crate::protocol::wire::exchange::Exchange;
+use crate::peers::Peers;
+use crate::storage::engine::Engine;
+use crate::storage::log::{LogId, Scanner};
+use crate::storage::op::{DiskReply, DiskRequest, Stored, Ticket};
+use crate::storage::store::MemoryStore;
 
 fn entry(id: NodeId, incarnation: u64) -> Entry {
     Entry {
@@ -289,7 +289,7 @@ impl World {
                     let change = Change::Merge { record, own: Actor(0), age };
                     let slot = Slot::of_key(&key);
                     let applied = if host.untrusted.contains(&slot) {
-                        Applied::Refused(crate::protocol::causality::Refusal::Lost)
+                        Applied::Refused(starling_core::causality::Refusal::Lost)
                     } else {
                         match host.execute(DiskRequest::Update { slot, key, change }) {
                             DiskReply::Applied { applied, .. } => applied,

@@ -12,14 +12,14 @@
 //! holds 61, in one contiguous range of the store that takes about 50 µs to read.
 
 use bytes::Bytes;
+use starling_core::causality::RecordHash;
+use starling_core::ring::hash_range::HashRange;
+use starling_core::ring::shared_slots::SharedSlots;
+use starling_core::ring::slot::Slot;
+use starling_core::wire::exchange::{ContentHash, Salt, ShortHash};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::protocol::causality::RecordHash;
-use crate::protocol::ring::hash_range::HashRange;
-use crate::protocol::ring::shared_slots::SharedSlots;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::storage::sums::SlotSum;
-use crate::protocol::wire::exchange::{ContentHash, Salt, ShortHash};
+use crate::storage::sums::SlotSum;
 
 /// The depths of the tree's levels, in prefix bits. The last level is the slots.
 const LEVELS: [u32; 3] = [4, 9, 14];
@@ -124,8 +124,9 @@ pub(super) fn short_record_hash(hash: RecordHash, salt: Salt) -> ShortHash {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::ring::SlotSet;
+
     use super::*;
-    use crate::protocol::ring::SlotSet;
 
     fn slot(number: u16) -> Slot {
         Slot::new(number).unwrap()

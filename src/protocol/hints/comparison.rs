@@ -13,19 +13,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::RecordHash;
+use starling_core::id::{NodeId, RequestId};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::view::SlotDigest;
+use starling_core::time::Moment;
+use starling_core::wire::peer::PeerMessage;
+use starling_core::wire::ring::{OfferAnswer, OfferedRecord, RingMessage};
 
 use super::env::HintsEnv;
 use super::replay;
 use super::store::HintKey;
-use crate::protocol::causality::RecordHash;
-use crate::protocol::id::{NodeId, RequestId};
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::view::SlotDigest;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::peer::PeerMessage;
-use crate::protocol::wire::ring::{OfferAnswer, OfferedRecord, RingMessage};
 
 /// The maximum number of records per offer. A replica reads them all in one disk request, which delays its
 /// other requests.
@@ -202,7 +202,7 @@ fn finish(env: &mut HintsEnv<'_>) {
             continue;
         }
         let is_held = held_by == slot.read_set().len();
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let is_held = is_held || planted::is(Planted::SilentOwnersHold);
         if slot.digest != digest {
             env.store.comparison.postponed.insert(key.0);

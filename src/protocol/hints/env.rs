@@ -1,10 +1,11 @@
 //! The environment in which hinted handoff runs.
 
+use starling_core::config::HintConfig;
+
 use super::holders::HintHolders;
 use super::store::HintStore;
-use crate::protocol::config::HintConfig;
-use crate::protocol::local_node::LocalNode;
-use crate::protocol::repair_budget::RepairBudget;
+use crate::local_node::LocalNode;
+use crate::repair_budget::RepairBudget;
 
 /// The node state that hinted handoff borrows while handling one input.
 pub struct HintsEnv<'a> {

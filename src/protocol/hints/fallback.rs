@@ -1,16 +1,16 @@
 //! The coordinator's side of hinted handoff: choosing the nodes that hold a write for unreachable replicas.
 
 use bytes::Bytes;
+use starling_core::causality::Record;
+use starling_core::id::{NodeId, ReapEpoch, RequestId};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::wire::peer::PeerMessage;
 
 use super::holders::HintHolders;
-use crate::protocol::causality::Record;
-use crate::protocol::id::{NodeId, ReapEpoch, RequestId};
-use crate::protocol::local_node::LocalNode;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::slots::table::SlotStatus;
-use crate::protocol::wire::peer::PeerMessage;
+use crate::local_node::LocalNode;
+use crate::slots::table::SlotStatus;
 
 /// The number of fallback nodes to try for each replica. If they all fail, anti-entropy delivers the write
 /// instead.
@@ -175,7 +175,7 @@ impl FallbackNodes {
     #[must_use]
     pub fn holding(&self) -> Vec<NodeId> {
         let is_held = |assignment: &&Assignment| assignment.state == State::Held;
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let is_held = |assignment: &&Assignment| {
             is_held(assignment) || planted::is(Planted::HintedWhenAsked) && assignment.state == State::Asked
         };

@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::codec;
+use starling_core::id::{NodeId, RequestId};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::slot_set::SlotSet;
+use starling_core::ring::view::RingView;
+use starling_core::time::Moment;
+use starling_core::wire::peer::PeerMessage;
 
-use crate::protocol::codec;
-use crate::protocol::disk_tracker::DiskPurpose;
-use crate::protocol::id::{NodeId, RequestId};
-use crate::protocol::local_node::LocalNode;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::slot_set::SlotSet;
-use crate::protocol::ring::view::RingView;
-use crate::protocol::storage::op::{DiskRequest, MetaKey};
-use crate::protocol::time::Moment;
-use crate::protocol::wire::peer::PeerMessage;
+use crate::disk_tracker::DiskPurpose;
+use crate::local_node::LocalNode;
+use crate::storage::op::{DiskRequest, MetaKey};
 
 /// How often holders are polled with `AskHints` (a "question") to see whether they still hold hints.
 const ASK_EVERY: Duration = Duration::from_secs(10);
@@ -265,7 +265,7 @@ impl HintHolders {
 
     /// Removes a holder from a slot, unless a hint may have reached it after the poll `request`.
     fn remove(&mut self, from: NodeId, request: RequestId, slot: Slot) -> bool {
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         if planted::is(Planted::HoldersKept) {
             return false;
         }

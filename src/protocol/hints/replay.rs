@@ -4,17 +4,17 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::{Record, RecordHash};
+use starling_core::id::{Lsn, NodeId, RequestId};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::wire::peer::PeerMessage;
 
 use super::env::HintsEnv;
 use super::store::{self, Delivery, HintKey};
-use crate::protocol::causality::{Record, RecordHash};
-use crate::protocol::disk_tracker::{DiskPurpose, SyncWaiter};
-use crate::protocol::id::{NodeId, RequestId};
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::storage::op::{DiskRequest, Lsn, Stored};
-use crate::protocol::wire::peer::PeerMessage;
+use crate::disk_tracker::{DiskPurpose, SyncWaiter};
+use crate::storage::op::{DiskRequest, Stored};
 
 /// The initial delay before resending a hint to replicas that have not acknowledged it. It doubles with each
 /// attempt.
@@ -148,7 +148,7 @@ pub fn on_read(key: Bytes, stored: Stored, env: &mut HintsEnv<'_>) {
     for owner in owners {
         send(owner, request, &hint_key, &record, env);
     }
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     if planted::is(Planted::HintTriedOnce) {
         remove_from_disk(&hint_key, hash, env);
     }

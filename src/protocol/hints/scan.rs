@@ -5,17 +5,17 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::{SLOTS, Slot};
+use starling_core::ring::version::RingVersion;
+use starling_core::time::Moment;
 
 use super::comparison;
 use super::env::HintsEnv;
-use crate::protocol::disk_tracker::DiskPurpose;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::{SLOTS, Slot};
-use crate::protocol::ring::version::RingVersion;
-use crate::protocol::storage::op::{DiskReply, DiskRequest, Page, Stored};
-use crate::protocol::storage::sums::SlotSum;
-use crate::protocol::time::Moment;
+use crate::disk_tracker::DiskPurpose;
+use crate::storage::op::{DiskReply, DiskRequest, Page, Stored};
+use crate::storage::sums::SlotSum;
 
 /// The number of slots whose sums are read per disk request.
 const SLOTS_PER_REQUEST: u16 = 1_024;
@@ -162,7 +162,7 @@ fn on_page(slot: Slot, page: Page, env: &mut HintsEnv<'_>) {
     env.repair_budget.charge_listing(env.node.now.monotonic, page.entries.len() as u64);
     let steps = &mut env.store.scan.steps;
     let has_more = page.next.is_some();
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     let has_more = has_more && !planted::is(Planted::HintScanOfOnePage);
     if has_more {
         steps.push_front(Step::List(slot, page.next));

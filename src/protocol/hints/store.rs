@@ -3,23 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use starling_core::causality::{Applied, RecordHash, Refusal};
+use starling_core::codec;
+use starling_core::config::HintConfig;
+use starling_core::id::{Lsn, NodeId, ReapEpoch, RequestId};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::view::{RingView, SlotDigest};
+use starling_core::time::Moment;
+use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
 use super::comparison::Comparison;
 use super::env::HintsEnv;
 use super::scan::HintScan;
-use crate::protocol::causality::{Applied, RecordHash, Refusal};
-use crate::protocol::codec;
-use crate::protocol::config::HintConfig;
-use crate::protocol::disk_tracker::{DiskPurpose, SyncWaiter};
-use crate::protocol::id::{NodeId, ReapEpoch, RequestId};
-use crate::protocol::local_node::{LocalNode, LocalSlots, RecordAtEpoch};
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::view::{RingView, SlotDigest};
-use crate::protocol::storage::op::{DiskRequest, Lsn, MetaKey};
-use crate::protocol::time::Moment;
-use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
+use crate::disk_tracker::{DiskPurpose, SyncWaiter};
+use crate::local_node::{LocalNode, LocalSlots, RecordAtEpoch};
+use crate::storage::op::{DiskRequest, MetaKey};
 
 /// The approximate memory overhead of one hint, in addition to its key and record.
 const MEMORY_OVERHEAD_BYTES: u64 = 400;
@@ -226,7 +226,7 @@ impl HintStore {
         view: &RingView,
         before: Option<&RingView>,
     ) -> Vec<(MetaKey, Option<Bytes>)> {
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let before = before.filter(|_| !planted::is(Planted::LeftWithoutHandingOver));
         if let Some(before) = before {
             let is_lost = |slot: &Slot| before.is_holder(own, *slot) && !view.is_holder(own, *slot);
@@ -240,7 +240,7 @@ impl HintStore {
     /// is complete, because the hints that it has yet to find may use up all the space.
     fn has_room(&self, key: &HintKey, target: NodeId, bytes: u64, config: &HintConfig) -> bool {
         let is_scan_complete = self.is_scan_complete();
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let is_scan_complete = is_scan_complete || planted::is(Planted::HintsBeforeTheScan);
         if !is_scan_complete {
             return false;

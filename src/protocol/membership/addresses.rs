@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 
+use starling_core::id::{Incarnation, NodeId};
+use starling_core::time::Now;
+use starling_core::wire::gossip::{ADDRESSES_MAX, Body, Gossip};
+
 use super::{Effect, Membership};
-use crate::protocol::id::{Incarnation, NodeId};
-use crate::protocol::time::Now;
-use crate::protocol::wire::gossip::{ADDRESSES_MAX, Body, Gossip};
 
 impl Membership {
     /// The incarnation in which this node's data directory was created.

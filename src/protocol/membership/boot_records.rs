@@ -11,11 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use starling_core::id::{Incarnation, Lsn, NodeId};
+use starling_core::wire::boot::{BootClaim, BootRecord, LogProgress};
 
 use super::recovered::write;
-use crate::protocol::id::{Incarnation, NodeId};
-use crate::protocol::storage::op::{Lsn, MetaKey};
-use crate::protocol::wire::boot::{BootClaim, BootRecord, LogProgress};
+use crate::storage::op::MetaKey;
 
 /// The boot claim of one run of this node. It is made durable together with the incarnation, before the node
 /// sends anything.

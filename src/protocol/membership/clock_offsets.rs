@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::protocol::id::NodeId;
-use crate::protocol::time::{Moment, Now, WallTime};
+use starling_core::id::NodeId;
+use starling_core::time::{Moment, Now, WallTime};
 
 /// Samples older than this are dropped.
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(60);

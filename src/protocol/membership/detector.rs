@@ -16,14 +16,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use starling_core::config::MembershipConfig;
+use starling_core::id::NodeId;
+use starling_core::time::Moment;
+use starling_core::wire::client::Health;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::member_table::MemberTable;
 use super::reachability::Links;
-use crate::protocol::config::MembershipConfig;
-use crate::protocol::id::NodeId;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::Health;
 
 /// With up to this many live members, every member watches every other. Each node's view of reachability,
 /// which routes requests, is then complete and at most one period old.

@@ -7,12 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use starling_core::id::NodeId;
+use starling_core::rng::Rng;
+use starling_core::time::Moment;
+use starling_core::wire::gossip::{BUCKETS, Body, MemberUpdate};
+
 use super::member_table::{MemberTable, bucket_range};
 use super::packing;
-use crate::protocol::id::NodeId;
-use crate::protocol::rng::Rng;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::gossip::{BUCKETS, Body, MemberUpdate};
 
 /// How many members each node pushes a change to. With four, rumours reach about 98 % of the members within a
 /// few round trips, and the periodic digests reach the rest.
@@ -174,9 +175,10 @@ fn limit_answers(mut messages: Vec<Body>, rng: &mut Rng) -> Vec<Body> {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::wire::client::Health;
+
     use super::super::testing::{entry, update, update_at};
     use super::*;
-    use crate::protocol::wire::client::Health;
 
     fn table(own: u64, members: impl IntoIterator<Item = NodeId>) -> MemberTable {
         let mut table = MemberTable::new(entry(own), None, Vec::new(), 10_000);

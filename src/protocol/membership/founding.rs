@@ -23,17 +23,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
+use starling_core::causality::ClusterSecret;
+use starling_core::id::{ClusterId, NodeId};
+use starling_core::ring::entry::Entry;
+use starling_core::ring::member::RingMember;
+use starling_core::ring::replicas::Replicas;
+use starling_core::rng::Rng;
+use starling_core::time::Moment;
+use starling_core::wire::gossip::{Body, Cluster, Founders};
 
 use super::founding_diagnosis::{FoundingDiagnosis, HeardCandidates};
 use super::founding_messages as messages;
-use crate::protocol::causality::ClusterSecret;
-use crate::protocol::id::{ClusterId, NodeId};
-use crate::protocol::ring::entry::Entry;
-use crate::protocol::ring::member::RingMember;
-use crate::protocol::ring::replicas::Replicas;
-use crate::protocol::rng::Rng;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::gossip::{Body, Cluster, Founders};
 
 /// A candidate counts as present for this many periods after its last message.
 const RECENT_PERIODS: u32 = 5;

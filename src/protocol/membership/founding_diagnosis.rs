@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use starling_core::codec;
+use starling_core::id::NodeId;
+use starling_core::ring::entry::Entry;
+use starling_core::time::Moment;
+use starling_core::wire::gossip::GOSSIP_LOAD_MAX;
+
 use super::founding::{Founding, FoundingAction};
 use super::founding_messages as messages;
-use crate::protocol::codec;
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::entry::Entry;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::gossip::GOSSIP_LOAD_MAX;
 
 /// How many periods an obstacle must persist before it is reported. This allows time for two connection
 /// attempts.

@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
-use crate::protocol::id::ClusterId;
-use crate::protocol::ring::entry::{Entry, Name};
-use crate::protocol::ring::replicas::Replicas;
+use starling_core::id::ClusterId;
+use starling_core::ring::entry::{Entry, Name};
+use starling_core::ring::replicas::Replicas;
 
 type Terms = (Option<u16>, Replicas);
 

@@ -2,13 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use starling_core::codec;
+use starling_core::id::NodeId;
+use starling_core::ring::entry::{Entry, Stage};
+use starling_core::wire::client::Health;
+use starling_core::wire::gossip::{ADDRESSES_MAX, BUCKETS, Founders, MemberUpdate};
 use xxhash_rust::xxh3::xxh3_64;
-
-use crate::protocol::codec;
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::entry::{Entry, Stage};
-use crate::protocol::wire::client::Health;
-use crate::protocol::wire::gossip::{ADDRESSES_MAX, BUCKETS, Founders, MemberUpdate};
 
 /// The table's capacity. Once it is full, new members are ignored unless they are in the ring.
 const MEMBERS_MAX: usize = 16_384;
@@ -326,11 +325,12 @@ fn ring_fields(entry: &Entry) -> impl PartialEq + '_ {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::id::Incarnation;
+    use starling_core::ring::entry::Phase;
+    use starling_core::rng::Rng;
+
     use super::super::testing::{entry, update};
     use super::*;
-    use crate::protocol::id::Incarnation;
-    use crate::protocol::ring::entry::Phase;
-    use crate::protocol::rng::Rng;
 
     fn table() -> MemberTable {
         MemberTable::new(entry(1), None, Vec::new(), 4)

@@ -50,6 +50,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use starling_core::config::{MembershipConfig, NodeConfig};
+use starling_core::id::{Lsn, NodeId};
+use starling_core::ring::entry::{Entry, Name, Stage};
+use starling_core::rng::Rng;
+use starling_core::time::{Moment, Now};
+use starling_core::wire::boot::{BootClaim, BootRecord, LogProgress};
+use starling_core::wire::client::{Health, MemberView};
+use starling_core::wire::gossip::{ADDRESSES_MAX, Body, Gossip, MemberUpdate};
+pub use starling_core::wire::gossip::{Cluster, Founders};
 
 use self::boot_records::BootRecords;
 pub use self::boot_records::OwnBootRecord;
@@ -63,17 +72,8 @@ use self::name_check::NameCheck;
 use self::persistence::{PendingWrites, WritePurpose};
 use self::reachability::Links;
 pub use self::recovered::{RecoverError, Recovered};
-use crate::protocol::config::{MembershipConfig, NodeConfig};
-use crate::protocol::id::NodeId;
-use crate::protocol::output::{Destination, Notice};
-use crate::protocol::ring::entry::{Entry, Name, Stage};
-use crate::protocol::rng::Rng;
-use crate::protocol::storage::op::{Lsn, MetaKey};
-use crate::protocol::time::{Moment, Now};
-use crate::protocol::wire::boot::{BootClaim, BootRecord, LogProgress};
-use crate::protocol::wire::client::{Health, MemberView};
-use crate::protocol::wire::gossip::{ADDRESSES_MAX, Body, Gossip, MemberUpdate};
-pub use crate::protocol::wire::gossip::{Cluster, Founders};
+use crate::output::{Destination, Notice};
+use crate::storage::op::MetaKey;
 
 /// Identifies one [`Effect::Persist`] until it is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -12,10 +12,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::protocol::id::{ClusterId, NodeId};
-use crate::protocol::ring::entry::{Entry, Phase, Stage};
-use crate::protocol::time::Moment;
-use crate::protocol::wire::gossip::{Body, Cluster, MemberUpdate};
+use starling_core::id::{ClusterId, NodeId};
+use starling_core::ring::entry::{Entry, Phase, Stage};
+use starling_core::time::Moment;
+use starling_core::wire::gossip::{Body, Cluster, MemberUpdate};
 
 /// The state of the check against one cluster.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(super) struct NameCheck {
 pub(super) enum NameStatus {
     /// Some initial members are still unknown: send these messages. One requests their entries. The other is
     /// an empty listing, which makes the peer send the rest of its table, or part of it in a large cluster.
-    /// The [ring change leader](crate::protocol::ring_change) checks names again.
+    /// The [ring change leader](crate::ring_change) checks names again.
     Ask([Body; 2]),
     /// Some initial members are still unknown, but were requested recently.
     Wait,

@@ -1,9 +1,8 @@
 //! Splits lists to fit in gossip messages.
 
 use serde::Serialize;
-
-use crate::protocol::codec;
-use crate::protocol::wire::gossip::GOSSIP_LOAD_MAX;
+use starling_core::codec;
+use starling_core::wire::gossip::GOSSIP_LOAD_MAX;
 
 /// The longest prefix of `items` that fits in one message. Empty if the first item is too large.
 pub(super) fn first_fitting<T: Serialize>(items: impl IntoIterator<Item = T>) -> Vec<T> {

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use starling_core::id::{Incarnation, NodeId};
+use starling_core::ring::entry::{Entry, Phase, Stage};
+use starling_core::time::{Moment, Now};
+use starling_core::wire::gossip::{Body, Cluster, MemberUpdate};
 
 use super::founding::{FoundingAction, FoundingVote};
 use super::recovered::write;
 use super::{Effect, Membership, PersistToken, founding_messages as messages};
-use crate::protocol::id::{Incarnation, NodeId};
-use crate::protocol::ring::entry::{Entry, Phase, Stage};
-use crate::protocol::storage::op::MetaKey;
-use crate::protocol::time::{Moment, Now};
-use crate::protocol::wire::gossip::{Body, Cluster, MemberUpdate};
+use crate::storage::op::MetaKey;
 
 /// The maximum number of members, and of boot records, in one background write of the member table.
 const TABLE_ENTRIES_PER_WRITE: usize = 256;
@@ -135,7 +135,7 @@ impl Membership {
             match step {
                 FoundingAction::Send(to, body) => self.send(to, body, out),
                 FoundingAction::SendToAddress(address, body) => {
-                    self.send_to(crate::protocol::output::Destination::Address(address), body, out);
+                    self.send_to(crate::output::Destination::Address(address), body, out);
                 }
                 FoundingAction::SaveVote(founding_vote) => self.save_founding_vote(&founding_vote, out),
                 FoundingAction::CreateCluster(cluster) => self.save_cluster(cluster, out),
@@ -159,7 +159,7 @@ impl Membership {
         let founders = candidates.filter(|entry| cluster.founders.contains(entry.id)).cloned();
         let mut lines: Vec<MemberUpdate> = founders
             .chain([own])
-            .map(|entry| MemberUpdate { entry, health: crate::protocol::wire::client::Health::Alive })
+            .map(|entry| MemberUpdate { entry, health: starling_core::wire::client::Health::Alive })
             .collect();
         lines.iter_mut().for_each(|update| cluster.founders.pin(&mut update.entry));
         let mut entries = vec![(MetaKey::Cluster, Some(write(&cluster))), (MetaKey::Founding, None)];
@@ -233,7 +233,7 @@ impl Membership {
     pub(super) fn save_incarnation(&mut self, own: Entry, out: &mut Vec<Effect>) {
         if !self.writes.is_pending(|purpose| matches!(purpose, WritePurpose::Incarnation(..))) {
             let (incarnation, version) = own.age();
-            let update = MemberUpdate { entry: own, health: crate::protocol::wire::client::Health::Alive };
+            let update = MemberUpdate { entry: own, health: starling_core::wire::client::Health::Alive };
             let entries = vec![line(&self.with_pending_writes(update))];
             self.persist(WritePurpose::Incarnation(incarnation, version), entries, out);
         }
@@ -351,8 +351,8 @@ impl Membership {
     /// Warns about a message from a node in another cluster.
     pub(super) fn warn_of_other_cluster(
         &mut self,
-        from: crate::protocol::id::NodeId,
-        theirs: crate::protocol::id::ClusterId,
+        from: starling_core::id::NodeId,
+        theirs: starling_core::id::ClusterId,
         out: &mut Vec<Effect>,
     ) {
         if let Some(mine) = self.cluster.as_ref().map(|cluster| cluster.id) {
@@ -364,18 +364,19 @@ impl Membership {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::causality::ClusterSecret;
+    use starling_core::config::NodeConfig;
+    use starling_core::id::ClusterId;
+    use starling_core::ring::entry::Name;
+    use starling_core::ring::replicas::Replicas;
+    use starling_core::rng::Rng;
+    use starling_core::time::WallTime;
+    use starling_core::wire::client::Health;
+    use starling_core::wire::gossip::{Founders, Gossip};
+
     use super::super::testing::{address_of, entry, entry_at};
     use super::super::{OwnBootRecord, Recovered};
     use super::*;
-    use crate::protocol::causality::ClusterSecret;
-    use crate::protocol::config::NodeConfig;
-    use crate::protocol::id::ClusterId;
-    use crate::protocol::ring::entry::Name;
-    use crate::protocol::ring::replicas::Replicas;
-    use crate::protocol::rng::Rng;
-    use crate::protocol::time::WallTime;
-    use crate::protocol::wire::client::Health;
-    use crate::protocol::wire::gossip::{Founders, Gossip};
 
     const CLUSTER: ClusterId = ClusterId(7);
     const NOW: Now = Now { monotonic: Moment(1_000_000), wall: WallTime(1_700_000_000_000) };

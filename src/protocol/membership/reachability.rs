@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::protocol::id::NodeId;
-use crate::protocol::time::Moment;
+use starling_core::id::NodeId;
+use starling_core::time::Moment;
 
 /// How many unanswered pings to remember per member, so that late acks still count.
 const OUTSTANDING_PINGS_MAX: usize = 4;

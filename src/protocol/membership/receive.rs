@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use starling_core::id::{Incarnation, NodeId};
+use starling_core::ring::entry::{Entry, Phase};
+use starling_core::time::Moment;
+use starling_core::wire::boot::BootRecord;
+use starling_core::wire::client::Health;
+use starling_core::wire::gossip::{Body, Cluster, Gossip, MemberUpdate};
+
 use super::founding::FoundingPromise;
 use super::name_check::{NameCheck, NameStatus};
 use super::{Effect, Membership, dissemination, founding_messages as messages};
-use crate::protocol::id::{Incarnation, NodeId};
-use crate::protocol::output::{Destination, Notice};
-use crate::protocol::ring::entry::{Entry, Phase};
-use crate::protocol::time::Moment;
-use crate::protocol::wire::boot::BootRecord;
-use crate::protocol::wire::client::Health;
-use crate::protocol::wire::gossip::{Body, Cluster, Gossip, MemberUpdate};
+use crate::output::{Destination, Notice};
 
 /// The maximum number of outstanding pings sent on behalf of other members.
 const INDIRECT_PINGS_MAX: usize = 256;

@@ -6,17 +6,17 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use starling_core::codec::{self, DecodeError};
+use starling_core::id::{Incarnation, NodeId};
+use starling_core::ring::entry::{Entry, Stage};
+use starling_core::wire::boot::BootRecord;
+use starling_core::wire::client::Health;
+use starling_core::wire::gossip::{Cluster, MemberUpdate};
 use thiserror::Error;
 
 use super::boot_records::OwnBootRecord;
 use super::founding::FoundingVote;
-use crate::protocol::codec::{self, DecodeError};
-use crate::protocol::id::{Incarnation, NodeId};
-use crate::protocol::ring::entry::{Entry, Stage};
-use crate::protocol::storage::op::MetaKey;
-use crate::protocol::wire::boot::BootRecord;
-use crate::protocol::wire::client::Health;
-use crate::protocol::wire::gossip::{Cluster, MemberUpdate};
+use crate::storage::op::MetaKey;
 
 /// The on-disk format version, stored as the first byte of each entry.
 const VERSION: u8 = 2;
@@ -141,9 +141,10 @@ fn read<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, Reco
 
 #[cfg(test)]
 mod tests {
+    use starling_core::wire::client::Health;
+
     use super::super::testing::update;
     use super::*;
-    use crate::protocol::wire::client::Health;
 
     #[test]
     fn durable_state_survives_a_round_trip() {

@@ -1,10 +1,10 @@
 //! Fixtures for the membership tests.
 
-use crate::protocol::id::{Incarnation, NodeId, Place};
-use crate::protocol::ring::entry::{Entry, Name, Phase};
-use crate::protocol::ring::member::{Weight, Zone};
-use crate::protocol::wire::client::Health;
-use crate::protocol::wire::gossip::MemberUpdate;
+use starling_core::id::{Incarnation, NodeId, Place};
+use starling_core::ring::entry::{Entry, Name, Phase};
+use starling_core::ring::member::{Weight, Zone};
+use starling_core::wire::client::Health;
+use starling_core::wire::gossip::MemberUpdate;
 
 /// The address of a node in tests.
 pub(super) fn address_of(id: NodeId) -> std::net::SocketAddr {

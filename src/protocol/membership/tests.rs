@@ -8,8 +8,9 @@ mod partitions;
 mod single_node;
 mod traffic;
 
+use starling_core::id::NodeId;
+
 use self::network::Network;
-use crate::protocol::id::NodeId;
 
 fn ids(numbers: impl IntoIterator<Item = u64>) -> Vec<NodeId> {
     numbers.into_iter().map(Network::id).collect()

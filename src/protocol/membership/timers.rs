@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use starling_core::id::NodeId;
+use starling_core::time::Moment;
+use starling_core::wire::client::Health;
+use starling_core::wire::gossip::Body;
+
 use super::detector::DetectorAction;
 use super::{Effect, Membership, dissemination};
-use crate::protocol::id::NodeId;
-use crate::protocol::output::Destination;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::Health;
-use crate::protocol::wire::gossip::Body;
+use crate::output::Destination;
 
 /// How many members a node notifies directly when it shuts down. The others find out by gossip.
 pub(super) const STOP_RECIPIENTS_MAX: usize = 64;

@@ -1,22 +1,22 @@
 //! Routes each disk reply to the component that made the request.
 
+use starling_core::causality::{Applied, Refusal};
+use starling_core::id::{Lsn, RequestId};
+use starling_core::ring::slot::Slot;
+use starling_core::time::Now;
+use starling_core::wire::changes::HistoryMessage;
+use starling_core::wire::peer::{PeerMessage, PeerRefusal};
+
 use super::{Node, RunState};
-use crate::protocol::antientropy::Token;
-use crate::protocol::causality::{Applied, Refusal};
-use crate::protocol::disk_tracker::{DiskPurpose, SyncWaiter};
-use crate::protocol::hints::{replay, scan, store};
-use crate::protocol::id::RequestId;
-use crate::protocol::membership::PersistToken;
-use crate::protocol::output::{Notice, Output};
-use crate::protocol::recovery;
-use crate::protocol::replication::coordinator::Event;
-use crate::protocol::replication::{direct_read, insert, key_pages, replica};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring_change;
-use crate::protocol::storage::op::{DiskReply, Lsn, Stored};
-use crate::protocol::time::Now;
-use crate::protocol::wire::changes::HistoryMessage;
-use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
+use crate::antientropy::Token;
+use crate::disk_tracker::{DiskPurpose, SyncWaiter};
+use crate::hints::{replay, scan, store};
+use crate::membership::PersistToken;
+use crate::output::{Notice, Output};
+use crate::replication::coordinator::Event;
+use crate::replication::{direct_read, insert, key_pages, replica};
+use crate::storage::op::{DiskReply, Stored};
+use crate::{recovery, ring_change};
 
 impl Node {
     pub(super) fn on_disk(&mut self, now: Now, reply: DiskReply, out: &mut Vec<Output>) {

@@ -1,20 +1,21 @@
 //! Connects anti-entropy to the rest of the node.
 
+use starling_core::causality::{Change, RecordAge};
+use starling_core::id::NodeId;
+use starling_core::ring::slot::Slot;
+use starling_core::ring::view::RingView;
+use starling_core::time::Now;
+use starling_core::wire::exchange::{Exchange, ExchangeRefusal};
+use starling_core::wire::peer::PeerMessage;
+use starling_core::wire::reap::ReapState;
+
 use super::{Node, RunState};
-use crate::protocol::antientropy::{AntiEntropy, Effect};
-use crate::protocol::causality::{Change, RecordAge};
-use crate::protocol::disk_tracker::DiskPurpose;
-use crate::protocol::id::NodeId;
-use crate::protocol::membership::Membership;
-use crate::protocol::output::Output;
-use crate::protocol::recovery::Event;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::view::RingView;
-use crate::protocol::slots::reap::ReapState;
-use crate::protocol::storage::op::DiskRequest;
-use crate::protocol::time::Now;
-use crate::protocol::wire::exchange::{Exchange, ExchangeRefusal};
-use crate::protocol::wire::peer::PeerMessage;
+use crate::antientropy::{AntiEntropy, Effect};
+use crate::disk_tracker::DiskPurpose;
+use crate::membership::Membership;
+use crate::output::Output;
+use crate::recovery::Event;
+use crate::storage::op::DiskRequest;
 
 impl Node {
     pub(super) fn on_exchange(&mut self, now: Now, from: NodeId, message: Exchange, out: &mut Vec<Output>) {

@@ -1,15 +1,16 @@
 //! Routes messages and timers to hinted handoff.
 
+use starling_core::id::NodeId;
+use starling_core::time::{Moment, Now};
+use starling_core::wire::peer::PeerMessage;
+
 use super::{Node, RunState};
-use crate::protocol::hints::env::HintsEnv;
-use crate::protocol::hints::store::{self, IncomingHint};
-use crate::protocol::hints::{comparison, replay, scan};
-use crate::protocol::id::NodeId;
-use crate::protocol::local_node::{LocalNode, LocalSlots, RecordAtEpoch};
-use crate::protocol::output::Output;
-use crate::protocol::replication::coordinator::Event;
-use crate::protocol::time::{Moment, Now};
-use crate::protocol::wire::peer::PeerMessage;
+use crate::hints::env::HintsEnv;
+use crate::hints::store::{self, IncomingHint};
+use crate::hints::{comparison, replay, scan};
+use crate::local_node::{LocalNode, LocalSlots, RecordAtEpoch};
+use crate::output::Output;
+use crate::replication::coordinator::Event;
 
 impl Node {
     /// When to call [`tick_hints`](Node::tick_hints); never while the node may not hold hints.

@@ -1,16 +1,17 @@
 //! Executes membership's effects, and propagates ring updates to the other components.
 
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::time::Now;
+use starling_core::wire::client::Health;
+use starling_core::wire::peer::PeerMessage;
+
 use super::{Node, RunState};
-use crate::protocol::disk_tracker::DiskPurpose;
-use crate::protocol::membership::{Effect, Membership};
-use crate::protocol::output::{Notice, Output};
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::recovery::Event;
-use crate::protocol::storage::op::DiskRequest;
-use crate::protocol::time::Now;
-use crate::protocol::wire::client::Health;
-use crate::protocol::wire::peer::PeerMessage;
+use crate::disk_tracker::DiskPurpose;
+use crate::membership::{Effect, Membership};
+use crate::output::{Notice, Output};
+use crate::recovery::Event;
+use crate::storage::op::DiskRequest;
 
 impl Node {
     /// Calls into membership and executes its effects.
@@ -44,7 +45,7 @@ impl Node {
                 }
             }
             Effect::Fenced(generation) => {
-                #[cfg(test)]
+                #[cfg(feature = "planted-bugs")]
                 if planted::is(Planted::FencedLivesOn) {
                     return;
                 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::protocol::time::Moment;
+use starling_core::time::Moment;
 
 /// An input that arrives this long after the node's deadline means that the process was paused or starved of
 /// CPU. A running node always has an earlier deadline.

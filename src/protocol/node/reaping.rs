@@ -1,22 +1,22 @@
 //! Connects tombstone GC to the rest of the node.
 
+use starling_core::id::NodeId;
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::time::{Moment, Now};
+use starling_core::wire::peer::PeerMessage;
+use starling_core::wire::reap::{Obstacle, Reap, ReapState, ReapWait};
+
 use super::{Node, RunState};
-use crate::protocol::disk_tracker::DiskPurpose;
-use crate::protocol::id::NodeId;
-use crate::protocol::local_node::node_time;
-use crate::protocol::output::Output;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::reaper::{Effect, Reaper, ReaperEnv};
-use crate::protocol::replication::coordinator::Event;
-use crate::protocol::replication::env::DrivenReapRounds;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::slots::reap::ReapState;
-use crate::protocol::slots::table::SlotStatus;
-use crate::protocol::storage::op::{DiskReply, Stored};
-use crate::protocol::time::{Moment, Now};
-use crate::protocol::wire::peer::PeerMessage;
-use crate::protocol::wire::reap::{Obstacle, Reap, ReapWait};
+use crate::disk_tracker::DiskPurpose;
+use crate::local_node::node_time;
+use crate::output::Output;
+use crate::reaper::{Effect, Reaper, ReaperEnv};
+use crate::replication::coordinator::Event;
+use crate::replication::env::DrivenReapRounds;
+use crate::slots::table::SlotStatus;
+use crate::storage::op::{DiskReply, Stored};
 
 /// The maximum number of hint holders listed when declining a round.
 const HOLDERS_NAMED_MAX: usize = 8;
@@ -100,7 +100,7 @@ impl Node {
         let available_at = self.antientropy.budget_mut().available_at(now.monotonic);
         let (hint_holders, slots) = (&self.hint_holders, self.recovery.slots());
         let obstacle = |slot: Slot| {
-            #[cfg(test)]
+            #[cfg(feature = "planted-bugs")]
             if view.is_changing() && planted::is(Planted::ReapsDuringChanges) {
                 return None;
             }
@@ -110,7 +110,7 @@ impl Node {
             if slots.status(slot) != SlotStatus::Votes {
                 return Some(Obstacle::Untrusted);
             }
-            #[cfg(test)]
+            #[cfg(feature = "planted-bugs")]
             if planted::is(Planted::HintsAreNoObstacle) {
                 return None;
             }

@@ -1,13 +1,14 @@
 //! Connects slot recovery to the rest of the node.
 
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::time::Now;
+
 use super::Node;
-use crate::protocol::disk_tracker::DiskPurpose;
-use crate::protocol::output::Output;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::recovery::{Effect, Event, Recovery, RecoveryEnv, slots_to_rebuild};
-use crate::protocol::storage::op::{DiskRequest, MetaKey};
-use crate::protocol::time::Now;
+use crate::disk_tracker::DiskPurpose;
+use crate::output::Output;
+use crate::recovery::{Effect, Event, Recovery, RecoveryEnv, slots_to_rebuild};
+use crate::storage::op::{DiskRequest, MetaKey};
 
 impl Node {
     /// The recovery state machine and the node state that it reads.
@@ -52,7 +53,7 @@ impl Node {
             match effect {
                 Effect::Notice(notice) => out.push(Output::Notice(notice)),
                 Effect::ReplaceActor => {
-                    #[cfg(test)]
+                    #[cfg(feature = "planted-bugs")]
                     if planted::is(Planted::ActorKept) {
                         continue;
                     }

@@ -2,24 +2,25 @@
 
 use std::time::Duration;
 
+use starling_core::id::{NodeId, RequestId, SessionId};
+use starling_core::time::Now;
+use starling_core::wire::changes::HistoryMessage;
+use starling_core::wire::client::{Answer, Code, Problem, Request};
+use starling_core::wire::digest_read::Equal;
+use starling_core::wire::gossip::Body;
+use starling_core::wire::insert::InsertMessage;
+use starling_core::wire::keys::KeysMessage;
+use starling_core::wire::peer::{PeerMessage, PeerRefusal};
+
 use super::{Node, RunState};
-use crate::protocol::disk_tracker::{EqualReply, Reply};
-use crate::protocol::hints::replay;
-use crate::protocol::hints::store::is_replay;
-use crate::protocol::id::{NodeId, RequestId, SessionId};
-use crate::protocol::local_node::RecordAtEpoch;
-use crate::protocol::output::{Destination, Output};
-use crate::protocol::replication::coordinator::Event;
-use crate::protocol::replication::env::Origin;
-use crate::protocol::replication::{direct_read, insert, key_pages, replica, watch};
-use crate::protocol::time::Now;
-use crate::protocol::wire::changes::HistoryMessage;
-use crate::protocol::wire::client::{Answer, Code, Problem, Request};
-use crate::protocol::wire::digest_read::Equal;
-use crate::protocol::wire::gossip::Body;
-use crate::protocol::wire::insert::InsertMessage;
-use crate::protocol::wire::keys::KeysMessage;
-use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
+use crate::disk_tracker::{EqualReply, Reply};
+use crate::hints::replay;
+use crate::hints::store::is_replay;
+use crate::local_node::RecordAtEpoch;
+use crate::output::{Destination, Output};
+use crate::replication::coordinator::Event;
+use crate::replication::env::Origin;
+use crate::replication::{direct_read, insert, key_pages, replica, watch};
 
 impl Node {
     pub(super) fn on_peer(&mut self, now: Now, from: NodeId, message: PeerMessage, out: &mut Vec<Output>) {

@@ -1,31 +1,32 @@
-//! Connects [ring changes](crate::protocol::ring_change) to the rest of the node: routes their messages,
+//! Connects [ring changes](crate::ring_change) to the rest of the node: routes their messages,
 //! timers and writes, and notifies the other components when placement changes.
 
 use std::time::Duration;
 
+use starling_core::id::NodeId;
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::edit::{self, BadEdit, RingEdit};
+use starling_core::ring::entry::{Entry, Name, Phase, Stage};
+use starling_core::ring::member::RingMember;
+use starling_core::ring::version::{BadRingChange, RingStage, RingVersion, VersionedRing};
+use starling_core::ring::view::RingView;
+use starling_core::rng::Rng;
+use starling_core::time::{Moment, Now};
+use starling_core::wire::client::{Answer, Code, Health, Problem};
+use starling_core::wire::peer::{PeerMessage, PeerRefusal};
+use starling_core::wire::ring::{RingMessage, RingWait};
+use starling_core::wire::ring_request::{EDITS_MAX, RingAnswer, RingRequest};
+
 use super::{Node, RunState};
-use crate::protocol::disk_tracker::DiskPurpose;
-use crate::protocol::hints::comparison;
-use crate::protocol::id::NodeId;
-use crate::protocol::membership::Membership;
-use crate::protocol::output::{Notice, Output};
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::recovery::Event;
-use crate::protocol::replication::replica;
-use crate::protocol::ring::edit::{self, BadEdit, RingEdit};
-use crate::protocol::ring::entry::{Entry, Name, Phase, Stage};
-use crate::protocol::ring::member::RingMember;
-use crate::protocol::ring::version::{BadRingChange, RingStage, RingVersion, VersionedRing};
-use crate::protocol::ring::view::RingView;
-use crate::protocol::ring_change::{Agreement, ChangeLeader, Effect, LeaderEnv};
-use crate::protocol::rng::Rng;
-use crate::protocol::storage::op::DiskRequest;
-use crate::protocol::time::{Moment, Now};
-use crate::protocol::wire::client::{Answer, Code, Health, Problem};
-use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
-use crate::protocol::wire::ring::{RingMessage, RingWait};
-use crate::protocol::wire::ring_request::{EDITS_MAX, RingAnswer, RingRequest};
+use crate::disk_tracker::DiskPurpose;
+use crate::hints::comparison;
+use crate::membership::Membership;
+use crate::output::{Notice, Output};
+use crate::recovery::Event;
+use crate::replication::replica;
+use crate::ring_change::{Agreement, ChangeLeader, Effect, LeaderEnv};
+use crate::storage::op::DiskRequest;
 
 /// How often a node outside the ring asks to join, or polls for newer ring versions.
 const JOIN_EVERY: Duration = Duration::from_secs(1);
@@ -54,7 +55,7 @@ impl Node {
     /// directory is not a stale copy, which would be missing recent promises.
     #[must_use]
     pub fn is_ring_confirmed(&self) -> bool {
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         if planted::is(Planted::OldCopiesChangeTheRing) {
             return true;
         }
@@ -465,9 +466,10 @@ fn namesake(membership: &Membership, ring: &VersionedRing, name: &Name) -> Optio
 
 #[cfg(test)]
 mod tests {
+    use starling_core::ring::version::RingMembers;
+
     use super::*;
-    use crate::protocol::membership::testing::entry;
-    use crate::protocol::ring::version::RingMembers;
+    use crate::membership::testing::entry;
 
     #[test]
     fn ring_member_with_a_stale_entry_counts_as_joined() {

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use starling_core::id::NodeId;
+use starling_core::ring::entry::{Entry, Stage};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::version::{RingStage, RingVersion, VersionedRing};
+use starling_core::time::Now;
+use starling_core::wire::client::{Status, Topology};
+
 use super::{Node, RunState};
-use crate::protocol::antientropy::Counts;
-use crate::protocol::id::NodeId;
-use crate::protocol::local_node::node_time;
-use crate::protocol::recovery::RING_VOTE_LOST;
-use crate::protocol::ring::entry::{Entry, Stage};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::version::{RingStage, RingVersion, VersionedRing};
-use crate::protocol::time::Now;
-use crate::protocol::wire::client::{Status, Topology};
+use crate::antientropy::Counts;
+use crate::local_node::node_time;
+use crate::recovery::RING_VOTE_LOST;
 
 /// A node's current memory usage. Each figure must stay below a cap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -7,20 +7,20 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::{Applied, OperationId, Record, RecordAge};
+use starling_core::id::{Lsn, ReapEpoch, RequestId, SessionId};
+use starling_core::ring::entry::Name;
+use starling_core::time::{Timestamp, WallTime};
+use starling_core::wire::client::{Answer, Code, Health, Level, Outcome, Problem, Read, Request, Write};
+use starling_core::wire::exchange::{Exchange, QuestionId};
+use starling_core::wire::gossip::{Body, Gossip, MemberUpdate};
+use starling_core::wire::peer::{PeerMessage, PeerRefusal};
+use starling_core::wire::reap::ReapState;
 
 use super::*;
-use crate::protocol::causality::{Applied, OperationId, Record, RecordAge};
-use crate::protocol::id::{ReapEpoch, RequestId, SessionId};
-use crate::protocol::output::Destination;
-use crate::protocol::ring::entry::Name;
-use crate::protocol::slots::reap::ReapState;
-use crate::protocol::slots::table::SlotStatus;
-use crate::protocol::storage::op::{DamageKind, DiskReply, Lsn, Stored, Ticket};
-use crate::protocol::time::{Timestamp, WallTime};
-use crate::protocol::wire::client::{Answer, Code, Health, Level, Outcome, Problem, Read, Request, Write};
-use crate::protocol::wire::exchange::{Exchange, QuestionId};
-use crate::protocol::wire::gossip::{Body, Gossip, MemberUpdate};
-use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
+use crate::output::Destination;
+use crate::slots::table::SlotStatus;
+use crate::storage::op::{DamageKind, DiskReply, Stored, Ticket};
 
 const WALL: WallTime = WallTime(1_000_000_000);
 const PEER: NodeId = NodeId(42);
@@ -182,7 +182,7 @@ fn sends_anything(out: &[Output]) -> bool {
 }
 
 fn fetch(digest: u64) -> Input {
-    let digest = crate::protocol::ring::view::SlotDigest(digest);
+    let digest = starling_core::ring::view::SlotDigest(digest);
     let message =
         PeerMessage::Fetch { request: RequestId(5), digest, key: Bytes::from_static(b"k"), known: None };
     Input::Peer { from: PEER, message }
@@ -351,9 +351,9 @@ fn actor_is_replaced_once_for_a_record_with_unknown_local_dots() {
     let mut harness = Harness::serving();
     let (key, actor) = (Bytes::from_static(b"k"), harness.node.dot_issuer.actor());
     let digest = harness.node.ring_view().unwrap().slot(Slot::of_key(&key)).digest;
-    let forgotten = crate::protocol::causality::Put {
+    let forgotten = starling_core::causality::Put {
         context: Default::default(),
-        dot: crate::protocol::causality::Dot { actor, at: Timestamp(7) },
+        dot: starling_core::causality::Dot { actor, at: Timestamp(7) },
         value: None,
         operation: OperationId { started: WALL, nonce: 3 },
         base: Some(Record::default()),
@@ -362,7 +362,7 @@ fn actor_is_replaced_once_for_a_record_with_unknown_local_dots() {
         expires: None,
         adds: None,
     };
-    let change = crate::protocol::causality::Change::Put(forgotten);
+    let change = starling_core::causality::Change::Put(forgotten);
     let Applied::Changed { record, .. } = Record::apply(&change, None) else { unreachable!() };
     let message = PeerMessage::Replicate {
         request: RequestId(5),
@@ -522,7 +522,7 @@ fn recovered_node_keeps_its_id_and_has_no_readable_slots() {
     let node = Node::recover(config, &known, now, Rng::from_number(4), &mut out).unwrap();
     assert_eq!(node.id(), known.id);
     assert!(node.incarnation() > known.incarnation && node.membership().own().amnesia > known.amnesia);
-    assert_eq!(node.slots().incomplete().len(), usize::from(crate::protocol::ring::slot::SLOTS));
+    assert_eq!(node.slots().incomplete().len(), usize::from(starling_core::ring::slot::SLOTS));
     assert_eq!(
         (node.hello(), node.is_serving()),
         (None, false),

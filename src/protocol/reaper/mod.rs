@@ -9,7 +9,7 @@
 //!
 //! Records travel with the epoch under which they were read. If one from before the round arrives and finds
 //! its key absent, it is rejected, so late repairs, hints and retransmissions cannot resurrect the value (see
-//! [`RecordAge`](crate::protocol::causality::RecordAge)).
+//! [`RecordAge`](starling_core::causality::RecordAge)).
 //!
 //! ```text
 //! writes, sweep ─▶ candidates ─▶ Round (on the driver)
@@ -34,22 +34,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::{Applied, Change, Compact, Record, RecordHash};
+use starling_core::config::ReapConfig;
+use starling_core::id::{Actor, NodeId, ReapEpoch};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::view::RingView;
+use starling_core::time::{Moment, WallTime};
+use starling_core::wire::reap::{Obstacle, Reap, ReapCause, ReapState, ReapWait};
 
 use self::participant::RoundParticipant;
 use self::round::{Round, Step};
 use self::sweep::Sweep;
-use crate::protocol::causality::{Applied, Change, Compact, Record, RecordHash};
-use crate::protocol::config::ReapConfig;
-use crate::protocol::id::{Actor, NodeId, ReapEpoch};
-use crate::protocol::peers::Peers;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::view::RingView;
-use crate::protocol::slots::reap::{ReapState, ReapTable};
-use crate::protocol::storage::op::{DiskReply, DiskRequest, Stored};
-use crate::protocol::time::{Moment, WallTime};
-use crate::protocol::wire::reap::{Obstacle, Reap, ReapCause, ReapWait};
+use crate::peers::Peers;
+use crate::slots::reap::ReapTable;
+use crate::storage::op::{DiskReply, DiskRequest, Stored};
 
 /// The maximum number of concurrent rounds. Running several lets them share a log sync.
 const ROUNDS_MAX: usize = 8;
@@ -344,7 +344,7 @@ impl Reaper {
         }
         let view = env.view.slot(slot);
         let away = view.read_set().iter().find(|node| **node != self.own && !env.peers.is_reachable(**node));
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let away = away.filter(|_| !planted::is(Planted::ReapWithoutAll));
         let why = match ((env.obstacle)(slot), away) {
             (Some(obstacle), _) => Some(ReapCause::Declined(self.own, obstacle)),

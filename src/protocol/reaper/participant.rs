@@ -1,12 +1,12 @@
 //! A replica's side of a GC round.
 
 use bytes::Bytes;
+use starling_core::id::{Actor, NodeId, ReapEpoch};
+use starling_core::ring::slot::Slot;
+use starling_core::wire::reap::{CertifiedKey, Reap};
 
 use super::stored_hash;
-use crate::protocol::id::{Actor, NodeId, ReapEpoch};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::storage::op::Stored;
-use crate::protocol::wire::reap::{CertifiedKey, Reap};
+use crate::storage::op::Stored;
 
 /// This node's agreement to a round, until it is durable.
 ///

@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::Record;
+use starling_core::id::{Actor, NodeId, ReapEpoch};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::view::SlotDigest;
+use starling_core::time::{Moment, Timestamp, WallTime};
+use starling_core::wire::reap::{CertifiedKey, Obstacle, Reap, ReapCause};
 
 use super::{ReaperEnv, SPARE_ENTRIES, list, read, stored_hash};
-use crate::protocol::causality::Record;
-use crate::protocol::id::{Actor, NodeId, ReapEpoch};
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::view::SlotDigest;
-use crate::protocol::storage::op::{DiskRequest, Page, Stored};
-use crate::protocol::time::{Moment, Timestamp, WallTime};
-use crate::protocol::wire::reap::{CertifiedKey, Obstacle, Reap, ReapCause};
+use crate::storage::op::{DiskRequest, Page, Stored};
 
 /// Keys per round.
 const KEYS_MAX: usize = 256;
@@ -258,7 +258,7 @@ impl Round {
             *certified &= equal.get(at).copied().unwrap_or(false);
         }
         let needed = self.owners.len();
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let needed = if planted::is(Planted::ReapWithoutAll) { needed / 2 + 1 } else { needed };
         if agreed.len() < needed {
             return Step::Wait;
@@ -355,7 +355,7 @@ impl Round {
 /// How long until all operations on the record are old enough to be forgotten.
 pub(super) fn time_until_old_enough(record: &Record, min_age: Duration, node_time: WallTime) -> Duration {
     let gone_from = record.gone_from().unwrap_or_default();
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     let gone_from = if planted::is(Planted::ReapedBeforeExpiry) { WallTime::default() } else { gone_from };
     let newest = record.operations().newest().unwrap_or_default().max(gone_from);
     // Later ballots must exceed the last one even after it has been forgotten, so wait until the clocks are

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use crate::protocol::ring::slot::{SLOTS, Slot};
-use crate::protocol::time::Moment;
+use starling_core::ring::slot::{SLOTS, Slot};
+use starling_core::time::Moment;
 
 /// Slots per step.
 const SLOTS_PER_STEP: u16 = 64;
@@ -75,8 +75,9 @@ impl Sweep {
 mod tests {
     use std::collections::BTreeSet;
 
+    use starling_core::rng::Rng;
+
     use super::*;
-    use crate::protocol::rng::Rng;
 
     const HOUR: Duration = Duration::from_secs(3_600);
 

@@ -3,18 +3,19 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
+use starling_core::causality::{Change, Dot, OPERATION_LIFETIME, OperationId, Put, RecordAge};
+use starling_core::config::Limits;
+use starling_core::id::{ClusterId, Incarnation, Lsn, Place};
+use starling_core::ring::entry::{Entry, Name, Phase, Stage};
+use starling_core::ring::member::{Weight, Zone};
+use starling_core::ring::replicas::Replicas;
+use starling_core::time::Timestamp;
+
 use super::*;
-use crate::protocol::causality::{Change, Dot, OPERATION_LIFETIME, OperationId, Put, RecordAge};
-use crate::protocol::config::Limits;
-use crate::protocol::id::{ClusterId, Incarnation, Place};
-use crate::protocol::ring::entry::{Entry, Name, Phase, Stage};
-use crate::protocol::ring::member::{Weight, Zone};
-use crate::protocol::ring::replicas::Replicas;
-use crate::protocol::storage::engine::Engine;
-use crate::protocol::storage::log::{LogId, Scanner};
-use crate::protocol::storage::op::{DiskRequest, Lsn, Ticket};
-use crate::protocol::storage::store::MemoryStore;
-use crate::protocol::time::Timestamp;
+use crate::storage::engine::Engine;
+use crate::storage::log::{LogId, Scanner};
+use crate::storage::op::{DiskRequest, Ticket};
+use crate::storage::store::MemoryStore;
 
 /// The time when a test begins, in milliseconds. All operations started some time before.
 const BEGIN: u64 = 10_000_000;
@@ -478,7 +479,7 @@ fn long_context_loses_the_entries_of_former_actors() {
         age: RecordAge { read: ReapEpoch(read), committed: ReapEpoch(1) },
     };
     let apply = |read| Record::apply(&merge(read), Some(&compacted));
-    assert_eq!(apply(0), Applied::Refused(crate::protocol::causality::Refusal::Reaped));
+    assert_eq!(apply(0), Applied::Refused(starling_core::causality::Refusal::Reaped));
     assert!(matches!(apply(1), Applied::Changed { .. }));
 }
 
@@ -516,7 +517,7 @@ fn value_with_a_long_ttl_does_not_delay_tombstone_gc_in_its_slot() {
 
 #[test]
 fn driver_that_restarts_often_still_removes_old_tombstones() {
-    let mut rng = crate::protocol::rng::Rng::from_number(2);
+    let mut rng = starling_core::rng::Rng::from_number(2);
     let mut owners = Owners::new();
     // Pick one of the last slots, which the driver would never reach if every sweep started at the first.
     let names = (0..).map(|number: u64| Bytes::from(number.to_be_bytes().to_vec()));

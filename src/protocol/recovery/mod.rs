@@ -11,7 +11,7 @@
 //!  restart ────▶ all slots closed until the members confirm the data directory (restart_check) ─────────────▲
 //! ```
 //!
-//! [`slots::table`](crate::protocol::slots::table) defines the slot states. The [`Recovery`] state machine
+//! [`slots::table`](crate::slots::table) defines the slot states. The [`Recovery`] state machine
 //! decides when they change: it consumes [events](Event) and emits [effects](Effect), which the node executes
 //! in order.
 
@@ -21,22 +21,22 @@ mod restart_check;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::config::NodeConfig;
+use starling_core::id::NodeId;
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::slot_set::SlotSet;
+use starling_core::ring::view::RingView;
+use starling_core::time::Moment;
 
 use self::refill_progress::RefillProgress;
 pub use self::refill_progress::{RING_VOTE_LOST, slots_to_rebuild};
 use self::restart_check::{RestartCheck, Verdict};
-use crate::protocol::config::NodeConfig;
-use crate::protocol::id::NodeId;
-use crate::protocol::membership::Membership;
-use crate::protocol::output::Notice;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::slot_set::SlotSet;
-use crate::protocol::ring::view::RingView;
-use crate::protocol::slots::table::{SlotEvent, SlotTable};
-use crate::protocol::storage::op::DamageKind;
-use crate::protocol::time::Moment;
+use crate::membership::Membership;
+use crate::output::Notice;
+use crate::slots::table::{SlotEvent, SlotTable};
+use crate::storage::op::DamageKind;
 
 /// The minimum interval between increases of the amnesia generation. Each increase changes the digests of all
 /// this node's slots, so every node recomputes digests and restarts its operations and anti-entropy sessions
@@ -238,7 +238,7 @@ impl Recovery {
                 // The lost record may have been a hint. If this node is not a replica, there is nothing to
                 // rebuild.
                 self.release_unowned(env);
-                #[cfg(test)]
+                #[cfg(feature = "planted-bugs")]
                 if planted::is(Planted::VoteBeforeTheRefill) {
                     self.slots.apply(slot, SlotEvent::Refilled);
                 }
@@ -266,7 +266,7 @@ impl Recovery {
                 self.check_directory(now, env, out);
             }
             Event::Refilled { fenced, refilled } => {
-                #[cfg(test)]
+                #[cfg(feature = "planted-bugs")]
                 let refilled =
                     if planted::is(Planted::VoteBeforeTheRefill) { fenced.clone() } else { refilled };
                 for slot in fenced.iter().chain(&refilled) {

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use crate::protocol::output::Notice;
-use crate::protocol::ring::entry::{Entry, Stage};
-use crate::protocol::ring::view::RingView;
-use crate::protocol::slots::table::SlotTable;
-use crate::protocol::time::Moment;
+use starling_core::ring::entry::{Entry, Stage};
+use starling_core::ring::view::RingView;
+use starling_core::time::Moment;
+
+use crate::output::Notice;
+use crate::slots::table::SlotTable;
 
 /// The interval between progress reports.
 const REPORT_EVERY: Duration = Duration::from_secs(10);

@@ -2,7 +2,7 @@
 //!
 //! A restored backup or a cloned disk is missing whatever the node acknowledged after the copy was made, and
 //! the node cannot detect that by itself. The other members can, because they remember the last log position
-//! they heard from it; see [`BootClaim`](crate::protocol::wire::boot::BootClaim). So a node that starts with
+//! they heard from it; see [`BootClaim`](starling_core::wire::boot::BootClaim). So a node that starts with
 //! existing data keeps its slots closed until they have confirmed the directory.
 //!
 //! The node asks all members, not just the other replicas of each slot. A member that forwarded a request to
@@ -12,7 +12,7 @@
 //! * All members have confirmed the directory.
 //! * The request has been repeated, all other replicas of the slot have confirmed, and the silent members are
 //!   believed to be down. A dead member therefore delays every startup by half a heartbeat period.
-//! * [`silence_max`](crate::protocol::config::MembershipConfig::silence_max) has passed, and the replicas
+//! * [`silence_max`](starling_core::config::MembershipConfig::silence_max) has passed, and the replicas
 //!   that have confirmed form a majority together with this node. Waiting for more would block the slot while
 //!   replicas are down.
 //!
@@ -24,22 +24,23 @@
 //!
 //! Before the first slot opens, the node durably marks this run as *confirmed* (identifiers say that it has a
 //! "vote"). From then on it acknowledges requests, and the other members track its log position. This applies
-//! to the run as a whole; [`slots::table`](crate::protocol::slots::table) tracks which slots are readable.
+//! to the run as a whole; [`slots::table`](crate::slots::table) tracks which slots are readable.
 //!
 //! A member that missed the check performs it when it next hears from the node. If any member remembers more
 //! than the directory contains, the node exits; see
-//! [`Notice::Denied`](crate::protocol::output::Notice::Denied).
+//! [`Notice::Denied`](crate::output::Notice::Denied).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use starling_core::id::NodeId;
+use starling_core::ring::slot::Slot;
+use starling_core::ring::slot_set::SlotSet;
+use starling_core::time::Moment;
+
 use super::RecoveryEnv;
-use crate::protocol::id::NodeId;
-use crate::protocol::membership::Membership;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::slot_set::SlotSet;
-use crate::protocol::slots::table::SlotTable;
-use crate::protocol::time::Moment;
+use crate::membership::Membership;
+use crate::slots::table::SlotTable;
 
 /// How long the node stays out of ring changes if some members do not reply.
 const RING_SILENCE_MAX: Duration = Duration::from_secs(10);

@@ -1,10 +1,11 @@
+use starling_core::id::{Incarnation, Place};
+use starling_core::ring::entry::{Entry, Name, Phase};
+use starling_core::ring::member::{Weight, Zone};
+use starling_core::rng::Rng;
+
 use super::*;
-use crate::protocol::id::{Incarnation, Place};
-use crate::protocol::membership::{OwnBootRecord, Recovered};
-use crate::protocol::ring::entry::{Entry, Name, Phase};
-use crate::protocol::ring::member::{Weight, Zone};
-use crate::protocol::rng::Rng;
-use crate::protocol::slots::table::{RecoveryStage, SlotStatus};
+use crate::membership::{OwnBootRecord, Recovered};
+use crate::slots::table::{RecoveryStage, SlotStatus};
 
 const DAMAGED: DamageKind = DamageKind::Damaged;
 

@@ -8,13 +8,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use starling_core::causality::{Dot, OPERATION_LIFETIME, OperationId};
+use starling_core::config::CLOCK_SKEW_MAX;
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::view::SlotDigest;
+use starling_core::time::{Moment, Now, WallTime};
+
 use super::receiver::STARTED_AHEAD_MAX;
-use crate::protocol::causality::{Dot, OPERATION_LIFETIME, OperationId};
-use crate::protocol::config::CLOCK_SKEW_MAX;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::view::SlotDigest;
-use crate::protocol::time::{Moment, Now, WallTime};
 
 /// How long an increment is remembered: [`OPERATION_LIFETIME`], plus a margin for clock skew.
 const REMEMBERED_FOR: Duration = OPERATION_LIFETIME.saturating_add(STARTED_AHEAD_MAX);
@@ -69,7 +70,7 @@ impl RecentAdditions {
     /// Looks up earlier attempts of an increment.
     pub(super) fn find(&self, operation: OperationId, now: Moment) -> Memory {
         let is_complete = now.since(self.complete_since) > REMEMBERED_FOR;
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let is_complete = is_complete || planted::is(Planted::AdditionsForgotten);
         match self.known.get(&operation) {
             Some(memory) => *memory,
@@ -117,9 +118,10 @@ impl RecentAdditions {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::id::Actor;
+    use starling_core::time::Timestamp;
+
     use super::*;
-    use crate::protocol::id::Actor;
-    use crate::protocol::time::Timestamp;
 
     fn operation(number: u64) -> OperationId {
         OperationId { started: WallTime(number), nonce: number }

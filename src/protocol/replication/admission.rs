@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::Request;
+use starling_core::time::Moment;
+use starling_core::wire::client::Request;
 
 /// This much work is always admitted, so that an idle node can accept a burst.
 const WORK_MIN: u64 = 512;

@@ -4,6 +4,13 @@
 //! [`register`](super::register). The first round also turns a plain key into a register. So the coordinator
 //! reads the key first, and refuses without a round if it can prove that the condition fails.
 
+use starling_core::causality::{ConditionalWrite, Decision, Guard, Record, Refusal};
+use starling_core::id::{NodeId, RequestId};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Write, Written};
+
 use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};
 use super::get::{self, REREADS_MAX};
@@ -12,13 +19,7 @@ use super::quorum::QuorumStatus;
 use super::quorum_read::{MergedReplies, QuorumRead};
 use super::register::{RegisterProposer, Step};
 use super::turns::ChosenState;
-use crate::protocol::causality::{ConditionalWrite, Decision, Guard, Record, Refusal};
-use crate::protocol::id::{NodeId, RequestId};
-use crate::protocol::local_node::RecordAtEpoch;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Answer, Code, Level, Outcome, Problem, Write, Written};
+use crate::local_node::RecordAtEpoch;
 
 /// How often to retry repairing replicas that are missing a plain value. Other conditional writes to the key
 /// wait meanwhile.
@@ -120,7 +121,7 @@ impl ConditionalPut {
         // state was voted on; otherwise another node may have changed it since. A retry always needs a round,
         // because the replicas must record its refusal.
         let is_decided = self.arrived < after && !self.change.is_retry;
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let is_decided = is_decided || planted::is(Planted::RefusedByOlderStates);
         if !is_decided {
             return self.begin(env);
@@ -215,7 +216,7 @@ impl ConditionalPut {
         }
         if !self.change.guard.holds(&shown) {
             let is_same = replies.stale.is_empty();
-            #[cfg(test)]
+            #[cfg(feature = "planted-bugs")]
             let is_same = is_same || planted::is(Planted::UnsettledStatesShown);
             if is_same && (!record.is_register() || record.is_settled() && !self.change.is_retry) {
                 return self.refuse(Outcome::NotApplied, record, env);
@@ -255,7 +256,7 @@ impl ConditionalPut {
                 // If an earlier attempt succeeded, the register may by now hold a newer value that the client
                 // has not read. Its context must not be returned.
                 let is_newest = matches!(record.siblings(), [only] if only.dot == dot);
-                #[cfg(test)]
+                #[cfg(feature = "planted-bugs")]
                 let is_newest = is_newest || planted::is(Planted::ContextOfLaterStates);
                 let context = is_newest.then(|| env.keyring.seal(record.context(), &self.write.key));
                 let written = Written {

@@ -8,6 +8,20 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::{Applied, Guard, OPERATION_LIFETIME};
+use starling_core::id::{Incarnation, NodeId, RequestId};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::view::{RingView, SlotDigest};
+use starling_core::rng::Rng;
+use starling_core::time::{Moment, Timestamp};
+use starling_core::wire::client::{Answer, Code, Problem, Request};
+use starling_core::wire::history::HistoryReply;
+use starling_core::wire::insert::InsertReply;
+use starling_core::wire::keys::KeyPage;
+use starling_core::wire::peer::PeerRefusal;
+use starling_core::wire::reap::ReapWait;
 
 use super::admission::{Admission, STUCK_AFTER_RESENDS, work_of};
 use super::conditional_put::ConditionalPut;
@@ -23,22 +37,8 @@ use super::put::{Put, uncommitted};
 use super::receiver::{self, IdempotentReceiver};
 use super::turns::{ChosenState, Turns};
 use super::watch::Poll;
-use crate::protocol::causality::{Applied, Guard, OPERATION_LIFETIME};
-use crate::protocol::disk_tracker::{EqualReply, Reply};
-use crate::protocol::id::{Incarnation, NodeId, RequestId};
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::view::{RingView, SlotDigest};
-use crate::protocol::rng::Rng;
-use crate::protocol::slots::table::SlotStatus;
-use crate::protocol::storage::history::HistoryReply;
-use crate::protocol::storage::op::KeyPage;
-use crate::protocol::time::{Moment, Timestamp};
-use crate::protocol::wire::client::{Answer, Code, Problem, Request};
-use crate::protocol::wire::insert::InsertReply;
-use crate::protocol::wire::peer::PeerRefusal;
-use crate::protocol::wire::reap::ReapWait;
+use crate::disk_tracker::{EqualReply, Reply};
+use crate::slots::table::SlotStatus;
 
 /// An event addressed to one operation.
 #[derive(Debug)]
@@ -277,7 +277,7 @@ impl Coordinator {
             let message = "the node has not copied the key's slot yet, or has lost it; try another replica";
             return env.answer(origin, refusal(&operation, Problem::new(Code::NotReady, message)));
         }
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let is_from_client = is_from_client || planted::is(Planted::ForwardedAgain);
         if let Request::Write(write) = &operation
             && (write.adds.is_some() && write.attempt > 1)

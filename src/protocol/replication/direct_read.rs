@@ -10,21 +10,22 @@
 //! which merges and repairs. GC epochs are not needed, because nothing is merged: the result is exactly what
 //! each replica holds.
 
+use starling_core::causality::Record;
+use starling_core::id::{Lsn, SessionId};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::view::SlotView;
+use starling_core::wire::client::{Answer, Level, ReadAnswer};
+use starling_core::wire::direct_read::{DirectRead, DirectReply, Shown};
+
 use super::env::ReplicationEnv;
 use super::get::{check_key, shown};
-use crate::protocol::causality::Record;
-use crate::protocol::disk_tracker::{DiskPurpose, PendingDirectRead, SyncWaiter};
-use crate::protocol::id::SessionId;
-use crate::protocol::local_node::LocalNode;
-use crate::protocol::output::Output;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::view::SlotView;
-use crate::protocol::slots::table::SlotStatus;
-use crate::protocol::storage::op::{DiskRequest, HashedRecord, Lsn};
-use crate::protocol::wire::client::{Answer, Level, ReadAnswer};
-use crate::protocol::wire::direct_read::{DirectRead, DirectReply, Shown};
+use crate::disk_tracker::{DiskPurpose, PendingDirectRead, SyncWaiter};
+use crate::local_node::LocalNode;
+use crate::output::Output;
+use crate::slots::table::SlotStatus;
+use crate::storage::op::{DiskRequest, HashedRecord};
 
 /// Handles a client's direct read by reading the local record, or declining.
 pub fn on_request(session: SessionId, id: u64, read: DirectRead, env: &mut ReplicationEnv<'_>) {
@@ -84,7 +85,7 @@ fn countable<'a>(slot: Slot, node: &LocalNode<'a>) -> Option<SlotView<'a>> {
     let slot = node.slots.view.slot(slot);
     let is_owner = slot.is_owner(node.id);
     let is_joint = slot.quorum_sets().nth(1).is_some();
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     let (is_owner, votes, is_joint) = (
         is_owner || planted::is(Planted::StrangersReadDirectly),
         votes || planted::is(Planted::VotelessReadDirectly),
@@ -95,38 +96,6 @@ fn countable<'a>(slot: Slot, node: &LocalNode<'a>) -> Option<SlotView<'a>> {
 
 fn respond(session: SessionId, id: u64, reply: Option<DirectReply>, env: &mut ReplicationEnv<'_>) {
     env.node.out.push(Output::Respond { session, id, answer: Answer::Direct(reply) });
-}
-
-/// The client's side: returns the result if the replies come from a majority and agree on both the record
-/// hash and the slot digest.
-#[must_use]
-pub fn agreed(answers: impl IntoIterator<Item = Answer>) -> Option<ReadAnswer> {
-    let (mut first, mut values, mut replies) = (None, None, Vec::new());
-    for answer in answers {
-        let Answer::Direct(Some(DirectReply { node, digest, majority, hash, shown })) = answer else {
-            return None;
-        };
-        #[cfg(test)]
-        let hash = if planted::is(Planted::DirectRepliesNotCompared) { Default::default() } else { hash };
-        if *first.get_or_insert((digest, hash, majority)) != (digest, hash, majority)
-            || replies.contains(&node)
-        {
-            return None;
-        }
-        replies.push(node);
-        values = values.or(shown);
-    }
-    let ((_, _, majority), Shown { values, deleted, context, expires, others_expire }) = (first?, values?);
-    (replies.len() >= usize::from(majority)).then_some(ReadAnswer {
-        available: true,
-        values,
-        deleted,
-        context,
-        replies,
-        problem: None,
-        expires,
-        others_expire,
-    })
 }
 
 #[cfg(test)]

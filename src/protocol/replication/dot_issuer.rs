@@ -1,9 +1,9 @@
 //! Issues the dots that identify this node's writes.
 
-use crate::protocol::causality::Dot;
-use crate::protocol::config::CLOCK_SKEW_MAX;
-use crate::protocol::id::Actor;
-use crate::protocol::time::{HybridClock, Timestamp, WallTime};
+use starling_core::causality::Dot;
+use starling_core::config::CLOCK_SKEW_MAX;
+use starling_core::id::Actor;
+use starling_core::time::{HybridClock, Timestamp, WallTime};
 
 /// The number of earlier actors to remember. Writes that started under them may still be acknowledged.
 const FORMER_MAX: usize = 8;

@@ -1,6 +1,15 @@
 //! The environment in which replication operations run.
 
 use bytes::Bytes;
+use starling_core::causality::{Keyring, Record};
+use starling_core::config::{CLOCK_SKEW_MAX, Limits, ReplicationConfig};
+use starling_core::consensus::BallotIssuer;
+use starling_core::id::{Actor, Incarnation, NodeId, ReapEpoch, RequestId, SessionId};
+use starling_core::ring::slot::Slot;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Code, Problem};
+use starling_core::wire::peer::PeerMessage;
+use starling_core::wire::reap::ReapWait;
 
 use super::additions::RecentAdditions;
 use super::dot_issuer::DotIssuer;
@@ -8,19 +17,10 @@ use super::insert::replica::PendingAcks;
 use super::latency::Latency;
 use super::read_affinity::ReadAffinity;
 use super::staleness::Staleness;
-use crate::protocol::causality::{Keyring, Record};
-use crate::protocol::config::{CLOCK_SKEW_MAX, Limits, ReplicationConfig};
-use crate::protocol::consensus::BallotIssuer;
-use crate::protocol::hints::holders::HintHolders;
-use crate::protocol::id::{Actor, Incarnation, NodeId, ReapEpoch, RequestId, SessionId};
-use crate::protocol::local_node::LocalNode;
-use crate::protocol::output::Output;
-use crate::protocol::repair_budget::RepairBudget;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Answer, Code, Problem};
-use crate::protocol::wire::peer::PeerMessage;
-use crate::protocol::wire::reap::ReapWait;
+use crate::hints::holders::HintHolders;
+use crate::local_node::LocalNode;
+use crate::output::Output;
+use crate::repair_budget::RepairBudget;
 
 /// The tombstone GC rounds that this node drives, as reported by `explain`.
 pub trait DrivenReapRounds {

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::Record;
+use starling_core::id::{NodeId, RequestId};
+use starling_core::time::{Moment, WallTime};
+use starling_core::wire::client::{Answer, Code, Explanation, Problem, Reaping, ReplicaView};
+use starling_core::wire::frame::RESPONSE_BYTES_MAX;
+use starling_core::wire::peer::{PeerMessage, PeerRefusal};
+use starling_core::wire::reap::{Reap, ReapWait};
 
 use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};
-use crate::protocol::causality::Record;
-use crate::protocol::id::{NodeId, RequestId};
-use crate::protocol::time::{Moment, WallTime};
-use crate::protocol::wire::client::{Answer, Code, Explanation, Problem, Reaping, ReplicaView};
-use crate::protocol::wire::frame::RESPONSE_BYTES_MAX;
-use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
-use crate::protocol::wire::reap::{Reap, ReapWait};
 
 /// Replicas that have not replied within this time are reported as timed out.
 const REPLIES_WITHIN: Duration = Duration::from_millis(1_500);

@@ -2,17 +2,18 @@
 
 use std::time::Duration;
 
+use starling_core::id::{NodeId, RequestId};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Code, Outcome, Problem, Request};
+use starling_core::wire::peer::PeerMessage;
+
 use super::additions::Memory;
 use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};
 use super::get::unavailable;
 use super::put::uncommitted;
-use crate::protocol::id::{NodeId, RequestId};
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Answer, Code, Outcome, Problem, Request};
-use crate::protocol::wire::peer::PeerMessage;
 
 /// An operation that another node coordinates on behalf of this node's client.
 ///
@@ -104,7 +105,7 @@ impl Forward {
     /// The first reachable replica that has not been asked yet.
     fn next_unasked(&self, env: &ReplicationEnv<'_>) -> Option<NodeId> {
         let is_first_awaited = is_addition(&self.operation) && !self.is_fully_answered();
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let is_first_awaited = is_first_awaited && !planted::is(Planted::AdditionsAskedTwice);
         if is_first_awaited {
             return None;

@@ -3,6 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::{Applied, Dot, Record, Refusal, Sibling};
+use starling_core::id::{NodeId, ReapEpoch, RequestId};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::time::{Moment, Timestamp, WallTime};
+use starling_core::wire::client::{Answer, Code, Level, Problem, Read, ReadAnswer};
+use starling_core::wire::peer::PeerRefusal;
 
 use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};
@@ -10,16 +17,9 @@ use super::quorum::{Quorum, QuorumStatus};
 use super::quorum_read::{MergedReplies, QuorumRead};
 use super::register::{RegisterProposer, Step};
 use super::staleness::StalenessCheck;
-use crate::protocol::causality::{Applied, Dot, Record, Refusal, Sibling};
-use crate::protocol::disk_tracker::DiskPurpose;
-use crate::protocol::id::{NodeId, ReapEpoch, RequestId};
-use crate::protocol::local_node::RecordAtEpoch;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::slots::table::SlotStatus;
-use crate::protocol::time::{Moment, Timestamp, WallTime};
-use crate::protocol::wire::client::{Answer, Code, Level, Problem, Read, ReadAnswer};
-use crate::protocol::wire::peer::PeerRefusal;
+use crate::disk_tracker::DiskPurpose;
+use crate::local_node::RecordAtEpoch;
+use crate::slots::table::SlotStatus;
 
 /// A get: reads from R replicas, responds with their merged record, and repairs any that were stale.
 ///
@@ -416,7 +416,7 @@ fn is_chosen(
     stale: &[NodeId],
     env: &ReplicationEnv<'_>,
 ) -> bool {
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     if planted::is(Planted::UnsettledStatesShown) {
         return true;
     }

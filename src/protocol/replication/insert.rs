@@ -1,4 +1,4 @@
-//! The coordinator's side of a [bulk insert](crate::protocol::wire::insert), which writes many new keys and
+//! The coordinator's side of a [bulk insert](starling_core::wire::insert), which writes many new keys and
 //! skips those that already exist. The keys stay batched all the way to the replicas (Request Batch,
 //! *Patterns of Distributed Systems*).
 //!
@@ -14,21 +14,22 @@
 
 use std::collections::BTreeMap;
 
+use starling_core::causality::{Applied, Dot, VersionVector};
+use starling_core::id::{NodeId, ReapEpoch, RequestId};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Code, Level, Problem, Write};
+use starling_core::wire::insert::{
+    INSERT_ENTRIES_MAX, Insert, InsertMessage, InsertReply, Inserted, InsertedRecord, Insertion,
+};
+use starling_core::wire::peer::PeerMessage;
+
 use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};
 use super::quorum::{Quorum, QuorumStatus};
 use super::{put, receiver};
-use crate::protocol::causality::{Applied, Dot, VersionVector};
-use crate::protocol::id::{NodeId, ReapEpoch, RequestId};
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Answer, Code, Level, Problem, Write};
-use crate::protocol::wire::insert::{
-    INSERT_ENTRIES_MAX, Insert, InsertMessage, InsertReply, Inserted, InsertedRecord, Insertion,
-};
-use crate::protocol::wire::peer::PeerMessage;
 
 pub mod replica;
 
@@ -179,7 +180,7 @@ impl BulkInsert {
                 for (place, stored) in self.asked.remove(&from).into_iter().flatten().zip(stored) {
                     let Entry { quorum, dot, .. } = &mut self.entries[place];
                     let is_proof = dot.is_some_and(|dot| env.dots.accepts_ack(dot, stored));
-                    #[cfg(test)]
+                    #[cfg(feature = "planted-bugs")]
                     let is_proof = is_proof || planted::is(Planted::InsertCountsRefusals);
                     if is_proof { quorum.accept(from) } else { quorum.decline(from) }
                 }
@@ -247,7 +248,7 @@ impl Entry {
             && view.read_set().iter().all(|owner| env.node.can_reach(*owner))
             && put::check_size(&write, env).is_ok();
         let quorum = Quorum::of_reads(&view, Level::Majority);
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let quorum = if planted::is(Planted::InsertAsksOneOwner) {
             Quorum::of_reads(&view, Level::One)
         } else {

@@ -1,13 +1,14 @@
 //! The replica's side of a key listing: returns one page of the local key index.
 
+use starling_core::id::{NodeId, RequestId};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::view::SlotDigest;
+use starling_core::wire::keys::{KeyPage, KeyRange, KeysMessage};
+use starling_core::wire::peer::{PeerMessage, PeerRefusal};
+
 use super::env::ReplicationEnv;
-use crate::protocol::disk_tracker::{DiskPurpose, SyncWaiter};
-use crate::protocol::id::{NodeId, RequestId};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::view::SlotDigest;
-use crate::protocol::storage::op::{DiskRequest, KeyPage, KeyRange};
-use crate::protocol::wire::keys::KeysMessage;
-use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
+use crate::disk_tracker::{DiskPurpose, SyncWaiter};
+use crate::storage::op::DiskRequest;
 
 /// Reads a page of the local index for a coordinator, which may be this node.
 ///

@@ -39,8 +39,9 @@ impl Latency {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::rng::Rng;
+
     use super::*;
-    use crate::protocol::rng::Rng;
 
     #[test]
     fn estimate_converges_to_the_95th_percentile() {

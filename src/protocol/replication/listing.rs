@@ -3,20 +3,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::KeyState;
+use starling_core::id::{NodeId, RequestId};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::owner_sets::RingQuorum;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Code, Problem};
+use starling_core::wire::keys::{KEYS_MAX, KeyPage, KeysMessage, ListKeys, ListedKeys};
+use starling_core::wire::peer::PeerMessage;
 
 use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};
 use super::key_pages;
-use crate::protocol::causality::KeyState;
-use crate::protocol::id::{NodeId, RequestId};
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::owner_sets::RingQuorum;
-use crate::protocol::storage::op::KeyPage;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Answer, Code, Problem};
-use crate::protocol::wire::keys::{KEYS_MAX, KeysMessage, ListKeys, ListedKeys};
-use crate::protocol::wire::peer::PeerMessage;
 
 /// A listing: a quorum read of the key index.
 ///
@@ -86,9 +85,9 @@ impl Listing {
         if self.quorum.accept(from) {
             self.pages.push(page);
         }
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let is_reached = self.quorum.is_reached() || planted::is(Planted::ListingOfOneOwner);
-        #[cfg(not(test))]
+        #[cfg(not(feature = "planted-bugs"))]
         let is_reached = self.quorum.is_reached();
         if !is_reached {
             return Progress::Pending;
@@ -170,9 +169,9 @@ impl Operation for Listing {
 /// remaining pages may not form a quorum.
 fn merge(pages: Vec<KeyPage>, keys_max: usize) -> ListedKeys {
     let mut through: Option<Bytes> = pages.iter().filter_map(|page| page.through.clone()).min();
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     let through_all = pages.iter().map(|page| page.through.clone()).max().flatten();
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     if planted::is(Planted::ListingBehindAPage) {
         through = through_all;
     }

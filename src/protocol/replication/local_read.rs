@@ -1,14 +1,14 @@
 //! Reads a key from this node only. Unlike `explain`, it also sees hints and never waits for another node.
 
 use bytes::Bytes;
+use starling_core::codec;
+use starling_core::id::RequestId;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Code, LocalRecord, Problem};
 
 use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};
 use super::explain::RECORDS_BYTES_MAX;
-use crate::protocol::codec;
-use crate::protocol::id::RequestId;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Answer, Code, LocalRecord, Problem};
 
 /// Reads the local disk, even if this node is not a replica of the key or the slot is unreadable.
 #[derive(Debug)]
@@ -64,10 +64,11 @@ impl Operation for LocalRead {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::wire::client::{ReadLocal, Request};
+
     use super::super::harness::{B, C, Harness, OWN, key};
     use super::*;
-    use crate::protocol::output::Output;
-    use crate::protocol::wire::client::{ReadLocal, Request};
+    use crate::output::Output;
 
     #[test]
     fn replicas_and_non_replicas_respond_without_contacting_other_nodes() {

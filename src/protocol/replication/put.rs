@@ -2,6 +2,15 @@
 
 use std::time::Duration;
 
+use starling_core::causality::{Applied, Change, Dot, Put as PutChange, Record, Refusal, VersionVector};
+use starling_core::id::{NodeId, ReapEpoch, RequestId};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Write};
+use starling_core::wire::peer::PeerRefusal;
+
 use self::answer::problem_of;
 pub(super) use self::answer::uncommitted;
 use self::check::{can_commit, check_operation_is_remembered, counts_hints, guard_of};
@@ -11,20 +20,12 @@ use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};
 use super::quorum::{Quorum, QuorumStatus};
 use super::quorum_read::{MergedReplies, QuorumRead};
-use crate::protocol::causality::{Applied, Change, Dot, Put as PutChange, Record, Refusal, VersionVector};
-use crate::protocol::disk_tracker::DiskPurpose;
-use crate::protocol::hints::fallback::{FallbackNodes, HintedWrite};
-use crate::protocol::hints::holders::HintHolders;
-use crate::protocol::id::{NodeId, ReapEpoch, RequestId};
-use crate::protocol::local_node::{LocalNode, RecordAtEpoch};
-use crate::protocol::output::{Notice, Output};
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::slots::table::SlotStatus;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Answer, Code, Level, Outcome, Problem, Write};
-use crate::protocol::wire::peer::PeerRefusal;
+use crate::disk_tracker::DiskPurpose;
+use crate::hints::fallback::{FallbackNodes, HintedWrite};
+use crate::hints::holders::HintHolders;
+use crate::local_node::{LocalNode, RecordAtEpoch};
+use crate::output::{Notice, Output};
+use crate::slots::table::SlotStatus;
 
 pub(super) mod addition;
 mod answer;
@@ -328,7 +329,7 @@ impl Put {
             State::Applying { .. } | State::Recalling { .. } => return Progress::Pending,
             State::Replicating { record, epoch, quorum, resend_at, pause, .. } => {
                 let next = Quorum::of_writes(&slot, self.write.w);
-                #[cfg(test)]
+                #[cfg(feature = "planted-bugs")]
                 let next =
                     if planted::is(Planted::AcksOfAnyDigest) { next.accepted_by(quorum) } else { next };
                 *quorum = next;
@@ -415,7 +416,7 @@ impl Put {
     /// Fails a write that cannot reach its quorum. The outcome is *not applied* if the write was never
     /// submitted to the local disk, and *unknown* otherwise.
     fn give_up(&mut self, problem: Problem, env: &mut ReplicationEnv<'_>) -> Progress {
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         if planted::is(Planted::LoggedAsNotApplied) {
             return self.refuse(problem, env);
         }
@@ -455,7 +456,7 @@ impl Operation for Put {
             (State::Replicating { dot, .. }, Event::Stored { from, entry }) => {
                 // Only an entry that covers the dot proves that the replica has merged the write.
                 let is_proof = env.dots.accepts_ack(*dot, entry);
-                #[cfg(test)]
+                #[cfg(feature = "planted-bugs")]
                 let is_proof = is_proof || planted::is(Planted::AckUnchecked);
                 if is_proof { self.on_stored(from, env) } else { Progress::Pending }
             }

@@ -1,12 +1,11 @@
 //! Counts replicas' acknowledgements towards a quorum.
 
 use smallvec::SmallVec;
-
-use crate::protocol::id::NodeId;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::view::SlotView;
-use crate::protocol::wire::client::Level;
+use starling_core::id::NodeId;
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::view::SlotView;
+use starling_core::wire::client::Level;
 
 /// A list of replicas that needs no allocation at the usual replication factors.
 pub(super) type Owners = SmallVec<[NodeId; 4]>;
@@ -44,7 +43,7 @@ impl Quorum {
     /// A write quorum for a slot.
     #[must_use]
     pub fn of_writes(slot: &SlotView<'_>, level: Level) -> Quorum {
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         if planted::is(Planted::JointWritesAskOldOwners) {
             return Quorum::over(slot.quorum_sets().take(1), level);
         }
@@ -57,7 +56,7 @@ impl Quorum {
     pub fn of_reads(slot: &SlotView<'_>, level: Level) -> Quorum {
         let is_below_majority = |owners: &[NodeId]| level.of(owners.len()) < Level::Majority.of(owners.len());
         let sets = if slot.quorum_sets().next().is_some_and(is_below_majority) { 1 } else { usize::MAX };
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let sets = if planted::is(Planted::JointReadsAskOldOwners) { 1 } else { sets };
         Quorum::over(slot.quorum_sets().take(sets), level)
     }
@@ -71,7 +70,7 @@ impl Quorum {
                 required: level.of(members.len()),
             })
             .collect::<SmallVec<[OwnerSet; 1]>>();
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let sets = match sets.last() {
             Some(newest) if planted::is(Planted::JointQuorumOfNewOwners) => SmallVec::from([newest.clone()]),
             _ => sets,
@@ -88,7 +87,7 @@ impl Quorum {
     }
 
     /// Also counts the agreements in `other`.
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     pub(super) fn accepted_by(mut self, other: &Quorum) -> Quorum {
         other.accepted.iter().for_each(|node| self.accept(*node));
         self

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+use starling_core::causality::{Record, RecordHash};
+use starling_core::id::{NodeId, ReapEpoch, RequestId};
+use starling_core::time::Moment;
+use starling_core::wire::client::{Code, Level, Problem};
+use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
 use super::coordinator::Event;
 use super::env::ReplicationEnv;
 use super::quorum::{Owners, Quorum, QuorumStatus};
-use crate::protocol::causality::{Record, RecordHash};
-use crate::protocol::disk_tracker::{EqualReply, Reply};
-use crate::protocol::id::{NodeId, ReapEpoch, RequestId};
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Code, Level, Problem};
-use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
+use crate::disk_tracker::{EqualReply, Reply};
 
 /// Reads a key from as many replicas as the consistency level requires. If one of them refuses or is slower
 /// than usual, further replicas are asked (a hedged request; Dean and Barroso, *The Tail at Scale*, 2013).
@@ -66,7 +66,7 @@ impl QuorumRead {
         Ok(read)
     }
 
-    /// Like [`start`](QuorumRead::start), but as a [digest read](crate::protocol::wire::digest_read): reads
+    /// Like [`start`](QuorumRead::start), but as a [digest read](starling_core::wire::digest_read): reads
     /// the local record first, then sends its hash to the other replicas. Events must be passed to
     /// [`on_event`](QuorumRead::on_event).
     pub(super) fn start_digest_read(

@@ -1,8 +1,9 @@
 //! Steers reads in the same batch to the same replicas.
 
+use starling_core::id::NodeId;
+use starling_core::time::Moment;
+
 use super::quorum::Owners;
-use crate::protocol::id::NodeId;
-use crate::protocol::time::Moment;
 
 /// The replicas that reads have contacted in the current batch, which is identified by its shared input time.
 ///

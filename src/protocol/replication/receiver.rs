@@ -4,13 +4,13 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::protocol::causality::OperationId;
-use crate::protocol::id::{NodeId, RequestId};
-use crate::protocol::time::WallTime;
-use crate::protocol::wire::client::{Code, Problem};
+use starling_core::causality::OperationId;
+use starling_core::id::{NodeId, RequestId};
+use starling_core::time::WallTime;
+use starling_core::wire::client::{Code, Problem};
 
 /// How far ahead of node time an operation's start may be. A record forgets operations that are a
-/// [lifetime](crate::protocol::causality::OPERATION_LIFETIME) older than its newest one, so an operation from
+/// [lifetime](starling_core::causality::OPERATION_LIFETIME) older than its newest one, so an operation from
 /// the future would evict all the others. Clients learn node time when they connect, so their error is far
 /// below this limit.
 pub(super) const STARTED_AHEAD_MAX: Duration = Duration::from_secs(10);

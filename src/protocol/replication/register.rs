@@ -7,22 +7,22 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::{Applied, ConditionalWrite, Decision, Record, Refusal};
+use starling_core::consensus::Ballot;
+use starling_core::id::{NodeId, ReapEpoch, RequestId};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::time::{Moment, Timestamp, WallTime};
+use starling_core::wire::client::{Code, Level, Problem};
+use starling_core::wire::peer::PeerRefusal;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::coordinator::Event;
 use super::env::ReplicationEnv;
 use super::quorum::{Quorum, QuorumStatus};
-use crate::protocol::causality::{Applied, ConditionalWrite, Decision, Record, Refusal};
-use crate::protocol::consensus::Ballot;
-use crate::protocol::disk_tracker::{DiskPurpose, Reply};
-use crate::protocol::id::{NodeId, ReapEpoch, RequestId};
-use crate::protocol::local_node::RecordAtEpoch;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::time::{Moment, Timestamp, WallTime};
-use crate::protocol::wire::client::{Code, Level, Problem};
-use crate::protocol::wire::peer::PeerRefusal;
+use crate::disk_tracker::{DiskPurpose, Reply};
+use crate::local_node::RecordAtEpoch;
 
 /// The maximum backoff after the first pre-empted ballot. It doubles with each further one.
 const BACKOFF_MIN: Duration = Duration::from_millis(4);
@@ -179,7 +179,7 @@ impl RegisterProposer {
     fn begin_ballot(&mut self, env: &mut ReplicationEnv<'_>) {
         self.begun = env.node.node_time();
         let round = Timestamp::at(self.begun).0;
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let round = if planted::is(Planted::BallotsBeginAnew) { 0 } else { round };
         let ahead_max = Timestamp::at(WallTime::default().plus(AHEAD_MAX)).0;
         self.ballot = env.ballots.issue_from(round, ahead_max, self.highest_seen);
@@ -245,7 +245,7 @@ impl RegisterProposer {
     fn on_reply(&mut self, from: NodeId, reply: Reply, env: &mut ReplicationEnv<'_>) -> Step {
         let Some(record) = &reply.record else { return Step::Pending };
         if record.promised() > Some(self.ballot) {
-            #[cfg(test)]
+            #[cfg(feature = "planted-bugs")]
             if planted::is(Planted::VotesAgainstPromises) && record.accepted() == Some(self.ballot) {
                 self.quorum.accept(from);
             }

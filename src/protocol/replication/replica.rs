@@ -5,22 +5,22 @@
 //! was read.
 
 use bytes::Bytes;
+use starling_core::causality::{Applied, Dot, Record, RecordHash, Refusal};
+use starling_core::id::{Actor, Lsn, NodeId, RequestId};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::entry::Entry;
+use starling_core::ring::slot::Slot;
+use starling_core::ring::view::SlotDigest;
+use starling_core::wire::digest_read::{Equal, FetchUnlessEqual};
+use starling_core::wire::peer::{PeerMessage, PeerRefusal};
+use starling_core::wire::ring::{OfferAnswer, OfferedRecord, RingMessage};
 
 use super::env::ReplicationEnv;
-use crate::protocol::causality::{Applied, Dot, Record, RecordHash, Refusal};
-use crate::protocol::disk_tracker::{DiskPurpose, EqualReply, Reply, SyncWaiter};
-use crate::protocol::id::{Actor, NodeId, RequestId};
-use crate::protocol::local_node::{LocalNode, RecordAtEpoch};
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::entry::Entry;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::view::SlotDigest;
-use crate::protocol::slots::table::SlotStatus;
-use crate::protocol::storage::op::{DiskRequest, Lsn, Stored};
-use crate::protocol::wire::digest_read::{Equal, FetchUnlessEqual};
-use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
-use crate::protocol::wire::ring::{OfferAnswer, OfferedRecord, RingMessage};
+use crate::disk_tracker::{DiskPurpose, EqualReply, Reply, SyncWaiter};
+use crate::local_node::{LocalNode, RecordAtEpoch};
+use crate::slots::table::SlotStatus;
+use crate::storage::op::{DiskRequest, Stored};
 
 /// Merges a coordinator's record into the local store. Timestamps ahead of this node's clock are accepted,
 /// because merging never compares the clocks of different actors.
@@ -85,7 +85,7 @@ pub fn on_replicated(
     // Request id 0 is used by read repair, which needs no acknowledgement.
     if request != RequestId::default() {
         let is_register = record.is_register();
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let is_register = is_register
             && !(planted::is(Planted::PlainWritesOfRegisters)
                 && record.promised().is_some_and(|ballot| ballot.actor != actor));
@@ -93,7 +93,7 @@ pub fn on_replicated(
             return send_register(from, request, slot, lsn, record, env);
         }
         let gone = subtotal.filter(|subtotal| record.is_dead(*subtotal));
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let gone = gone.filter(|_| !planted::is(Planted::AdditionsToTheDead));
         let entry = gone.map_or_else(|| record.context().get(actor), |subtotal| subtotal.at);
         let stored = SyncWaiter::Stored { to: from, request, entry };
@@ -124,7 +124,7 @@ fn send_register(
 ) {
     // A node that has lost data may have lost a promise.
     let votes = env.node.slots.statuses.status(slot) == SlotStatus::Votes;
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     let votes = votes || planted::is(Planted::CorruptReplicaVotes);
     if !votes {
         return env.node.send(from, PeerMessage::Refused { request, reason: PeerRefusal::Refilling });
@@ -167,7 +167,7 @@ pub fn on_compared(
 }
 
 /// Handles a coordinator's read, provided that the slot is
-/// [readable](crate::protocol::local_node::LocalSlots::votes_for). If the coordinator sent a hash, the disk
+/// [readable](crate::local_node::LocalSlots::votes_for). If the coordinator sent a hash, the disk
 /// first compares only the hashes.
 pub fn on_fetch(
     from: NodeId,
@@ -198,14 +198,14 @@ pub fn on_fetch_compared(
     lsn: Lsn,
     env: &mut ReplicationEnv<'_>,
 ) {
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     let is_equal = is_equal || planted::is(Planted::AnyRecordIsEqual);
     if !is_equal {
         return on_fetch(from, request, digest, &key, None, env);
     }
     let Reply { raised, committed, .. } = env.node.slots.reply(Slot::of_key(&key), None);
     let reply = EqualReply { hash: known, raised, committed };
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     let lsn = if planted::is(Planted::DigestConfirmedBeforeDurable) { Lsn(0) } else { lsn };
     if let Some(waiter) = env.node.disk.wait(lsn, SyncWaiter::Equal { to: from, request, reply }) {
         on_durable(waiter, env);
@@ -266,10 +266,10 @@ pub(super) fn check_request(
 ) -> Result<(), PeerRefusal> {
     let slot = node.slots.of_key(key);
     let is_owner = slot.is_owner(node.id);
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     let is_owner = is_owner || planted::is(Planted::StrangersAnswer);
     let is_same_ring = slot.digest == digest;
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     let is_same_ring = is_same_ring || planted::is(Planted::AnyDigestServed);
     if is_same_ring && is_owner {
         // Queued disk requests hold whole records, and coordinators cannot see how long the queue is.

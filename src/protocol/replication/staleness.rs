@@ -2,15 +2,15 @@
 //! the response has been sent.
 
 use bytes::Bytes;
+use starling_core::causality::Record;
+use starling_core::id::RequestId;
+use starling_core::time::{Moment, WallTime};
+use starling_core::wire::client::Level;
 
 use super::coordinator::{Event, Operation, Progress};
 use super::env::ReplicationEnv;
 use super::quorum::QuorumStatus;
 use super::quorum_read::QuorumRead;
-use crate::protocol::causality::Record;
-use crate::protocol::id::RequestId;
-use crate::protocol::time::{Moment, WallTime};
-use crate::protocol::wire::client::Level;
 
 /// Counts of sampled reads since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

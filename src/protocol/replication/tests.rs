@@ -9,13 +9,14 @@ mod lost_slots;
 
 use std::time::Duration;
 
+use starling_core::id::{NodeId, RequestId};
+use starling_core::ring::slot::Slot;
+use starling_core::wire::boot::LogProgress;
+use starling_core::wire::client::Request;
+use starling_core::wire::peer::PeerMessage;
+
 use super::harness::*;
-use crate::protocol::id::{NodeId, RequestId};
-use crate::protocol::output::{Destination, Output};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::wire::boot::LogProgress;
-use crate::protocol::wire::client::Request;
-use crate::protocol::wire::peer::PeerMessage;
+use crate::output::{Destination, Output};
 
 /// A coordinator in a cluster of five that replicates the key along with [`B`] and [`C`].
 fn coordinator() -> Harness {

@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-
-use crate::protocol::causality::Record;
-use crate::protocol::id::RequestId;
-use crate::protocol::time::Moment;
+use starling_core::causality::Record;
+use starling_core::id::RequestId;
+use starling_core::time::Moment;
 
 /// Runs the conditional writes to each key one at a time, in arrival order. If they ran concurrently, their
 /// ballots would pre-empt each other.

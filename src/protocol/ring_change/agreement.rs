@@ -5,21 +5,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
-
-use crate::protocol::codec::{self, DecodeError};
-use crate::protocol::consensus::{
+use starling_core::codec::{self, DecodeError};
+use starling_core::consensus::{
     Ballot, BallotIssuer, Proposer, Recovered, Request, Response, VoteRecovery, Voter,
 };
-use crate::protocol::id::{Actor, NodeId};
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::member::RingMember;
-use crate::protocol::ring::version::{RingVersion, VersionedRing};
-use crate::protocol::rng::Rng;
-use crate::protocol::storage::op::MetaKey;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::boot::LogProgress;
-use crate::protocol::wire::ring::RingMessage;
+use starling_core::id::{Actor, NodeId};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::member::RingMember;
+use starling_core::ring::version::{RingVersion, VersionedRing};
+use starling_core::rng::Rng;
+use starling_core::time::Moment;
+use starling_core::wire::boot::LogProgress;
+use starling_core::wire::ring::RingMessage;
+
+use crate::storage::op::MetaKey;
 
 /// How often a node gossips its latest version number, so that a node that missed a version soon finds out.
 const GOSSIP_PERIOD: Duration = Duration::from_secs(1);
@@ -60,12 +60,12 @@ pub enum Effect {
 
 /// One node's part in choosing and distributing ring versions.
 ///
-/// Version n + 1 is chosen by one instance of [Paxos](crate::protocol::consensus) among the members of
+/// Version n + 1 is chosen by one instance of [Paxos](starling_core::consensus) among the members of
 /// version n. A member votes only on the version that follows its latest, and only for a valid successor. So
 /// each version number has exactly one ring, and no member skips a version.
 ///
 /// # Contract
-/// As for [`Membership`](crate::protocol::membership::Membership): call [`tick`](Agreement::tick) once
+/// As for [`Membership`](crate::membership::Membership): call [`tick`](Agreement::tick) once
 /// [`next_deadline`](Agreement::next_deadline) has passed, and call [`persisted`](Agreement::persisted) in
 /// request order. Messages may be lost, duplicated, delayed and reordered.
 #[derive(Debug)]
@@ -136,7 +136,7 @@ impl SavedRing {
             match key {
                 MetaKey::Ring(version) => drop(saved.adopted.insert(*version, codec::decode_named(bytes)?)),
                 MetaKey::RingVote => saved.voter = codec::decode_named(bytes)?,
-                #[cfg(test)]
+                #[cfg(feature = "planted-bugs")]
                 MetaKey::ForgottenVotes if planted::is(Planted::VotesWithoutADisk) => {}
                 MetaKey::ForgottenVotes => saved.has_forgotten = true,
                 _ => {}
@@ -339,7 +339,7 @@ impl Agreement {
     ) {
         let newest = self.newest().version();
         if version <= newest {
-            #[cfg(test)]
+            #[cfg(feature = "planted-bugs")]
             if planted::is(Planted::VotesOnOldVersions) {
                 let response = Voter::default().handle(request);
                 let progress = LogProgress::default();
@@ -425,7 +425,7 @@ impl Agreement {
         for ring in rings {
             let last = self.adopting.back().unwrap_or_else(|| self.newest());
             let follows = ring.version() == last.version().next();
-            #[cfg(test)]
+            #[cfg(feature = "planted-bugs")]
             let follows =
                 follows || (planted::is(Planted::VersionsSkipped) && ring.version() > last.version());
             if follows {
@@ -445,7 +445,7 @@ impl Agreement {
             vec![(MetaKey::Ring(ring.version()), Some(encode(ring))), (MetaKey::RingVote, None)];
         let oldest_kept = RingVersion((ring.version().0 + 1).saturating_sub(VERSIONS_KEPT));
         entries.extend(self.adopted.range(..oldest_kept).map(|(version, _)| (MetaKey::Ring(*version), None)));
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         if planted::is(Planted::RingUsedBeforeDurable) {
             self.persist(entries, AfterWrite::Adopt, out);
             out.extend(self.adopting.front().cloned().map(Effect::Adopted));

@@ -6,15 +6,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::protocol::id::NodeId;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::edit::{self, RingEdit};
-use crate::protocol::ring::member::RingMember;
-use crate::protocol::ring::version::{RingStage, RingVersion, VersionedRing, enough_owners};
-use crate::protocol::ring::view::RingView;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::ring::{RingMessage, RingWait};
+use starling_core::id::NodeId;
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::edit::{self, RingEdit};
+use starling_core::ring::member::RingMember;
+use starling_core::ring::version::{RingStage, RingVersion, VersionedRing, enough_owners};
+use starling_core::ring::view::RingView;
+use starling_core::time::Moment;
+use starling_core::wire::ring::{RingMessage, RingWait};
 
 /// How often the leader polls the other nodes for their progress.
 const ASK_EVERY: Duration = Duration::from_millis(500);
@@ -172,7 +172,7 @@ impl ChangeLeader {
     /// version.
     fn progress(&self, node: NodeId, env: &LeaderEnv<'_>) -> Option<bool> {
         let (at, version, is_done) = self.answers.get(&node)?;
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let version = if planted::is(Planted::ProgressOfAnyVersion) { &env.ring.version() } else { version };
         (*version == env.ring.version() && env.now.since(*at) < ANSWER_VALID).then_some(*is_done)
     }
@@ -275,7 +275,7 @@ impl ChangeLeader {
         }
         self.silent_since = None;
         let is_copying = next.iter().any(|node| self.progress(*node, env) == Some(false));
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let is_copying = is_copying && !planted::is(Planted::JointBeforeCopied);
         if is_copying { None } else { env.ring.enter_joint() }
     }
@@ -288,11 +288,11 @@ impl ChangeLeader {
         }
         self.blocked_since = None;
         self.waits_for = self.first_not_done(env);
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         if planted::is(Planted::NewOwnersUnsynchronised) {
             return env.ring.finish();
         }
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         if planted::is(Planted::OneSynchronisedOwner) {
             let has_one = |slot| env.view.next_owners(slot).iter().any(|node| self.is_done(*node, env));
             return env.ring.finish().filter(|_| env.view.changed_slots().iter().all(has_one));
@@ -358,10 +358,11 @@ fn has_majority(owners: &[NodeId], is_counted: impl Fn(NodeId) -> bool) -> bool 
 
 #[cfg(test)]
 mod tests {
+    use starling_core::id::ClusterId;
+    use starling_core::ring::replicas::Replicas;
+    use starling_core::ring::version::RingMembers;
+
     use super::*;
-    use crate::protocol::id::ClusterId;
-    use crate::protocol::ring::replicas::Replicas;
-    use crate::protocol::ring::version::RingMembers;
 
     const OWN: NodeId = NodeId(1);
 

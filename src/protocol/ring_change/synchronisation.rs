@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use starling_core::codec::{self, DecodeError};
+use starling_core::id::NodeId;
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::slot_set::SlotSet;
+use starling_core::ring::version::RingVersion;
+use starling_core::ring::view::RingView;
+use starling_core::time::Moment;
 
-use crate::protocol::codec::{self, DecodeError};
-use crate::protocol::id::NodeId;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::slot_set::SlotSet;
-use crate::protocol::ring::version::RingVersion;
-use crate::protocol::ring::view::RingView;
-use crate::protocol::storage::op::MetaKey;
-use crate::protocol::time::Moment;
+use crate::storage::op::MetaKey;
 
 /// Tracks how far this node has copied and synchronised the slots that a ring change affects.
 ///
@@ -88,11 +88,11 @@ impl Synchronisation {
             self.to_gain = gained;
         } else {
             self.needed = changed;
-            #[cfg(test)]
+            #[cfg(feature = "planted-bugs")]
             if planted::is(Planted::SurvivorsUnsynchronised) && view.ring().load(own) > 0 {
                 self.needed = SlotSet::new();
             }
-            #[cfg(test)]
+            #[cfg(feature = "planted-bugs")]
             if planted::is(Planted::EarlierGainsForgotten) {
                 self.gained = SlotSet::new();
             }
@@ -220,11 +220,12 @@ fn entry(gained: &SlotSet) -> (MetaKey, Option<Bytes>) {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::id::ClusterId;
+    use starling_core::ring::member::RingMember;
+    use starling_core::ring::replicas::Replicas;
+    use starling_core::ring::version::{RingMembers, VersionedRing};
+
     use super::*;
-    use crate::protocol::id::ClusterId;
-    use crate::protocol::ring::member::RingMember;
-    use crate::protocol::ring::replicas::Replicas;
-    use crate::protocol::ring::version::{RingMembers, VersionedRing};
 
     #[test]
     fn slots_of_an_earlier_change_are_kept_and_do_not_hold_up_the_next_one() {

@@ -5,18 +5,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::codec;
+use starling_core::id::{Actor, NodeId};
+use starling_core::planted::{self, Planted};
+use starling_core::ring::RingMember;
+use starling_core::ring::version::{RingMembers, RingVersion, VersionedRing};
+use starling_core::rng::Rng;
+use starling_core::time::Moment;
+use starling_core::wire::boot::LogProgress;
+use starling_core::wire::ring::RingMessage;
 
 use super::{Agreement, Effect, PersistToken, SavedRing};
-use crate::protocol::codec;
-use crate::protocol::id::{Actor, NodeId};
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::RingMember;
-use crate::protocol::ring::version::{RingMembers, RingVersion, VersionedRing};
-use crate::protocol::rng::Rng;
-use crate::protocol::storage::op::MetaKey;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::boot::LogProgress;
-use crate::protocol::wire::ring::RingMessage;
+use crate::storage::op::MetaKey;
 
 /// The number of potential members. The first three are the initial members.
 const NODES: u64 = 6;

@@ -7,26 +7,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use starling_core::codec;
+use starling_core::ring::slot::Slot;
+use starling_core::wire::reap::ReapState;
 
-use crate::protocol::codec;
-use crate::protocol::id::ReapEpoch;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::storage::op::MetaKey;
-use crate::protocol::time::WallTime;
-
-/// The GC epochs of one slot.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReapState {
-    /// The latest round that this node has agreed to. Records read from the store are sent with this epoch.
-    pub raised: ReapEpoch,
-    /// The latest round whose removals this node has applied. For an absent key, records read under an
-    /// earlier epoch are rejected.
-    pub committed: ReapEpoch,
-    /// Operations that started before this node time may have been removed along with their keys, so a retry
-    /// of one cannot be distinguished from a new operation.
-    pub forgotten: WallTime,
-}
+use crate::storage::op::MetaKey;
 
 /// The GC epochs of every slot that has been through a round: one Generation Clock per slot (*Patterns of
 /// Distributed Systems*).
@@ -81,6 +66,8 @@ impl ReapTable {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::id::ReapEpoch;
+
     use super::*;
 
     #[test]

@@ -37,11 +37,10 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use starling_core::codec::{self, DecodeError};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::slot_set::SlotSet;
 use thiserror::Error;
-
-use crate::protocol::codec::{self, DecodeError};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::slot_set::SlotSet;
 
 /// The on-disk format version, stored as the first byte.
 const VERSION: u8 = 1;

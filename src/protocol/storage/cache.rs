@@ -6,8 +6,9 @@
 use std::cell::Cell;
 use std::ops::Bound;
 
+use starling_core::ring::slot::Slot;
+
 use super::record_map::{KeyValue, Location, RecordMap};
-use crate::protocol::ring::slot::Slot;
 
 /// See the [module](self).
 #[derive(Debug, Default)]

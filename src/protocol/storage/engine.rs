@@ -8,6 +8,13 @@ mod lookup;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use starling_core::causality::{Applied, Change, KeyState, Record, RecordHash, Refusal};
+use starling_core::id::Lsn;
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::slot_set::SlotSet;
+use starling_core::stored_value::{StoredValue, claimed_hash, seal_into};
 
 pub use self::comparison::Verification;
 use self::lookup::{Current, Expectation};
@@ -17,14 +24,9 @@ use super::history::ChangeHistory;
 use super::key_filter::KeyFilter;
 use super::log::{Checkpoint, Entry, Group, Scan, Untrusted};
 use super::memtable::{Memtable, Version};
-use super::op::{DiskReply, DiskRequest, Lsn, MetaKey, PerKey, Stored, Ticket};
-use super::store::{Store, StoreError, StoredValue, claimed_hash, seal_into};
+use super::op::{DiskReply, DiskRequest, MetaKey, PerKey, Stored, Ticket};
+use super::store::{Store, StoreError};
 use super::sums::Sums;
-use crate::protocol::causality::{Applied, Change, KeyState, Record, RecordHash, Refusal};
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::slot_set::SlotSet;
 
 /// A group is closed once it reaches this size, which bounds the size of a single log write.
 const GROUP_BYTES_MAX: usize = 4 << 20;
@@ -166,7 +168,7 @@ impl<S: Store> Engine<S> {
         // Always rewrite the index entry, since a crash may have rolled the index back further than the
         // record.
         let state = value.as_ref().map(StoredValue::key_state);
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let state = state.filter(|_| !planted::is(Planted::IndexNotReplayed));
         if lsn > checkpointed_at {
             self.sums.change(slot, old, value.as_ref().map_or(RecordHash(0), StoredValue::hash));
@@ -375,7 +377,7 @@ impl<S: Store> Engine<S> {
             _ => {}
         }
         let may_be_cached = had_record;
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let may_be_cached = may_be_cached && !planted::is(Planted::CacheKeepsRemoved);
         let take_cached = || may_be_cached.then(|| self.cache.remove(slot, key))?;
         self.memtable.insert(slot, key, value, state, version, take_cached);
@@ -465,8 +467,8 @@ impl<S: Store> Engine<S> {
     }
 
     /// Installs wrong sums, to test the simulator's checkers.
-    #[cfg(test)]
-    pub(crate) fn spoil_sums(&mut self, sums: Sums) {
+    #[cfg(feature = "planted-bugs")]
+    pub fn spoil_sums(&mut self, sums: Sums) {
         self.sums = sums;
     }
 

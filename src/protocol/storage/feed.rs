@@ -1,10 +1,10 @@
 //! One batch of a memtable flush.
 
 use bytes::Bytes;
+use starling_core::causality::KeyState;
+use starling_core::id::Lsn;
 
-use super::op::Lsn;
 use super::store::{Replacement, Store, StoreError};
-use crate::protocol::causality::KeyState;
 
 /// One batch ("feed") of a memtable flush, built from synced log entries only. A flush first writes the
 /// records, ordered by slot and key. It then writes the key index entries in key order, so that neighbours

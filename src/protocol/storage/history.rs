@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use serde::{Deserialize, Serialize};
+use starling_core::causality::Record;
+use starling_core::codec;
+use starling_core::id::Lsn;
+use starling_core::ring::slot::Slot;
+use starling_core::ring::slot_set::SlotSet;
+use starling_core::stored_value::StoredValue;
+use starling_core::wire::history::HistoryPage;
 
 use super::log::Entry;
-use super::op::Lsn;
-use super::store::StoredValue;
-use crate::protocol::causality::Record;
-use crate::protocol::codec;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::slot_set::SlotSet;
 
 /// The default memory budget of the history.
 pub const HISTORY_BYTES: u64 = 32 << 20;
@@ -22,49 +22,6 @@ const PAGE_BYTES_MAX: usize = 256 << 10;
 /// Changes are copied back to back into chunks of this size. Holding on to the records instead would free
 /// them only after they had left the CPU cache, so every later allocation would get cold memory.
 const CHUNK_BYTES: usize = 64 << 10;
-
-/// A query on one node's change history.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum HistoryQuery {
-    /// Requests the durable changes after an LSN.
-    Changes {
-        /// `None` only asks where the history ends.
-        after: Option<Lsn>,
-        /// Only keys with this prefix are returned.
-        prefix: Bytes,
-        changes_max: usize,
-    },
-    /// Requests the records that some keys had at an LSN.
-    Snapshot { at: Lsn, keys: Vec<Bytes> },
-}
-
-/// The reply to a [`HistoryQuery`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum HistoryReply {
-    /// Reply to `Changes`.
-    Changes(HistoryPage),
-    /// Reply to `Snapshot`. An absent key has an empty record. A key is omitted if its record is corrupt, is
-    /// no longer known, or exceeds the reply's size limit.
-    Snapshot(Vec<(Bytes, StoredValue)>),
-}
-
-/// Consecutive changes on one node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HistoryPage {
-    /// The page starts after this LSN.
-    pub after: Lsn,
-    /// Whether the requested LSN is outside the history. If so, the page starts at the end of the history.
-    pub has_gap: bool,
-    /// The LSN, key and new record of each change.
-    pub changes: Vec<(Lsn, Bytes, StoredValue)>,
-    /// Keys that were removed and may have had an expired value. Other removals are invisible to clients.
-    #[serde(default)]
-    pub collected: Vec<Bytes>,
-    /// The page has every change up to this LSN.
-    pub through: Lsn,
-    /// The end of the synced log.
-    pub end: Lsn,
-}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct LoggedChange {

@@ -3,10 +3,10 @@
 //! It keeps a 16-bit fingerprint of every key in a slot, so it grows with the slot and supports removal. With
 //! a million keys on a node, the false positive rate is one in a thousand.
 
+use starling_core::ring::slot::Slot;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::slot_map::SlotMap;
-use crate::protocol::ring::slot::Slot;
 
 /// A slot with more keys has no filter, because it would rule out few keys and be slow to update.
 const SLOT_KEYS_MAX: usize = 1 << 15;

@@ -38,16 +38,17 @@ mod coalescing;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use starling_core::causality::RecordHash;
+use starling_core::codec;
+use starling_core::id::Lsn;
+use starling_core::ring::slot::Slot;
+use starling_core::stored_value::StoredValue;
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::history::ChangeHistory;
-use super::op::{Lsn, MetaKey};
-use super::store::StoredValue;
+use super::op::MetaKey;
 use super::sums::SlotSum;
-use crate::protocol::causality::RecordHash;
-use crate::protocol::codec;
-use crate::protocol::ring::slot::Slot;
 
 const MAGIC: [u8; 4] = *b"STLG";
 const VERSION: u16 = 1;

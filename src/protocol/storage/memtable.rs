@@ -9,16 +9,17 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
+use starling_core::causality::{KeyState, RecordHash};
+use starling_core::id::Lsn;
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::stored_value::claimed_hash;
 
 use super::feed::Feed;
-use super::op::Lsn;
 use super::record_map::{KeyValue, Location, RecordMap, first_by_key};
-use super::store::{Replacement, claimed_hash};
+use super::store::Replacement;
 use super::sums::Sums;
-use crate::protocol::causality::{KeyState, RecordHash};
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
 
 /// A flush batch is closed once it reaches this size, so that a flush frees memory as it goes.
 const FEED_BYTES_MAX: usize = 2 << 20;
@@ -144,7 +145,7 @@ impl Memtable {
         new: Version,
         take_cached: impl FnOnce() -> Option<KeyValue>,
     ) {
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         if planted::is(Planted::FlushForgetsReplaced) {
             self.frozen.records.remove(slot, key);
         }

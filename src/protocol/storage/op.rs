@@ -10,18 +10,14 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
+use starling_core::causality::{Applied, Change, Put, Record, RecordHash};
+use starling_core::id::{Lsn, NodeId};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::version::RingVersion;
+use starling_core::wire::history::{HistoryQuery, HistoryReply};
+use starling_core::wire::keys::{KeyPage, KeyRange};
 
-use super::history::{HistoryQuery, HistoryReply};
 use super::sums::SlotSum;
-use crate::protocol::causality::{Applied, Change, KeyState, Put, Record, RecordHash};
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::version::RingVersion;
-
-/// A log sequence number: the position of an entry in a node's log. Zero precedes the first entry. LSNs keep
-/// increasing across restarts, and a durable one is never reused.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Lsn(pub u64);
 
 /// The id of a disk request, unique within one run of the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -43,10 +39,10 @@ pub enum MetaKey {
     Member(NodeId),
     /// The address of a seed.
     Seed(SocketAddr),
-    /// A slot's tombstone GC epochs; see [`ReapState`](crate::protocol::slots::reap::ReapState).
+    /// A slot's tombstone GC epochs; see [`ReapState`](starling_core::wire::reap::ReapState).
     Reaping(Slot),
     /// The slots that are not readable on this node; see
-    /// [`SlotTable`](crate::protocol::slots::table::SlotTable).
+    /// [`SlotTable`](crate::slots::table::SlotTable).
     SlotTable,
     /// The hint-holder list of one of this node's slots.
     HintHolders(Slot),
@@ -234,39 +230,6 @@ pub struct Page {
     pub entries: Vec<(Bytes, RecordHash)>,
     /// The key to continue after; `None` on the last page.
     pub next: Option<Bytes>,
-}
-
-/// A range of keys in byte order, across all slots.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyRange {
-    /// The inclusive start; empty for no lower bound.
-    pub from: Bytes,
-    /// The exclusive end; `None` for no upper bound.
-    #[serde(default)]
-    pub to: Option<Bytes>,
-}
-
-impl KeyRange {
-    /// The range of keys that start with `prefix`.
-    #[must_use]
-    pub fn of_prefix(prefix: &[u8]) -> KeyRange {
-        let last = prefix.iter().rposition(|byte| *byte < 0xff);
-        let to = last.map(|last| {
-            let mut end = prefix[..=last].to_vec();
-            end[last] += 1;
-            end.into()
-        });
-        KeyRange { from: Bytes::copy_from_slice(prefix), to }
-    }
-}
-
-/// A page of the keys stored on a node.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyPage {
-    /// Keys in order, each with the kinds of sibling it has.
-    pub keys: Vec<(Bytes, KeyState)>,
-    /// The page covers the range up to and including this key; `None` if it covers the whole range.
-    pub through: Option<Bytes>,
 }
 
 /// A reply from the disk. Replies arrive in request order and carry the request's `ticket`. The LSN in

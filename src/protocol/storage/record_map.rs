@@ -10,9 +10,9 @@ use std::ops::RangeBounds;
 use std::sync::LazyLock;
 
 use hashbrown::HashTable;
+use starling_core::ring::slot::Slot;
 
 use super::slot_map::SlotMap;
-use crate::protocol::ring::slot::Slot;
 
 /// The size of a CPU cache line.
 const CACHE_LINE_BYTES: usize = 64;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::RangeBounds;
 
-use crate::protocol::ring::slot::{SLOTS, Slot};
+use starling_core::ring::slot::{SLOTS, Slot};
 
 /// Marks a slot that has no value.
 const NOWHERE: u16 = u16::MAX;
@@ -77,9 +77,10 @@ impl<T: Default> SlotMap<T> {
 mod tests {
     use std::collections::BTreeMap;
 
+    use starling_core::rng::Rng;
+
     use super::super::store::contract::slot;
     use super::*;
-    use crate::protocol::rng::Rng;
 
     #[test]
     fn behaves_like_an_ordered_map() {

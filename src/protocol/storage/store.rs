@@ -1,117 +1,17 @@
-//! The store that the memtable is flushed to: a small trait that keeps sled replaceable, and the encoding of
-//! stored values.
+//! The store that the memtable is flushed to: a small trait that keeps sled replaceable.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use starling_core::causality::{KeyState, RecordHash};
+use starling_core::id::Lsn;
+use starling_core::ring::slot::Slot;
+use starling_core::stored_value::StoredValue;
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::op::Lsn;
 use super::sums::Sums;
-use crate::protocol::causality::{KeyState, Record, RecordHash};
-use crate::protocol::codec;
-use crate::protocol::ring::slot::Slot;
-
-const VERSION: u8 = 1;
-
-/// The size of a value's header: version and hash.
-pub(super) const PREFIX: usize = 17;
-
-/// A record as encoded in the log and the store: a version byte, the record's hash (16 bytes, little-endian),
-/// then its canonical bytes.
-///
-/// The hash also covers the key, so it verifies both that the bytes are intact and that they belong to this
-/// key.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoredValue(Bytes);
-
-/// A stored value is corrupt. The record is *lost*: it must be neither served nor reported as absent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("the stored value is corrupt")]
-pub struct Damaged;
-
-impl StoredValue {
-    /// Encodes and checksums a record. The log and the store use the same bytes.
-    #[must_use]
-    pub fn seal(key: &[u8], record: &Record) -> StoredValue {
-        let mut bytes = Vec::new();
-        seal_into(key, record, &mut bytes);
-        StoredValue(bytes.into())
-    }
-
-    /// Verifies the checksum against `key` and decodes the record.
-    pub fn open(&self, key: &[u8]) -> Result<Record, Damaged> {
-        self.check(key)?;
-        codec::decode(&self.0[PREFIX..]).map_err(|_| Damaged)
-    }
-
-    /// Verifies the checksum against `key` and returns the record's hash.
-    pub fn check(&self, key: &[u8]) -> Result<RecordHash, Damaged> {
-        if self.0.len() < PREFIX || self.0[0] != VERSION {
-            return Err(Damaged);
-        }
-        let computed = Record::hash_of(key, &self.0[PREFIX..]);
-        if computed == self.hash() { Ok(computed) } else { Err(Damaged) }
-    }
-
-    /// The hash in the value's header, unverified; zero if the value is too short. Use it only for values
-    /// that were just encoded or verified, or that another checksum covers.
-    #[must_use]
-    pub fn hash(&self) -> RecordHash {
-        claimed_hash(&self.0)
-    }
-
-    /// Decodes a value without verifying its checksum. Use it only if the value has stayed in memory since it
-    /// was encoded or verified, or where a wrong record is harmless.
-    pub(super) fn open_trusted(bytes: &[u8]) -> (RecordHash, Result<Record, Damaged>) {
-        let record = bytes.get(PREFIX..).and_then(|bytes| codec::decode(bytes).ok());
-        (claimed_hash(bytes), record.ok_or(Damaged))
-    }
-
-    /// The kinds of sibling in the record. An unreadable record counts as mixed.
-    #[must_use]
-    pub fn key_state(&self) -> KeyState {
-        let (_, record) = StoredValue::open_trusted(&self.0);
-        record.map_or(KeyState::Mixed, |record| record.key_state())
-    }
-
-    #[must_use]
-    pub fn as_bytes(&self) -> &Bytes {
-        &self.0
-    }
-}
-
-/// Like [`StoredValue::seal`], but overwrites an existing buffer.
-pub(super) fn seal_into(key: &[u8], record: &Record, bytes: &mut Vec<u8>) {
-    bytes.clear();
-    bytes.reserve_exact(PREFIX + record.encoded_len() as usize);
-    bytes.resize(PREFIX, VERSION);
-    codec::encode_into(record, bytes);
-    let hash = Record::hash_of(key, &bytes[PREFIX..]);
-    bytes[1..PREFIX].copy_from_slice(&hash.0.to_le_bytes());
-}
-
-/// See [`StoredValue::hash`].
-pub(super) fn claimed_hash(value: &[u8]) -> RecordHash {
-    let bytes = value.get(1..PREFIX).and_then(|bytes| <[u8; 16]>::try_from(bytes).ok());
-    RecordHash(bytes.map_or(0, u128::from_le_bytes))
-}
-
-impl From<Bytes> for StoredValue {
-    fn from(bytes: Bytes) -> StoredValue {
-        StoredValue(bytes)
-    }
-}
-
-impl fmt::Debug for StoredValue {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "StoredValue({:032x}, {} bytes)", self.hash().0, self.0.len())
-    }
-}
 
 /// A write to the store, which replaces or removes a key's whole value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -243,11 +143,11 @@ impl MemoryStore {
     /// Flips a bit in a key's stored value, as a failing disk would. Returns whether the key exists.
     pub fn damage(&mut self, slot: Slot, key: &[u8]) -> bool {
         let Some(value) = self.live.get_mut(&(slot, Bytes::copy_from_slice(key))) else { return false };
-        let mut bytes = value.0.to_vec();
+        let mut bytes = value.as_bytes().to_vec();
         if let Some(byte) = bytes.last_mut() {
             *byte ^= 1;
         }
-        *value = StoredValue(bytes.into());
+        *value = Bytes::from(bytes).into();
         true
     }
 
@@ -340,5 +240,5 @@ impl Store for MemoryStore {
     }
 }
 
-#[cfg(test)]
-pub(crate) mod contract;
+#[cfg(any(test, feature = "test-support"))]
+pub mod contract;

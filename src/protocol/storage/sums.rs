@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use starling_core::causality::RecordHash;
+use starling_core::ring::slot::Slot;
 
 use super::slot_map::SlotMap;
-use crate::protocol::causality::RecordHash;
-use crate::protocol::ring::slot::Slot;
 
 /// The number of records in a slot and the sum of their hashes, modulo 2^128.
 ///

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use starling_core::causality::{Applied, Refusal};
+use starling_core::id::Lsn;
+use starling_core::ring::slot::Slot;
+
 use super::engine::{Engine, Verification};
-use super::op::{DamageKind, DiskReply, DiskRequest, Lsn, Stored, Ticket};
+use super::op::{DamageKind, DiskReply, DiskRequest, Stored, Ticket};
 use super::store::{Store, StoreError};
-use crate::protocol::causality::{Applied, Refusal};
-use crate::protocol::ring::slot::Slot;
 
 /// The slots whose contents are not trusted, from when corruption is found until the corrupt records are
 /// dropped.
@@ -183,8 +185,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::protocol::storage::store::contract::{record, slot};
-    use crate::protocol::storage::sums::SlotSum;
+    use crate::storage::store::contract::{record, slot};
+    use crate::storage::sums::SlotSum;
 
     const TICKET: Ticket = Ticket(3);
 

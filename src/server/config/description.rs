@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+use starling_core::causality::ClusterSecret;
+use starling_core::config::NodeConfig;
+
 use super::secrets::FOUNDING;
 use super::{ServerConfig, Settings};
-use crate::protocol::causality::ClusterSecret;
-use crate::protocol::config::NodeConfig;
 
 fn by_name(settings: &[(&str, &dyn Display)]) -> BTreeMap<String, String> {
     settings.iter().map(|(name, value)| ((*name).to_owned(), value.to_string())).collect()

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use crate::protocol::causality::ClusterSecret;
+use starling_core::causality::ClusterSecret;
 
 /// Refers to the secret generated at bootstrap.
 pub(super) const FOUNDING: &str = "founding";

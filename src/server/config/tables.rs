@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::Deserialize;
+use starling_core::config::{ExchangeConfig, HintConfig, Limits, MembershipConfig, ReplicationConfig};
+use starling_store::DiskOptions;
 
 use super::{ConfigError, HttpConfig, LogFormat, listen_address};
-use crate::protocol::config::{ExchangeConfig, HintConfig, Limits, MembershipConfig, ReplicationConfig};
-use crate::server::disk::DiskOptions;
 
 macro_rules! settings_table {
     ($(#[$meta:meta])* $name:ident { $($(#[$field_meta:meta])* $field:ident: $type:ty),+ $(,)? }) => {

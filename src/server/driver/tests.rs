@@ -3,13 +3,14 @@
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use starling_core::config::NodeConfig;
+use starling_core::ring::entry::Name;
+use starling_core::rng::Rng;
+use starling_store::DiskOptions;
+use starling_transport::authority::Authority;
+use starling_transport::endpoint::{Endpoint, EndpointOptions};
+
 use super::*;
-use crate::protocol::config::NodeConfig;
-use crate::protocol::ring::entry::Name;
-use crate::protocol::rng::Rng;
-use crate::server::disk::DiskOptions;
-use crate::transport::authority::Authority;
-use crate::transport::endpoint::{Endpoint, EndpointOptions};
 
 fn driver(folder: &tempfile::TempDir) -> Arc<Driver> {
     let listen: SocketAddr = "127.0.0.1:0".parse().unwrap();

@@ -5,10 +5,9 @@ use std::collections::HashMap;
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts};
-
-use crate::protocol::id::SessionId;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Answer, Code, Outcome, Request, Write};
+use starling_core::id::SessionId;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Code, Outcome, Request, Write};
 
 /// The histogram's bucket bounds, in seconds.
 const BUCKETS: [f64; 16] =
@@ -30,7 +29,7 @@ enum Operation {
 }
 
 /// Request metrics. Each attempt by a client counts separately.
-pub(in crate::server) struct RequestMetrics {
+pub(crate) struct RequestMetrics {
     in_flight: HashMap<(SessionId, u64), (Operation, Moment)>,
     results: IntCounterVec,
     quorum_failures: IntCounterVec,
@@ -40,7 +39,7 @@ pub(in crate::server) struct RequestMetrics {
 }
 
 impl RequestMetrics {
-    pub(in crate::server) fn new() -> RequestMetrics {
+    pub(crate) fn new() -> RequestMetrics {
         let counter = |name, help, labels| {
             IntCounterVec::new(Opts::new(name, help), labels).expect("the names are valid")
         };
@@ -64,7 +63,7 @@ impl RequestMetrics {
         RequestMetrics { in_flight: HashMap::new(), results, quorum_failures, durations, series }
     }
 
-    pub(in crate::server) fn begin(&mut self, id: (SessionId, u64), request: &Request, now: Moment) {
+    pub(crate) fn begin(&mut self, id: (SessionId, u64), request: &Request, now: Moment) {
         let operation = match request {
             Request::Read(_) => Operation::Get,
             // A direct read is counted only on the replica that sends the values.
@@ -81,7 +80,7 @@ impl RequestMetrics {
         self.in_flight.insert(id, (operation, now));
     }
 
-    pub(in crate::server) fn end(&mut self, id: (SessionId, u64), answer: &Answer, now: Moment) {
+    pub(crate) fn end(&mut self, id: (SessionId, u64), answer: &Answer, now: Moment) {
         let Some((operation, began)) = self.in_flight.remove(&id) else { return };
         if matches!(answer, Answer::Direct(None)) {
             // The read will be counted on the coordinator that the client falls back to.
@@ -105,7 +104,7 @@ impl RequestMetrics {
         }
     }
 
-    pub(in crate::server) fn collect(&self) -> Vec<MetricFamily> {
+    pub(crate) fn collect(&self) -> Vec<MetricFamily> {
         [self.results.collect(), self.quorum_failures.collect(), self.durations.collect()].concat()
     }
 }

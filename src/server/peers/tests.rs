@@ -1,10 +1,11 @@
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
+use starling_core::ring::entry::Name;
+use starling_transport::authority::Authority;
+use starling_transport::endpoint::EndpointOptions;
+use starling_transport::tls::Protocol;
+
 use super::*;
-use crate::protocol::ring::entry::Name;
-use crate::transport::authority::Authority;
-use crate::transport::endpoint::EndpointOptions;
-use crate::transport::tls::Protocol;
 
 fn endpoint(authority: &Authority, name: &str) -> Endpoint {
     let credentials = authority.issue_node("test", name).unwrap().credentials().unwrap();

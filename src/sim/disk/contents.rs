@@ -1,13 +1,15 @@
 //! Read-only access to an open disk, for checkers and fault injection.
 
 use bytes::Bytes;
+use starling_core::causality::Record;
+use starling_core::id::Lsn;
+use starling_core::ring::slot::Slot;
+use starling_core::stored_value::StoredValue;
+use starling_protocol::storage::engine::Engine;
+use starling_protocol::storage::op::{DiskReply, DiskRequest, Stored, Ticket};
+use starling_protocol::storage::store::{MemoryStore, Store};
 
 use super::{Content, Disk, all_slots};
-use crate::protocol::causality::Record;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::storage::engine::Engine;
-use crate::protocol::storage::op::{DiskReply, DiskRequest, Lsn, Stored, Ticket};
-use crate::protocol::storage::store::{MemoryStore, Store, StoredValue};
 
 /// Reads a key's record, and the log position that must be synced for it to be durable.
 pub(super) fn read(engine: &mut Engine<MemoryStore>, key: Bytes) -> Option<(Bytes, Lsn, Record)> {

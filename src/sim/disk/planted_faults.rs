@@ -1,7 +1,8 @@
 //! Planted bugs in the storage engine.
 
+use starling_protocol::storage::sums;
+
 use super::{Engine, Feed, MemoryStore, Planted, Store, StoredValue, planted};
-use crate::protocol::storage::sums;
 
 /// Planted bug: a flush merges records with the stored versions instead of replacing them.
 pub(super) fn merged(mut feed: Feed, store: &MemoryStore) -> Feed {

@@ -1,6 +1,7 @@
+use starling_protocol::storage::op::{Stored, Ticket};
+use starling_protocol::storage::store::contract;
+
 use super::*;
-use crate::protocol::storage::op::{Stored, Ticket};
-use crate::protocol::storage::store::contract;
 
 fn note(disk: &mut Disk, value: &'static [u8]) {
     let entries = vec![(MetaKey::Start, Some(Bytes::from_static(value)))];

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use starling_core::rng::Rng;
+
 use super::super::host;
 use super::Fault;
-use crate::protocol::rng::Rng;
 
 /// Links (sender, receiver) on which messages are lost, and a description for the trace.
 #[derive(Clone, Debug, PartialEq, Eq)]

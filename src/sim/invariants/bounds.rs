@@ -5,11 +5,11 @@
 //! record can grow to the limit times the number of replicas. Queues are bounded by the number of requests
 //! that a node accepts. Some seeds use limits so low that clients hit them constantly.
 
-use crate::protocol::causality::Record;
-use crate::protocol::causality::Sibling;
-use crate::protocol::config::NodeConfig;
-use crate::protocol::node::ResourceUsage;
-use crate::protocol::wire::client::{Answer, Code, Outcome};
+use starling_core::causality::Record;
+use starling_core::causality::Sibling;
+use starling_core::config::NodeConfig;
+use starling_core::wire::client::{Answer, Code, Outcome};
+use starling_protocol::node::ResourceUsage;
 
 /// The limits on a node's queues and records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,11 +154,12 @@ pub fn check_answer(answer: &Answer) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use starling_check::invariants::fixture::{dot, record};
+    use starling_core::causality::{ContextToken, VersionVector};
+    use starling_core::wire::client::{Problem, Written};
+
     use super::*;
-    use crate::check::invariants::fixture::{dot, record};
-    use crate::protocol::causality::{ContextToken, VersionVector};
-    use crate::protocol::wire::client::{Problem, Written};
-    use crate::sim::host;
+    use crate::host;
 
     fn caps() -> Caps {
         let mut config = host::config(0, 3).unwrap();
@@ -220,7 +221,7 @@ mod tests {
         };
         assert_eq!(check_answer(&Answer::Written(refused.clone())), None);
         let secret =
-            crate::protocol::causality::ClusterSecret::draw(&mut crate::protocol::rng::Rng::from_number(1));
+            starling_core::causality::ClusterSecret::draw(&mut starling_core::rng::Rng::from_number(1));
         let token = ContextToken::seal(&VersionVector::new(), b"k", &secret);
         for wrong in [
             Written { outcome: Outcome::Unknown, ..refused.clone() },

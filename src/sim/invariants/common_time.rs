@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
-use crate::check::invariants::{Invariant, Violation};
-use crate::protocol::time::WallTime;
+use starling_check::invariants::{Invariant, Violation};
+use starling_core::time::WallTime;
 
 /// Allows for drift, and for clock readings that are a few seconds old.
 const TOLERANCE: Duration = Duration::from_secs(5);

@@ -6,7 +6,7 @@
 //! Not checked if the clocks are far apart, because a tombstone with a timestamp an hour ahead is kept for
 //! that long. Waiting for GC takes minutes of virtual time, so only some seeds do it.
 
-use crate::check::invariants::{Invariant, Violation};
+use starling_check::invariants::{Invariant, Violation};
 
 /// Checks the number of tombstones that each node still has on disk at the end.
 #[must_use]

@@ -1,6 +1,6 @@
 //! Invariant 18: a seed always produces the same trace.
 
-use crate::check::invariants::{Invariant, Violation};
+use starling_check::invariants::{Invariant, Violation};
 
 /// Compares the trace hashes of two runs of one seed.
 #[must_use]

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::check::invariants::{Invariant, Violation};
-use crate::protocol::causality::OperationId;
-use crate::protocol::wire::client::Write;
+use starling_check::invariants::{Invariant, Violation};
+use starling_core::causality::OperationId;
+use starling_core::wire::client::Write;
 
 /// The limit on forwards of one attempt. It may be forwarded to each replica, again to replicas that do not
 /// respond, and by other nodes if the network duplicates the client's request.
@@ -36,10 +36,10 @@ impl ForwardCounts {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use starling_core::time::WallTime;
+    use starling_core::wire::client::Level;
 
     use super::*;
-    use crate::protocol::time::WallTime;
-    use crate::protocol::wire::client::Level;
 
     #[test]
     fn reports_forward_loop_once() {

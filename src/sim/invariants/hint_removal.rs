@@ -17,9 +17,10 @@ pub fn check_removal<'a>(
 
 #[cfg(test)]
 mod tests {
+    use starling_check::invariants::fixture::{put, record};
+
     use super::super::honest_contexts::ExecutedWrite;
     use super::*;
-    use crate::check::invariants::fixture::{put, record};
 
     #[test]
     fn hint_may_be_removed_only_when_every_replica_has_it() {

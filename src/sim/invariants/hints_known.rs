@@ -6,8 +6,7 @@
 //! scanned its disk, any record in a slot that the node does not replicate must be tracked as a hint.
 
 use bytes::Bytes;
-
-use crate::check::invariants::{Invariant, Violation};
+use starling_check::invariants::{Invariant, Violation};
 
 /// `unknown` lists, for each node, the keys on its disk that it neither replicates nor tracks as hints.
 #[must_use]

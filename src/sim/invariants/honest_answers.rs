@@ -7,8 +7,9 @@
 //!
 //! Not checked for machines that have ever lost their disk or this record.
 
+use starling_core::causality::Dot;
+
 use super::honest_contexts::{KeyWrites, RecordSummary};
-use crate::protocol::causality::Dot;
 
 /// Whether the durable record `held` covers the write. Also true if tombstone GC has removed the write, or if
 /// the key has become a register, whose first state `registers` checks.
@@ -49,8 +50,9 @@ pub fn check(
 
 #[cfg(test)]
 mod tests {
+    use starling_check::invariants::fixture::{dot, record};
+
     use super::*;
-    use crate::check::invariants::fixture::{dot, record};
 
     #[test]
     fn reports_listed_node_that_is_missing_the_write() {

@@ -19,11 +19,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-
-use crate::protocol::causality::Record;
-use crate::protocol::causality::{Dot, OperationId, Put, VersionVector};
-use crate::protocol::consensus::Ballot;
-use crate::protocol::time::Timestamp;
+use starling_core::causality::Record;
+use starling_core::causality::{Dot, OperationId, Put, VersionVector};
+use starling_core::consensus::Ballot;
+use starling_core::time::Timestamp;
 
 /// Every write to one key that a disk executed, with the context that the client sent and the operation that
 /// it belongs to.
@@ -351,8 +350,9 @@ impl KeyWrites {
 
 #[cfg(test)]
 mod tests {
+    use starling_check::invariants::fixture::{dot, promised, put, record, record_of, voted, written};
+
     use super::*;
-    use crate::check::invariants::fixture::{dot, promised, put, record, record_of, voted, written};
 
     /// Builds writes from (number, dots covered by the context). The number is also the value and the
     /// operation id.

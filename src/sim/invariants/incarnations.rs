@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::check::invariants::{Invariant, Violation};
-use crate::protocol::id::{Incarnation, NodeId};
+use starling_check::invariants::{Invariant, Violation};
+use starling_core::id::{Incarnation, NodeId};
 
 /// The last start of the node on each host.
 #[derive(Clone, Debug, Default)]

@@ -4,9 +4,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use crate::check::invariants::{Invariant, Violation};
-use crate::protocol::causality::{Dot, Record};
+use starling_check::invariants::{Invariant, Violation};
+use starling_core::causality::{Dot, Record};
 
 /// All dots of a run: the host that issued each, and its key and value.
 #[derive(Clone, Debug, Default)]
@@ -63,8 +62,9 @@ impl Dots {
 
 #[cfg(test)]
 mod tests {
+    use starling_check::invariants::fixture::{dot, record};
+
     use super::*;
-    use crate::check::invariants::fixture::{dot, record};
 
     #[test]
     fn reports_dot_issued_twice() {

@@ -1,10 +1,10 @@
 //! Invariant 5 for messages: encoding and decoding returns the same message, which encodes to the same bytes
 //! again.
 
-use crate::check::invariants::{Invariant, Violation};
-use crate::protocol::codec::{self, DecodeError};
-use crate::protocol::wire::envelope::{Frame, ProtocolVersion};
-use crate::protocol::wire::peer::PeerMessage;
+use starling_check::invariants::{Invariant, Violation};
+use starling_core::codec::{self, DecodeError};
+use starling_core::wire::envelope::{Frame, ProtocolVersion};
+use starling_core::wire::peer::PeerMessage;
 
 /// Encodes a message for protocol version 2.
 #[must_use]
@@ -38,9 +38,10 @@ pub fn check_message(message: &PeerMessage, bytes: &[u8]) -> Option<Violation> {
 
 #[cfg(test)]
 mod tests {
+    use starling_check::invariants::fixture::record;
+    use starling_core::id::RequestId;
+
     use super::*;
-    use crate::check::invariants::fixture::record;
-    use crate::protocol::id::RequestId;
 
     #[test]
     fn reports_message_that_decodes_differently_or_not_at_all() {

@@ -1,5 +1,5 @@
 //! Checkers that inspect nodes, disks and messages. The invariants that clients can observe are checked by
-//! [`crate::check::invariants`].
+//! [`starling_check::invariants`].
 
 pub mod bounds;
 pub mod common_time;

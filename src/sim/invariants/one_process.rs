@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use crate::check::invariants::{Invariant, Violation};
-use crate::protocol::ring::entry::Entry;
+use starling_check::invariants::{Invariant, Violation};
+use starling_core::ring::entry::Entry;
 
 /// How long the old process may keep running after it reaches a member that knows of the recovery.
 const ENDS_WITHIN: Duration = Duration::from_secs(5);

@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-
-use crate::protocol::causality::{Dot, OperationId, Record, Sibling, VersionVector};
-use crate::protocol::id::{NodeId, ReapEpoch};
-use crate::protocol::wire::client::ReadAnswer;
+use starling_core::causality::{Dot, OperationId, Record, Sibling, VersionVector};
+use starling_core::id::{NodeId, ReapEpoch};
+use starling_core::wire::client::ReadAnswer;
 
 /// The first reply of each replica to one read.
 #[derive(Clone, Debug, Default)]
@@ -119,8 +118,8 @@ impl Merged {
             .collect();
         let is_in_window = {
             let newest = attempts.keys().next_back().map_or(0, |operation| operation.started.0);
-            let lifetime = crate::protocol::causality::OPERATION_LIFETIME.as_millis() as u64;
-            let all = attempts.len() <= crate::protocol::causality::OPERATIONS_MAX;
+            let lifetime = starling_core::causality::OPERATION_LIFETIME.as_millis() as u64;
+            let all = attempts.len() <= starling_core::causality::OPERATIONS_MAX;
             all && attempts.keys().all(|operation| operation.started.0 + lifetime >= newest)
         };
         let (mut surely, mut perhaps) = (Vec::new(), Vec::new());
@@ -159,8 +158,9 @@ fn list(siblings: &[Sibling]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use starling_check::invariants::fixture::{put, record, record_of, written};
+
     use super::*;
-    use crate::check::invariants::fixture::{put, record, record_of, written};
 
     /// The response and context that the real merge produces for these replies.
     fn answered(records: &[Option<Record>]) -> (Replies, ReadAnswer, Option<VersionVector>) {

@@ -8,10 +8,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use starling_core::causality::{Dot, OperationId, VersionVector};
+use starling_core::consensus::Ballot;
+use starling_core::id::{NodeId, RequestId};
+
 use super::honest_contexts::{ExecutedWrite, RecordSummary};
-use crate::protocol::causality::{Dot, OperationId, VersionVector};
-use crate::protocol::consensus::Ballot;
-use crate::protocol::id::{NodeId, RequestId};
 
 /// Checks the record `after` against the `sources` it was built from, plus `write` for a put. Returns a
 /// description of any violation.
@@ -129,9 +130,10 @@ impl ExpectedWrites {
 
 #[cfg(test)]
 mod tests {
+    use starling_check::invariants::fixture::{dot, promised, put, record, voted, written};
+    use starling_core::time::WallTime;
+
     use super::*;
-    use crate::check::invariants::fixture::{dot, promised, put, record, voted, written};
-    use crate::protocol::time::WallTime;
 
     #[test]
     fn reports_merge_that_adds_unknown_siblings() {

@@ -5,8 +5,8 @@
 //! everything has healed and all clients have finished, no node may have a request in flight or anything
 //! waiting for its disk.
 
-use crate::check::invariants::{Invariant, Violation};
-use crate::protocol::node::ResourceUsage;
+use starling_check::invariants::{Invariant, Violation};
+use starling_protocol::node::ResourceUsage;
 
 /// Whether a node has nothing in progress.
 #[must_use]

@@ -1,15 +1,14 @@
 //! Invariant 12: membership views agree. Within a bounded time after healing, all nodes have the same view of
 //! all members. At all times, nodes with the same view have the same ring.
 
-use crate::check::invariants::{Invariant, Violation};
-
-use crate::protocol::id::NodeId;
-use crate::protocol::node::Node;
-use crate::protocol::ring::entry::{Entry, Phase};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::version::RingVersion;
-use crate::protocol::ring::view::RingView;
-use crate::protocol::wire::client::Health;
+use starling_check::invariants::{Invariant, Violation};
+use starling_core::id::NodeId;
+use starling_core::ring::entry::{Entry, Phase};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::version::RingVersion;
+use starling_core::ring::view::RingView;
+use starling_core::wire::client::Health;
+use starling_protocol::node::Node;
 
 /// The view of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,10 +119,11 @@ pub fn check_healed(views: &[View]) -> Option<Violation> {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::id::{Incarnation, Place};
+    use starling_core::ring::entry::{Name, Phase, Stage};
+    use starling_core::ring::member::{Weight, Zone};
+
     use super::*;
-    use crate::protocol::id::{Incarnation, Place};
-    use crate::protocol::ring::entry::{Name, Phase, Stage};
-    use crate::protocol::ring::member::{Weight, Zone};
 
     fn entry(id: u64) -> Entry {
         Entry {

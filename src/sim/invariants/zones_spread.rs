@@ -7,8 +7,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-
-use crate::check::invariants::{Invariant, Violation};
+use starling_check::invariants::{Invariant, Violation};
 
 /// Checks the zones of each key's replicas, in a cluster with `zones` zones.
 #[must_use]

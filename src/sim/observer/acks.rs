@@ -1,13 +1,14 @@
 //! Checks that the nodes named in a write response have the write on disk.
 
+use starling_check::invariants::{Invariant, Violation};
+use starling_core::causality::Dot;
+use starling_core::id::SessionId;
+use starling_core::time::Moment;
+use starling_core::wire::insert::{Insert, Inserted, Insertion};
+
 use super::{ObservedHost, Observer};
-use crate::check::invariants::{Invariant, Violation};
-use crate::protocol::causality::Dot;
-use crate::protocol::id::SessionId;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::insert::{Insert, Inserted, Insertion};
-use crate::sim::host;
-use crate::sim::invariants::honest_answers::{self, Named};
+use crate::host;
+use crate::invariants::honest_answers::{self, Named};
 
 impl Observer {
     /// The key of a write that some disk was asked to execute.

@@ -1,10 +1,11 @@
 //! Tracks the writes of clones and zombies. Their disks are not checked, but their records may spread to
 //! other nodes.
 
+use starling_core::causality::{Applied, Change};
+use starling_protocol::storage::op::{DiskReply, DiskRequest, Ticket};
+
 use super::{DiskOperation, Observer};
-use crate::protocol::causality::{Applied, Change};
-use crate::protocol::storage::op::{DiskReply, DiskRequest, Ticket};
-use crate::sim::invariants::honest_contexts::{ExecutedWrite, RecordSummary};
+use crate::invariants::honest_contexts::{ExecutedWrite, RecordSummary};
 
 impl Observer {
     /// The process on this host continues as a zombie, with its pending disk requests.

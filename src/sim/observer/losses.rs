@@ -3,12 +3,12 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use starling_core::id::{Lsn, NodeId};
+use starling_core::ring::slot::Slot;
+use starling_protocol::storage::op::Ticket;
 
 use super::reads::Reads;
 use super::{DiskOperation, ObservedHost, Observer, RecordSummary};
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::storage::op::{Lsn, Ticket};
 
 impl Observer {
     /// A machine has lost its disk.

@@ -4,19 +4,19 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use starling_core::causality::Record;
+use starling_core::id::{NodeId, ReapEpoch, RequestId, SessionId};
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, ReadAnswer, Request};
+use starling_core::wire::digest_read::Equal;
+use starling_protocol::storage::op::Ticket;
 
 use super::ContextSecret;
-use crate::protocol::causality::Record;
-use crate::protocol::id::{NodeId, ReapEpoch, RequestId, SessionId};
-use crate::protocol::storage::op::Ticket;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Answer, ReadAnswer, Request};
-use crate::protocol::wire::digest_read::Equal;
-use crate::sim::invariants::read_replies::Replies;
+use crate::invariants::read_replies::Replies;
 
 /// The origin of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::sim) enum Origin {
+pub(crate) enum Origin {
     /// A client.
     Client(SessionId, u64),
     /// A node that forwarded the read.

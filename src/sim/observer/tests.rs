@@ -1,14 +1,15 @@
 //! Sequences of inputs and outputs, with and without a violation.
 
+use starling_check::invariants::fixture::{dot, put, record, written};
+use starling_core::causality::{ClusterSecret, ContextToken, Put, RecordAge};
+use starling_core::id::{Actor, RequestId, SessionId};
+use starling_core::ring::slot::Slot;
+use starling_core::rng::Rng;
+use starling_core::wire::client::{Level, Read, ReadAnswer};
+
 use super::*;
-use crate::check::invariants::fixture::{dot, put, record, written};
-use crate::protocol::causality::{ClusterSecret, ContextToken, Put, RecordAge};
-use crate::protocol::id::{Actor, RequestId, SessionId};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::rng::Rng;
-use crate::protocol::wire::client::{Level, Read, ReadAnswer};
-use crate::sim::clock::Clock;
-use crate::sim::disk::Disk;
+use crate::clock::Clock;
+use crate::disk::Disk;
 
 struct Scene {
     observer: Observer,
@@ -48,7 +49,7 @@ impl Scene {
 
     /// Simulates a client write that the host's disk applies to `current`.
     fn writes(&mut self, host: usize, current: &Record, put: &Put) -> Record {
-        let write = crate::protocol::wire::client::Write {
+        let write = starling_core::wire::client::Write {
             key: KEY,
             value: put.value.clone(),
             context: None,
@@ -187,7 +188,7 @@ fn reports_write_both_coordinated_and_forwarded() {
     let mut scene = Scene::new();
     let write = put(1, Some(1), 1, &[]);
     scene.writes(0, &Record::default(), &write);
-    let ask = crate::protocol::wire::client::Write {
+    let ask = starling_core::wire::client::Write {
         key: KEY,
         value: write.value.clone(),
         context: None,
@@ -214,7 +215,7 @@ fn read(own: &Record, other: &Record, shown: &Record) -> Vec<Invariant> {
     let (session, id) = (SessionId(1), 1);
     let ask = Request::Read(Read { key: KEY, r: Level::Majority, atomic: false });
     scene.happens(0, Input::Client { session, id, deadline_ms: 1, request: ask });
-    let digest = crate::protocol::ring::view::SlotDigest(0);
+    let digest = starling_core::ring::view::SlotDigest(0);
     let (ticket, request) = (Ticket(1), RequestId(5));
     let disk = DiskRequest::Read { slot: Slot::of_key(&KEY), key: KEY };
     scene.observer.disk_requested(0, Moment(1), ticket, &disk, true);
@@ -225,7 +226,7 @@ fn read(own: &Record, other: &Record, shown: &Record) -> Vec<Invariant> {
     scene.observer.sent(0, NodeId(2), Moment(1), &fetch, None);
     let (raised, committed, progress) = Default::default();
     let fetched = if own == other {
-        PeerMessage::Equal(crate::protocol::wire::digest_read::Equal {
+        PeerMessage::Equal(starling_core::wire::digest_read::Equal {
             request,
             hash,
             raised,
@@ -264,7 +265,7 @@ fn checks_reads_against_their_replies() {
 #[test]
 fn only_the_first_response_to_a_duplicated_read_is_checked() {
     let (mut scene, none) = (Scene::new(), Record::default());
-    let digest = crate::protocol::ring::view::SlotDigest(0);
+    let digest = starling_core::ring::view::SlotDigest(0);
     for request in [RequestId(5), RequestId(6)] {
         let ask = Request::Read(Read { key: KEY, r: Level::One, atomic: false });
         let message = PeerMessage::Forward { request: RequestId(9), deadline_ms: 1, ask };
@@ -302,7 +303,7 @@ fn only_the_first_response_to_a_duplicated_read_is_checked() {
 #[test]
 fn requests_of_a_write_do_not_count_as_replies_to_a_read() {
     let mut scene = Scene::new();
-    let (session, digest) = (SessionId(1), crate::protocol::ring::view::SlotDigest(0));
+    let (session, digest) = (SessionId(1), starling_core::ring::view::SlotDigest(0));
     let ask = Request::Read(Read { key: KEY, r: Level::One, atomic: false });
     scene.happens(0, Input::Client { session, id: 1, deadline_ms: 1, request: ask });
     let ticket = Ticket(1);

@@ -6,12 +6,13 @@ mod features;
 mod ring_changes;
 mod shared_keys;
 
+use starling_check::invariants::Invariant;
+
 use self::features::FEATURES;
 use self::ring_changes::RING_CHANGES;
 use self::shared_keys::SHARED_KEYS;
 use super::Planted;
 use super::profiles::{self, Profile};
-use crate::check::invariants::Invariant;
 
 #[derive(Debug)]
 pub(super) struct Entry {

@@ -10,6 +10,8 @@ mod ring_changes;
 
 use std::time::Duration;
 
+use starling_core::config::{HintConfig, Limits};
+
 pub(super) use self::crowded::{CROWDED_ABSENCES, CROWDED_HINTS, CROWDED_LOSSES, FEW_HINTS};
 pub(super) use self::features::*;
 pub(super) use self::ring_changes::{
@@ -18,7 +20,6 @@ pub(super) use self::ring_changes::{
 use super::super::faults::{FaultKind, Swarm};
 use super::super::network::NetworkConditions;
 use super::super::workload::Profile as Clients;
-use crate::protocol::config::{HintConfig, Limits};
 
 /// The parameters of a search. A field that is `None` is derived from the seed.
 #[derive(Clone, Copy, Debug)]

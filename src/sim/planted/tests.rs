@@ -9,14 +9,15 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use starling_check::invariants::Invariant;
+use starling_core::ring::replicas::Replicas;
+
 use super::super::options::Options;
 use super::super::report::Report;
 use super::super::run_checked;
 use super::catalog::{Entry, all, entry};
 use super::profiles::Profile;
 use super::{PlantMode, Planted};
-use crate::check::invariants::Invariant;
-use crate::protocol::ring::replicas::Replicas;
 
 /// The number of starting seeds in a full run.
 const STARTS: u64 = 10;

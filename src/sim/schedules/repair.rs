@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use starling_core::rng::Rng;
+use starling_core::wire::client::Level;
+
 use super::super::faults::both_ways;
 use super::super::workload::Task;
 use super::{Content, MAJORITY, Roles, Step, Trigger};
-use crate::protocol::rng::Rng;
-use crate::protocol::wire::client::Level;
 
 /// The replicas garbage-collect a tombstone, one of them crashes meanwhile, and the key is recreated.
 pub(super) fn reap_and_recreate(roles: &Roles, rng: &mut Rng) -> Vec<Step> {

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use starling_core::rng::Rng;
+
 use super::super::faults::both_ways;
 use super::super::workload::Task;
 use super::{Content, MAJORITY, Roles, Step, Trigger};
-use crate::protocol::rng::Rng;
 
 /// A replica leaves after a write that another replica missed. Its successor copied the key before the write,
 /// and is paused throughout the joint stage. After the change, a read goes to the two nodes that missed the

@@ -2,8 +2,9 @@
 
 use std::fmt;
 
+use starling_core::time::Moment;
+
 use super::super::clock;
-use crate::protocol::time::Moment;
 
 /// One line of a trace.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use starling_core::causality::Applied;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Request};
+use starling_core::wire::insert::InsertMessage;
+use starling_core::wire::peer::PeerMessage;
+use starling_protocol::storage::op::{DiskReply, DiskRequest, Stored, Ticket};
 
 use super::super::host;
 use super::super::options::Recording;
 use super::line::{Line, Topic};
 use super::{About, Trace, key_of, key_of_request};
 use super::{show_answer, show_disk_reply, show_message, show_record, show_request};
-use crate::protocol::causality::Applied;
-use crate::protocol::storage::op::{DiskReply, DiskRequest, Stored, Ticket};
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Answer, Request};
-use crate::protocol::wire::insert::InsertMessage;
-use crate::protocol::wire::peer::PeerMessage;
 
 /// Messages with a longer delay are marked as late when they are sent.
 const LATE_MICROS: u64 = 50_000;

@@ -5,8 +5,7 @@
 //! only a few keys at a time.
 
 use bytes::Bytes;
-
-use crate::protocol::rng::Rng;
+use starling_core::rng::Rng;
 
 /// Key numbers that hash alternately to the slots of `k0` and `k1`.
 const CROWDED: [u32; 64] = [
@@ -40,8 +39,9 @@ pub(super) fn name(number: u64, is_crowded: bool) -> Bytes {
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
+    use starling_core::ring::slot::Slot;
+
     use super::*;
-    use crate::protocol::ring::slot::Slot;
 
     #[test]
     fn crowded_keys_differ_and_share_two_slots() {

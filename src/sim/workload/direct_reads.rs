@@ -4,15 +4,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_check::history::{Action, Ending, History, Operation, Seen};
+use starling_core::ring::slot::Slot;
+use starling_core::rng::Rng;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, DirectRead, Level, Request};
+use starling_core::wire::direct_read::agreed;
 
 use super::probe::Probe;
 use super::{ClientAction, ClusterView};
-use crate::check::history::{Action, Ending, History, Operation, Seen};
-use crate::protocol::replication::direct_read::agreed;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::rng::Rng;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Answer, DirectRead, Level, Request};
 
 /// Selects this client's independent random stream.
 pub(super) const STREAM: u64 = 0x6469_7265_6374;

@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_check::history::{ExpiringValue, History};
+use starling_core::causality::OperationId;
+use starling_core::rng::Rng;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Level, Outcome, Read, Request, Write};
 
 use super::probe::Probe;
 use super::{ClientAction, ClusterView};
-use crate::check::history::{ExpiringValue, History};
-use crate::protocol::causality::OperationId;
-use crate::protocol::rng::Rng;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Answer, Level, Outcome, Read, Request, Write};
 
 /// Selects this client's independent random stream.
 pub(super) const STREAM: u64 = 0x6578_7069;

@@ -5,15 +5,15 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_check::history::{Action, Basis, Ending, History, Operation, WriteId};
+use starling_core::causality::OperationId;
+use starling_core::rng::Rng;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Insert, Level, Request};
+use starling_core::wire::insert::Insertion;
 
 use super::probe::Probe;
 use super::{ClientAction, ClusterView};
-use crate::check::history::{Action, Basis, Ending, History, Operation, WriteId};
-use crate::protocol::causality::OperationId;
-use crate::protocol::rng::Rng;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Answer, Insert, Level, Request};
-use crate::protocol::wire::insert::Insertion;
 
 /// Selects this client's independent random stream.
 pub(super) const STREAM: u64 = 0x6275_6c6b;

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_check::history::{History, Listing};
+use starling_core::rng::Rng;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, ListKeys, ListedKeys, Request};
+use starling_core::wire::keys::KeyRange;
 
 use super::probe::Probe;
 use super::{ClientAction, ClusterView};
-use crate::check::history::{History, Listing};
-use crate::protocol::rng::Rng;
-use crate::protocol::storage::op::KeyRange;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Answer, ListKeys, ListedKeys, Request};
 
 /// Selects this client's independent random stream.
 pub(super) const STREAM: u64 = 0x6c69_7374;

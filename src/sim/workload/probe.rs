@@ -1,6 +1,11 @@
 //! Probes: clients that exercise specific features alongside the ordinary readers and writers. Each is
 //! enabled for some seeds.
 
+use starling_check::history::History;
+use starling_core::rng::Rng;
+use starling_core::time::Moment;
+use starling_core::wire::client::Answer;
+
 use super::additions::Adder;
 use super::direct_reads::DirectReader;
 use super::expirations::Expirer;
@@ -10,10 +15,6 @@ use super::shared_keys::Sharer;
 use super::swaps::Swapper;
 use super::watches::Watcher;
 use super::{ClientAction, ClusterView, Profile};
-use crate::check::history::History;
-use crate::protocol::rng::Rng;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::Answer;
 
 /// The fraction of seeds that enable any given probe.
 const PER_MILLE: u32 = 150;

@@ -2,67 +2,68 @@
 
 use std::time::Duration;
 
+use starling_core::config::{HintConfig, Limits, NodeConfig, ReapConfig};
+use starling_core::rng::Rng;
+
 use super::{
     additions, crowded_slots, direct_reads, expirations, inserts, listings, probe, shared_keys, swaps,
     watches,
 };
-use crate::protocol::config::{HintConfig, Limits, NodeConfig, ReapConfig};
-use crate::protocol::rng::Rng;
 
 /// Client behaviour and node limits for one run, derived from the seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::sim) struct Profile {
-    pub(in crate::sim) keys: u32,
+pub(crate) struct Profile {
+    pub(crate) keys: u32,
     /// The longest pause between two operations.
-    pub(in crate::sim) think_max: Duration,
+    pub(crate) think_max: Duration,
     /// How long a client waits for an attempt before retrying.
-    pub(in crate::sim) attempt: Duration,
+    pub(crate) attempt: Duration,
     /// How long it waits for an operation in total.
-    pub(in crate::sim) patience: Duration,
+    pub(crate) patience: Duration,
     /// The maximum number of attempts per operation.
-    pub(in crate::sim) attempts_max: u32,
+    pub(crate) attempts_max: u32,
     /// The fraction of operations with a consistency level other than majority.
-    pub(in crate::sim) odd_level_per_mille: u32,
+    pub(crate) odd_level_per_mille: u32,
     /// The fraction of reads that are atomic.
-    pub(in crate::sim) atomic_per_mille: u32,
+    pub(crate) atomic_per_mille: u32,
     /// The fraction of writes that use a sloppy quorum.
-    pub(in crate::sim) sloppy_per_mille: u32,
+    pub(crate) sloppy_per_mille: u32,
     /// Relative frequencies of: read, read-modify-write, blind put, put with an old context, delete, delete
     /// without a context, and put with an invalid context.
-    pub(in crate::sim) weights: [u64; 7],
+    pub(crate) weights: [u64; 7],
     /// The nodes' size limits. Some seeds set them low enough for clients to hit.
-    pub(in crate::sim) limits: Limits,
+    pub(crate) limits: Limits,
     /// The limit on requests in flight per node. Very low for some seeds.
-    pub(in crate::sim) requests_max: usize,
+    pub(crate) requests_max: usize,
     /// How long a key must be idle before its tombstone can be garbage-collected. For some seeds, as short as
     /// retries allow.
-    pub(in crate::sim) reap_rest: Duration,
+    pub(crate) reap_rest: Duration,
     /// The limit on hint bytes per node. Very low for some seeds.
-    pub(in crate::sim) hint_bytes_max: u64,
+    pub(crate) hint_bytes_max: u64,
     /// The deadline for an operation in the healed core, including all retries.
-    pub(in crate::sim) core_deadline: Duration,
+    pub(crate) core_deadline: Duration,
     /// The disks' page size in runs with crowded slots; see [`crowded_slots`](super::crowded_slots).
-    pub(in crate::sim) page_keys: Option<usize>,
+    pub(crate) page_keys: Option<usize>,
     /// The seed of the listing client, if enabled.
-    pub(in crate::sim) lister: Option<u64>,
+    pub(crate) lister: Option<u64>,
     /// The seed of the TTL client, if enabled.
-    pub(in crate::sim) expirer: Option<u64>,
+    pub(crate) expirer: Option<u64>,
     /// Whether the clocks agree well enough to check expiry. If not, no client uses TTLs.
-    pub(in crate::sim) clocks_agree: bool,
+    pub(crate) clocks_agree: bool,
     /// The seed of the counter client, if enabled.
-    pub(in crate::sim) adder: Option<u64>,
+    pub(crate) adder: Option<u64>,
     /// The seed of the CAS clients, if enabled.
-    pub(in crate::sim) swappers: Option<u64>,
+    pub(crate) swappers: Option<u64>,
     /// The seed of the watch client, if enabled.
-    pub(in crate::sim) watcher: Option<u64>,
+    pub(crate) watcher: Option<u64>,
     /// The seed of the bulk-insert client, if enabled.
-    pub(in crate::sim) inserter: Option<u64>,
+    pub(crate) inserter: Option<u64>,
     /// The seed of the direct-read client, if enabled.
-    pub(in crate::sim) direct_reader: Option<u64>,
+    pub(crate) direct_reader: Option<u64>,
     /// The seed of the clients that use all features on shared keys, if enabled.
-    pub(in crate::sim) sharers: Option<u64>,
+    pub(crate) sharers: Option<u64>,
     /// Whether the run waits for all tombstones to be garbage-collected, which takes minutes of virtual time.
-    pub(in crate::sim) awaits_reaps: bool,
+    pub(crate) awaits_reaps: bool,
 }
 
 /// The fraction of seeds that wait for tombstone GC.
@@ -74,7 +75,7 @@ const STREAM: u64 = 0x7265_6170;
 impl Profile {
     /// Draws a profile for `clients` clients that start `rate` operations per second in total. Arguments that
     /// are `None` are chosen at random.
-    pub(in crate::sim) fn draw(rng: &mut Rng, keys: Option<u32>, rate: Option<u32>, clients: u32) -> Profile {
+    pub(crate) fn draw(rng: &mut Rng, keys: Option<u32>, rate: Option<u32>, clients: u32) -> Profile {
         let attempt = rng.between(200, 1_000);
         // Few keys cause conflicts, while many keys make the replicas differ in many places.
         let most = *rng.pick(&[3, 40, 40, 1_000]).unwrap_or(&40);
@@ -134,7 +135,7 @@ impl Profile {
     }
 
     /// Adds the choices that use independent random streams, and so do not affect the other draws.
-    pub(in crate::sim) fn with_own_draws(self, seed: u64) -> Profile {
+    pub(crate) fn with_own_draws(self, seed: u64) -> Profile {
         let awaits_reaps = Rng::from_number(seed ^ STREAM).chance(REAPS_AWAITED_PER_MILLE);
         Profile {
             page_keys: crowded_slots::draw(seed),
@@ -152,7 +153,7 @@ impl Profile {
     }
 
     /// Resets the node limits to their defaults.
-    pub(in crate::sim) fn with_default_bounds(self) -> Profile {
+    pub(crate) fn with_default_bounds(self) -> Profile {
         Profile {
             limits: Limits::default(),
             requests_max: NODE_REQUESTS_MAX,
@@ -163,7 +164,7 @@ impl Profile {
     }
 
     /// Applies the limits to a node's configuration.
-    pub(in crate::sim) fn bound(&self, config: &mut NodeConfig) {
+    pub(crate) fn bound(&self, config: &mut NodeConfig) {
         config.limits = self.limits;
         config.replication.requests_max = self.requests_max;
         config.reap = ReapConfig { sweep: Duration::from_secs(120), rest: self.reap_rest };

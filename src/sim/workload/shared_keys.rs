@@ -10,20 +10,20 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_check::history::History;
+use starling_check::history::shared_keys::{SHARED_OPERATIONS_MAX, SharedAction, SharedKey, SharedOperation};
+use starling_core::rng::Rng;
+use starling_core::time::Moment;
+use starling_core::wire::client::{
+    Answer, Code, DirectRead, Level, Outcome, Read, ReadAnswer, Request, Written,
+};
+use starling_core::wire::direct_read::agreed;
+use starling_core::wire::insert::Insertion;
 
 use self::choice::{Feature, LastRead};
 use super::direct_reads::draw_majority;
 use super::probe::Probe;
 use super::{ClientAction, ClusterView};
-use crate::check::history::History;
-use crate::check::history::shared_keys::{SHARED_OPERATIONS_MAX, SharedAction, SharedKey, SharedOperation};
-use crate::protocol::replication::direct_read::agreed;
-use crate::protocol::rng::Rng;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{
-    Answer, Code, DirectRead, Level, Outcome, Read, ReadAnswer, Request, Written,
-};
-use crate::protocol::wire::insert::Insertion;
 
 /// Selects these clients' independent random stream.
 pub(super) const STREAM: u64 = 0x7368_6172_6564;

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_check::history::{
+    History, REGISTER_OPERATIONS_MAX, Register, RegisterAction, RegisterOperation, RegisterResult,
+};
+use starling_core::causality::{Condition, ContextToken, OperationId};
+use starling_core::rng::Rng;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Level, Outcome, Read, ReadAnswer, Request, Write, Written};
 
 use super::probe::Probe;
 use super::{ClientAction, ClusterView};
-use crate::check::history::{
-    History, REGISTER_OPERATIONS_MAX, Register, RegisterAction, RegisterOperation, RegisterResult,
-};
-use crate::protocol::causality::{Condition, ContextToken, OperationId};
-use crate::protocol::rng::Rng;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Answer, Level, Outcome, Read, ReadAnswer, Request, Write, Written};
 
 /// Selects these clients' independent random stream.
 pub(super) const STREAM: u64 = 0x7377_6170;
@@ -279,7 +279,7 @@ fn rests(history: &History, now: Moment) -> bool {
 }
 
 fn shown(answer: ReadAnswer) -> RegisterResult {
-    let value = |sibling: crate::protocol::causality::Sibling| Some((sibling.value?, sibling.dot.at.0));
+    let value = |sibling: starling_core::causality::Sibling| Some((sibling.value?, sibling.dot.at.0));
     RegisterResult::Shown(answer.values.into_iter().filter_map(value).collect())
 }
 

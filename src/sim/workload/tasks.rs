@@ -4,12 +4,12 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::config::Limits;
+use starling_core::rng::Rng;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Code, Level, Request};
 
 use super::{Client, ClientAction, ClusterView, Step, Workload};
-use crate::protocol::config::Limits;
-use crate::protocol::rng::Rng;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Code, Level, Request};
 
 /// A node rejects an operation whose start time is more than this far ahead of its own node time.
 const FUTURE_REFUSED_AFTER: Duration = Duration::from_secs(10);

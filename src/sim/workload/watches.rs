@@ -5,16 +5,16 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_check::history::History;
+use starling_check::history::watch::{KeyVersion, Report, Watched};
+use starling_core::rng::Rng;
+use starling_core::time::Moment;
+use starling_core::watch::WatchState;
+use starling_core::wire::changes::ChangePage;
+use starling_core::wire::client::{Answer, Level, Read, ReadAnswer, Request};
 
 use super::probe::Probe;
 use super::{ClientAction, ClusterView};
-use crate::check::history::History;
-use crate::check::history::watch::{KeyVersion, Report, Watched};
-use crate::protocol::replication::watch::WatchState;
-use crate::protocol::rng::Rng;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::changes::ChangePage;
-use crate::protocol::wire::client::{Answer, Level, Read, ReadAnswer, Request};
 
 /// Selects this client's independent random stream.
 pub(super) const STREAM: u64 = 0x0077_6174_6368;

@@ -13,17 +13,18 @@
 
 use std::time::Duration;
 
+use starling_check::invariants::{Invariant, Violation};
+use starling_core::id::{Incarnation, Lsn, NodeId};
+use starling_core::wire::boot::BootRecord;
+use starling_protocol::membership::Recovered;
+use starling_protocol::storage::op::MetaKey;
+
 use super::super::disk::Disk;
 use super::super::faults::FaultKind;
 use super::super::host;
 use super::super::trace::About;
 use super::dependencies::Dependency;
 use super::{Event, World};
-use crate::check::invariants::{Invariant, Violation};
-use crate::protocol::id::{Incarnation, NodeId};
-use crate::protocol::membership::Recovered;
-use crate::protocol::storage::op::{Lsn, MetaKey};
-use crate::protocol::wire::boot::BootRecord;
 
 /// The probability that a disk is copied before a fault.
 const COPIES_PER_MILLE: u32 = 100;
@@ -41,7 +42,7 @@ const COPIED_BEFORE_MS: (u64, u64) = (5, 1_200);
 const RESTORES_PER_MILLE: u32 = 400;
 
 /// A copy of a disk.
-pub(in crate::sim) struct DiskCopy {
+pub(crate) struct DiskCopy {
     pub(super) disk: Disk,
     /// The directory, the incarnation and the highest log position of the copy.
     at: (Incarnation, Incarnation, Lsn),
@@ -51,7 +52,7 @@ pub(in crate::sim) struct DiskCopy {
 
 /// Whether a machine runs from a stale copy, and how that can be detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::sim) enum CopyState {
+pub(crate) enum CopyState {
     /// Its own disk.
     Original,
     /// A copy that no running node can detect.

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use starling_core::id::{NodeId, SessionId};
+use starling_core::ring::slot::Slot;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Code, Problem, Request, Written};
+
 use super::super::host::Process;
 use super::super::invariants::honest_answers::Named;
 use super::super::observer::Origin;
 use super::super::trace::About;
 use super::super::workload::{ClientAction, ClusterView, Workload};
 use super::{Event, World};
-use crate::protocol::id::{NodeId, SessionId};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Answer, Code, Problem, Request, Written};
 
 impl World {
     /// Lets the clients act on the current state of the cluster.

@@ -15,16 +15,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::id::NodeId;
+use starling_core::ring::slot::Slot;
+use starling_core::time::Moment;
 
 use super::super::faults::FaultKind;
 use super::super::host;
 use super::super::trace::About;
 use super::super::workload::CoreWorkload;
 use super::{RECOVERY_MAX, World};
-
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::time::Moment;
 
 /// The time that the core gets to detect unreachable nodes.
 const DETECTION: Duration = Duration::from_secs(10);

@@ -3,15 +3,16 @@
 //! When a node leaves, its machine gets an empty disk and rejoins as a new node with the same name. Every
 //! machine is therefore a member again by the end of the run.
 
+use starling_core::id::NodeId;
+use starling_core::ring::Weight;
+use starling_core::ring::edit::{self, RingEdit};
+use starling_core::ring::version::VersionedRing;
+use starling_protocol::input::Input;
+
 use super::super::host;
 use super::super::trace::About;
 use super::World;
 use super::scenario::FOR_GOOD;
-use crate::protocol::id::NodeId;
-use crate::protocol::input::Input;
-use crate::protocol::ring::Weight;
-use crate::protocol::ring::edit::{self, RingEdit};
-use crate::protocol::ring::version::VersionedRing;
 
 /// The maximum number of edits in one ring change.
 const EDITS_MAX: usize = 3;

@@ -9,18 +9,19 @@
 //!
 //! Dependencies are derived from the responses alone, not from what the nodes remember about each other.
 
+use starling_core::causality::Dot;
+use starling_core::consensus::{Ballot, Response};
+use starling_core::id::NodeId;
+use starling_core::ring::version::RingVersion;
+use starling_core::wire::client::{Answer, Outcome, Written};
+use starling_core::wire::peer::PeerMessage;
+use starling_core::wire::ring::RingMessage;
+use starling_protocol::input::Input;
+use starling_protocol::output::Output;
+use starling_protocol::ring_change::SavedRing;
+
 use super::super::disk::Disk;
 use super::World;
-use crate::protocol::causality::Dot;
-use crate::protocol::consensus::{Ballot, Response};
-use crate::protocol::id::NodeId;
-use crate::protocol::input::Input;
-use crate::protocol::output::Output;
-use crate::protocol::ring::version::RingVersion;
-use crate::protocol::ring_change::SavedRing;
-use crate::protocol::wire::client::{Answer, Outcome, Written};
-use crate::protocol::wire::peer::PeerMessage;
-use crate::protocol::wire::ring::RingMessage;
 
 /// A process's dependency on data on another host's disk.
 #[derive(Clone, Copy, Debug)]

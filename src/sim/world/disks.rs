@@ -3,6 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::{Change, Record};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::view::RingView;
+use starling_core::time::Moment;
+use starling_protocol::input::Input;
+use starling_protocol::storage::op::{DiskReply, DiskRequest, Ticket};
 
 use super::super::faults::FaultKind;
 use super::super::host::{self, Loss};
@@ -10,12 +16,6 @@ use super::super::host::{self, Loss};
 use super::super::planted::Planted;
 use super::super::trace::About;
 use super::{Event, World};
-use crate::protocol::causality::{Change, Record};
-use crate::protocol::input::Input;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::view::RingView;
-use crate::protocol::storage::op::{DiskReply, DiskRequest, Ticket};
-use crate::protocol::time::Moment;
 
 /// How many records are tried when looking for one that is safe to corrupt.
 const DAMAGE_CANDIDATES_MAX: usize = 8;

@@ -16,20 +16,21 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use starling_check::invariants::{Invariant, Violation};
+use starling_core::id::NodeId;
+use starling_core::time::Moment;
+use starling_core::wire::gossip::{Body, Gossip};
+use starling_core::wire::peer::PeerMessage;
+use starling_protocol::input::Input;
+use starling_protocol::node::Node;
+use starling_protocol::output::{Destination, Notice, Output};
+use starling_protocol::storage::op::MetaKey;
+
 use super::super::clock::Clock;
 use super::super::host::{self, Host, Process};
 use super::super::trace::About;
 use super::zombies::Zombie;
 use super::{CopyState, Event, World};
-use crate::check::invariants::{Invariant, Violation};
-use crate::protocol::id::NodeId;
-use crate::protocol::input::Input;
-use crate::protocol::node::Node;
-use crate::protocol::output::{Destination, Notice, Output};
-use crate::protocol::storage::op::MetaKey;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::gossip::{Body, Gossip};
-use crate::protocol::wire::peer::PeerMessage;
 
 /// The delay of messages to and from the second process.
 const DELAY_MICROS: (u64, u64) = (100, 2_000);

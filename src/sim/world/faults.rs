@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_check::invariants::{Invariant, Violation};
+use starling_core::ring::version::RingVersion;
+use starling_core::time::Moment;
+use starling_protocol::input::Input;
 
 use super::super::faults::{Fault, FaultKind};
 use super::super::host;
 use super::super::trace::About;
 use super::{Event, FaultEnd, World};
-use crate::check::invariants::{Invariant, Violation};
-use crate::protocol::input::Input;
-use crate::protocol::ring::version::RingVersion;
-use crate::protocol::time::Moment;
 
 /// The time limit for anti-entropy to repair the keys that no client compares. Several of its slowest cycles.
 const CONVERGENCE_MAX: Duration = Duration::from_secs(120);

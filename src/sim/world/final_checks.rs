@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::id::NodeId;
+use starling_core::ring::slot::Slot;
+use starling_protocol::node::ResourceUsage;
 
 use super::super::host::{self, Process};
 use super::super::invariants::common_time::{self, NodeTimes};
 use super::super::invariants::{deletions_forgotten, hints_known, requests_end, zones_spread};
 use super::World;
-use crate::protocol::id::NodeId;
-use crate::protocol::node::ResourceUsage;
-use crate::protocol::ring::slot::Slot;
 
 /// How long a node may have work in progress after the last response. Longer than any client's deadline.
 const REQUESTS_MAX: Duration = Duration::from_secs(60);

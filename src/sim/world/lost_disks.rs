@@ -8,18 +8,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_check::invariants::{Invariant, Violation};
+use starling_core::id::NodeId;
+use starling_core::ring::entry::Entry;
+use starling_core::ring::slot::Slot;
+use starling_protocol::slots::table::SlotStatus;
+use starling_protocol::storage::op::MetaKey;
 
 use super::super::disk::Disk;
 use super::super::faults::FaultKind;
 use super::super::host::{self, Host, Process};
 use super::super::trace::About;
 use super::{CopyState, Event, World};
-use crate::check::invariants::{Invariant, Violation};
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::entry::Entry;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::slots::table::SlotStatus;
-use crate::protocol::storage::op::MetaKey;
 
 /// The probability that a node starts with a corrupt log, in runs with the `rot-log` fault.
 const LOGS_DAMAGED_PER_MILLE: u32 = 300;

@@ -2,21 +2,22 @@
 
 use std::time::Duration;
 
+use starling_core::id::NodeId;
+#[cfg(test)]
+use starling_core::ring::slot::Slot;
+use starling_core::wire::client::Request;
+use starling_core::wire::exchange::Exchange;
+use starling_core::wire::insert::InsertMessage;
+use starling_core::wire::peer::PeerMessage;
+use starling_protocol::input::Input;
+use starling_protocol::output::Destination;
+
 use super::super::faults::FaultKind;
 use super::super::host::{self, Process};
 use super::super::invariants::incarnations::NodeAction;
 use super::super::invariants::message_encoding;
 use super::super::trace::{About, SendOutcome, key_of};
 use super::{Event, World};
-use crate::protocol::id::NodeId;
-use crate::protocol::input::Input;
-use crate::protocol::output::Destination;
-#[cfg(test)]
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::wire::client::Request;
-use crate::protocol::wire::exchange::Exchange;
-use crate::protocol::wire::insert::InsertMessage;
-use crate::protocol::wire::peer::PeerMessage;
 
 /// The delay of a late duplicate. Often long enough for a tombstone to be garbage-collected.
 const ECHO_MS: (u64, u64) = (2_000, 90_000);

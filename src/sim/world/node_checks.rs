@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use starling_check::invariants::{Invariant, Violation};
+use starling_core::id::SessionId;
+use starling_core::wire::client::Request;
+use starling_protocol::input::Input;
+use starling_protocol::output::Output;
+
 use super::super::host;
 use super::super::invariants::bounds;
 use super::super::invariants::views_agree::{self, View};
 use super::World;
-use crate::check::invariants::{Invariant, Violation};
-use crate::protocol::id::SessionId;
-use crate::protocol::input::Input;
-use crate::protocol::output::Output;
-use crate::protocol::wire::client::Request;
 
 /// How long after the final phase the views may differ.
 const ONE_VIEW_MAX: Duration = Duration::from_secs(30);

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use starling_core::time::Moment;
+use starling_protocol::node::Node;
+use starling_protocol::output::Notice;
+use starling_protocol::storage::op::MetaKey;
+
 use super::super::host::{self, Process};
 use super::super::invariants::incarnations::NodeAction;
 use super::super::schedules::Trigger;
 use super::super::trace::About;
 use super::{CopyState, Event, World};
-use crate::protocol::node::Node;
-use crate::protocol::output::Notice;
-use crate::protocol::storage::op::MetaKey;
-use crate::protocol::time::Moment;
 
 impl World {
     pub(super) fn start(&mut self, index: usize) {

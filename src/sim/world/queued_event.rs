@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use starling_core::id::NodeId;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Request};
+use starling_core::wire::peer::PeerMessage;
+
 use super::duplicates;
-use crate::protocol::id::NodeId;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Answer, Request};
-use crate::protocol::wire::peer::PeerMessage;
 
 pub(super) enum Event {
     Deliver {

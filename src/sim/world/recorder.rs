@@ -7,19 +7,19 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_check::history::WriteId;
+use starling_check::invariants::{Invariant, Violation};
+use starling_check::snapshot::{
+    self, ActorNames, FaultyLink, Held, KeySnapshot, NodeSnapshot, ProcessState, Rings, Snapshot,
+};
+use starling_core::causality::Record;
+use starling_core::stored_value::StoredValue;
+use starling_core::time::Moment;
 
 use super::super::host::{self, Host};
 use super::super::replay::{Frame, Progress, millis};
 use super::super::report::Report;
 use super::World;
-use crate::check::history::WriteId;
-use crate::check::invariants::{Invariant, Violation};
-use crate::check::snapshot::{
-    self, ActorNames, FaultyLink, Held, KeySnapshot, NodeSnapshot, ProcessState, Rings, Snapshot,
-};
-use crate::protocol::causality::Record;
-use crate::protocol::storage::store::StoredValue;
-use crate::protocol::time::Moment;
 
 /// The virtual time between two snapshots.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -35,13 +35,13 @@ const KEYS_MAX: usize = 16;
 
 /// The frames of a run so far.
 #[derive(Default)]
-pub(in crate::sim) struct Recorder {
-    pub(in crate::sim) frames: Vec<Frame>,
-    pub(in crate::sim) rings: Rings,
+pub(crate) struct Recorder {
+    pub(crate) frames: Vec<Frame>,
+    pub(crate) rings: Rings,
     /// Why the recorder aborted the run, if it did.
-    pub(in crate::sim) error: Option<String>,
+    pub(crate) error: Option<String>,
     /// A step number, and how long the cluster keeps running before that step.
-    pub(in crate::sim) pause: Option<(usize, Duration)>,
+    pub(crate) pause: Option<(usize, Duration)>,
     progress: Arc<Progress>,
     actors: ActorNames,
     keys: Vec<(String, Bytes)>,
@@ -55,14 +55,14 @@ pub(in crate::sim) struct Recorder {
 }
 
 impl Recorder {
-    pub(in crate::sim) fn new(progress: Arc<Progress>) -> Recorder {
+    pub(crate) fn new(progress: Arc<Progress>) -> Recorder {
         Recorder { progress, ..Recorder::default() }
     }
 }
 
 impl World {
     /// Like [`run`](World::run), but tracks one key and also returns the recorder with its frames.
-    pub(in crate::sim) fn record(mut self, key: Bytes, recorder: Recorder) -> (Report, Recorder) {
+    pub(crate) fn record(mut self, key: Bytes, recorder: Recorder) -> (Report, Recorder) {
         let keys = vec![(String::from_utf8_lossy(&key).into_owned(), key)];
         self.recorder = Some(Recorder { keys, origin: Some(self.now), ..recorder });
         self.run_phases();

@@ -10,6 +10,20 @@ mod restarts;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_check::scenario::command::{Command, WAIT_DEFAULT};
+use starling_check::scenario::link_faults::LinkFaults;
+use starling_check::scenario::script::{DiskState, SimFault};
+use starling_check::scenario::target::{
+    ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetOperation, TargetRequest,
+};
+use starling_check::scenario::{Outcome, Scenario, clients, run_on};
+use starling_core::causality::OperationId;
+use starling_core::id::NodeId;
+use starling_core::ring::slot::Slot;
+use starling_core::time::{Moment, WallTime};
+use starling_core::wire::client::{Insert, ListKeys, Read, Request, RingRequest, Write};
+use starling_core::wire::keys::{KEYS_MAX, KeyRange};
+use starling_protocol::storage::op::Stored;
 
 use super::super::faults::FaultKind;
 use super::super::host::{self, Loss};
@@ -17,20 +31,6 @@ use super::super::options::{Options, Recording};
 use super::super::trace::About;
 use super::recorder::Recorder;
 use super::{Event, FOUNDING_MAX, RECOVERY_MAX, World};
-use crate::check::scenario::command::{Command, WAIT_DEFAULT};
-use crate::check::scenario::link_faults::LinkFaults;
-use crate::check::scenario::script::{DiskState, SimFault};
-use crate::check::scenario::target::{
-    ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetOperation, TargetRequest,
-};
-use crate::check::scenario::{Outcome, Scenario, clients, run_on};
-use crate::protocol::causality::OperationId;
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::storage::op::{KeyRange, Stored};
-use crate::protocol::time::{Moment, WallTime};
-use crate::protocol::wire::client::{Insert, ListKeys, Read, Request, RingRequest, Write};
-use crate::protocol::wire::keys::KEYS_MAX;
 pub(super) use calls::Calls;
 
 /// The extra latency of a slow disk, in thousandths of its normal latency.
@@ -40,7 +40,7 @@ const SLOWNESS: u64 = 100_000;
 pub(super) const FOR_GOOD: Duration = Duration::from_secs(1 << 40);
 
 /// Runs a scenario on a new simulated cluster.
-pub(in crate::sim) fn simulate(
+pub(crate) fn simulate(
     scenario: &Scenario,
     seed: u64,
     recording: Recording,
@@ -50,7 +50,7 @@ pub(in crate::sim) fn simulate(
 }
 
 /// Like [`simulate`], but also returns the recorder with its frames.
-pub(in crate::sim) fn record(scenario: &Scenario, seed: u64, recorder: Recorder) -> (Outcome, Recorder) {
+pub(crate) fn record(scenario: &Scenario, seed: u64, recorder: Recorder) -> (Outcome, Recorder) {
     let mut target = SimTarget::new(scenario, &options(scenario, seed, Recording::Nothing));
     target.world.recorder = Some(recorder);
     let outcome = target.run(scenario, &mut |_| {});

@@ -5,6 +5,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::ring::slot::Slot;
+use starling_core::wire::peer::PeerMessage;
+use starling_core::wire::ring::RingMessage;
+use starling_protocol::storage::op::{DiskReply, DiskRequest, Ticket};
 
 use super::super::faults::FaultKind;
 use super::super::host;
@@ -14,10 +18,6 @@ use super::super::schedules::{
 };
 use super::super::trace::{self, About};
 use super::{CopyState, Event, World};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::storage::op::{DiskReply, DiskRequest, Ticket};
-use crate::protocol::wire::peer::PeerMessage;
-use crate::protocol::wire::ring::RingMessage;
 
 /// The fraction of schedules that are about ring changes, in runs with the `ring` fault.
 const RING_SCHEDULES_PER_MILLE: u32 = 700;

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use starling_check::invariants::{Invariant, Violation};
+use starling_core::ring::version::RingStage;
+use starling_protocol::node::Node;
+
 use super::super::host;
 use super::World;
-use crate::check::invariants::{Invariant, Violation};
-use crate::protocol::node::Node;
-use crate::protocol::ring::version::RingStage;
 
 /// The time limit for ring changes after healing, including the pauses between retries.
 const RING_CHANGES_MAX: Duration = Duration::from_secs(240);

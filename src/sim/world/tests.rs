@@ -3,16 +3,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use starling_check::history::{Action, Ending, Operation};
+use starling_check::invariants::Invariant;
+use starling_core::ring::slot::Slot;
+use starling_protocol::storage::op::{DamageKind, DiskReply};
+
 use super::super::faults::{FaultKind, Swarm};
 use super::super::network::NetworkConditions;
 use super::super::options::Options;
 use super::super::planted::{PlantMode, Planted};
 use super::super::report::Report;
 use super::*;
-use crate::check::history::{Action, Ending, Operation};
-use crate::check::invariants::Invariant;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::storage::op::{DamageKind, DiskReply};
 
 /// A fault-free cluster whose clients have not started.
 fn bootstrapped(seed: u64, nodes: u16) -> World {

@@ -8,13 +8,20 @@
 //!
 //! The other nodes send the node's messages to the recovered process. This mirrors the transport, which
 //! prefers the connection with the higher incarnation when two have the same identity. To the old process
-//! they send only [`Membership::later_process`](crate::protocol::membership::Membership::later_process),
+//! they send only [`Membership::later_process`](starling_protocol::membership::Membership::later_process),
 //! except while the recovered process is down.
 //!
 //! Writes that only the old process acknowledged during the partition count as lost with its disk when it
 //! exits.
 
 use std::time::Duration;
+
+use starling_core::id::SessionId;
+use starling_core::rng::Rng;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Level, Read, Request};
+use starling_core::wire::peer::PeerMessage;
+use starling_protocol::input::Input;
 
 use super::super::disk::Disk;
 use super::super::faults::FaultKind;
@@ -24,12 +31,6 @@ use super::super::trace::About;
 use super::super::workload::Task;
 use super::duplicates::{DuplicateEvent, DuplicateProcess};
 use super::{CopyState, Event, World};
-use crate::protocol::id::SessionId;
-use crate::protocol::input::Input;
-use crate::protocol::rng::Rng;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Answer, Level, Read, Request};
-use crate::protocol::wire::peer::PeerMessage;
 
 /// Selects this fault's independent random stream.
 const STREAM: u64 = 0x7a6f_6d62;

@@ -10,11 +10,11 @@ use quinn::Incoming;
 
 use super::greeting::{GreetingError, acceptor_greeting, close};
 use super::{EndpointOptions, NO_PROTOCOL_REASON, Refusal};
-use crate::transport::admission::Admission;
-use crate::transport::http3::{self, Http3Connection};
-use crate::transport::identity::Identity;
-use crate::transport::link::{CloseCode, Link, LinkParts, LinkSide};
-use crate::transport::tls::{self, Protocol};
+use crate::admission::Admission;
+use crate::http3::{self, Http3Connection};
+use crate::identity::Identity;
+use crate::link::{CloseCode, Link, LinkParts, LinkSide};
+use crate::tls::{self, Protocol};
 
 const TOO_BUSY_REASON: &str = "too busy to accept the connection";
 

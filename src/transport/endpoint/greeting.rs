@@ -3,9 +3,9 @@
 use quinn::{
     Connection, ConnectionError, ReadError, ReadExactError, RecvStream, SendStream, VarInt, WriteError,
 };
+use starling_core::wire::frame::HEADER_BYTES;
 
-use crate::protocol::wire::frame::HEADER_BYTES;
-use crate::transport::link::CloseCode;
+use crate::link::CloseCode;
 
 /// The first frame in each direction: an empty one.
 const GREETING: [u8; HEADER_BYTES] = [0; HEADER_BYTES];

@@ -19,7 +19,7 @@ use super::streams::{
 type Waiting<S> = Option<Boxed<Result<S, ConnectionError>>>;
 
 /// A connection whose streams have read budgets.
-pub(crate) struct Connection {
+pub struct Connection {
     quic: quinn::Connection,
     budget_bytes: usize,
     budgets: Sender<ReadBudget>,
@@ -31,10 +31,7 @@ pub(crate) struct Connection {
 impl Connection {
     /// Lets h3 read up to `budget_bytes` ahead on each stream. The returned receiver yields each request's
     /// budget as the request is accepted.
-    pub(crate) fn new(
-        connection: &Http3Connection,
-        budget_bytes: usize,
-    ) -> (Connection, Receiver<ReadBudget>) {
+    pub fn new(connection: &Http3Connection, budget_bytes: usize) -> (Connection, Receiver<ReadBudget>) {
         let (budgets, accepted) = channel();
         (Connection::with(connection.0.clone(), budget_bytes, budgets), accepted)
     }

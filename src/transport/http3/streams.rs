@@ -18,24 +18,24 @@ use quinn::{ConnectionError, ReadError, StoppedError, VarInt, WriteError};
 
 /// The bytes that may still be read from a stream.
 #[derive(Clone)]
-pub(crate) struct ReadBudget(Arc<AtomicIsize>);
+pub struct ReadBudget(Arc<AtomicIsize>);
 
 impl ReadBudget {
     /// Returns `bytes` to the budget once that much body data has left h3's buffers.
-    pub(crate) fn refund(&self, bytes: usize) {
+    pub fn refund(&self, bytes: usize) {
         self.0.fetch_add(bytes as isize, Ordering::Relaxed);
     }
 }
 
 /// The receiving half of a stream. Once its budget is spent, reads stay pending until a refund or the
 /// caller's timeout.
-pub(crate) struct RecvHalf {
+pub struct RecvHalf {
     stream: quinn::RecvStream,
     pub(super) budget: ReadBudget,
 }
 
 impl RecvHalf {
-    pub(super) fn new(stream: quinn::RecvStream, budget_bytes: usize) -> RecvHalf {
+    pub fn new(stream: quinn::RecvStream, budget_bytes: usize) -> RecvHalf {
         RecvHalf { stream, budget: ReadBudget(Arc::new(AtomicIsize::new(budget_bytes as isize))) }
     }
 }
@@ -74,7 +74,7 @@ impl Drop for RecvHalf {
 }
 
 /// The sending half of a stream.
-pub(crate) struct SendHalf {
+pub struct SendHalf {
     stream: quinn::SendStream,
     /// The rest of the frame that is being written.
     frame: Option<WriteBuf<Bytes>>,
@@ -126,7 +126,7 @@ impl quic::SendStream<Bytes> for SendHalf {
 }
 
 /// A request stream.
-pub(crate) struct Bidirectional(pub(super) SendHalf, pub(super) RecvHalf);
+pub struct Bidirectional(pub SendHalf, pub RecvHalf);
 
 impl quic::RecvStream for Bidirectional {
     type Buf = Bytes;
@@ -175,7 +175,7 @@ impl quic::BidiStream<Bytes> for Bidirectional {
     }
 }
 
-pub(super) fn error_code(code: u64) -> VarInt {
+pub fn error_code(code: u64) -> VarInt {
     VarInt::from_u64(code).expect("HTTP/3 error codes fit in 62 bits")
 }
 
@@ -183,7 +183,7 @@ fn stream_id(id: quinn::StreamId) -> StreamId {
     u64::from(id).try_into().expect("stream ids fit in 62 bits")
 }
 
-pub(super) fn connection_error(error: ConnectionError) -> ConnectionErrorIncoming {
+pub fn connection_error(error: ConnectionError) -> ConnectionErrorIncoming {
     match error {
         ConnectionError::ApplicationClosed(close) => {
             ConnectionErrorIncoming::ApplicationClose { error_code: close.error_code.into() }
@@ -193,7 +193,7 @@ pub(super) fn connection_error(error: ConnectionError) -> ConnectionErrorIncomin
     }
 }
 
-pub(super) fn connection_lost(error: ConnectionError) -> StreamErrorIncoming {
+pub fn connection_lost(error: ConnectionError) -> StreamErrorIncoming {
     StreamErrorIncoming::ConnectionErrorIncoming { connection_error: connection_error(error) }
 }
 

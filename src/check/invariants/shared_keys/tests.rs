@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::check::history::Counter;
+use crate::history::Counter;
 
 const BLIND: SharedAction = put(Replaces::Nothing);
 const INCREMENT: SharedAction = SharedAction::Increment;

@@ -1,7 +1,7 @@
 //! Parses option values.
 
-use crate::protocol::wire::client::Level;
-use crate::units;
+use starling_core::units;
+use starling_core::wire::client::Level;
 
 /// Parses a consistency level: `one`, `majority`, `all`, or a number.
 pub(super) fn level(text: &str) -> Result<Level, String> {

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use starling_core::wire::client::{Health, Outcome};
+
 use super::super::expectation::{Condition, Expectation, MemberState};
 use super::super::target::{ReplicaContent, TargetKind};
 use super::{Parsed, Word, Words, ordered_words_until_or, verb_start, without_comment, words_until_or};
-use crate::protocol::wire::client::{Health, Outcome};
 
 /// The valid conditions, for error messages.
 const KNOWN: &str = "committed, unknown, not applied, unavailable, values, latest, siblings, deleted, \

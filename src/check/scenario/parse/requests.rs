@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use starling_core::causality::Condition;
+use starling_core::units::Kind;
+use starling_core::wire::client::Level;
+
 use super::super::script::{ClientOperation, ClientRequest, ContextSource};
 use super::arguments::{self, bytes};
 use super::{Parsed, Word, Words, span};
-use crate::protocol::causality::Condition;
-use crate::protocol::wire::client::Level;
-use crate::units::Kind;
 
 /// The default request deadline, the same as in the client library.
 pub(super) const DEADLINE: Duration = Duration::from_secs(5);

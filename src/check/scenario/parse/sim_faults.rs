@@ -1,8 +1,9 @@
 //! Parses the faults that only the simulator can inject.
 
+use starling_core::units::Kind;
+
 use super::super::script::{DiskState, SimFault};
 use super::{Parsed, Word, Words, span};
-use crate::units::Kind;
 
 pub(super) const VERBS: [&str; 5] = ["clock", "disk", "rot", "lose", "echo"];
 

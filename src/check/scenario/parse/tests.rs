@@ -1,3 +1,6 @@
+use starling_core::wire::client::Level;
+use starling_core::wire::client::{Health, Outcome};
+
 use super::super::expectation::{Condition, MemberState};
 use super::super::link_faults::LinkFaults;
 use super::super::script::ContextSource;
@@ -5,8 +8,6 @@ use super::super::script::{DiskState, SimFault};
 use super::super::target::{ReplicaContent, TargetKind};
 use super::requests::DEADLINE;
 use super::*;
-use crate::protocol::wire::client::Level;
-use crate::protocol::wire::client::{Health, Outcome};
 
 fn parse(text: &str) -> Scenario {
     Scenario::parse(text).unwrap_or_else(|error| panic!("{error}"))

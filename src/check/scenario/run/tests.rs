@@ -1,12 +1,13 @@
+use starling_core::id::NodeId;
+use starling_core::wire::client::{
+    Answer, Explanation, Outcome as Verdict, ReadAnswer, ReplicaView, Written,
+};
+
 use super::super::command::Command;
 use super::super::script::SimFault;
 use super::super::target::TargetKind;
 use super::*;
-use crate::check::invariants::Invariant;
-use crate::protocol::id::NodeId;
-use crate::protocol::wire::client::{
-    Answer, Explanation, Outcome as Verdict, ReadAnswer, ReplicaView, Written,
-};
+use crate::invariants::Invariant;
 
 /// A cluster that acknowledges every write and stores nothing.
 struct Forgetful(VecDeque<(usize, Reply)>);

@@ -7,15 +7,15 @@ use async_std::sync::Mutex;
 use async_std::task::spawn_blocking;
 use bytes::Bytes;
 use serde::Serialize;
+use starling_check::snapshot::Snapshot;
+use starling_lab::load::{Load, LoadReport};
+use starling_lab::monitor::Monitor;
 
 use super::super::events::WebCommands;
 use super::simulation::{self, Simulator};
 use super::tour;
-use crate::check::snapshot::Snapshot;
-use crate::cli::answer::to_line;
-use crate::cli::scenario::decoded;
-use crate::lab::load::{Load, LoadReport};
-use crate::lab::monitor::Monitor;
+use crate::answer::to_line;
+use crate::scenario::decoded;
 
 /// The parts of the lab that the page uses.
 pub(super) struct Api {

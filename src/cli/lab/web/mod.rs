@@ -25,10 +25,10 @@ use hyper::header::{self, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::{Method, Request, Response, StatusCode};
 use smol_hyper::rt::{FuturesIo, SmolTimer};
+use starling_lab::load::Load;
+use starling_lab::monitor::Monitor;
 
 use super::events::WebCommands;
-use crate::lab::load::Load;
-use crate::lab::monitor::Monitor;
 use access::Token;
 use api::Api;
 

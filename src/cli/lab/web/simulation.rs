@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde::Serialize;
+use starling_check::scenario::Scenario;
+use starling_sim::Recording;
+use starling_sim::replay::{Progress, Replay};
 
 use super::tour::Tour;
-use crate::check::scenario::Scenario;
-use crate::cli::answer::to_line;
-use crate::cli::sim::SimArgs;
-use crate::sim::Recording;
-use crate::sim::replay::{Progress, Replay};
+use crate::answer::to_line;
+use crate::sim::SimArgs;
 
 /// Scenarios run with the same seed as their golden traces.
 const SEED: u64 = 1;

@@ -1,9 +1,8 @@
 //! A scenario as a guided tour. Its comments are the explanations.
 
 use serde::Serialize;
-
-use crate::check::scenario::Scenario;
-use crate::check::scenario::script::{Step, StepAction};
+use starling_check::scenario::Scenario;
+use starling_check::scenario::script::{Step, StepAction};
 
 /// The names and texts of the files in `tests/scenarios`.
 const SCENARIOS: &[(&str, &str)] = &include!(concat!(env!("OUT_DIR"), "/scenarios.rs"));
@@ -120,7 +119,7 @@ mod tests {
             );
             for Pattern { file, .. } in &tour.patterns {
                 assert!(
-                    std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(file).is_file(),
+                    std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(file).is_file(),
                     "{name}: {file}"
                 );
             }
@@ -131,7 +130,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(crate::protocol::rng::seeded_cases(256))]
+        #![proptest_config(starling_core::rng::seeded_cases(256))]
 
         #[test]
         fn steps_keep_their_lines_among_any_comments(

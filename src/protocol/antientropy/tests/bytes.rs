@@ -1,7 +1,8 @@
 //! Tests of anti-entropy traffic: at most three times the bytes that differ, and one hash for an equal pair.
 
+use starling_core::wire::exchange::EXCHANGE_BYTES_MAX;
+
 use super::*;
-use crate::protocol::wire::exchange::EXCHANGE_BYTES_MAX;
 
 /// The bytes needed to locate a single record: the hashes on its path, in five round trips. Doubled, because
 /// every repair is followed by another session.

@@ -1,7 +1,8 @@
 //! Tests of anti-entropy with lost, delayed and duplicated messages, restarts, and corrupt slots and records.
 
+use starling_core::planted::{self, Planted};
+
 use super::*;
-use crate::protocol::planted::{self, Planted};
 
 #[test]
 fn restart_or_nudge_during_a_session_triggers_another_session() {

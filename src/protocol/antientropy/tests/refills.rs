@@ -1,8 +1,9 @@
 //! Tests of when the rebuild of a lost slot is complete.
 
+use starling_core::ring::member::RingMember;
+use starling_core::ring::version::{RingMembers, VersionedRing};
+
 use super::*;
-use crate::protocol::ring::member::RingMember;
-use crate::protocol::ring::version::{RingMembers, VersionedRing};
 
 impl World {
     /// Restarts a host without its disk, under an amnesia generation that the others know.

@@ -3,9 +3,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use starling_core::id::NodeId;
+
 use super::ids;
 use super::network::Network;
-use crate::protocol::id::NodeId;
 
 fn address(network: &Network, id: NodeId) -> SocketAddr {
     network.hosts[&id].config.addresses[0]

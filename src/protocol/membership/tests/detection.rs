@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use starling_core::id::NodeId;
+use starling_core::wire::client::Health;
+
 use super::ids;
 use super::network::Network;
-use crate::protocol::id::NodeId;
-use crate::protocol::output::Notice;
-use crate::protocol::wire::client::Health;
+use crate::output::Notice;
 
 #[test]
 fn all_members_detect_a_failure_and_the_recovery() {

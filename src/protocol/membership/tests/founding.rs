@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use starling_core::id::ClusterId;
+use starling_core::ring::replicas::Replicas;
+
 use super::ids;
 use super::network::Network;
-use crate::protocol::id::ClusterId;
-use crate::protocol::ring::replicas::Replicas;
 
 fn candidates(size: u16, count: u64, seed: u64) -> Network {
     let mut network = Network::new(seed);
@@ -78,7 +79,7 @@ fn crash_at_any_step_only_delays_bootstrap() {
 fn bootstrap_survives_message_loss_duplicates_and_many_crashes() {
     for seed in 0..60 {
         let size = 2 + seed % 4;
-        let mut rng = crate::protocol::rng::Rng::from_number(seed);
+        let mut rng = starling_core::rng::Rng::from_number(seed);
         let mut network = candidates(size as u16, size, seed);
         network.loss_per_mille = 200;
         network.duplicate_per_mille = 300;
@@ -102,7 +103,7 @@ fn bootstrap_survives_message_loss_duplicates_and_many_crashes() {
 #[test]
 fn rival_proposers_yield() {
     for seed in 0..60 {
-        let mut rng = crate::protocol::rng::Rng::from_number(1_000 + seed);
+        let mut rng = starling_core::rng::Rng::from_number(1_000 + seed);
         let mut network = candidates(3, 5, seed);
         for _ in 0..8 {
             let (a, b) = (Network::id(1 + rng.below(5)), Network::id(1 + rng.below(5)));
@@ -169,7 +170,7 @@ fn candidates_with_different_settings_warn_and_do_not_bootstrap() {
 fn candidates_with_the_same_name_warn_and_do_not_bootstrap() {
     let mut network = candidates(2, 1, 8);
     let mut config = Network::config(2, Some(2), &[1]);
-    config.name = crate::protocol::ring::entry::Name::new("n1").unwrap();
+    config.name = starling_core::ring::entry::Name::new("n1").unwrap();
     network.add(2, config);
     network.run_for(Duration::from_secs(10));
     assert!(clusters(&network).is_empty());
@@ -252,7 +253,7 @@ fn restart_with_different_settings_keeps_the_existing_cluster() {
     let cluster = network.at(id).cluster().cloned();
     let host = network.hosts.get_mut(&id).unwrap();
     host.config.found = Some(7);
-    host.config.zone = crate::protocol::ring::member::Zone::new("elsewhere").unwrap();
+    host.config.zone = starling_core::ring::member::Zone::new("elsewhere").unwrap();
     network.restart(id);
     network.run_until(5, |network| network.all_serve() && network.all_agree());
     assert_eq!(network.at(id).cluster().cloned(), cluster);

@@ -5,20 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::codec;
+use starling_core::config::NodeConfig;
+use starling_core::id::{Incarnation, NodeId};
+use starling_core::ring::entry::Name;
+use starling_core::rng::Rng;
+use starling_core::time::{Moment, Now, WallTime};
+use starling_core::wire::client::Health;
+use starling_core::wire::gossip::{GOSSIP_BYTES_MAX, Gossip};
+use starling_core::wire::peer::PeerMessage;
 
 use super::super::testing::{address_of, entry_at};
 use super::super::{Effect, Membership, OwnBootRecord, PersistToken, Recovered};
-use crate::protocol::codec;
-use crate::protocol::config::NodeConfig;
-use crate::protocol::id::{Incarnation, NodeId};
-use crate::protocol::output::{Destination, Notice};
-use crate::protocol::ring::entry::Name;
-use crate::protocol::rng::Rng;
-use crate::protocol::storage::op::MetaKey;
-use crate::protocol::time::{Moment, Now, WallTime};
-use crate::protocol::wire::client::Health;
-use crate::protocol::wire::gossip::{GOSSIP_BYTES_MAX, Gossip};
-use crate::protocol::wire::peer::PeerMessage;
+use crate::output::{Destination, Notice};
+use crate::storage::op::MetaKey;
 
 enum Event {
     Deliver { from: NodeId, to: NodeId, message: Gossip },
@@ -381,7 +381,7 @@ impl Network {
         });
         let Some(first) = views.next() else { return true };
         let is_right = |&(ref entry, health): &(_, Health)| {
-            let entry: &crate::protocol::ring::entry::Entry = entry;
+            let entry: &starling_core::ring::entry::Entry = entry;
             running.contains(&entry.id) == (health == Health::Alive)
         };
         first.len() >= running.len()

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use starling_core::id::NodeId;
+use starling_core::ring::entry::Stage;
+use starling_core::wire::client::Health;
+
 use super::ids;
 use super::network::Network;
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::entry::Stage;
-use crate::protocol::wire::client::Health;
 
 fn split(network: &mut Network, left: &[NodeId], right: &[NodeId]) {
     network.cut(left, right);
@@ -54,7 +55,7 @@ fn views_converge_after_a_one_way_partition() {
 fn views_converge_after_random_partitions() {
     for seed in 0..12 {
         let mut network = Network::founded(5, 100 + seed);
-        let mut rng = crate::protocol::rng::Rng::from_number(seed);
+        let mut rng = starling_core::rng::Rng::from_number(seed);
         for _ in 0..4 {
             let (a, b) = (ids([1 + rng.below(5)]), ids([1 + rng.below(5)]));
             network.cut(&a, &b);

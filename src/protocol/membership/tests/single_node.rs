@@ -7,21 +7,21 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::ClusterSecret;
+use starling_core::config::NodeConfig;
+use starling_core::id::{ClusterId, Incarnation, Lsn, NodeId};
+use starling_core::ring::entry::{Entry, Name, Stage};
+use starling_core::ring::replicas::Replicas;
+use starling_core::rng::Rng;
+use starling_core::time::{Moment, Now, WallTime};
+use starling_core::wire::boot::{BootClaim, BootRecord, LogProgress};
+use starling_core::wire::client::Health;
+use starling_core::wire::gossip::{Body, Cluster, Founders, Gossip, MemberUpdate};
 
 use super::super::testing::{address_of, entry, update};
 use super::super::{Effect, Membership, OwnBootRecord, PersistToken, Recovered};
-use crate::protocol::causality::ClusterSecret;
-use crate::protocol::config::NodeConfig;
-use crate::protocol::id::{ClusterId, Incarnation, NodeId};
-use crate::protocol::output::{Destination, Notice};
-use crate::protocol::ring::entry::{Entry, Name, Stage};
-use crate::protocol::ring::replicas::Replicas;
-use crate::protocol::rng::Rng;
-use crate::protocol::storage::op::{Lsn, MetaKey};
-use crate::protocol::time::{Moment, Now, WallTime};
-use crate::protocol::wire::boot::{BootClaim, BootRecord, LogProgress};
-use crate::protocol::wire::client::Health;
-use crate::protocol::wire::gossip::{Body, Cluster, Founders, Gossip, MemberUpdate};
+use crate::output::{Destination, Notice};
+use crate::storage::op::MetaKey;
 
 const OWN: NodeId = NodeId(1);
 const PEER: NodeId = NodeId(2);

@@ -3,9 +3,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use starling_core::ring::entry::Name;
+use starling_core::ring::member::Zone;
+
 use super::network::Network;
-use crate::protocol::ring::entry::Name;
-use crate::protocol::ring::member::Zone;
 
 #[test]
 fn idle_traffic_per_node_does_not_grow_with_the_cluster() {

@@ -1,16 +1,17 @@
 //! Tests of the stale-directory check, from the side of both the starting node and the member that it asks.
 
+use starling_core::causality::ClusterSecret;
+use starling_core::id::{Incarnation, Place};
+use starling_core::ring::entry::{Entry, Phase};
+use starling_core::ring::member::{Weight, Zone};
+use starling_core::ring::replicas::Replicas;
+use starling_core::ring::version::RingMembers;
+use starling_core::ring::view::SlotDigest;
+use starling_core::wire::boot::{BootRecord, LogProgress};
+use starling_core::wire::ring::RingMessage;
+
 use super::*;
-use crate::protocol::causality::ClusterSecret;
-use crate::protocol::id::{Incarnation, Place};
-use crate::protocol::membership::{Cluster, Founders, OwnBootRecord, Recovered};
-use crate::protocol::ring::entry::{Entry, Phase};
-use crate::protocol::ring::member::{Weight, Zone};
-use crate::protocol::ring::replicas::Replicas;
-use crate::protocol::ring::version::RingMembers;
-use crate::protocol::ring::view::SlotDigest;
-use crate::protocol::wire::boot::{BootRecord, LogProgress};
-use crate::protocol::wire::ring::RingMessage;
+use crate::membership::{Cluster, Founders, OwnBootRecord, Recovered};
 
 const OWN: NodeId = NodeId(1);
 const THIRD: NodeId = NodeId(43);
@@ -142,7 +143,7 @@ impl Harness {
 
 /// How long the check waits for all members.
 fn silence_max() -> Duration {
-    crate::protocol::config::MembershipConfig::default().silence_max
+    starling_core::config::MembershipConfig::default().silence_max
 }
 
 #[test]

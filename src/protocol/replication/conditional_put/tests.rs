@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use crate::protocol::causality::{Condition, Record};
-use crate::protocol::consensus::Ballot;
-use crate::protocol::id::{Actor, NodeId, ReapEpoch};
-use crate::protocol::output::{Destination, Output};
-use crate::protocol::replication::harness::{
+use starling_core::causality::{Condition, Record};
+use starling_core::consensus::Ballot;
+use starling_core::id::{Actor, NodeId, ReapEpoch};
+use starling_core::wire::client::{Answer, Code, Level, Outcome, Request, Write};
+use starling_core::wire::peer::PeerMessage;
+
+use crate::output::{Destination, Output};
+use crate::replication::harness::{
     B, C, Harness, fetched, get, key, operation, outcome, put, written, written_answer,
 };
-use crate::protocol::wire::client::{Answer, Code, Level, Outcome, Request, Write};
-use crate::protocol::wire::peer::PeerMessage;
 
 fn put_if(condition: Condition, attempt: u32) -> Request {
     Request::Write(Write { condition: Some(Box::new(condition)), attempt, ..put("new") })

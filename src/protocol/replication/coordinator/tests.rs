@@ -1,15 +1,16 @@
 use std::time::Duration;
 
-use crate::protocol::codec;
-use crate::protocol::id::RequestId;
-use crate::protocol::output::Output;
-use crate::protocol::replication::harness::*;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::time::Moment;
-use crate::protocol::wire::client::{Answer, Code, Outcome, ReapCause, ReapWait, Request, Write};
-use crate::protocol::wire::frame::RESPONSE_BYTES_MAX;
-use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
-use crate::protocol::wire::reap::Reap;
+use starling_core::codec;
+use starling_core::id::RequestId;
+use starling_core::ring::slot::Slot;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Code, Outcome, ReapCause, ReapWait, Request, Write};
+use starling_core::wire::frame::RESPONSE_BYTES_MAX;
+use starling_core::wire::peer::{PeerMessage, PeerRefusal};
+use starling_core::wire::reap::Reap;
+
+use crate::output::Output;
+use crate::replication::harness::*;
 
 fn explain() -> Request {
     Request::Explain { key: key() }
@@ -109,7 +110,7 @@ fn explain_shows_the_record_of_each_replica_and_changes_nothing() {
     harness.run_disk();
     harness.fetched_from(B, Some(&new));
     let out = harness.refused_by(C, PeerRefusal::Lost);
-    let [crate::protocol::output::Output::Respond { answer: Answer::Explained(told), .. }] = &out[..] else {
+    let [crate::output::Output::Respond { answer: Answer::Explained(told), .. }] = &out[..] else {
         panic!("{out:?}")
     };
     let owners = harness.view.ring().owners_of_key(&key());
@@ -218,7 +219,7 @@ fn explain_responds_before_the_clients_deadline_when_replicas_are_silent() {
     harness.run_disk();
     assert_eq!(harness.wait_for(Duration::from_millis(699)), []);
     let out = harness.wait_for(Duration::from_millis(1));
-    let [crate::protocol::output::Output::Respond { answer: Answer::Explained(told), .. }] = &out[..] else {
+    let [crate::output::Output::Respond { answer: Answer::Explained(told), .. }] = &out[..] else {
         panic!("{out:?}")
     };
     for replica in &told.replicas {
@@ -232,7 +233,7 @@ fn explain_responds_before_the_clients_deadline_when_replicas_are_silent() {
 fn forwarded_request_without_a_key_is_refused() {
     let mut harness = Harness::new();
     let out = harness.receive_forwarded(STRANGER, 1, Request::Topology);
-    let [crate::protocol::output::Output::Send { message, .. }] = &out[..] else { panic!("{out:?}") };
+    let [crate::output::Output::Send { message, .. }] = &out[..] else { panic!("{out:?}") };
     assert!(matches!(
         message,
         PeerMessage::Forwarded { answer: Answer::Refused(problem), .. } if problem.code == Code::BadRequest

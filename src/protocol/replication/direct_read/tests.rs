@@ -1,14 +1,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::RecordHash;
+use starling_core::consensus::Ballot;
+use starling_core::id::{NodeId, ReapEpoch};
+use starling_core::ring::view::SlotDigest;
+use starling_core::wire::client::{Request, Write};
+use starling_core::wire::direct_read::agreed;
 
 use super::*;
-use crate::protocol::causality::RecordHash;
-use crate::protocol::consensus::Ballot;
-use crate::protocol::id::{NodeId, ReapEpoch};
-use crate::protocol::replication::harness::*;
-use crate::protocol::ring::view::SlotDigest;
-use crate::protocol::wire::client::{Request, Write};
+use crate::replication::harness::*;
 
 fn ask(harness: &mut Harness, key: Bytes, wants_values: bool) -> Vec<Output> {
     let mut out =

@@ -1,11 +1,12 @@
 use std::time::Duration;
 
+use starling_core::id::NodeId;
+use starling_core::ring::slot::Slot;
+use starling_core::wire::client::{Answer, Code, Outcome, Problem, Request, Write, Written};
+use starling_core::wire::peer::PeerRefusal;
+
 use super::refusal;
-use crate::protocol::id::NodeId;
-use crate::protocol::replication::harness::*;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::wire::client::{Answer, Code, Outcome, Problem, Request, Write, Written};
-use crate::protocol::wire::peer::PeerRefusal;
+use crate::replication::harness::*;
 
 const D: NodeId = NodeId(4);
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
@@ -72,10 +73,9 @@ fn forwarded_write_is_executed_once_and_never_forwarded_again() {
 
     let (mut harness, _) = non_owner();
     let out = harness.receive_forwarded(STRANGER, 7, write());
-    let [crate::protocol::output::Output::Send { to, message }] = &out[..] else { panic!("{out:?}") };
-    assert_eq!(*to, crate::protocol::output::Destination::Node { id: STRANGER, address: None });
-    let crate::protocol::wire::peer::PeerMessage::Forwarded { answer: Answer::Written(written), .. } =
-        message
+    let [crate::output::Output::Send { to, message }] = &out[..] else { panic!("{out:?}") };
+    assert_eq!(*to, crate::output::Destination::Node { id: STRANGER, address: None });
+    let starling_core::wire::peer::PeerMessage::Forwarded { answer: Answer::Written(written), .. } = message
     else {
         panic!("{message:?}")
     };
@@ -86,8 +86,8 @@ fn forwarded_write_is_executed_once_and_never_forwarded_again() {
 #[test]
 fn operation_start_time_is_checked_only_by_the_node_that_the_client_contacted() {
     let starting_in_an_hour = |attempt| {
-        let started = crate::protocol::time::WallTime(WALL.0 + 3_600_000);
-        let operation = crate::protocol::causality::OperationId { started, nonce: 1 };
+        let started = starling_core::time::WallTime(WALL.0 + 3_600_000);
+        let operation = starling_core::causality::OperationId { started, nonce: 1 };
         Request::Write(Write { operation, attempt, ..put("v1") })
     };
     // The node that forwards the write may have another estimate of node time.
@@ -241,7 +241,7 @@ fn replica_with_a_skewed_clock_forwards_writes_but_not_reads() {
     harness.receive_forwarded(B, 5, write());
     assert_eq!(harness.disk_requests.len(), 2, "a forwarded write is not forwarded again");
     harness.peers.unreachable = vec![B, C];
-    harness.send_request(Request::Write(Write { w: crate::protocol::wire::client::Level::One, ..put("v") }));
+    harness.send_request(Request::Write(Write { w: starling_core::wire::client::Level::One, ..put("v") }));
     assert_eq!(harness.disk_requests.len(), 3, "no other replica is reachable");
 }
 
@@ -281,7 +281,7 @@ fn forwarded_increment_is_not_applied_locally_after_this_node_becomes_a_replica(
     let (mut harness, _) = non_owner();
     // Late enough that this node cannot have received the increment before its last restart.
     harness.wait_for(Duration::from_secs(71));
-    let operation = crate::protocol::causality::OperationId { started: harness.now.wall, nonce: 1 };
+    let operation = starling_core::causality::OperationId { started: harness.now.wall, nonce: 1 };
     let addition =
         |attempt| Request::Write(Write { value: None, adds: Some(5), attempt, operation, ..put("") });
     harness.send_request(addition(1));

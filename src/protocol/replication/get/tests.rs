@@ -1,14 +1,15 @@
 use std::time::Duration;
 
-use crate::protocol::causality::{Record, Refusal};
-use crate::protocol::id::{NodeId, ReapEpoch};
-use crate::protocol::output::Output;
-use crate::protocol::replication::harness::*;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::slots::reap::ReapState;
-use crate::protocol::time::Timestamp;
-use crate::protocol::wire::client::{Answer, Code, Level, Read, ReadAnswer, Request};
-use crate::protocol::wire::peer::PeerRefusal;
+use starling_core::causality::{Record, Refusal};
+use starling_core::id::{NodeId, ReapEpoch};
+use starling_core::ring::slot::Slot;
+use starling_core::time::Timestamp;
+use starling_core::wire::client::{Answer, Code, Level, Read, ReadAnswer, Request};
+use starling_core::wire::peer::PeerRefusal;
+use starling_core::wire::reap::ReapState;
+
+use crate::output::Output;
+use crate::replication::harness::*;
 
 fn shown(harness: &Harness, record: &Record, replies: &[NodeId]) -> Answer {
     Answer::Read(ReadAnswer {
@@ -368,7 +369,7 @@ fn get_restarts_when_the_digest_changes_and_fails_when_the_coordinator_loses_the
 fn read_repair_beyond_the_budget_is_left_to_anti_entropy() {
     let older = written(5, Some("v1"));
     let newer = overwritten(&older, 6, None);
-    let slot = crate::protocol::ring::slot::Slot::of_key(&key());
+    let slot = starling_core::ring::slot::Slot::of_key(&key());
     for (mine, theirs) in [(&newer, &older), (&older, &newer)] {
         let mut harness = Harness::new();
         harness.records.insert(key(), mine.clone());

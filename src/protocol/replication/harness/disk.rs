@@ -1,20 +1,20 @@
 //! The harness's disk. It executes requests when the test tells it to, and routes replies as a node would.
 
 use bytes::Bytes;
+use starling_core::causality::{Applied, Record, RecordHash, Refusal};
+use starling_core::id::Lsn;
+use starling_core::ring::slot::Slot;
+use starling_core::wire::keys::KeyPage;
+use starling_core::wire::peer::PeerRefusal;
 
 use super::super::coordinator::Event;
 use super::super::{direct_read, insert, key_pages, replica};
 use super::{Harness, OWN};
-use crate::protocol::causality::{Applied, Record, RecordHash, Refusal};
-use crate::protocol::disk_tracker::{DiskPurpose, Reply, SyncWaiter};
-use crate::protocol::hints::{replay, scan, store};
-use crate::protocol::output::Output;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::storage::op::{
-    DiskReply, DiskRequest, HashedRecord, KeyPage, Lsn, Page, Stored, Ticket,
-};
-use crate::protocol::storage::sums::SlotSum;
-use crate::protocol::wire::peer::PeerRefusal;
+use crate::disk_tracker::{DiskPurpose, Reply, SyncWaiter};
+use crate::hints::{replay, scan, store};
+use crate::output::Output;
+use crate::storage::op::{DiskReply, DiskRequest, HashedRecord, Page, Stored, Ticket};
+use crate::storage::sums::SlotSum;
 
 impl Harness {
     /// Executes all queued disk requests without syncing the log.

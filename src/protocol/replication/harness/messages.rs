@@ -3,23 +3,21 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use super::{ACTOR, Harness, OTHER, WALL, key};
-use crate::protocol::causality::{
+use starling_core::causality::{
     Applied, Change, ContextToken, Dot, OperationId, OperationMark, Put, Record, RecordAge,
 };
-use crate::protocol::config::Limits;
-use crate::protocol::id::{Actor, NodeId, ReapEpoch, RequestId, SessionId};
-use crate::protocol::output::{Destination, Output};
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::view::SlotDigest;
-use crate::protocol::time::{Timestamp, WallTime};
-use crate::protocol::wire::boot::LogProgress;
-use crate::protocol::wire::client::{
-    Answer, Code, Level, Outcome, Read, ReadAnswer, Request, Write, Written,
-};
-use crate::protocol::wire::digest_read::Equal;
-use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
+use starling_core::config::Limits;
+use starling_core::id::{Actor, NodeId, ReapEpoch, RequestId, SessionId};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::view::SlotDigest;
+use starling_core::time::{Timestamp, WallTime};
+use starling_core::wire::boot::LogProgress;
+use starling_core::wire::client::{Answer, Code, Level, Outcome, Read, ReadAnswer, Request, Write, Written};
+use starling_core::wire::digest_read::Equal;
+use starling_core::wire::peer::{PeerMessage, PeerRefusal};
+
+use super::{ACTOR, Harness, OTHER, WALL, key};
+use crate::output::{Destination, Output};
 
 impl Harness {
     /// The digest of the key's slot.

@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use starling_core::causality::{Applied, RecordHash};
+use starling_core::id::{Actor, Lsn, NodeId, RequestId};
+use starling_core::ring::view::SlotDigest;
+use starling_core::time::Timestamp;
+use starling_core::wire::insert::{InsertMessage, InsertReply, InsertedRecord};
+use starling_core::wire::peer::PeerMessage;
 
 use super::super::env::ReplicationEnv;
 use super::super::replica::{admit_record, check_request};
-use crate::protocol::causality::{Applied, RecordHash};
-use crate::protocol::disk_tracker::{DiskPurpose, SyncWaiter};
-use crate::protocol::id::{Actor, NodeId, RequestId};
-use crate::protocol::local_node::RecordAtEpoch;
-use crate::protocol::ring::view::SlotDigest;
-use crate::protocol::storage::op::{DiskRequest, Lsn};
-use crate::protocol::time::Timestamp;
-use crate::protocol::wire::insert::{InsertMessage, InsertReply, InsertedRecord};
-use crate::protocol::wire::peer::PeerMessage;
+use crate::disk_tracker::{DiskPurpose, SyncWaiter};
+use crate::local_node::RecordAtEpoch;
+use crate::storage::op::DiskRequest;
 
 /// Acknowledgements that are waiting for the local disk to merge all the records in their batch.
 #[derive(Debug, Default)]

@@ -1,16 +1,16 @@
 use bytes::Bytes;
+use starling_core::causality::Refusal;
+use starling_core::id::SessionId;
+use starling_core::ring::view::SlotDigest;
+use starling_core::time::Timestamp;
+use starling_core::wire::client::Request;
+use starling_core::wire::peer::PeerRefusal;
 
 use super::super::harness::{
     B, C, Harness, OTHER, OWN, STRANGER, TIMEOUT, key, operation, put, written, written_answer,
 };
 use super::*;
-use crate::protocol::causality::Refusal;
-use crate::protocol::id::SessionId;
-use crate::protocol::output::{Destination, Output};
-use crate::protocol::ring::view::SlotDigest;
-use crate::protocol::time::Timestamp;
-use crate::protocol::wire::client::Request;
-use crate::protocol::wire::peer::PeerRefusal;
+use crate::output::{Destination, Output};
 
 fn start(harness: &mut Harness, keys: &[&'static str], w: Level) -> Vec<Output> {
     let entries = keys.iter().map(|key| (Bytes::from(*key), Bytes::from("v"))).collect();

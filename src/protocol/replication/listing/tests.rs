@@ -1,14 +1,16 @@
 use std::time::Duration;
 
+use starling_core::id::SessionId;
+use starling_core::ring::view::SlotDigest;
+use starling_core::wire::client::Request;
+use starling_core::wire::keys::KeyRange;
+use starling_core::wire::peer::PeerRefusal;
+
 use super::super::harness::{B, C, Harness, OWN};
 use super::*;
-use crate::protocol::disk_tracker::DiskPurpose;
-use crate::protocol::id::SessionId;
-use crate::protocol::output::{Destination, Output};
-use crate::protocol::ring::view::SlotDigest;
-use crate::protocol::storage::op::{KeyRange, Ticket};
-use crate::protocol::wire::client::Request;
-use crate::protocol::wire::peer::PeerRefusal;
+use crate::disk_tracker::DiskPurpose;
+use crate::output::{Destination, Output};
+use crate::storage::op::Ticket;
 
 fn page(keys: &[(&'static str, KeyState)], through: Option<&'static str>) -> KeyPage {
     let keys = keys.iter().map(|(key, state)| (Bytes::from_static(key.as_bytes()), *state)).collect();

@@ -1,17 +1,18 @@
 //! The parts of a write that are specific to counter increments ("additions").
 
+use starling_core::causality::{Applied, Dot, Record, Refusal, VersionVector};
+use starling_core::id::{NodeId, ReapEpoch, RequestId};
+use starling_core::ring::view::SlotDigest;
+use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Write};
+
 use super::{Put, State, issue, uncommitted};
-use crate::protocol::causality::{Applied, Dot, Record, Refusal, VersionVector};
-use crate::protocol::disk_tracker::{DiskPurpose, Reply};
-use crate::protocol::id::{NodeId, ReapEpoch, RequestId};
-use crate::protocol::local_node::RecordAtEpoch;
-use crate::protocol::replication::additions::{Execution, Memory};
-use crate::protocol::replication::coordinator::Progress;
-use crate::protocol::replication::env::{Origin, ReplicationEnv};
-use crate::protocol::replication::get::bring_up_to_date;
-use crate::protocol::replication::quorum::{Quorum, QuorumStatus};
-use crate::protocol::ring::view::SlotDigest;
-use crate::protocol::wire::client::{Answer, Code, Level, Outcome, Problem, Write};
+use crate::disk_tracker::{DiskPurpose, Reply};
+use crate::local_node::RecordAtEpoch;
+use crate::replication::additions::{Execution, Memory};
+use crate::replication::coordinator::Progress;
+use crate::replication::env::{Origin, ReplicationEnv};
+use crate::replication::get::bring_up_to_date;
+use crate::replication::quorum::{Quorum, QuorumStatus};
 
 /// Tracks an increment that went to a partial sum which another replica has deleted. The client may retry
 /// only once that deletion is durable on a majority. Until then, a read could count both attempts.
@@ -68,7 +69,7 @@ fn includes(record: &Record, increment: Dot) -> bool {
 }
 
 /// The *unknown* outcome for a retry that cannot be proven safe from counting twice.
-pub(in crate::protocol::replication) fn forgotten() -> (Outcome, Problem) {
+pub(in crate::replication) fn forgotten() -> (Outcome, Problem) {
     let message = "the node cannot tell whether an earlier attempt was applied: it forwarded that attempt \
                    to a replica that is not replying, it has restarted since, or the key's replicas have \
                    changed";

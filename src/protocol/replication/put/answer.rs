@@ -3,14 +3,15 @@
 //! The `problem` field says *why* a write was not committed, but never whether it was applied. Only the
 //! outcome says that, and other attempts of the same write may have a different outcome.
 
+use starling_core::causality::{Dot, Record, Refusal};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::wire::client::{Answer, Code, Outcome, Problem, Written};
+
 use super::{Put, State};
-use crate::protocol::causality::{Dot, Record, Refusal};
-use crate::protocol::local_node::LocalNode;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::replication::coordinator::Progress;
-use crate::protocol::replication::env::ReplicationEnv;
-use crate::protocol::wire::client::{Answer, Code, Outcome, Problem, Written};
+use crate::local_node::LocalNode;
+use crate::replication::coordinator::Progress;
+use crate::replication::env::ReplicationEnv;
 
 impl Put {
     /// Responds to the client. The operation may continue afterwards to deliver hints.
@@ -35,7 +36,7 @@ impl Put {
             // that this client has not read, and the client's next write would erase them. An increment never
             // gets it, because the client has not seen the sum.
             let is_only_value = others == Some(0) && self.write.adds.is_none();
-            #[cfg(test)]
+            #[cfg(feature = "planted-bugs")]
             let is_only_value = is_only_value || planted::is(Planted::ContextOfSiblings);
             written.context = if is_only_value {
                 Some(env.keyring.seal(record.context(), &self.write.key))
@@ -50,7 +51,7 @@ impl Put {
 }
 
 /// The response to a write that was not committed.
-pub(in crate::protocol::replication) fn uncommitted(outcome: Outcome, problem: Problem) -> Written {
+pub(in crate::replication) fn uncommitted(outcome: Outcome, problem: Problem) -> Written {
     without_copies(outcome, Some(problem))
 }
 

@@ -2,19 +2,20 @@
 
 use std::cell::Cell;
 
-use crate::protocol::causality::{Condition, ContextError, Guard, OPERATION_LIFETIME, VersionVector};
-use crate::protocol::hints::fallback::FallbackNodes;
-use crate::protocol::local_node::LocalNode;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::replication::env::ReplicationEnv;
-use crate::protocol::replication::get::check_key;
-use crate::protocol::replication::quorum::Quorum;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::wire::client::{Code, Outcome, Problem, Write};
+use starling_core::causality::{Condition, ContextError, Guard, OPERATION_LIFETIME, VersionVector};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::wire::client::{Code, Outcome, Problem, Write};
+
+use crate::hints::fallback::FallbackNodes;
+use crate::local_node::LocalNode;
+use crate::replication::env::ReplicationEnv;
+use crate::replication::get::check_key;
+use crate::replication::quorum::Quorum;
 
 /// Refuses a write that is invalid or cannot reach its quorum. Returns the verified context.
-pub(in crate::protocol::replication) fn check(
+pub(in crate::replication) fn check(
     write: &Write,
     env: &ReplicationEnv<'_>,
 ) -> Result<VersionVector, (Outcome, Problem)> {
@@ -48,10 +49,7 @@ pub(in crate::protocol::replication) fn check(
 }
 
 /// Refuses a key or value that exceeds the size limits.
-pub(in crate::protocol::replication) fn check_size(
-    write: &Write,
-    env: &ReplicationEnv<'_>,
-) -> Result<(), Problem> {
+pub(in crate::replication) fn check_size(write: &Write, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
     check_key(&write.key, env.limits.key_bytes_max)?;
     if let Some(value) = write.value.as_ref().filter(|value| value.len() > env.limits.value_bytes_max) {
         let message = format!(
@@ -66,7 +64,7 @@ pub(in crate::protocol::replication) fn check_size(
 
 /// Whether a hint counts as an acknowledgement from the replica that it is held for.
 pub(super) fn counts_hints(write: &Write) -> bool {
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     if planted::is(Planted::HintForStrict) {
         return true;
     }
@@ -93,7 +91,7 @@ pub(super) fn check_operation_is_remembered(
     write: &Write,
     env: &ReplicationEnv<'_>,
 ) -> Result<(), (Outcome, Problem)> {
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     if planted::is(Planted::AttemptsAfterTheReap) {
         return Ok(());
     }

@@ -3,16 +3,17 @@ mod retries;
 
 use std::time::Duration;
 
-use crate::protocol::causality::{ContextToken, Dot, Refusal};
-use crate::protocol::id::{NodeId, ReapEpoch};
-use crate::protocol::output::{Destination, Output};
-use crate::protocol::replication::dot_issuer::DotIssuer;
-use crate::protocol::replication::harness::*;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::slots::reap::ReapState;
-use crate::protocol::time::{Timestamp, WallTime};
-use crate::protocol::wire::client::{Answer, Code, Level, Outcome, Request, Write, Written};
-use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
+use starling_core::causality::{ContextToken, Dot, Refusal};
+use starling_core::id::{NodeId, ReapEpoch};
+use starling_core::ring::slot::Slot;
+use starling_core::time::{Timestamp, WallTime};
+use starling_core::wire::client::{Answer, Code, Level, Outcome, Request, Write, Written};
+use starling_core::wire::peer::{PeerMessage, PeerRefusal};
+use starling_core::wire::reap::ReapState;
+
+use crate::output::{Destination, Output};
+use crate::replication::dot_issuer::DotIssuer;
+use crate::replication::harness::*;
 
 fn committed(harness: &Harness, dot: Dot, acks: &[NodeId]) -> Written {
     Written {
@@ -245,7 +246,7 @@ fn invalid_write_is_refused_before_anything_is_logged() {
         (Write { key: large.slice(..4_097), ..put("v") }, Code::BadKey),
         (
             Write {
-                operation: crate::protocol::causality::OperationId { started: future, nonce: 1 },
+                operation: starling_core::causality::OperationId { started: future, nonce: 1 },
                 ..put("v")
             },
             Code::BadRequest,

@@ -1,15 +1,16 @@
-use crate::protocol::causality::Refusal;
-use crate::protocol::id::{ReapEpoch, RequestId};
-use crate::protocol::output::Output;
-use crate::protocol::replication::harness::*;
-use crate::protocol::ring::view::SlotDigest;
-use crate::protocol::time::{Timestamp, WallTime};
-use crate::protocol::wire::client::Request;
-use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
+use starling_core::causality::Refusal;
+use starling_core::id::{ReapEpoch, RequestId};
+use starling_core::ring::view::SlotDigest;
+use starling_core::time::{Timestamp, WallTime};
+use starling_core::wire::client::Request;
+use starling_core::wire::peer::{PeerMessage, PeerRefusal};
+
+use crate::output::Output;
+use crate::replication::harness::*;
 
 const REQUEST: RequestId = RequestId(77);
 
-fn replicate(harness: &Harness, record: &crate::protocol::causality::Record) -> PeerMessage {
+fn replicate(harness: &Harness, record: &starling_core::causality::Record) -> PeerMessage {
     PeerMessage::Replicate {
         request: REQUEST,
         digest: harness.digest(),
@@ -89,7 +90,7 @@ fn fetch_returns_the_record_as_read_after_it_is_durable() {
     let stood = harness.stored();
     harness.receive(B, fetch(&harness));
     assert_eq!(harness.run_disk(), []);
-    harness.send_request(Request::Write(crate::protocol::wire::client::Write {
+    harness.send_request(Request::Write(starling_core::wire::client::Write {
         operation: operation(2),
         ..put("v2")
     }));

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::id::RequestId;
+use starling_core::ring::slot::Slot;
+use starling_core::ring::slot_set::SlotSet;
+use starling_core::wire::client::{Request, Write};
 
 use super::*;
-use crate::protocol::hints::holders::HintHolders;
-use crate::protocol::id::RequestId;
-use crate::protocol::replication::harness::*;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::slot_set::SlotSet;
-use crate::protocol::storage::op::MetaKey;
-use crate::protocol::wire::client::{Request, Write};
+use crate::hints::holders::HintHolders;
+use crate::replication::harness::*;
+use crate::storage::op::MetaKey;
 
 #[test]
 fn holder_without_hints_is_removed_unless_it_was_sent_one_since_the_query() {

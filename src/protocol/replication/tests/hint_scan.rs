@@ -1,14 +1,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::id::{NodeId, ReapEpoch, RequestId};
+use starling_core::ring::slot::Slot;
+use starling_core::time::Timestamp;
+use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
-use crate::protocol::hints::store::HintStore;
-use crate::protocol::id::{NodeId, ReapEpoch, RequestId};
-use crate::protocol::output::{Destination, Output};
-use crate::protocol::replication::harness::*;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::time::Timestamp;
-use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
+use crate::hints::store::HintStore;
+use crate::output::{Destination, Output};
+use crate::replication::harness::*;
 
 /// A restarted node with a record for a key that it does not replicate.
 fn restarted() -> Harness {

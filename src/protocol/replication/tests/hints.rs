@@ -1,18 +1,19 @@
 use std::time::Duration;
 
+use starling_core::causality::Record;
+use starling_core::config::HintConfig;
+use starling_core::id::{NodeId, ReapEpoch, RequestId};
+use starling_core::ring::slot::Slot;
+use starling_core::time::Timestamp;
+use starling_core::wire::boot::LogProgress;
+use starling_core::wire::client::{Level, Outcome, Request, Write};
+use starling_core::wire::peer::{PeerMessage, PeerRefusal};
+
 use super::*;
-use crate::protocol::causality::Record;
-use crate::protocol::config::HintConfig;
-use crate::protocol::hints::store::is_replay;
-use crate::protocol::id::{NodeId, ReapEpoch, RequestId};
-use crate::protocol::output::{Destination, Output};
-use crate::protocol::replication::harness::*;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::storage::op::{DiskRequest, MetaKey};
-use crate::protocol::time::Timestamp;
-use crate::protocol::wire::boot::LogProgress;
-use crate::protocol::wire::client::{Level, Outcome, Request, Write};
-use crate::protocol::wire::peer::{PeerMessage, PeerRefusal};
+use crate::hints::store::is_replay;
+use crate::output::{Destination, Output};
+use crate::replication::harness::*;
+use crate::storage::op::{DiskRequest, MetaKey};
 
 const REPLAY_EVERY: Duration = Duration::from_millis(100);
 

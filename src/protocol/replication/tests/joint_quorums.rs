@@ -1,7 +1,8 @@
 //! Requests in the joint stage of a ring change.
 
+use starling_core::wire::client::{Answer, Level, Outcome, Read};
+
 use super::*;
-use crate::protocol::wire::client::{Answer, Level, Outcome, Read};
 
 /// The key's replicas are [`OWN`], [`B`] and [`C`], and a ring change is replacing B or C. Returns the
 /// replicas that are leaving, staying and joining.

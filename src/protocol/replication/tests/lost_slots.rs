@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use crate::protocol::id::{NodeId, RequestId};
-use crate::protocol::output::{Destination, Output};
-use crate::protocol::replication::harness::*;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::view::SlotDigest;
-use crate::protocol::time::Timestamp;
-use crate::protocol::wire::boot::LogProgress;
-use crate::protocol::wire::peer::PeerMessage;
-use crate::protocol::wire::ring::OfferAnswer::{self, Held, Lacking, Unknown};
-use crate::protocol::wire::ring::{OfferedRecord, RingMessage};
+use starling_core::id::{NodeId, RequestId};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::view::SlotDigest;
+use starling_core::time::Timestamp;
+use starling_core::wire::boot::LogProgress;
+use starling_core::wire::peer::PeerMessage;
+use starling_core::wire::ring::OfferAnswer::{self, Held, Lacking, Unknown};
+use starling_core::wire::ring::{OfferedRecord, RingMessage};
+
+use crate::output::{Destination, Output};
+use crate::replication::harness::*;
 
 const OWNERS: [NodeId; 3] = [B, C, STRANGER];
 

@@ -5,16 +5,15 @@
 
 use std::collections::BTreeMap;
 
-use crate::protocol::causality::OPERATION_LIFETIME;
-use crate::protocol::id::{Incarnation, NodeId};
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::owner_sets::RingQuorum;
-use crate::protocol::ring::view::RingView;
-use crate::protocol::storage::history::HistoryPage;
-use crate::protocol::storage::op::Lsn;
-use crate::protocol::time::WallTime;
-use crate::protocol::wire::changes::{LogCursor, WatchCursor};
+use starling_core::causality::OPERATION_LIFETIME;
+use starling_core::id::{Incarnation, Lsn, NodeId};
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::owner_sets::RingQuorum;
+use starling_core::ring::view::RingView;
+use starling_core::time::WallTime;
+use starling_core::wire::changes::{LogCursor, WatchCursor};
+use starling_core::wire::history::HistoryPage;
 
 /// The page returned by each member that has replied, with the id of its data directory.
 pub(super) type Pages = BTreeMap<NodeId, (Incarnation, HistoryPage)>;
@@ -49,7 +48,7 @@ pub(super) fn advance(
         let log = of_member(old, member);
         let Some((directory, page)) = pages.get(&member) else { return log };
         let has_gap = page.has_gap;
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let has_gap = has_gap && !planted::is(Planted::WatchIgnoresGaps);
         let gap_at = if has_gap { Some(now) } else { log.gap_at };
         LogCursor { directory: Some(*directory), position: Some(page.through), gap_at }

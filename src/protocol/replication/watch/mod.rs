@@ -3,36 +3,28 @@
 //! Without a leader, there is no single log to follow. A watch's cursor instead holds a position in every
 //! member's log. The client polls any node, which reads the logs from those positions, filters out repairs
 //! and other old states, and returns the remaining changes with a new cursor. If the logs cannot settle a
-//! key's state, the key is *undecided*, and the client reads it from a majority.
+//! key's state, the key is *undecided*, and the client reads it from a majority. This module is the coordinator's
+//! side; the client's side is [`starling_core::watch`].
 //!
 //! | file | purpose |
 //! | --- | --- |
-//! | `poll` | coordinator: the two rounds of requests in a poll |
-//! | `cursor` | coordinator: log positions, and detecting lost changes |
-//! | `versions` | coordinator: which states of a key to report |
-//! | `state` | client: what to request next, and when a checkpoint is safe |
-//! | `filter` | client: causal ordering and deduplication |
-//! | `expiries` | client: expiry timers |
+//! | `poll` | the two rounds of requests in a poll |
+//! | `cursor` | log positions, and detecting lost changes |
+//! | `versions` | which states of a key to report |
 
 mod cursor;
-mod expiries;
-mod filter;
 mod poll;
-mod state;
-#[cfg(test)]
-mod state_tests;
 #[cfg(test)]
 mod tests;
 mod versions;
 
-pub(super) use poll::Poll;
-pub use state::WatchState;
+use starling_core::id::{Incarnation, Lsn, NodeId, RequestId};
+use starling_core::wire::history::HistoryQuery;
 
 use super::env::ReplicationEnv;
-use crate::protocol::disk_tracker::DiskPurpose;
-use crate::protocol::id::{Incarnation, NodeId, RequestId};
-use crate::protocol::storage::history::HistoryQuery;
-use crate::protocol::storage::op::{DiskRequest, Lsn};
+use crate::disk_tracker::DiskPurpose;
+use crate::storage::op::DiskRequest;
+pub(super) use poll::Poll;
 
 /// Submits a history query from a coordinator, which may be this node, to the disk. The query is dropped if
 /// the disk is overloaded.

@@ -4,6 +4,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use starling_core::id::{Incarnation, Lsn, NodeId, RequestId};
+use starling_core::ring::owner_sets::RingQuorum;
+use starling_core::ring::slot::Slot;
+use starling_core::ring::view::RingView;
+use starling_core::stored_value::StoredValue;
+use starling_core::time::{Moment, Timestamp, WallTime};
+use starling_core::wire::changes::{
+    ChangePage, HistoryMessage, KeyChange, Lineage, PollChanges, WatchCursor,
+};
+use starling_core::wire::client::{Answer, Code, Problem};
+use starling_core::wire::history::{HistoryQuery, HistoryReply};
+use starling_core::wire::peer::PeerMessage;
 
 use super::super::coordinator::{Event, Operation, Progress};
 use super::super::env::{Origin, ReplicationEnv};
@@ -11,19 +23,6 @@ use super::super::get::{check_key, shown};
 use super::cursor::{self, Pages};
 use super::read_history;
 use super::versions::{KeyVersions, written_at};
-use crate::protocol::id::{Incarnation, NodeId, RequestId};
-use crate::protocol::ring::owner_sets::RingQuorum;
-use crate::protocol::ring::slot::Slot;
-use crate::protocol::ring::view::RingView;
-use crate::protocol::storage::history::{HistoryQuery, HistoryReply};
-use crate::protocol::storage::op::Lsn;
-use crate::protocol::storage::store::StoredValue;
-use crate::protocol::time::{Moment, Timestamp, WallTime};
-use crate::protocol::wire::changes::{
-    ChangePage, HistoryMessage, KeyChange, Lineage, PollChanges, WatchCursor,
-};
-use crate::protocol::wire::client::{Answer, Code, Problem};
-use crate::protocol::wire::peer::PeerMessage;
 
 /// The maximum number of changes that one member returns per poll.
 const CHANGES_MAX: usize = 256;

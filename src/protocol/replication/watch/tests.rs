@@ -1,9 +1,10 @@
+use starling_core::causality::{Applied, Change, ConditionalWrite, Dot, Guard, OperationId, Put, Record};
+use starling_core::consensus::Ballot;
+use starling_core::id::{Actor, NodeId, ReapEpoch};
+use starling_core::time::{Timestamp, WallTime};
+
 use super::super::harness::{B, C, OWN};
 use super::versions::KeyVersions;
-use crate::protocol::causality::{Applied, Change, ConditionalWrite, Dot, Guard, OperationId, Put, Record};
-use crate::protocol::consensus::Ballot;
-use crate::protocol::id::{Actor, NodeId, ReapEpoch};
-use crate::protocol::time::{Timestamp, WallTime};
 
 /// The record after another actor has overwritten its values with the number `at`.
 fn put(old: &Record, at: u64) -> Record {

@@ -7,12 +7,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::protocol::causality::{OPERATION_LIFETIME, Record};
-use crate::protocol::consensus::Ballot;
-use crate::protocol::id::NodeId;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::time::{Timestamp, WallTime};
+use starling_core::causality::{OPERATION_LIFETIME, Record};
+use starling_core::consensus::Ballot;
+use starling_core::id::NodeId;
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::time::{Timestamp, WallTime};
 
 /// The records that the members returned for one key.
 #[derive(Debug, Default)]
@@ -134,7 +134,7 @@ impl KeyVersions {
             let votes = owners.iter().filter(|owner| self.has_voted(**owner, ballot)).count();
             let is_discarded = self.of_owners(owners).any(|(_, held)| discards(held, state));
             let is_chosen = votes >= majority && !is_discarded;
-            #[cfg(test)]
+            #[cfg(feature = "planted-bugs")]
             let is_chosen = is_chosen || planted::is(Planted::WatchShowsProposals);
             if is_chosen || chosen.last().is_some_and(|later| descends_from(later, state)) {
                 chosen.push(state);

@@ -3,18 +3,19 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use starling_core::causality::RecordHash;
+use starling_core::id::Lsn;
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
 
 use super::super::key_filter::fingerprint;
 use super::super::log::Entry;
-use super::super::op::{DamageKind, Lsn};
+use super::super::op::DamageKind;
 use super::super::record_map::KeyValue;
 use super::super::store::{Store, StoreError};
 use super::super::sums::{SlotSum, Sums};
 use super::{Engine, Version};
-use crate::protocol::causality::RecordHash;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
 
 /// The result of [`Engine::verify`]. Empty if the slot had already been verified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,7 +59,7 @@ impl<S: Store> Engine<S> {
         if !self.verified.insert(slot) {
             return Ok(Verification::default());
         }
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         if planted::is(Planted::LostAsAbsent) {
             return Ok(Verification::default());
         }

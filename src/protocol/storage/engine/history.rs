@@ -1,15 +1,17 @@
 //! Serves queries on the change history.
 
 use bytes::Bytes;
+use starling_core::causality::Record;
+use starling_core::id::Lsn;
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::stored_value::StoredValue;
+use starling_core::wire::history::{HistoryQuery, HistoryReply};
 
-use super::super::history::{HistoryQuery, HistoryReply};
-use super::super::op::{Lsn, Stored};
-use super::super::store::{Store, StoreError, StoredValue};
+use super::super::op::Stored;
+use super::super::store::{Store, StoreError};
 use super::Engine;
-use crate::protocol::causality::Record;
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
 
 /// A snapshot stops after this many bytes of records.
 const SNAPSHOT_BYTES_MAX: u64 = 4 << 20;
@@ -36,7 +38,7 @@ impl<S: Store> Engine<S> {
     }
 
     fn snapshot(&self, at: Lsn, keys: Vec<Bytes>) -> Result<Vec<(Bytes, StoredValue)>, StoreError> {
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let at = if planted::is(Planted::WatchComparesWithPresent) { self.last } else { at };
         let (mut found, mut bytes) = (Vec::new(), 0);
         let Some(mut replaced) = self.history.replaced_since(at, &keys) else { return Ok(found) };

@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use starling_core::causality::{KeyState, RecordHash};
+use starling_core::id::Lsn;
+#[cfg(feature = "planted-bugs")]
+use starling_core::planted::{self, Planted};
+use starling_core::ring::slot::Slot;
+use starling_core::wire::keys::{KeyPage, KeyRange};
 
-use super::super::op::{KeyPage, KeyRange, Lsn, Page};
+use super::super::op::Page;
 use super::super::store::{Store, StoreError};
 use super::Engine;
-use crate::protocol::causality::{KeyState, RecordHash};
-#[cfg(test)]
-use crate::protocol::planted::{self, Planted};
-use crate::protocol::ring::slot::Slot;
 
 /// A slot page stops after this many bytes of records, because listing keys makes the store read their
 /// records too.
@@ -72,7 +74,7 @@ impl<S: Store> Engine<S> {
             (key, *state)
         });
         let (keys, through) = lay_over((found, until), waiting, keys_max);
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let keys = keys
             .into_iter()
             .map(|(key, state)| (key.clone(), self.planted_state(&key).unwrap_or(state)))
@@ -81,9 +83,9 @@ impl<S: Store> Engine<S> {
     }
 
     /// The wrong state that a planted bug reports for this key.
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     fn planted_state(&self, key: &Bytes) -> Option<KeyState> {
-        use crate::protocol::causality::Record;
+        use starling_core::causality::Record;
         let applies = |bug, to: fn(&Record) -> bool| {
             planted::is(bug)
                 && self.current(Slot::of_key(key), key).is_ok_and(

@@ -4,14 +4,16 @@
 use std::hint::black_box;
 
 use bytes::Bytes;
+use starling_core::causality::{Record, RecordHash};
+use starling_core::id::Lsn;
+use starling_core::ring::slot::Slot;
+use starling_core::stored_value::{Damaged, PREFIX, StoredValue, claimed_hash};
 
 use super::super::cache::RecordCache;
-use super::super::op::{DiskRequest, HashedRecord, Lsn, Stored};
+use super::super::op::{DiskRequest, HashedRecord, Stored};
 use super::super::record_map::{KeyValue, Location};
-use super::super::store::{Damaged, PREFIX, Store, StoreError, StoredValue, claimed_hash};
+use super::super::store::{Store, StoreError};
 use super::Engine;
-use crate::protocol::causality::{Record, RecordHash};
-use crate::protocol::ring::slot::Slot;
 
 /// A key's latest record.
 pub(super) struct Current {

@@ -1,16 +1,17 @@
 mod crashes;
 
+use starling_core::causality::{Dot, OperationId, Put, RecordAge};
+use starling_core::config::Limits;
+use starling_core::id::{Actor, NodeId};
+use starling_core::rng::Rng;
+use starling_core::time::{Timestamp, WallTime};
+
 use super::super::log::{LogId, Scanner, SegmentName};
 use super::super::op::Ticket;
 use super::super::store::contract::{put, record, slot};
 use super::super::store::{MemoryStore, Replacement, sums_of};
 use super::super::sums::SlotSum;
 use super::*;
-use crate::protocol::causality::{Dot, OperationId, Put, RecordAge};
-use crate::protocol::config::Limits;
-use crate::protocol::id::{Actor, NodeId};
-use crate::protocol::rng::Rng;
-use crate::protocol::time::{Timestamp, WallTime};
 
 const LOG: LogId = LogId(77);
 const TICKET: Ticket = Ticket(0);

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use starling_core::causality::RecordHash;
+use starling_core::id::Lsn;
+
 use super::{Entry, Scanner};
-use crate::protocol::causality::RecordHash;
-use crate::protocol::storage::op::Lsn;
 
 impl Scanner {
     /// Drops entries that are already in the store or are superseded by a later entry for the same key. The

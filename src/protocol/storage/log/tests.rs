@@ -1,8 +1,9 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
+use starling_core::id::NodeId;
+
 use super::super::store::contract::{record, slot};
 use super::*;
-use crate::protocol::id::NodeId;
 
 const LOG: LogId = LogId(0x5eed);
 
@@ -68,7 +69,7 @@ fn the_bytes_of_a_group_match_the_pinned_format() {
         .chunks(16)
         .map(|line| line.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ") + "\n")
         .collect();
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/log-group-v1.hex");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/golden/log-group-v1.hex");
     if std::env::var_os("STARLING_BLESS").is_some() {
         std::fs::write(path, &dump).unwrap();
     }
@@ -171,7 +172,7 @@ fn missing_segment_makes_log_untrusted() {
 
 #[test]
 fn arbitrary_bytes_never_panic() {
-    let mut rng = crate::protocol::rng::Rng::from_number(5);
+    let mut rng = starling_core::rng::Rng::from_number(5);
     let good = written(1, 1, &[2, 1, 2]);
     for _ in 0..2_000 {
         let mut bytes = good.clone();

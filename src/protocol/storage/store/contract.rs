@@ -1,13 +1,15 @@
 //! The contract of [`Store`] as a test suite, run for every implementation.
 
+use starling_core::causality::{Change, Dot, OperationId, Put, Record, RecordAge};
+use starling_core::config::Limits;
+use starling_core::id::Actor;
+use starling_core::stored_value::Damaged;
+use starling_core::time::{Timestamp, WallTime};
+
 use super::*;
-use crate::protocol::causality::{Change, Dot, OperationId, Put, RecordAge};
-use crate::protocol::config::Limits;
-use crate::protocol::id::Actor;
-use crate::protocol::time::{Timestamp, WallTime};
 
 /// A blind put of `value` with a unique dot.
-pub(crate) fn put(number: u64, value: Option<&[u8]>) -> Change {
+pub fn put(number: u64, value: Option<&[u8]>) -> Change {
     Change::Put(Put {
         context: Default::default(),
         dot: Dot { actor: Actor(1), at: Timestamp(number) },
@@ -22,14 +24,14 @@ pub(crate) fn put(number: u64, value: Option<&[u8]>) -> Change {
 }
 
 /// A record with one value.
-pub(crate) fn record(number: u64, value: &[u8]) -> Record {
+pub fn record(number: u64, value: &[u8]) -> Record {
     match Record::apply(&put(number, Some(value)), None) {
-        crate::protocol::causality::Applied::Changed { record, .. } => record,
+        starling_core::causality::Applied::Changed { record, .. } => record,
         other => panic!("{other:?}"),
     }
 }
 
-pub(crate) fn slot(number: u16) -> Slot {
+pub fn slot(number: u16) -> Slot {
     Slot::new(number).unwrap()
 }
 
@@ -55,7 +57,7 @@ fn listing(store: &impl Store, first: u16, last: u16) -> Vec<(u16, Vec<u8>)> {
 
 /// Checks every clause of the contract that does not need a crash. `open` must return a new, empty store each
 /// time.
-pub(crate) fn check<S: Store>(open: impl Fn() -> S) {
+pub fn check<S: Store>(open: impl Fn() -> S) {
     what_is_put_in_comes_back(open());
     slots_do_not_run_into_each_other(open());
     through_only_rises(open());

@@ -1,11 +1,12 @@
 //! Planted bugs in listings, TTLs, counters, registers, watches, digest reads, bulk inserts and direct reads.
 
-use super::{Entry, OWN};
-use crate::check::invariants::Invariant::{
+use starling_check::invariants::Invariant::{
     Counters, DurableReads, Expiry, HonestAnswers, Inserts, ListedKeys, NoLostWrite, Registers, RegularReads,
     Watches,
 };
-use crate::sim::planted::{Planted, profiles};
+
+use super::{Entry, OWN};
+use crate::planted::{Planted, profiles};
 
 pub(super) const FEATURES: &[Entry] = &[
     Entry {

@@ -1,11 +1,12 @@
 //! Planted bugs in ring changes.
 
-use super::{Entry, OWN};
-use crate::check::invariants::Invariant::{
+use starling_check::invariants::Invariant::{
     Convergence, DurableReads, ExactSiblings, HintsDrain, HonestContexts, NoLostWrite, NoMalfunction,
     NoResurrection, RegularReads,
 };
-use crate::sim::planted::{Planted, profiles};
+
+use super::{Entry, OWN};
+use crate::planted::{Planted, profiles};
 
 pub(super) const RING_CHANGES: &[Entry] = &[
     Entry {

@@ -1,8 +1,9 @@
 //! Planted bugs in decrements, and bugs that show only when several features are used on one key.
 
+use starling_check::invariants::Invariant::{Counters, SharedKeys};
+
 use super::{Entry, OWN};
-use crate::check::invariants::Invariant::{Counters, SharedKeys};
-use crate::sim::planted::{Planted, profiles};
+use crate::planted::{Planted, profiles};
 
 pub(super) const SHARED_KEYS: &[Entry] = &[
     Entry {

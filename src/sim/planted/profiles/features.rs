@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{
     CRASHES, FaultKind, LOST_DISKS, Profile, REAPS, RING_SCHEDULES, SWARM, Swarm, calm, single_faults,
 };
-use crate::sim::workload::Profile as Clients;
+use crate::workload::Profile as Clients;
 
 /// Enables an extra client. Its seed can be fixed, because the rest of the run still varies.
 const PROBE: Option<u64> = Some(1);

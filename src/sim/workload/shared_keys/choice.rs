@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use starling_check::history::Counter;
+use starling_check::history::shared_keys::{Replaces, SharedAction, SharedKey};
+use starling_core::causality::{Condition, OperationId};
+use starling_core::rng::Rng;
+use starling_core::time::{Moment, WallTime};
+use starling_core::wire::client::{DirectRead, Insert, Level, Read, ReadAnswer, Request, Write};
+
 use super::CLIENTS;
-use crate::check::history::Counter;
-use crate::check::history::shared_keys::{Replaces, SharedAction, SharedKey};
-use crate::protocol::causality::{Condition, OperationId};
-use crate::protocol::rng::Rng;
-use crate::protocol::time::{Moment, WallTime};
-use crate::protocol::wire::client::{DirectRead, Insert, Level, Read, ReadAnswer, Request, Write};
 
 /// A way to write a key. All keys are also read in every way, and some puts carry the context of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -153,11 +154,12 @@ fn draw_condition(last_read: Option<&LastRead>, rng: &mut Rng) -> (Condition, Re
 mod tests {
     use std::collections::BTreeSet;
 
+    use starling_check::history::shared_keys::SharedOperation;
+    use starling_core::wire::client::Outcome;
+
     use super::*;
-    use crate::check::history::shared_keys::SharedOperation;
-    use crate::protocol::wire::client::Outcome;
-    use crate::sim::options::Options;
-    use crate::sim::workload::{probe, shared_keys};
+    use crate::options::Options;
+    use crate::workload::{probe, shared_keys};
 
     fn features_used(operation: &SharedOperation) -> Vec<Feature> {
         let of = |replaces, otherwise| match replaces {
@@ -180,7 +182,7 @@ mod tests {
         let mut missing = BTreeSet::from_iter(pairs(&FEATURES));
         for seed in (0..).filter(|seed| probe::draw(*seed, shared_keys::STREAM).is_some()).take(10) {
             let (nodes, clients, rate, faults) = (Some(3), Some(1), Some(1), Some(BTreeSet::new()));
-            let report = crate::sim::run(&Options { nodes, clients, rate, faults, ..Options::new(seed) });
+            let report = crate::run(&Options { nodes, clients, rate, faults, ..Options::new(seed) });
             assert_eq!(report.violations, [], "seed {seed}");
             for key in &report.history.shared_keys {
                 let used = Vec::from_iter(key.operations.iter().flat_map(features_used));

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use super::super::{Event, World};
-use crate::check::scenario::target::direct_answer;
-use crate::protocol::causality::OperationId;
-use crate::protocol::replication::direct_read::agreed;
-use crate::protocol::time::{Moment, WallTime};
-use crate::protocol::wire::client::{
+use starling_check::scenario::target::direct_answer;
+use starling_core::causality::OperationId;
+use starling_core::time::{Moment, WallTime};
+use starling_core::wire::client::{
     Answer, Code, DirectRead, Outcome as Written, Problem, Request, Written as WriteAnswer,
 };
+use starling_core::wire::direct_read::agreed;
+
+use super::super::{Event, World};
 
 /// An attempt with no response after this time is retried, although it may still succeed. The client library
 /// does the same.

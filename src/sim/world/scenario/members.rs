@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use starling_check::scenario::command::Command;
+use starling_core::id::NodeId;
+use starling_core::ring::edit::RingEdit;
+use starling_core::ring::version::{RingStage, RingVersion, VersionedRing};
+use starling_core::wire::client::{Health, Request};
+
 use super::super::super::host::{self, Process};
 use super::super::{Event, World};
 use super::SimTarget;
-use crate::check::scenario::command::Command;
-use crate::protocol::id::NodeId;
-use crate::protocol::ring::edit::RingEdit;
-use crate::protocol::ring::version::{RingStage, RingVersion, VersionedRing};
-use crate::protocol::wire::client::{Health, Request};
 
 /// How long a command waits for the ring change to start. After that, `wait` keeps requesting it.
 const BEGIN_MAX: Duration = Duration::from_secs(5);

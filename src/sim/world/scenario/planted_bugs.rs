@@ -61,8 +61,10 @@ const SCENARIO_ONLY: &[(&str, Planted)] = &[
 const SEEDS: std::ops::Range<u64> = 1..9;
 
 fn outcome(name: &str, bug: Planted, seed: u64) -> Outcome {
-    let path =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios").join(name).with_extension("scenario");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../tests/scenarios")
+        .join(name)
+        .with_extension("scenario");
     let scenario = Scenario::parse(&std::fs::read_to_string(path).unwrap()).unwrap();
     let options =
         Options { planted: Some(PlantMode::Alone(bug)), ..options(&scenario, seed, Recording::Nothing) };
@@ -83,7 +85,7 @@ fn scenario_fails_with_its_planted_bug() {
 /// exactly.
 #[test]
 fn scenarios_list_the_planted_bugs_they_detect() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/scenarios");
     let files = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let mut listed = BTreeSet::new();
     for path in files.filter(|path| path.extension().is_some_and(|extension| extension == "scenario")) {

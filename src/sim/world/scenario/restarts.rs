@@ -1,8 +1,9 @@
 //! A key that is rewritten while its coordinators are killed and restarted two thousand times.
 
+use starling_core::causality::ContextToken;
+use starling_core::wire::client::{Answer, Level, Outcome as Written};
+
 use super::*;
-use crate::protocol::causality::ContextToken;
-use crate::protocol::wire::client::{Answer, Level, Outcome as Written};
 
 /// How often a coordinator is killed; the nodes take turns.
 const RESTARTS: usize = 2_000;

@@ -1,8 +1,9 @@
 //! Tests for counter increments.
 
+use starling_core::causality::OperationId;
+
 use super::*;
-use crate::protocol::causality::OperationId;
-use crate::protocol::replication::additions::RecentAdditions;
+use crate::replication::additions::RecentAdditions;
 
 fn add(number: i64) -> Write {
     Write { adds: Some(number), ..delete() }

@@ -76,7 +76,7 @@ fn local_clock_skew_does_not_expire_a_retry() {
 fn first_attempt_of_an_expired_operation_is_applied() {
     let mut harness = Harness::new();
     harness.records.insert(key(), written(5, Some("other")));
-    let old = crate::protocol::causality::OperationId { started: WallTime(WALL.0 - 120_000), nonce: 3 };
+    let old = starling_core::causality::OperationId { started: WallTime(WALL.0 - 120_000), nonce: 3 };
     let dot = start_put(&mut harness, Write { operation: old, ..put("v1") });
     assert_eq!(mark(&harness.stored(), old), None);
     harness.sync_disk();

@@ -3,7 +3,8 @@
 
 use std::panic::catch_unwind;
 
-use super::super::super::op::KeyRange;
+use starling_core::wire::keys::KeyRange;
+
 use super::*;
 
 /// Enough for all records of a run. Each restart gets a random fraction of it.

@@ -1,0 +1,313 @@
+//! The command line. Its output and exit codes are stable; [`Failure`] lists the codes.
+//!
+//! Each command has its own module. These modules are shared:
+//!
+//! * [`connection`]: connection options; [`session`]: a connection that runs operations.
+//! * [`operation`]: parses operations from words and JSON; [`answer`]: formats their results as text and
+//!   JSON; [`key_list`]: does the same for `list`.
+//! * [`output`]: lines, tables and progress bars; [`escape`]: makes text safe to print on a terminal.
+//! * [`lines`]: reads input lines; [`words`]: splits them; [`prompt`], [`completion`] and [`terminal`]: the
+//!   interactive prompt.
+
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
+
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt;
+use std::process::ExitCode;
+
+use clap::error::ErrorKind;
+use clap::{Parser, Subcommand};
+
+/// Shadows the standard macro throughout this module tree, because that one panics when stderr is closed.
+macro_rules! eprintln {
+    ($($text:tt)*) => { $crate::output::error_line(format_args!($($text)*)) };
+}
+
+mod answer;
+mod backup;
+mod batches;
+mod bench;
+mod cert;
+mod completion;
+mod completions;
+mod condition;
+mod connection;
+mod connection_settings;
+mod delete;
+mod escape;
+mod explain;
+mod export;
+mod failure;
+mod files;
+mod get;
+mod import;
+mod increment;
+mod key_list;
+mod lab;
+mod lease;
+mod lines;
+mod list;
+mod members;
+mod node;
+mod node_names;
+mod oneshot;
+mod operation;
+mod output;
+mod prompt;
+mod put;
+mod reaping;
+mod ring;
+mod scenario;
+mod session;
+mod shell;
+mod sim;
+mod soak;
+mod status;
+mod terminal;
+mod token;
+mod watch;
+mod words;
+
+use starling_gateway::text;
+use starling_transport::pem::holds_private_key;
+
+use failure::{CommandResult, Failure};
+
+/// The environment variable that sets the number of async-std executor threads.
+const THREADS_VARIABLE: &str = "ASYNC_STD_THREAD_COUNT";
+
+/// A leaderless, replicated key-value store, with a lab for testing network partitions.
+#[derive(Debug, Parser)]
+#[command(
+    name = "starling",
+    version = starling_server::PROGRAM_VERSION,
+    max_term_width = 110,
+    after_help = "\
+Exit codes: 0 success, 1 failure, 2 usage error, 3 this node was removed or superseded and must not be \
+restarted, 4 the condition of a write was not met.
+
+Examples:
+  # Start here: a local five-node cluster that you can partition and kill
+  starling lab --dir ./lab"
+)]
+pub(crate) struct Cli {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    Lab(Box<lab::LabArgs>),
+    Node(Box<node::NodeArgs>),
+    Put(put::PutArgs),
+    Get(get::GetArgs),
+    Delete(delete::DeleteArgs),
+    Increment(increment::IncrementArgs),
+    Lease(lease::LeaseArgs),
+    List(list::ListArgs),
+    Watch(watch::WatchArgs),
+    Shell(shell::ShellArgs),
+    Import(import::ImportArgs),
+    Export(export::ExportArgs),
+    Backup(backup::BackupArgs),
+    Restore(backup::RestoreArgs),
+    Members(members::MembersArgs),
+    Ring(ring::RingArgs),
+    Status(status::StatusArgs),
+    Explain(explain::ExplainArgs),
+    Bench(bench::BenchArgs),
+    Sim(sim::SimArgs),
+    Soak(Box<soak::SoakArgs>),
+    Cert(cert::CertArgs),
+    Token(token::TokenArgs),
+    Completions(completions::CompletionsArgs),
+    /// Kill a lab's nodes if the lab process dies
+    #[command(name = starling_lab::supervisor::COMMAND, hide = true)]
+    LabSupervisor,
+    /// Kill a job whose lease is no longer being renewed
+    #[command(name = lease::WATCHDOG_COMMAND, hide = true)]
+    LeaseWatchdog(lease::WatchdogArgs),
+    /// Run a detached lab
+    #[command(name = lab::DETACHED_LAB_COMMAND, hide = true)]
+    DetachedLab(lab::DetachedLabArgs),
+}
+
+/// The entry point of the `starling` binary.
+#[must_use]
+pub fn main() -> ExitCode {
+    let command = match Cli::try_parse() {
+        Ok(cli) => cli.command,
+        // clap's message quotes the invalid argument.
+        Err(error) if holds_private_key(&error.to_string()) => {
+            return Failure::Usage(error.to_string()).report();
+        }
+        Err(error) if error.kind() == ErrorKind::DisplayHelp && is_put_value(std::env::args_os()) => {
+            eprintln!("{error}");
+            return Failure::Usage(
+                "nothing was stored; for a value that looks like an option, write `starling put [OPTIONS] -- KEY VALUE`".to_owned(),
+            )
+            .report();
+        }
+        Err(error) => error.exit(),
+    };
+    if command.uses_network() {
+        restart_with_one_thread();
+    }
+    match command.run() {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => failure.report(),
+    }
+}
+
+/// Whether `--help` or `-h` appears where `put` expects its value. A script that stores arbitrary values must
+/// get an error in that case, because nothing was stored.
+fn is_put_value(arguments: impl Iterator<Item = OsString>) -> bool {
+    let text =
+        |argument: OsString| if argument == "--help" || argument == "-h" { "text".into() } else { argument };
+    let command = Cli::try_parse_from(arguments.map(text)).map(|cli| cli.command);
+    matches!(command, Ok(Command::Put(_)))
+}
+
+impl Command {
+    /// Whether the command opens QUIC connections.
+    fn uses_network(&self) -> bool {
+        !matches!(
+            self,
+            Command::Sim(_)
+                | Command::Cert(_)
+                | Command::Token(_)
+                | Command::Completions(_)
+                | Command::LabSupervisor
+                | Command::LeaseWatchdog(_)
+        )
+    }
+
+    fn run(self) -> CommandResult {
+        match self {
+            Command::Lab(args) => args.run(),
+            Command::Node(args) => args.run(),
+            Command::Put(args) => args.run(),
+            Command::Get(args) => args.run(),
+            Command::Delete(args) => args.run(),
+            Command::Increment(args) => args.run(),
+            Command::Lease(args) => args.run(),
+            Command::LeaseWatchdog(args) => args.run(),
+            Command::List(args) => args.run(),
+            Command::Watch(args) => args.run(),
+            Command::Shell(args) => args.run(),
+            Command::Import(args) => args.run(),
+            Command::Export(args) => args.run(),
+            Command::Backup(args) => args.run(),
+            Command::Restore(args) => args.run(),
+            Command::Members(args) => args.run(),
+            Command::Ring(args) => args.run(),
+            Command::Status(args) => args.run(),
+            Command::Explain(args) => args.run(),
+            Command::Bench(args) => args.run(),
+            Command::Sim(args) => args.run(),
+            Command::Soak(args) => args.run(),
+            Command::Cert(args) => args.run(),
+            Command::Token(args) => args.run(),
+            Command::Completions(args) => args.run(),
+            Command::LabSupervisor => {
+                starling_lab::supervisor::run(std::io::stdin().lock());
+                Ok(())
+            }
+            Command::DetachedLab(args) => args.run(),
+        }
+    }
+}
+
+/// Re-executes the binary with one executor thread, which uses a third less CPU than async-std's default of
+/// one per core.
+///
+/// async-std reads the thread count from the environment when the first task is spawned. Setting a variable
+/// is unsafe once threads exist, so the process calls `exec` with the variable set instead. If that fails, it
+/// carries on with the default.
+fn restart_with_one_thread() {
+    if std::env::var_os(THREADS_VARIABLE).is_some() {
+        return;
+    }
+    if let Ok(mut command) = starling_lab::program::command() {
+        let mut arguments = std::env::args_os();
+        if let Some(name) = arguments.next() {
+            command.arg0(name);
+        }
+        // `exec` returns only if it failed.
+        let _ = command.args(arguments).env(THREADS_VARIABLE, "1").exec();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+
+    #[test]
+    fn clap_definitions_are_valid() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn every_command_has_examples() {
+        for command in Cli::command().get_subcommands().filter(|command| !command.is_hide_set()) {
+            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            assert!(help.contains("Examples:"), "{}", command.get_name());
+            assert!(command.get_about().is_some(), "{}", command.get_name());
+        }
+    }
+
+    #[test]
+    fn examples_fit_in_80_columns() {
+        let mut commands = vec![Cli::command()];
+        while let Some(command) = commands.pop() {
+            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            for line in help.lines().filter(|line| line.starts_with(' ')) {
+                assert!(line.chars().count() <= 80, "clap would wrap this example: {line}");
+            }
+            commands.extend(command.get_subcommands().cloned());
+        }
+    }
+
+    #[test]
+    fn help_flag_in_place_of_a_put_value_is_detected() {
+        let is_put_value = |line: &str| is_put_value(line.split(' ').map(OsString::from));
+        assert!(is_put_value("starling put k --help") && is_put_value("starling put --w all k -h --json"));
+        for line in
+            ["starling put --help", "starling put --w all --help", "starling get --help", "starling --help"]
+        {
+            assert!(!is_put_value(line), "{line}");
+        }
+    }
+
+    #[test]
+    fn command_lines_are_accepted_or_refused() {
+        let parse = |line: &str| Cli::try_parse_from(line.split(' ')).map(|_| ());
+        for line in [
+            "starling put k v --w all --sloppy --json --connect 127.0.0.1:1,127.0.0.1:2",
+            "starling get k --r one --atomic --latest --via n2 --lab d --deadline 2s",
+            "starling get -k --ca a --cert b --key c",
+            "starling delete k --context -_8B",
+            "starling shell --json --lab d",
+            "starling node --data d --seed 127.0.0.1:1 --seed 127.0.0.1:2 --found 3 --log-format json --log debug",
+            "starling lab --dir d kill n2",
+            "starling lab --nodes 3 --dir d --detach",
+            "starling ring k --json --lab d",
+        ] {
+            assert!(parse(line).is_ok(), "{line}: {:?}", parse(line));
+        }
+        for line in [
+            "starling get k --ca a",
+            "starling get k --lab d --connect 127.0.0.1:1",
+            "starling put k",
+            "starling get k --r none",
+            "starling get k --context x",
+            "starling put k v --context %%",
+            "starling node --log-format xml",
+            "starling frobnicate",
+        ] {
+            assert!(parse(line).is_err(), "{line}");
+        }
+    }
+}

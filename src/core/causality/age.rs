@@ -1,0 +1,32 @@
+//! Detects received records that predate a tombstone GC round.
+
+use super::Record;
+use crate::id::ReapEpoch;
+#[cfg(feature = "planted-bugs")]
+use crate::planted::{self, Planted};
+
+/// The GC epochs that determine whether a received record is too old to merge. They stop a delayed message
+/// from resurrecting a value whose tombstone has been garbage-collected.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RecordAge {
+    /// The slot's *raised* epoch on the node that read the record, at the time of the read. For a record
+    /// merged from several replies, this is the lowest of their epochs.
+    pub read: ReapEpoch,
+    /// The slot's *committed* epoch on the receiver. If the key is absent there, it may have been
+    /// garbage-collected as recently as this round.
+    pub committed: ReapEpoch,
+}
+
+impl RecordAge {
+    /// Whether the record was read before a GC round that `stored` has already been through. Merging such a
+    /// record could resurrect a deleted value.
+    #[must_use]
+    pub fn predates_reap(&self, stored: Option<&Record>) -> bool {
+        #[cfg(feature = "planted-bugs")]
+        if planted::is(Planted::LateAccepted) || planted::is(Planted::LateMeetsRecreated) && stored.is_some()
+        {
+            return false;
+        }
+        self.read < stored.map_or(self.committed, Record::epoch)
+    }
+}

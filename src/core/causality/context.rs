@@ -1,0 +1,220 @@
+//! Context tokens: version vectors in the form that clients see.
+//!
+//! A forged context, or one from another key, could cover dots that have not been issued yet, and replicas
+//! would then drop those writes. Each token is therefore bound to its key and signed ("sealed") with a MAC.
+
+use std::fmt;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::VersionVector;
+use crate::codec;
+#[cfg(feature = "planted-bugs")]
+use crate::planted::{self, Planted};
+use crate::rng::Rng;
+
+/// The MAC key that a cluster's nodes use to sign contexts. It is generated at bootstrap and shared only with
+/// holders of a node certificate.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterSecret {
+    /// Always 1. During a rotation, nodes try each secret in turn instead of selecting one by id.
+    pub key_id: u8,
+    key: [u8; 32],
+}
+
+impl ClusterSecret {
+    /// Creates a secret from raw key bytes.
+    #[must_use]
+    pub fn new(key: [u8; 32]) -> ClusterSecret {
+        ClusterSecret { key_id: 1, key }
+    }
+
+    /// A short hash that identifies the secret without revealing it.
+    #[must_use]
+    pub fn fingerprint(&self) -> String {
+        tag(b"fingerprint", self)[..4].iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    /// Generates a random secret.
+    #[must_use]
+    pub fn draw(rng: &mut Rng) -> ClusterSecret {
+        let mut key = [0; 32];
+        for chunk in key.chunks_exact_mut(8) {
+            chunk.copy_from_slice(&rng.bits().to_le_bytes());
+        }
+        ClusterSecret::new(key)
+    }
+}
+
+impl fmt::Debug for ClusterSecret {
+    /// Never shows the key.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ClusterSecret(key {})", self.key_id)
+    }
+}
+
+/// A node's secrets. The first one signs contexts, and all of them are accepted when verifying.
+#[derive(Clone, Copy, Debug)]
+pub struct Keyring<'a> {
+    /// The secret generated at bootstrap.
+    pub founding: &'a ClusterSecret,
+    /// The secrets configured by the operator, where `None` means the bootstrap secret. If the list is empty,
+    /// only the bootstrap secret is used.
+    pub configured: &'a [Option<ClusterSecret>],
+}
+
+impl Keyring<'_> {
+    fn secrets(&self) -> impl Iterator<Item = &ClusterSecret> {
+        let configured = self.configured.iter().map(|secret| secret.as_ref().unwrap_or(self.founding));
+        configured.chain(self.configured.is_empty().then_some(self.founding))
+    }
+
+    /// See [`ContextToken::seal`].
+    #[must_use]
+    pub fn seal(&self, context: &VersionVector, key: &[u8]) -> ContextToken {
+        ContextToken::seal(context, key, self.secrets().next().unwrap_or(self.founding))
+    }
+
+    /// See [`ContextToken::open`].
+    pub fn open(&self, token: &ContextToken, key: &[u8]) -> Result<VersionVector, ContextError> {
+        let mut opened = self.secrets().map(|secret| token.open(key, secret));
+        opened.find(|opened| *opened != Err(ContextError::Damaged)).unwrap_or(Err(ContextError::Damaged))
+    }
+}
+
+/// A causal context: opaque bytes that a client receives from a read and sends back with its next write to
+/// the same key.
+///
+/// Layout, version 1: the version (1 byte), the secret's key id (1 byte), the xxh3-64 hash of the key (8
+/// bytes, little-endian), the encoded version vector, and the first 16 bytes of a keyed BLAKE3 hash of
+/// everything before.
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ContextToken(Bytes);
+
+/// Why a context was rejected. The write was not applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
+pub enum ContextError {
+    /// The context was issued for a different key.
+    #[error("the context belongs to another key; use the context that reading this key returned")]
+    AnotherKey,
+    /// The context was not issued by this cluster, has been modified, or was signed with a retired secret.
+    #[error(
+        "the context is corrupt, forged or from another cluster, or its signing secret was replaced; read \
+         the key again to get a new context"
+    )]
+    Damaged,
+}
+
+const VERSION: u8 = 1;
+const HEADER: usize = 10;
+const TAG: usize = 16;
+
+impl ContextToken {
+    /// Signs a version vector for `key`.
+    #[must_use]
+    pub fn seal(context: &VersionVector, key: &[u8], secret: &ClusterSecret) -> ContextToken {
+        let mut bytes = Vec::with_capacity(HEADER + 8 + 16 * context.len() + TAG);
+        bytes.push(VERSION);
+        bytes.push(secret.key_id);
+        bytes.extend_from_slice(&xxh3_64(key).to_le_bytes());
+        codec::encode_into(context, &mut bytes);
+        let tag = tag(&bytes, secret);
+        bytes.extend_from_slice(&tag);
+        ContextToken(bytes.into())
+    }
+
+    /// Verifies the token for `key` and returns its version vector.
+    pub fn open(&self, key: &[u8], secret: &ClusterSecret) -> Result<VersionVector, ContextError> {
+        let bytes = &self.0;
+        if bytes.len() < HEADER + TAG || bytes[0] != VERSION || bytes[1] != secret.key_id {
+            return Err(ContextError::Damaged);
+        }
+        let (body, seal) = bytes.split_at(bytes.len() - TAG);
+        // Compare in constant time, so that timing does not reveal how much of a forged MAC is correct.
+        let difference = tag(body, secret).iter().zip(seal).fold(0, |sum, (a, b)| sum | (a ^ b));
+        #[cfg(feature = "planted-bugs")]
+        let difference = if planted::is(Planted::ForgedContext) { 0 } else { difference };
+        if difference != 0 {
+            return Err(ContextError::Damaged);
+        }
+        let is_of_key = body[2..HEADER] == xxh3_64(key).to_le_bytes();
+        #[cfg(feature = "planted-bugs")]
+        let is_of_key = is_of_key || planted::is(Planted::ContextOfAnotherKey);
+        if !is_of_key {
+            return Err(ContextError::AnotherKey);
+        }
+        codec::decode(&body[HEADER..]).map_err(|_| ContextError::Damaged)
+    }
+
+    /// Decodes the version vector without verifying the MAC. For use by clients, which got the token from a
+    /// node.
+    #[must_use]
+    pub fn peek(&self) -> Option<VersionVector> {
+        codec::decode(self.0.get(HEADER..self.0.len().checked_sub(TAG)?)?).ok()
+    }
+
+    /// The opaque bytes.
+    #[must_use]
+    pub fn as_bytes(&self) -> &Bytes {
+        &self.0
+    }
+}
+
+impl From<Bytes> for ContextToken {
+    fn from(bytes: Bytes) -> ContextToken {
+        ContextToken(bytes)
+    }
+}
+
+impl fmt::Debug for ContextToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ContextToken({} bytes)", self.0.len())
+    }
+}
+
+fn tag(body: &[u8], secret: &ClusterSecret) -> [u8; TAG] {
+    let mut tag = [0; TAG];
+    tag.copy_from_slice(&blake3::keyed_hash(&secret.key, body).as_bytes()[..TAG]);
+    tag
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::causality::Dot;
+    use crate::id::Actor;
+    use crate::time::Timestamp;
+
+    fn context() -> VersionVector {
+        [Dot { actor: Actor(1), at: Timestamp(5) }, Dot { actor: Actor(2), at: Timestamp(9) }]
+            .into_iter()
+            .collect()
+    }
+
+    #[test]
+    fn signed_context_is_valid_only_for_its_key() {
+        let secret = ClusterSecret::draw(&mut Rng::from_number(1));
+        let token = ContextToken::seal(&context(), b"k1", &secret);
+        assert_eq!(token.open(b"k1", &secret), Ok(context()));
+        assert_eq!(token.open(b"k2", &secret), Err(ContextError::AnotherKey));
+        let other = ClusterSecret::draw(&mut Rng::from_number(2));
+        assert_eq!(token.open(b"k1", &other), Err(ContextError::Damaged));
+    }
+
+    #[test]
+    fn every_bit_flip_and_truncation_is_detected() {
+        let secret = ClusterSecret::draw(&mut Rng::from_number(1));
+        let token = ContextToken::seal(&context(), b"k1", &secret);
+        for at in 0..token.0.len() {
+            for bit in 0..8 {
+                let mut bytes = token.0.to_vec();
+                bytes[at] ^= 1 << bit;
+                assert!(ContextToken(bytes.into()).open(b"k1", &secret).is_err());
+            }
+            assert!(ContextToken(token.0.slice(..at)).open(b"k1", &secret).is_err());
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! Deduplication of retried writes (Idempotent Receiver).
+//!
+//! A client uses one [`OperationId`] for all attempts of a write. Each record keeps an [`OperationMark`] for
+//! every recent attempt that was applied, so a coordinator can recognise a retry instead of applying it
+//! again.
+
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::Dot;
+use super::short_list::ShortList;
+use crate::time::WallTime;
+
+/// How long an operation can be retried. A later attempt is refused with the outcome *unknown*.
+pub const OPERATION_LIFETIME: Duration = Duration::from_secs(60);
+
+/// The maximum number of operations that a record remembers. Exactly-once semantics are guaranteed only for
+/// this many of a key's most recent operations.
+pub const OPERATIONS_MAX: usize = 64;
+
+/// Identifies a client's operation across all its attempts.
+///
+/// The start time is in node time, which clients learn during the handshake, so a client's own clock does not
+/// matter. Nodes refuse an id that starts too far in the future, because it would evict all other operations
+/// from the key's window.
+///
+/// Encoded as one `u128`, like a [`Dot`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(from = "u128", into = "u128")]
+pub struct OperationId {
+    /// When the client started the operation. This field comes first so that operations sort by age.
+    pub started: WallTime,
+    /// 64 random bits.
+    pub nonce: u64,
+}
+
+impl From<OperationId> for u128 {
+    fn from(operation: OperationId) -> u128 {
+        u128::from(operation.nonce) << 64 | u128::from(operation.started.0)
+    }
+}
+
+impl From<u128> for OperationId {
+    fn from(both: u128) -> OperationId {
+        OperationId { started: WallTime(both as u64), nonce: (both >> 64) as u64 }
+    }
+}
+
+impl fmt::Debug for OperationId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "OperationId({}-{:016x})", self.started.0, self.nonce)
+    }
+}
+
+/// Records that one attempt of an operation was applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct OperationMark {
+    /// The operation.
+    pub operation: OperationId,
+    /// The dot of this attempt.
+    pub dot: Dot,
+}
+
+/// The marks of a key's recent operations.
+///
+/// The set holds a *window* of operations, each with all its attempts: those that started within
+/// [`OPERATION_LIFETIME`] of the newest one, up to the newest [`OPERATIONS_MAX`]. The window is part of the
+/// encoding, and decoding rejects marks outside it.
+///
+/// Sets merge by union and are then pruned to the window. Pruning depends only on the set itself, so the
+/// resulting marks are the same for any merge order. The effect that a mark had before it was pruned can
+/// depend on the order; see [`Record`](super::Record).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(try_from = "Marks")]
+pub struct Operations(Marks);
+
+type Marks = ShortList<OperationMark, 2>;
+
+impl Operations {
+    /// Adds a mark without pruning. The caller must call [`prune`](Operations::prune) once it has used the
+    /// marks.
+    pub(super) fn insert(&mut self, mark: OperationMark) {
+        if let Err(at) = self.0.binary_search(&mark) {
+            self.0.insert(at, mark);
+        }
+    }
+
+    /// Adds all marks of `other` without pruning. The caller must call [`prune`](Operations::prune) once it
+    /// has used the marks.
+    pub(super) fn insert_all(&mut self, other: &Operations) {
+        if self.0 != other.0 {
+            other.0.iter().for_each(|mark| self.insert(*mark));
+        }
+    }
+
+    /// Whether this set contains every mark of `other`.
+    pub(super) fn contains_all(&self, other: &Operations) -> bool {
+        // Both lists are sorted, so a single pass is enough.
+        let mut own = self.0.iter();
+        other.0.len() <= self.0.len() && other.0.iter().all(|mark| own.any(|own| own == mark))
+    }
+
+    /// Groups the marks by operation, oldest first. Each group holds the known attempts of one operation.
+    pub(super) fn by_operation(&self) -> impl Iterator<Item = &[OperationMark]> {
+        self.0.chunk_by(|a, b| a.operation == b.operation)
+    }
+
+    /// Drops operations that started before `moment`. The caller guarantees that they can no longer be
+    /// retried.
+    pub(super) fn forget_before(&mut self, moment: WallTime) {
+        self.0.retain(|mark| mark.operation.started >= moment);
+    }
+
+    /// When the newest operation started.
+    #[must_use]
+    pub fn newest(&self) -> Option<WallTime> {
+        self.0.last().map(|mark| mark.operation.started)
+    }
+
+    /// Drops the marks outside the window.
+    pub(super) fn prune(&mut self) {
+        let beyond = self.beyond_window();
+        self.0.drain(..beyond);
+    }
+
+    /// How many of the oldest marks the window excludes.
+    fn beyond_window(&self) -> usize {
+        let Some(newest) = self.0.last() else { return 0 };
+        let floor = newest.operation.started.0.saturating_sub(OPERATION_LIFETIME.as_millis() as u64);
+        let mut keep_from = self.0.len();
+        let mut distinct = 0;
+        while keep_from > 0 {
+            let mark = &self.0[keep_from - 1];
+            let starts_operation = self.0.get(keep_from).is_none_or(|next| next.operation != mark.operation);
+            if starts_operation {
+                if mark.operation.started.0 < floor || distinct == OPERATIONS_MAX {
+                    break;
+                }
+                distinct += 1;
+            }
+            keep_from -= 1;
+        }
+        keep_from
+    }
+
+    /// Returns the dot of a remembered attempt of `operation`. If there are several, returns the lowest; all
+    /// attempts are superseded together, so any would do.
+    #[must_use]
+    pub fn find(&self, operation: OperationId) -> Option<Dot> {
+        let at = self.0.partition_point(|mark| mark.operation < operation);
+        self.0.get(at).filter(|mark| mark.operation == operation).map(|mark| mark.dot)
+    }
+
+    /// Returns the operation that wrote `dot`, if it is still remembered.
+    #[must_use]
+    pub fn of(&self, dot: Dot) -> Option<OperationId> {
+        self.0.iter().find(|mark| mark.dot == dot).map(|mark| mark.operation)
+    }
+
+    /// Whether a mark of this operation may have been dropped.
+    pub fn may_have_forgotten(&self, operation: OperationId) -> bool {
+        let Some((oldest, newest)) = self.0.first().zip(self.0.last()) else { return false };
+        let is_full = self.by_operation().count() == OPERATIONS_MAX;
+        let floor = newest.operation.started.0.saturating_sub(OPERATION_LIFETIME.as_millis() as u64);
+        (is_full && operation < oldest.operation) || operation.started.0 < floor
+    }
+
+    /// All marks, oldest operation first.
+    pub fn iter(&self) -> impl Iterator<Item = &OperationMark> {
+        self.0.iter()
+    }
+
+    /// The number of marks.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Whether there are no marks.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl TryFrom<Marks> for Operations {
+    type Error = &'static str;
+
+    fn try_from(marks: Marks) -> Result<Self, Self::Error> {
+        let sorted = marks.windows(2).all(|pair| pair[0] < pair[1]);
+        let operations = Operations(marks);
+        if sorted && operations.beyond_window() == 0 {
+            Ok(operations)
+        } else {
+            Err("operation marks are not in canonical form")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec;
+    use crate::id::Actor;
+    use crate::time::Timestamp;
+
+    fn mark(started: u64, attempt: u64) -> OperationMark {
+        OperationMark {
+            operation: OperationId { started: WallTime(started), nonce: started },
+            dot: Dot { actor: Actor(attempt), at: Timestamp(started + 1) },
+        }
+    }
+
+    #[test]
+    fn operations_older_than_the_lifetime_are_dropped_with_all_attempts() {
+        let mut operations = Operations::default();
+        operations.insert(mark(1_000, 1));
+        operations.insert(mark(1_000, 2));
+        operations.insert(mark(2_000, 1));
+        operations.insert(mark(61_500, 1));
+        operations.prune();
+        assert_eq!(operations.iter().map(|m| m.operation.started.0).collect::<Vec<_>>(), [2_000, 61_500]);
+    }
+
+    #[test]
+    fn at_most_the_newest_sixty_four_operations_are_kept_with_all_their_attempts() {
+        let mut operations = Operations::default();
+        for started in 0..70 {
+            operations.insert(mark(started, 1));
+            operations.insert(mark(started, 2));
+            operations.prune();
+        }
+        assert_eq!(operations.len(), 2 * OPERATIONS_MAX);
+        assert_eq!(operations.find(mark(5, 1).operation), None);
+        assert_eq!(operations.find(mark(6, 1).operation), Some(mark(6, 1).dot));
+    }
+
+    #[test]
+    fn non_canonical_bytes_do_not_decode() {
+        let decodes = |marks: &[OperationMark]| codec::decode::<Operations>(&codec::encode(marks)).is_ok();
+        assert!(decodes(&[]) && decodes(&[mark(1_000, 1), mark(1_000, 2), mark(61_000, 1)]));
+        assert!(!decodes(&[mark(1_000, 2), mark(1_000, 1)]), "unsorted");
+        assert!(!decodes(&[mark(1_000, 1), mark(1_000, 1)]), "a duplicate mark");
+        assert!(!decodes(&[mark(1_000, 1), mark(61_001, 1)]), "beyond the lifetime");
+        let many: Vec<_> = (0..=OPERATIONS_MAX as u64).map(|started| mark(started, 1)).collect();
+        assert!(decodes(&many[1..]) && !decodes(&many), "one operation too many");
+    }
+}

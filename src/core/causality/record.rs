@@ -1,0 +1,551 @@
+//! The record that a replica stores for each key, and [`Record::apply`], through which all stored records
+//! change.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize, Serializer};
+
+use super::short_list::ShortList;
+use super::{Dot, KeyState, OperationId, OperationMark, Operations, RecordAge, VersionVector};
+use crate::config::Limits;
+use crate::id::{Actor, ReapEpoch};
+#[cfg(feature = "planted-bugs")]
+use crate::planted::{self, Planted};
+use crate::time::WallTime;
+
+mod compaction;
+mod counter;
+mod encoding;
+mod expiry;
+mod hash;
+mod refusal;
+mod register;
+mod shown;
+mod size;
+
+pub use compaction::Compact;
+use encoding::DecodedParts;
+use expiry::Expiry;
+pub use hash::RecordHash;
+pub use refusal::Refusal;
+use register::Register;
+pub use register::{Condition, ConditionalWrite, Decision, Guard};
+use size::Size;
+
+/// One of a key's concurrent values: a Versioned Value (*Patterns of Distributed Systems*). A deletion is a
+/// sibling without a value.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Sibling {
+    /// The write that created it.
+    pub dot: Dot,
+    /// The value, or `None` for a deletion.
+    pub value: Option<Bytes>,
+}
+
+/// The state of a key on one replica: its siblings, its causal context, and an [`OperationMark`] for each
+/// attempt of a recent operation, which is used to recognise retries.
+///
+/// Records form a join-semilattice under [`merge`](Record::merge), which is commutative, associative,
+/// idempotent and monotonic. A merge loses no information from either side, and a value that either side saw
+/// superseded stays superseded. Equal records have equal encodings. `laws.rs` checks these laws against a
+/// naive reference implementation, exhaustively for short runs and randomly for longer ones.
+///
+/// Cloning is cheap, because clones share their contents until one is modified. A record is sent to all
+/// replicas of its key and is rarely modified twice.
+///
+/// # Invariants
+/// * The context covers the dot of every sibling and of every remembered operation.
+/// * Siblings are sorted by dot, with no duplicates.
+/// * A dot that is covered but is not a sibling is *dead*: its value has been superseded, permanently.
+/// * The remembered attempts of an operation are either all dead or all alive.
+///
+/// # Limits
+/// Associativity holds only within the window of [`Operations`]. If a key sees more operations than the
+/// window holds, old marks are dropped, and the merge order can determine whether a retry of a dropped
+/// operation is recognised as superseded. Even then:
+///
+/// * merging is commutative, idempotent and absorbing (`b ⊔ (a ⊔ b) = a ⊔ b`);
+/// * contexts and marks merge associatively;
+/// * every order supersedes at least what plain version vectors would;
+/// * replicas converge if they keep exchanging records until nothing changes.
+///
+/// A client's context carries no marks. Suppose a replica applies a put whose context covers writes that it
+/// has not yet merged. It then knows that one attempt is dead, but not that another dot is an attempt of the
+/// same operation. Until the marks reach it, a read could return the overwritten value next to the new one.
+/// To prevent this, such a put is refused as [`Behind`](Refusal::Behind) until its coordinator has read from
+/// a majority.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "DecodedParts")]
+pub struct Record {
+    parts: Arc<Parts>,
+}
+
+/// The contents of a record. The canonical encoding consists of the epoch, context, siblings and operations;
+/// see [`encoding`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Parts {
+    epoch: ReapEpoch,
+    context: VersionVector,
+    siblings: ShortList<Sibling, 1>,
+    operations: Operations,
+    /// The expiry times of values that have one, sorted by dot.
+    expiries: Vec<Expiry>,
+    /// The dots of the siblings that are a counter's partial sums, sorted.
+    subtotals: Vec<Dot>,
+    /// The Paxos state, if the key is or was a register.
+    register: Option<Register>,
+}
+
+/// A change to one key's record. It is sent to the disk as data and executed there by [`Record::apply`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// A client's write, executed by its coordinator.
+    Put(Put),
+    /// A record from another replica, sent by replication or repair. Exempt from all size limits.
+    Merge {
+        /// The other replica's record.
+        record: Record,
+        /// The receiving node's actor. If `record` covers more of this actor's writes than the node has, the
+        /// node has lost data.
+        own: Actor,
+        /// The record's GC epochs.
+        age: RecordAge,
+    },
+    /// A compaction agreed in a tombstone GC round. It is skipped if the record has changed since.
+    Compact(Compact),
+}
+
+/// One attempt of a client's write, with the dot that the coordinator issued for it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Put {
+    /// The context that the client sent, which covers the values that it has read.
+    pub context: VersionVector,
+    /// The dot of this attempt. Puts to one key must reach the disk in the order in which their dots were
+    /// issued, because a record that contains a later dot of this actor implicitly covers this one.
+    pub dot: Dot,
+    /// The value, or `None` to delete.
+    pub value: Option<Bytes>,
+    /// The operation that this attempt belongs to.
+    pub operation: OperationId,
+    /// The result of a majority read. It is merged first, before checking for an earlier attempt. If `None`,
+    /// a context that covers writes this replica has not merged is refused as [`Behind`](Refusal::Behind).
+    pub base: Option<Record>,
+    /// The GC epochs of `base`.
+    pub age: RecordAge,
+    /// The limits that the resulting record must respect.
+    pub limits: Limits,
+    /// When the value expires, in node time; `None` if it does not.
+    pub expires: Option<WallTime>,
+    /// If set, increments the key by this amount instead of writing a value. Increments leave no operation
+    /// mark; the coordinator deduplicates them.
+    pub adds: Option<i64>,
+}
+
+/// The result of a [`Change`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Applied {
+    /// The record changed.
+    Changed {
+        /// The new record.
+        record: Record,
+        /// Whether the change proved that this node has lost data; see [`Change::Merge`].
+        amnesia: bool,
+    },
+    /// The change had no effect.
+    Unchanged {
+        /// The record.
+        record: Record,
+    },
+    /// The record already contains an earlier attempt of the same operation, which may since have been
+    /// superseded.
+    Adopted {
+        /// The record, after merging the put's base.
+        record: Record,
+        /// The dot of the earlier attempt.
+        dot: Dot,
+        /// Whether merging the base changed the record.
+        changed: bool,
+        /// Whether the base covers writes of the put's actor that this node has lost; see [`Change::Merge`].
+        amnesia: bool,
+    },
+    /// The change was refused, and the record is unchanged.
+    Refused(Refusal),
+}
+
+impl Record {
+    /// The record's causal context: all the writes that it has seen.
+    #[must_use]
+    pub fn context(&self) -> &VersionVector {
+        &self.parts.context
+    }
+
+    /// The concurrent values and deletions, sorted by dot.
+    #[must_use]
+    pub fn siblings(&self) -> &[Sibling] {
+        &self.parts.siblings
+    }
+
+    /// The marks of the key's recent operations.
+    #[must_use]
+    pub fn operations(&self) -> &Operations {
+        &self.parts.operations
+    }
+
+    /// The tombstone GC round after which this record was created, or in which it was last compacted. Records
+    /// read before that round may contain data that it removed, so they are never merged into this one.
+    #[must_use]
+    pub fn epoch(&self) -> ReapEpoch {
+        self.parts.epoch
+    }
+
+    /// The distinct values, in dot order. Siblings with equal bytes count as one value.
+    #[must_use]
+    pub fn values(&self) -> Vec<Bytes> {
+        let mut values: Vec<Bytes> = Vec::new();
+        for value in self.parts.siblings.iter().filter_map(|sibling| sibling.value.as_ref()) {
+            if !values.contains(value) {
+                values.push(value.clone());
+            }
+        }
+        values
+    }
+
+    /// Whether the key has been written and has no values left, only deletions.
+    #[must_use]
+    pub fn is_tombstone(&self) -> bool {
+        let is_known = !self.parts.siblings.is_empty() || self.has_ballots();
+        is_known && self.parts.siblings.iter().all(|sibling| sibling.value.is_none())
+    }
+
+    /// Summarises the siblings for the key index.
+    #[must_use]
+    pub fn key_state(&self) -> KeyState {
+        let deletions = self.parts.siblings.iter().filter(|sibling| sibling.value.is_none()).count();
+        #[cfg(feature = "planted-bugs")]
+        if planted::is(Planted::NegativeCountersUnlisted)
+            && self.parts.subtotals.iter().any(|dot| self.subtotal(*dot) < Some(0))
+        {
+            return KeyState::Deleted;
+        }
+        match self.parts.siblings.len() {
+            // Whether the key exists depends on the time.
+            _ if self.has_expiry() => KeyState::Mixed,
+            0 => KeyState::Deleted,
+            all if all == deletions => KeyState::Deleted,
+            _ if deletions == 0 => KeyState::Values,
+            _ => KeyState::Mixed,
+        }
+    }
+
+    /// Whether the write `dot` is known and superseded.
+    #[must_use]
+    pub fn is_dead(&self, dot: Dot) -> bool {
+        self.parts.context.covers(dot) && self.find(dot).is_err()
+    }
+
+    /// The size of the canonical encoding, in bytes.
+    #[must_use]
+    pub fn encoded_len(&self) -> u64 {
+        let Parts { context, siblings, operations, .. } = &*self.parts;
+        let values = siblings.iter().filter_map(|sibling| sibling.value.as_ref());
+        let (values, bytes) =
+            values.fold((0, 0), |(count, sum), value| (count + 1, sum + value.len() as u64));
+        let deletions = siblings.len() as u64 - values;
+        let expiries = 8 * self.parts.expiries.len() as u64;
+        let register = self.parts.register.as_ref().map_or(0, Register::encoded_len);
+        Record::size_of(context.len() as u64, values, operations.len() as u64)
+            + bytes
+            + 17 * deletions
+            + expiries
+            + register
+    }
+
+    /// The encoded size of a record with the given numbers of context entries, empty values and operation
+    /// marks.
+    pub fn size_of(actors: u64, values: u64, marks: u64) -> u64 {
+        // Must match the encoding of `Parts`: fixed-width integers, 64-bit lengths, and one byte per option
+        // tag.
+        8 + (8 + 16 * actors) + (8 + (16 + 1 + 8) * values) + (8 + 32 * marks)
+    }
+
+    /// Applies a change to the stored record. `None` means that the key is absent, which is treated as an
+    /// empty record.
+    ///
+    /// Every change to a stored record goes through this function, on both the real and the simulated disk.
+    #[must_use]
+    pub fn apply(change: &Change, stored: Option<&Record>) -> Applied {
+        let current = || stored.cloned().unwrap_or_default();
+        match change {
+            Change::Put(put) => Record::apply_put(put, stored),
+            Change::Merge { record, own, age } => {
+                if age.predates_reap(stored) {
+                    return Applied::Refused(Refusal::Reaped);
+                }
+                let current = current();
+                let amnesia = current.has_lost_writes_of(*own, record);
+                let mut merged = match stored {
+                    // Stamp a new register with the current GC epoch, so that records from before that round
+                    // are not merged with its promise.
+                    None if record.has_ballots() => Record::empty_since(age.committed),
+                    _ => current,
+                };
+                if merged.merge(record) {
+                    Applied::Changed { record: merged, amnesia }
+                } else {
+                    Applied::Unchanged { record: merged }
+                }
+            }
+            Change::Compact(round) => {
+                let mut compacted = current();
+                if compacted.compact(round) {
+                    Applied::Changed { record: compacted, amnesia: false }
+                } else {
+                    Applied::Unchanged { record: compacted }
+                }
+            }
+        }
+    }
+
+    fn apply_put(put: &Put, stored: Option<&Record>) -> Applied {
+        let predates_reap =
+            put.base.as_ref().is_some_and(|base| !base.is_empty()) && put.age.predates_reap(stored);
+        if predates_reap {
+            return Applied::Refused(Refusal::Reaped);
+        }
+        let mut record = stored.cloned().unwrap_or_else(|| Record::empty_since(put.age.committed));
+        let amnesia = put.base.as_ref().is_some_and(|base| record.has_lost_writes_of(put.dot.actor, base));
+        let changed = put.base.as_ref().is_some_and(|base| record.merge(base));
+        let is_register = record.is_register();
+        #[cfg(feature = "planted-bugs")]
+        let is_register = is_register && !planted::is(Planted::PlainWritesOfRegisters);
+        if is_register {
+            return Applied::Refused(Refusal::Register);
+        }
+        // An earlier attempt may have been applied through another coordinator, and a second dot could
+        // resurrect a superseded value. Check this before the refusals below: an operation that was already
+        // applied must not be reported as refused.
+        if let Some(dot) = record.operations().find(put.operation) {
+            return Applied::Adopted { record, dot, changed, amnesia };
+        }
+        // The client's context is no proof of amnesia, because it may cover writes that tombstone GC has
+        // removed here. It can never legitimately cover the dot that was just issued, though.
+        #[cfg(feature = "planted-bugs")]
+        let amnesia = amnesia && !planted::is(Planted::EqualDotsDropped);
+        let is_used = record.context().covers(put.dot) || put.context.covers(put.dot);
+        #[cfg(feature = "planted-bugs")]
+        let is_used = is_used && !planted::is(Planted::EqualDotsDropped);
+        if amnesia || is_used {
+            return Applied::Refused(Refusal::Amnesia);
+        }
+        if put.base.is_none() && !record.context().dominates(&put.context) {
+            return Applied::Refused(Refusal::Behind);
+        }
+        let actors_before = record.context().len();
+        if let Err(refusal) = record.write(put) {
+            return Applied::Refused(refusal);
+        }
+        match Size::of(&record).refusal(actors_before, &put.limits) {
+            Some(refusal) => Applied::Refused(refusal),
+            None => Applied::Changed { record, amnesia: false },
+        }
+    }
+
+    /// Creates an empty record for an absent key. The key may have been garbage-collected in round `epoch`,
+    /// so records read before that round will not be merged into it.
+    fn empty_since(epoch: ReapEpoch) -> Record {
+        Record { parts: Arc::new(Parts { epoch, ..Parts::default() }) }
+    }
+
+    /// Whether the record covers no writes and has promised no ballot.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.parts.context.is_empty() && !self.has_ballots()
+    }
+
+    /// Whether `witness` covers writes by `actor` that this record is missing. Only this node writes as
+    /// `actor`, so that proves it has lost data.
+    fn has_lost_writes_of(&self, actor: Actor, witness: &Record) -> bool {
+        let is_state = |record: &Record| record.accepted().is_some();
+        !is_state(self) && !is_state(witness) && witness.context().get(actor) > self.context().get(actor)
+    }
+
+    /// Applies an increment, put or delete.
+    fn write(&mut self, put: &Put) -> Result<(), Refusal> {
+        match put.adds {
+            Some(by) => match self.refuses_addition(put) {
+                Some(refusal) => Err(refusal),
+                None => Arc::make_mut(&mut self.parts).add(put.dot, by),
+            },
+            None if self.is_unseen_counter(put) => Err(Refusal::UnseenCounter),
+            None => {
+                self.put(put);
+                Ok(())
+            }
+        }
+    }
+
+    /// Removes the siblings that the client's context covers and adds the new one.
+    fn put(&mut self, put: &Put) {
+        let parts = Arc::make_mut(&mut self.parts);
+        parts.siblings.retain(|sibling| !put.context.covers(sibling.dot));
+        parts.context.join(&put.context);
+        parts.context.note(put.dot);
+        let sibling = Sibling { dot: put.dot, value: put.value.clone() };
+        if let Err(at) = parts.siblings.binary_search_by_key(&put.dot, |s| s.dot) {
+            parts.siblings.insert(at, sibling);
+        }
+        parts.operations.insert(OperationMark { operation: put.operation, dot: put.dot });
+        parts.supersede_all_attempts();
+        parts.operations.prune();
+        let expires = put.expires;
+        #[cfg(feature = "planted-bugs")]
+        let expires = expires.or(parts
+            .expiries
+            .first()
+            .map(|other| other.at)
+            .filter(|_| planted::is(Planted::ExpiryInherited)));
+        let expiry = expires.map(|at| Expiry { dot: put.dot, at });
+        parts.settle_expiries(expiry.as_slice());
+        parts.settle_subtotals(&[]);
+    }
+
+    /// Merges `other` into this record (the semilattice join). Returns whether this record changed.
+    pub fn merge(&mut self, other: &Record) -> bool {
+        if self.has_ballots() || other.has_ballots() {
+            return self.merge_register(other);
+        }
+        if self.includes_without_merging(other) {
+            return false;
+        }
+        // Fast path for a replica receiving a write: `other` includes this record, so share it instead of
+        // copying.
+        let is_replaced = other.includes_without_merging(self);
+        #[cfg(feature = "planted-bugs")]
+        let is_replaced = is_replaced
+            && ![Planted::EqualDotsDropped, Planted::ExpiriesNotMerged, Planted::LaterClockWins]
+                .into_iter()
+                .any(planted::is);
+        if is_replaced {
+            self.parts = Arc::clone(&other.parts);
+            return true;
+        }
+        // Marks outside the window are pruned again and do not count as a change, so compare the final sets.
+        let marks = self.parts.operations.clone();
+        let mut changed = false;
+        let (mine, theirs) = (Arc::make_mut(&mut self.parts), &other.parts);
+        let held = mine.siblings.len();
+        #[cfg(feature = "planted-bugs")]
+        if planted::is(Planted::EqualDotsDropped) {
+            mine.siblings
+                .retain(|s| other.find(s.dot).map_or(true, |at| theirs.siblings[at].value == s.value));
+        }
+        // A sibling survives if the other side holds it too or has never seen it.
+        mine.siblings.retain(|s| !theirs.context.covers(s.dot) || other.find(s.dot).is_ok());
+        changed |= mine.siblings.len() < held;
+        for sibling in theirs.siblings.iter() {
+            match mine.siblings.binary_search_by_key(&sibling.dot, |s| s.dot) {
+                // A dot identifies one value, and the simulator asserts this. If it were ever violated, pick
+                // the same winner on both sides so that they still converge.
+                Ok(at) if mine.siblings[at].value < sibling.value => {
+                    mine.siblings[at] = sibling.clone();
+                    changed = true;
+                }
+                Ok(_) => {}
+                // A new sibling. The context changes below, which sets `changed`.
+                Err(at) if !mine.context.covers(sibling.dot) => mine.siblings.insert(at, sibling.clone()),
+                Err(_) => {}
+            }
+        }
+        if !mine.context.dominates(&theirs.context) {
+            mine.context.join(&theirs.context);
+            changed = true;
+        }
+        if mine.epoch < theirs.epoch {
+            mine.epoch = theirs.epoch;
+            changed = true;
+        }
+        mine.operations.insert_all(&theirs.operations);
+        changed |= mine.supersede_all_attempts();
+        mine.operations.prune();
+        #[cfg(feature = "planted-bugs")]
+        let is_forgotten = planted::is(Planted::ExpiriesNotMerged);
+        #[cfg(not(feature = "planted-bugs"))]
+        let is_forgotten = false;
+        mine.settle_expiries(if is_forgotten { &[] } else { &theirs.expiries });
+        mine.settle_subtotals(&theirs.subtotals);
+        #[cfg(feature = "planted-bugs")]
+        if planted::is(Planted::LaterClockWins) {
+            let newest = mine.siblings.iter().map(|s| s.dot.at).max();
+            mine.siblings.retain(|s| Some(s.dot.at) == newest);
+        }
+        changed | (mine.operations != marks)
+    }
+
+    /// Like [`merge`](Record::merge), but returns a new record.
+    #[must_use]
+    pub fn merged(&self, other: &Record) -> Record {
+        let mut merged = self.clone();
+        merged.merge(other);
+        merged
+    }
+
+    /// Whether merging `other` would change nothing.
+    #[must_use]
+    pub fn includes(&self, other: &Record) -> bool {
+        if self.has_ballots() || other.has_ballots() {
+            return !self.clone().merge(other);
+        }
+        // Merging only grows contexts, so if ours does not dominate, the result is known without a copy.
+        self.context().dominates(other.context())
+            && (self.includes_without_merging(other) || !self.clone().merge(other))
+    }
+
+    /// A cheap check that `other` adds nothing. It can return a false negative when `other` has marks that
+    /// were pruned here.
+    fn includes_without_merging(&self, other: &Record) -> bool {
+        let (mine, theirs) = (&self.parts, &other.parts);
+        mine.epoch >= theirs.epoch
+            && mine.context.dominates(&theirs.context)
+            && mine.siblings.iter().all(|s| !theirs.context.covers(s.dot) || other.find(s.dot).is_ok())
+            && theirs
+                .siblings
+                .iter()
+                .all(|s| self.find(s.dot).map_or(true, |at| mine.siblings[at].value >= s.value))
+            && mine.operations.contains_all(&theirs.operations)
+    }
+
+    fn find(&self, dot: Dot) -> Result<usize, usize> {
+        self.parts.siblings.binary_search_by_key(&dot, |sibling| sibling.dot)
+    }
+}
+
+impl Parts {
+    /// If any attempt of an operation is superseded, supersedes all its attempts. Otherwise an attempt made
+    /// through another coordinator could arrive after an overwrite or delete and resurrect the value. Returns
+    /// whether any sibling was removed.
+    ///
+    /// One pass is enough, because each dot belongs to one operation. Few operations have a second attempt,
+    /// and nothing is allocated.
+    fn supersede_all_attempts(&mut self) -> bool {
+        let Parts { context, siblings, operations, .. } = self;
+        let held = siblings.len();
+        for attempts in operations.by_operation().filter(|attempts| attempts.len() > 1) {
+            let is_alive = |mark: &OperationMark| siblings.binary_search_by_key(&mark.dot, |s| s.dot).is_ok();
+            let is_dead = |mark: &OperationMark| context.covers(mark.dot) && !is_alive(mark);
+            if attempts.iter().any(is_dead) && attempts.iter().any(is_alive) {
+                siblings.retain(|sibling| attempts.iter().all(|mark| mark.dot != sibling.dot));
+            }
+        }
+        siblings.len() < held
+    }
+}
+
+impl Serialize for Record {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.parts.serialize(serializer)
+    }
+}
+
+#[cfg(test)]
+mod tests;

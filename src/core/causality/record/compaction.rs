@@ -1,0 +1,81 @@
+//! Record compaction: dropping metadata that all replicas have agreed, in a tombstone GC round, is no longer
+//! needed.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Parts, Record, RecordHash};
+use crate::id::{Actor, ReapEpoch};
+#[cfg(feature = "planted-bugs")]
+use crate::planted::{self, Planted};
+use crate::time::WallTime;
+
+/// Compacts one record. A deleted register is closed. Any other record loses the context entries of actors
+/// that will never write again, and the marks of operations that can no longer be retried.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Compact {
+    /// The hash of the record that all replicas agreed on. A record with a different hash is left unchanged.
+    pub certified: RecordHash,
+    /// The GC round. Records read before it are not merged into the compacted record.
+    pub epoch: ReapEpoch,
+    /// The actors that may still write. Their context entries are kept.
+    pub writing: Vec<Actor>,
+    /// Marks of operations that started before this node time are dropped.
+    pub marks_before: WallTime,
+}
+
+impl Record {
+    /// The number of context entries and partial sums that [`compact`](Record::compact) would remove.
+    #[must_use]
+    pub fn compactable(&self, writing: &[Actor], marks_before: WallTime) -> usize {
+        #[cfg(feature = "planted-bugs")]
+        if planted::is(Planted::ContextsKept) {
+            return 0;
+        }
+        if self.is_register() {
+            return 0;
+        }
+        let Parts { context, siblings, operations, .. } = &*self.parts;
+        let is_needed = |actor: Actor| {
+            writing.contains(&actor)
+                || siblings.iter().any(|sibling| sibling.dot.actor == actor)
+                || operations
+                    .iter()
+                    .any(|mark| mark.dot.actor == actor && mark.operation.started >= marks_before)
+        };
+        let spare_entries = context.iter().filter(|entry| !is_needed(entry.actor)).count();
+        spare_entries + self.parts.spare_subtotals(writing)
+    }
+
+    /// Applies the compaction agreed in a GC round. Returns whether anything changed.
+    ///
+    /// All replicas start from equal records and end with equal records. A dead dot cannot come back when its
+    /// context entry is removed: its actor no longer writes, every replica has seen it superseded, and
+    /// records read before the round are rejected by their [epoch](Record::epoch).
+    pub(super) fn compact(&mut self, round: &Compact) -> bool {
+        let is_register = self.is_register();
+        let parts = Arc::make_mut(&mut self.parts);
+        if is_register {
+            parts.close_register(round.epoch);
+            return true;
+        }
+        #[cfg(feature = "planted-bugs")]
+        if planted::is(Planted::ClosedSubtotalsReturn) {
+            parts.merge_closed_subtotals(&round.writing);
+        }
+        let Parts { epoch, context, siblings, operations, .. } = parts;
+        let before = (*epoch, context.len(), operations.len(), siblings.len());
+        operations.forget_before(round.marks_before);
+        let is_needed = |actor: Actor| {
+            round.writing.contains(&actor)
+                || siblings.iter().any(|sibling| sibling.dot.actor == actor)
+                || operations.iter().any(|mark| mark.dot.actor == actor)
+        };
+        context.retain(is_needed);
+        *epoch = round.epoch.max(*epoch);
+        // Do this after pruning the context, which must still cover the partial sums merged here.
+        parts.merge_closed_subtotals(&round.writing);
+        before != (parts.epoch, parts.context.len(), parts.operations.len(), parts.siblings.len())
+    }
+}

@@ -1,0 +1,271 @@
+//! Counters: numbers that any replica can increment, even on both sides of a partition (a PN-counter).
+//!
+//! ```text
+//! A adds 5, then 2 ──▶ A's partial sum: 7 ─┐
+//! B adds 1 ──────────▶ B's partial sum: 1 ─┼─▶ a read returns 18
+//! a client had put "10" ───────────────────┘
+//! ```
+//!
+//! Each actor keeps the *partial sum* ("subtotal") of its own increments ("additions") in one sibling. Only
+//! that actor updates it, one increment at a time, so a later version always includes the earlier ones.
+//!
+//! A partial sum keeps the dot of its first increment. A put or delete by a client that has read the counter
+//! covers that dot, so it removes the whole partial sum, including increments that the client has not seen.
+
+use bytes::Bytes;
+
+use super::{Expiry, Parts, Put, Record, Refusal, Sibling};
+use crate::causality::Dot;
+use crate::id::Actor;
+#[cfg(feature = "planted-bugs")]
+use crate::planted::{self, Planted};
+use crate::time::Timestamp;
+
+/// The partial sum of one actor's increments. Its encoding sorts by `through`, so that [`Record::merge`]
+/// keeps the later of two versions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Subtotal {
+    /// The timestamp of the latest increment.
+    through: Timestamp,
+    total: i64,
+}
+
+/// The encoded size of a partial sum.
+pub(super) const SUBTOTAL_BYTES: usize = 16;
+
+impl Subtotal {
+    fn from_value(value: Option<&Bytes>) -> Subtotal {
+        let bytes: Option<[u8; SUBTOTAL_BYTES]> = value.and_then(|value| value[..].try_into().ok());
+        let both = u128::from_be_bytes(bytes.unwrap_or_default());
+        Subtotal { through: Timestamp((both >> 64) as u64), total: both as u64 as i64 }
+    }
+
+    fn to_value(self) -> Option<Bytes> {
+        let both = u128::from(self.through.0) << 64 | u128::from(self.total as u64);
+        Some(Bytes::copy_from_slice(&both.to_be_bytes()))
+    }
+}
+
+/// Parses a value as a decimal integer.
+fn number_in(value: &Bytes) -> Option<i64> {
+    std::str::from_utf8(value).ok()?.trim_ascii().parse().ok()
+}
+
+impl Record {
+    /// Whether the key is a counter, meaning that it has been incremented.
+    #[must_use]
+    pub fn is_counter(&self) -> bool {
+        !self.parts.subtotals.is_empty()
+    }
+
+    /// The amount in the sibling with this dot, if that sibling is a counter's partial sum.
+    #[must_use]
+    pub fn subtotal(&self, dot: Dot) -> Option<i64> {
+        self.parts.subtotals.binary_search(&dot).ok()?;
+        Some(self.parts.subtotal(dot).total)
+    }
+
+    /// The number of concurrent values and deletions. All partial sums of a counter count as one.
+    #[must_use]
+    pub fn alternatives(&self) -> usize {
+        self.parts.siblings.len() - self.parts.subtotals.len() + usize::from(self.is_counter())
+    }
+
+    /// Returns the reason why the key cannot be incremented, if any.
+    pub(super) fn refuses_addition(&self, put: &Put) -> Option<Refusal> {
+        let Parts { siblings, expiries, .. } = &*self.parts;
+        let values = siblings.iter().filter(|sibling| self.subtotal(sibling.dot).is_none());
+        for (dot, value) in values.filter_map(|sibling| Some((sibling.dot, sibling.value.as_ref()?))) {
+            match expiries.iter().find(|expiry| expiry.dot == dot) {
+                Some(expiry) if expiry.at <= put.operation.started => {}
+                Some(_) => return Some(Refusal::ExpiringNumber),
+                None if number_in(value).is_none() => return Some(Refusal::NotANumber),
+                None => {}
+            }
+        }
+        None
+    }
+
+    /// The dot of this actor's partial sum, if it has one.
+    #[must_use]
+    pub fn subtotal_of(&self, actor: Actor) -> Option<Dot> {
+        self.parts.subtotals.iter().find(|subtotal| subtotal.actor == actor).copied()
+    }
+
+    /// Whether this put or delete would remove only some of the counter's partial sums. That is unsafe,
+    /// because a GC round may have [merged](Parts::merge_closed_subtotals) sums that the client has seen with
+    /// sums that it has not. A delete without a context is safe, because its read is no older than the last
+    /// round.
+    pub(super) fn is_unseen_counter(&self, put: &Put) -> bool {
+        let is_seen = |subtotal: &Dot| put.context.covers(*subtotal);
+        let deletes_what_it_read = put.value.is_none()
+            && put.base.as_ref().is_some_and(|base| *base.context() == put.context && !base.is_empty());
+        !deletes_what_it_read && !self.parts.subtotals.iter().all(is_seen)
+    }
+}
+
+impl Parts {
+    /// Adds to the partial sum of the actor that issued `dot`. Starting a new partial sum replaces any
+    /// deletions.
+    pub(super) fn add(&mut self, dot: Dot, by: i64) -> Result<(), Refusal> {
+        let is_own = |subtotal: &&Dot| subtotal.actor == dot.actor;
+        #[cfg(feature = "planted-bugs")]
+        let is_own = |subtotal: &&Dot| is_own(subtotal) || planted::is(Planted::OneSubtotalForAll);
+        let own = self.subtotals.iter().find(is_own).copied();
+        let own = own.and_then(|own| self.siblings.binary_search_by_key(&own, |sibling| sibling.dot).ok());
+        let before = own.map(|at| Subtotal::from_value(self.siblings[at].value.as_ref())).unwrap_or_default();
+        let total = before.total.checked_add(by).ok_or(Refusal::CounterOverflow)?;
+        // Increments on both sides of a partition may have overflowed together. In that case, allow only
+        // increments that do not move the total further out of range.
+        let (largest, sum) = (self.largest_sum(), self.largest_sum() + i128::from(by));
+        if i64::try_from(sum).is_err() && sum.unsigned_abs() > largest.unsigned_abs() {
+            return Err(Refusal::CounterOverflow);
+        }
+        let through = dot.at;
+        #[cfg(feature = "planted-bugs")]
+        let through = if planted::is(Planted::LargerSubtotalWins) {
+            Timestamp(total as u64 ^ 1 << 63)
+        } else {
+            through
+        };
+        let value = Subtotal { through, total }.to_value();
+        match own {
+            Some(at) => self.siblings[at].value = value,
+            None => {
+                self.siblings.retain(|sibling| sibling.value.is_some());
+                if let Err(at) = self.siblings.binary_search_by_key(&dot, |sibling| sibling.dot) {
+                    self.siblings.insert(at, Sibling { dot, value });
+                }
+                self.settle_subtotals(&[dot]);
+            }
+        }
+        self.context.note(dot);
+        Ok(())
+    }
+
+    fn subtotal(&self, dot: Dot) -> Subtotal {
+        let place = self.siblings.binary_search_by_key(&dot, |sibling| sibling.dot);
+        place.map_or_else(
+            |_| Subtotal::default(),
+            |place| Subtotal::from_value(self.siblings[place].value.as_ref()),
+        )
+    }
+
+    /// The total of all partial sums.
+    fn sum(&self) -> i128 {
+        self.subtotals.iter().map(|subtotal| i128::from(self.subtotal(*subtotal).total)).sum()
+    }
+
+    /// Of the totals that clients could see, the one furthest from zero.
+    fn largest_sum(&self) -> i128 {
+        let is_plain = |sibling: &&Sibling| self.subtotals.binary_search(&sibling.dot).is_err();
+        let put =
+            self.siblings.iter().filter(is_plain).filter_map(|sibling| number_in(sibling.value.as_ref()?));
+        let sums = put.chain([0]).map(|number| i128::from(number) + self.sum());
+        sums.max_by_key(|sum| sum.unsigned_abs()).unwrap_or_default()
+    }
+
+    /// The partial sums of retired actors, and their total. Stops early if the total would overflow.
+    fn closed_subtotals(&self, writing: &[Actor]) -> (Vec<Dot>, i64) {
+        let mut closed = (Vec::new(), 0_i64);
+        for dot in self.subtotals.iter().filter(|subtotal| !writing.contains(&subtotal.actor)) {
+            let Some(sum) = closed.1.checked_add(self.subtotal(*dot).total) else { break };
+            closed.0.push(*dot);
+            closed.1 = sum;
+        }
+        closed
+    }
+
+    /// The number of partial sums that [`merge_closed_subtotals`](Parts::merge_closed_subtotals) would
+    /// remove.
+    pub(super) fn spare_subtotals(&self, writing: &[Actor]) -> usize {
+        self.closed_subtotals(writing).0.len().saturating_sub(1)
+    }
+
+    /// Combines the partial sums of retired actors into one. Only valid in a GC round, where all replicas
+    /// start from equal records. The context still covers the removed sums, so they cannot come back from a
+    /// replica that has not yet applied the round.
+    pub(super) fn merge_closed_subtotals(&mut self, writing: &[Actor]) {
+        let (closed, total) = self.closed_subtotals(writing);
+        let [first, rest @ ..] = &closed[..] else { return };
+        if rest.is_empty() {
+            return;
+        }
+        // The timestamp must beat any version of the first partial sum that is still in flight.
+        let newest = closed.iter().map(|dot| self.subtotal(*dot).through.0).max().unwrap_or_default();
+        let value = Subtotal { through: Timestamp(newest + 1), total }.to_value();
+        self.siblings.retain(|sibling| !rest.contains(&sibling.dot));
+        if let Ok(place) = self.siblings.binary_search_by_key(first, |sibling| sibling.dot) {
+            self.siblings[place].value = value;
+        }
+        self.settle_subtotals(&[]);
+    }
+
+    /// Updates the list of partial sums: adds the dots in `more`, and drops those whose siblings are gone.
+    pub(super) fn settle_subtotals(&mut self, more: &[Dot]) {
+        let Parts { siblings, subtotals, .. } = self;
+        for subtotal in more {
+            if let Err(place) = subtotals.binary_search(subtotal) {
+                subtotals.insert(place, *subtotal);
+            }
+        }
+        subtotals.retain(|subtotal| siblings.binary_search_by_key(subtotal, |sibling| sibling.dot).is_ok());
+    }
+
+    /// Turns a counter into ordinary values for the first state of a register, when an increment has raced
+    /// with a conditional write.
+    ///
+    /// The totals are new values, so they get new dots derived from the ballot: a version or context from
+    /// before the increments must not match them. If all the base numbers expire, the bare sum is kept as
+    /// well, because increments never expire.
+    pub(super) fn freeze_counter(&mut self, ballot: Dot) {
+        #[cfg(feature = "planted-bugs")]
+        if planted::is(Planted::SumsKeepTheirVersions) {
+            return self.show_sum();
+        }
+        if self.subtotals.is_empty() {
+            return;
+        }
+        let sum = self.sum();
+        let subtotals = std::mem::take(&mut self.subtotals);
+        let mut numbers = Vec::new();
+        let Parts { siblings, expiries, .. } = self;
+        siblings.retain(|sibling| !subtotals.contains(&sibling.dot));
+        siblings.retain(|sibling| {
+            let number = sibling.value.as_ref().and_then(number_in);
+            let expiry = expiries.iter().find(|expiry| expiry.dot == sibling.dot);
+            numbers.extend(number.map(|number| (number, expiry.map(|expiry| expiry.at))));
+            number.is_none()
+        });
+        if numbers.iter().all(|(_, expires)| expires.is_some()) {
+            numbers.push((0, None));
+        }
+        for (offset, (number, expires)) in (0..).zip(numbers) {
+            let dot = Dot { actor: Actor(ballot.actor.0.wrapping_add(offset)), ..ballot };
+            self.siblings.push(Sibling { dot, value: Some((i128::from(number) + sum).to_string().into()) });
+            self.siblings.sort_by_key(|sibling| sibling.dot);
+            self.settle_expiries(expires.map(|at| Expiry { dot, at }).as_slice());
+        }
+    }
+
+    /// Replaces the partial sums with their total. The total is added to each number that a client has put,
+    /// or stands alone if there is none.
+    pub(super) fn show_sum(&mut self) {
+        let sum = self.sum();
+        let subtotals = std::mem::take(&mut self.subtotals);
+        let Some(newest) = subtotals.iter().max_by_key(|subtotal| (subtotal.at, subtotal.actor)) else {
+            return;
+        };
+        self.siblings.retain(|sibling| subtotals.binary_search(&sibling.dot).is_err());
+        let mut is_shown = false;
+        for sibling in self.siblings.iter_mut() {
+            if let Some(number) = sibling.value.as_ref().and_then(number_in) {
+                sibling.value = Some((i128::from(number) + sum).to_string().into());
+                is_shown = true;
+            }
+        }
+        if !is_shown && let Err(place) = self.siblings.binary_search_by_key(newest, |sibling| sibling.dot) {
+            self.siblings.insert(place, Sibling { dot: *newest, value: Some(sum.to_string().into()) });
+        }
+    }
+}

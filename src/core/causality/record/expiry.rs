@@ -1,0 +1,74 @@
+//! Values with a time to live (TTL).
+//!
+//! A value's expiry time never changes and is merged along with the value, so merging needs no clock. Expired
+//! values are filtered out only when a record is shown to a client.
+
+use bytes::Bytes;
+
+use super::{Parts, Record};
+use crate::causality::Dot;
+#[cfg(feature = "planted-bugs")]
+use crate::planted::{self, Planted};
+use crate::time::WallTime;
+
+/// When a value expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Expiry {
+    /// The dot of the value.
+    pub(super) dot: Dot,
+    /// The expiry time, in node time.
+    pub(super) at: WallTime,
+}
+
+impl Record {
+    /// Whether any of the values has an expiry time.
+    #[must_use]
+    pub fn has_expiry(&self) -> bool {
+        !self.parts.expiries.is_empty()
+    }
+
+    /// The node time at which the last value expires, or zero for a tombstone. Returns `None` if any value
+    /// never expires.
+    #[must_use]
+    pub fn gone_from(&self) -> Option<WallTime> {
+        let Parts { siblings, expiries, .. } = &*self.parts;
+        let values = siblings.iter().filter(|sibling| sibling.value.is_some()).count();
+        #[cfg(feature = "planted-bugs")]
+        let values = if planted::is(Planted::ReapedWithExpiredSibling) && self.has_expiry() {
+            expiries.len()
+        } else {
+            values
+        };
+        let last = expiries.iter().map(|expiry| expiry.at).max().unwrap_or_default();
+        ((!siblings.is_empty() || self.has_ballots()) && values == expiries.len()).then_some(last)
+    }
+
+    /// When `value` expires, in node time. Returns `None` if any sibling with this value never expires.
+    #[must_use]
+    pub fn expiry_of(&self, value: &Bytes) -> Option<WallTime> {
+        let Parts { siblings, expiries, .. } = &*self.parts;
+        let of_dot = |dot| expiries.iter().find(|expiry| expiry.dot == dot).map(|expiry| expiry.at);
+        let writes = siblings.iter().filter(|sibling| sibling.value.as_ref() == Some(value));
+        writes.map(|sibling| of_dot(sibling.dot)).collect::<Option<Vec<_>>>()?.into_iter().max()
+    }
+}
+
+impl Parts {
+    /// Updates the list of expiry times: adds those in `more`, and drops those whose values are gone.
+    pub(super) fn settle_expiries(&mut self, more: &[Expiry]) {
+        let Parts { siblings, expiries, .. } = self;
+        if expiries.is_empty() && more.is_empty() {
+            return;
+        }
+        for expiry in more {
+            if let Err(place) = expiries.binary_search_by_key(&expiry.dot, |known| known.dot) {
+                expiries.insert(place, *expiry);
+            }
+        }
+        let expires = |expiry: &Expiry| {
+            let place = siblings.binary_search_by_key(&expiry.dot, |sibling| sibling.dot);
+            place.is_ok_and(|place| siblings[place].value.is_some())
+        };
+        expiries.retain(expires);
+    }
+}

@@ -1,0 +1,328 @@
+//! Registers: keys that support linearizable conditional writes (compare-and-set, CAS).
+//!
+//! Each register runs its own instance of CASPaxos (Rystsov, *CASPaxos: Replicated State Machines without
+//! logs*, 2018). The key's replicas are the acceptors, and the record holds the acceptor state: the highest
+//! ballot promised, and the latest state accepted. Each ballot reads the current state from a majority,
+//! computes the next state, and writes it back.
+//!
+//! ```text
+//! proposer ──promise for ballot 7─────▶ replicas    phase 1: merge, sync, reply with the merged record
+//! proposer ──next state at ballot 7───▶ replicas    phase 2: the same
+//! ```
+//!
+//! Both messages are ordinary records, and [merging](Record::merge) keeps the higher promise and the state
+//! with the higher ballot. Repair, rebuilds and ring changes therefore need no special case for registers: to
+//! Paxos, the records that they spread are just late promises and late votes. A replica's vote counts for a
+//! ballot if its record shows no higher promise.
+//!
+//! The first promise turns a key into a register, and from then on replicas do not acknowledge plain writes
+//! to it. The first state is built from the values that a majority held, and replaces plain values whenever
+//! the two are merged. The key becomes plain again only through tombstone GC, long after the register is
+//! deleted.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{Expiry, Parts, Record, Sibling};
+use crate::causality::{Dot, OperationId, OperationMark, VersionVector};
+use crate::consensus::Ballot;
+use crate::id::{Actor, ReapEpoch};
+#[cfg(feature = "planted-bugs")]
+use crate::planted::{self, Planted};
+use crate::time::{Timestamp, WallTime};
+
+/// A register's Paxos acceptor state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Register {
+    /// The highest ballot promised. The replica does not vote for any lower ballot.
+    pub(super) promised: Ballot,
+    /// The ballot at which the current state was accepted; `None` if the record has only plain values.
+    pub(super) accepted: Option<Ballot>,
+    /// Set when tombstone GC closes a deleted register. Promises and states up to this ballot are void, and
+    /// the key accepts plain writes again. This stops a replica that missed the end of the round, and still
+    /// has the deletion, from overwriting a newer plain value with it.
+    pub(super) closed: Option<Ballot>,
+}
+
+/// The precondition of a conditional write (compare-and-set).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Condition {
+    /// The key has no value.
+    Absent,
+    /// The key has exactly this value, and no conflicting siblings.
+    Value(Bytes),
+    /// The key has exactly one value, and it has this version (the timestamp of its write). Equal concurrent
+    /// values count as one value, and any of their versions matches.
+    Version(u64),
+}
+
+/// The precondition of a write to a register, whether explicit or implied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Guard {
+    /// The client's explicit condition.
+    Condition(Condition),
+    /// The register has not changed since the read that returned this context.
+    Unchanged(VersionVector),
+    /// No precondition: the client deletes whatever is there.
+    Nothing,
+}
+
+/// A write to a register.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConditionalWrite {
+    /// The write's precondition.
+    pub guard: Guard,
+    /// The value, or `None` to delete.
+    pub value: Option<Bytes>,
+    /// When the value expires, in node time.
+    pub expires: Option<WallTime>,
+    /// The operation that this attempt belongs to.
+    pub operation: OperationId,
+    /// Whether there was an earlier attempt, which may still be in flight.
+    pub is_retry: bool,
+}
+
+/// The outcome of a conditional write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// The write was applied with this dot.
+    Done(Dot),
+    /// The condition did not hold.
+    Refused,
+    /// The register has changed so often that an earlier attempt of this operation may have been forgotten.
+    Forgotten,
+}
+
+impl Register {
+    /// The encoded size in bytes.
+    pub(super) fn encoded_len(&self) -> u64 {
+        16 + 1
+            + [self.accepted, self.closed]
+                .map(|ballot| if ballot.is_some() { 17 } else { 1 })
+                .iter()
+                .sum::<u64>()
+    }
+}
+
+impl Condition {
+    /// Evaluates the condition. `shown` must be the client's view of the record; see [`Record::shown_at`].
+    #[must_use]
+    pub fn holds(&self, shown: &Record) -> bool {
+        let values = shown.distinct_values();
+        match self {
+            Condition::Absent => values.is_empty(),
+            Condition::Value(expected) => {
+                matches!(&values[..], [only] if only.value.as_ref() == Some(expected))
+            }
+            // Retries of a plain write leave equal siblings, and a read may have returned the version of any
+            // of them.
+            Condition::Version(version) => {
+                let is_alone = values.len() == 1;
+                #[cfg(feature = "planted-bugs")]
+                let is_alone = is_alone || planted::is(Planted::VersionIgnoresSiblings);
+                let has_version = |sibling: &Sibling| sibling.value.is_some() && sibling.dot.at.0 == *version;
+                is_alone && shown.siblings().iter().any(has_version)
+            }
+        }
+    }
+}
+
+impl Guard {
+    /// Evaluates the precondition against the client's view of the record.
+    #[must_use]
+    pub fn holds(&self, shown: &Record) -> bool {
+        match self {
+            Guard::Condition(condition) => condition.holds(shown),
+            Guard::Unchanged(context) => shown.siblings().iter().all(|sibling| context.covers(sibling.dot)),
+            Guard::Nothing => true,
+        }
+    }
+}
+
+/// The dot of a value written at `ballot`.
+pub(super) fn dot_of(ballot: Ballot) -> Dot {
+    Dot { actor: ballot.actor, at: Timestamp(ballot.round) }
+}
+
+/// The inverse of `dot_of`.
+pub(super) fn ballot_of(dot: Dot) -> Ballot {
+    Ballot { round: dot.at.0, actor: dot.actor }
+}
+
+impl Record {
+    /// Creates the record that replicas merge in order to promise `ballot`. Records read before GC round
+    /// `epoch` will not be merged into it.
+    #[must_use]
+    pub fn promise(ballot: Ballot, epoch: ReapEpoch) -> Record {
+        let register = Some(Register { promised: ballot, accepted: None, closed: None });
+        Record { parts: Arc::new(Parts { epoch, register, ..Parts::default() }) }
+    }
+
+    /// Whether the key is a register, meaning that all writes to it go through Paxos.
+    #[must_use]
+    pub fn is_register(&self) -> bool {
+        self.parts.register.is_some_and(|register| Some(register.promised) > register.closed)
+    }
+
+    /// Whether the key is a register, or was one.
+    pub(super) fn has_ballots(&self) -> bool {
+        self.parts.register.is_some()
+    }
+
+    /// The ballot at which tombstone GC closed the register, if it did.
+    #[must_use]
+    pub fn closed(&self) -> Option<Ballot> {
+        self.parts.register?.closed
+    }
+
+    /// The highest ballot promised.
+    #[must_use]
+    pub fn promised(&self) -> Option<Ballot> {
+        self.parts.register.map(|register| register.promised)
+    }
+
+    /// The ballot at which the current state was accepted; `None` if the record has only plain values.
+    #[must_use]
+    pub fn accepted(&self) -> Option<Ballot> {
+        self.parts.register?.accepted
+    }
+
+    /// Whether the state was accepted at the highest promised ballot. If a majority holds such a record, the
+    /// state is chosen and no later proposal is in progress.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.accepted().is_some() && self.accepted() == self.promised()
+    }
+
+    /// Computes the state to propose at `ballot`. `self` must be the merged records of a majority that has
+    /// promised the ballot. If `write` is `None`, the current state is proposed again.
+    #[must_use]
+    pub fn next_state(
+        &self,
+        ballot: Ballot,
+        write: Option<&ConditionalWrite>,
+        now: WallTime,
+    ) -> (Record, Option<Decision>) {
+        let mut next = self.clone();
+        if self.accepted().is_none() {
+            let parts = Arc::make_mut(&mut next.parts);
+            parts.freeze_counter(dot_of(ballot));
+            parts.renew_ambiguous_versions(dot_of(ballot));
+            #[cfg(feature = "planted-bugs")]
+            if planted::is(Planted::RegistersBeginWithoutMarks) {
+                parts.operations = Default::default();
+            }
+            #[cfg(feature = "planted-bugs")]
+            if planted::is(Planted::RegistersBeginWithoutExpiries) {
+                parts.expiries.clear();
+            }
+        }
+        let shown = next.shown_at(now);
+        let parts = Arc::make_mut(&mut next.parts);
+        let decision = write.map(|write| parts.decide(ballot, write, &shown));
+        parts.context = parts.dots().collect();
+        parts.register = Some(Register { promised: ballot, accepted: Some(ballot), closed: self.closed() });
+        (next, decision)
+    }
+
+    /// The implementation of [`merge`](Record::merge) when either record has ballots.
+    pub(super) fn merge_register(&mut self, other: &Record) -> bool {
+        let before = self.clone();
+        let promised = self.promised().max(other.promised());
+        let closed = self.closed().max(other.closed());
+        let epoch = self.epoch().max(other.epoch());
+        let state_of = |record: &Record| record.accepted().filter(|ballot| Some(*ballot) > closed);
+        let accepted = state_of(self).max(state_of(other));
+        if accepted.is_none() {
+            *self = self.plain_part();
+            self.merge(&other.plain_part());
+        } else if state_of(self) < accepted {
+            self.parts = Arc::clone(&other.parts);
+        }
+        let parts = Arc::make_mut(&mut self.parts);
+        parts.register = promised.map(|promised| Register { promised, accepted, closed });
+        parts.epoch = epoch;
+        *self != before
+    }
+
+    /// The record without its Paxos state. Empty if the record holds an accepted state.
+    fn plain_part(&self) -> Record {
+        if self.accepted().is_some() {
+            return Record::default();
+        }
+        let mut plain = self.clone();
+        Arc::make_mut(&mut plain.parts).register = None;
+        plain
+    }
+}
+
+impl Parts {
+    /// Closes a deleted register. Only valid in a GC round, where all replicas start from equal records.
+    pub(super) fn close_register(&mut self, epoch: ReapEpoch) {
+        let closed = self.register.map(|register| register.promised);
+        let register = self.register.map(|register| Register { accepted: None, closed, ..register });
+        *self = Parts { epoch: epoch.max(self.epoch), register, ..Parts::default() };
+    }
+
+    /// Plain writes through two nodes can have the same timestamp, and therefore the same version. Gives each
+    /// such value a new dot derived from the ballot, so that a client that has read one write cannot replace
+    /// the other.
+    fn renew_ambiguous_versions(&mut self, ballot: Dot) {
+        let marks = &self.operations;
+        let is_ambiguous = |dot: &Dot| {
+            marks.iter().any(|mark| mark.dot.at == dot.at && Some(mark.operation) != marks.of(*dot))
+        };
+        let ambiguous: Vec<Dot> =
+            self.siblings.iter().map(|sibling| sibling.dot).filter(is_ambiguous).collect();
+        // Counts down to avoid the dots of `freeze_counter`, which counts up.
+        for (offset, old) in (1..).zip(ambiguous) {
+            let new = Dot { actor: Actor(ballot.actor.0.wrapping_sub(offset)), ..ballot };
+            let siblings = self.siblings.iter_mut().map(|sibling| &mut sibling.dot);
+            let expiries = self.expiries.iter_mut().map(|expiry| &mut expiry.dot);
+            siblings.chain(expiries).filter(|dot| **dot == old).for_each(|dot| *dot = new);
+        }
+        self.siblings.sort_by_key(|sibling| sibling.dot);
+        self.expiries.sort_by_key(|expiry| expiry.dot);
+    }
+
+    /// Applies the write if its precondition holds for `shown`. If an earlier attempt was already decided,
+    /// returns that decision instead.
+    ///
+    /// The refusal of a retry is also recorded, as a mark with timestamp zero. The earlier attempt may still
+    /// be in flight on another node, and must not succeed after the client has been told that the condition
+    /// failed.
+    fn decide(&mut self, ballot: Ballot, write: &ConditionalWrite, shown: &Record) -> Decision {
+        #[cfg(feature = "planted-bugs")]
+        let is_new = planted::is(Planted::ConditionalWritesRepeated);
+        #[cfg(not(feature = "planted-bugs"))]
+        let is_new = false;
+        if let Some(dot) = self.operations.find(write.operation).filter(|_| !is_new) {
+            return if dot.at == Timestamp::default() { Decision::Refused } else { Decision::Done(dot) };
+        }
+        if self.operations.may_have_forgotten(write.operation) {
+            return Decision::Forgotten;
+        }
+        let dot = dot_of(ballot);
+        let is_done = write.guard.holds(shown);
+        if is_done {
+            self.siblings = [Sibling { dot, value: write.value.clone() }].into_iter().collect();
+            self.expiries = write.expires.map(|at| Expiry { dot, at }).into_iter().collect();
+        }
+        if is_done || write.is_retry {
+            let at = if is_done { dot.at } else { Timestamp::default() };
+            let mark = OperationMark { operation: write.operation, dot: Dot { at, ..dot } };
+            self.operations.insert(mark);
+            self.operations.prune();
+        }
+        if is_done { Decision::Done(dot) } else { Decision::Refused }
+    }
+
+    /// The dots of the siblings and of the remembered operations.
+    fn dots(&self) -> impl Iterator<Item = Dot> + '_ {
+        let marks = self.operations.iter().map(|mark| mark.dot);
+        let siblings = self.siblings.iter().map(|sibling| sibling.dot);
+        siblings.chain(marks).filter(|dot| dot.at > Timestamp::default())
+    }
+}

@@ -1,0 +1,54 @@
+//! The client's view of a record.
+
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+
+use super::expiry::Expiry;
+use super::{Record, Sibling};
+#[cfg(feature = "planted-bugs")]
+use crate::planted::{self, Planted};
+use crate::time::WallTime;
+
+impl Record {
+    /// Returns the record as clients see it at node time `now`: expired values become deletions, and a
+    /// counter becomes a single number. Clients built against 0.1.0 can decode the result. It is for display
+    /// only, and must not be merged or stored.
+    #[must_use]
+    pub fn shown_at(&self, now: WallTime) -> Record {
+        if self.format() == 1 {
+            return self.clone();
+        }
+        let mut shown = self.clone();
+        let parts = Arc::make_mut(&mut shown.parts);
+        parts.register = None;
+        #[cfg(feature = "planted-bugs")]
+        if planted::is(Planted::SumsExpireWithNumbers) {
+            parts.show_sum();
+        }
+        for Expiry { dot, at } in std::mem::take(&mut parts.expiries) {
+            if at <= now
+                && let Ok(place) = parts.siblings.binary_search_by_key(&dot, |sibling| sibling.dot)
+            {
+                parts.siblings[place].value = None;
+            }
+        }
+        parts.show_sum();
+        shown
+    }
+
+    /// The siblings that have a value, oldest first, with duplicate values removed.
+    #[must_use]
+    pub fn distinct_values(&self) -> Vec<Sibling> {
+        let mut siblings: SmallVec<[&Sibling; 4]> =
+            self.siblings().iter().filter(|s| s.value.is_some()).collect();
+        siblings.sort_by_key(|sibling| (sibling.dot.at, sibling.dot.actor));
+        let mut distinct: Vec<Sibling> = Vec::with_capacity(siblings.len());
+        for sibling in siblings {
+            if !distinct.iter().any(|earlier| earlier.value == sibling.value) {
+                distinct.push(sibling.clone());
+            }
+        }
+        distinct
+    }
+}

@@ -1,0 +1,212 @@
+//! Example-based tests for registers, and their merge laws.
+
+use super::*;
+use crate::causality::Compact;
+use crate::codec;
+use crate::consensus::Ballot;
+use crate::id::ReapEpoch;
+use crate::rng::Rng;
+
+const NOW: WallTime = WallTime(1_000);
+
+fn ballot(round: u64) -> Ballot {
+    Ballot { round, actor: Actor(round % 3) }
+}
+
+fn write(condition: Condition, value: &str, number: u64) -> ConditionalWrite {
+    let value = Some(Bytes::copy_from_slice(value.as_bytes()));
+    let (guard, operation) = (Guard::Condition(condition), operation(number));
+    ConditionalWrite { guard, value, expires: None, operation, is_retry: false }
+}
+
+/// Runs one ballot against a majority that holds `record`.
+fn decide(record: &Record, round: u64, write: &ConditionalWrite) -> (Record, Decision) {
+    let promised = record.merged(&Record::promise(ballot(round), ReapEpoch::default()));
+    let (state, decision) = promised.next_state(ballot(round), Some(write), NOW);
+    (promised.merged(&state), decision.unwrap())
+}
+
+fn is_done(decision: Decision) -> bool {
+    matches!(decision, Decision::Done(_))
+}
+
+#[test]
+fn plain_value_is_the_first_state_and_later_plain_values_are_dropped() {
+    let plain = after(&absent(), put(&[], dot_a(5), "old"));
+    let (register, decision) = decide(&plain, 7, &write(Condition::Value("old".into()), "new", 1));
+    assert!(is_done(decision) && register.is_settled());
+    assert_eq!(register.values(), ["new"]);
+    assert_eq!(register.shown_at(NOW).format(), 1, "0.1.0 clients can decode it");
+    let late = after(&plain, put(&[], dot_b(9), "late"));
+    assert_eq!(register.merged(&late), register);
+    assert_eq!(late.merged(&register), register);
+    assert_eq!(apply(&register, put(&[], dot_b(9), "late")), Applied::Refused(Refusal::Register));
+}
+
+#[test]
+fn conditions_are_evaluated_against_client_visible_values() {
+    let (first, _) = decide(&absent(), 7, &write(Condition::Absent, "a", 1));
+    for (condition, holds) in [
+        (Condition::Absent, false),
+        (Condition::Value("a".into()), true),
+        (Condition::Value("b".into()), false),
+        (Condition::Version(7), true),
+        (Condition::Version(6), false),
+    ] {
+        let (next, decision) = decide(&first, 8, &write(condition.clone(), "b", 2));
+        assert_eq!(is_done(decision), holds, "{condition:?}");
+        assert_eq!(next.values(), [if holds { "b" } else { "a" }]);
+    }
+    let expiring = ConditionalWrite { expires: Some(NOW), ..write(Condition::Absent, "a", 1) };
+    let (gone, _) = decide(&absent(), 7, &expiring);
+    assert!(is_done(decide(&gone, 8, &write(Condition::Absent, "b", 2)).1));
+}
+
+#[test]
+fn version_of_any_attempt_of_a_plain_write_matches() {
+    let first = after(&absent(), put(&[], dot_a(5), "old"));
+    let both = first.merged(&after(&absent(), put(&[], dot_b(6), "old")));
+    for (version, holds) in [(4, false), (5, true), (6, true)] {
+        let (_, decision) = decide(&both, 7, &write(Condition::Version(version), "new", 1));
+        assert_eq!(is_done(decision), holds, "{version}");
+    }
+}
+
+#[test]
+fn version_does_not_match_if_there_is_a_concurrent_value() {
+    let unseen = after(&absent(), put(&[], dot_a(5), "unseen"));
+    let both = unseen.merged(&after(&absent(), put(&[], dot_b(6), "seen")));
+    let (register, decision) = decide(&both, 7, &write(Condition::Version(6), "new", 1));
+    assert_eq!(decision, Decision::Refused);
+    assert_eq!(register.values(), ["unseen", "seen"]);
+}
+
+#[test]
+fn version_of_a_deleted_value_does_not_match_another_with_the_same_timestamp() {
+    let seen = after(&absent(), put(&[], dot_a(5), "seen"));
+    let deleted = after(&seen, delete(&[dot_a(5)], dot_a(6)));
+    let record = deleted.merged(&after(&absent(), put(&[], dot_b(5), "unseen")));
+    let (register, decision) = decide(&record, 7, &write(Condition::Version(5), "new", 1));
+    assert_eq!((decision, register.values()), (Decision::Refused, vec!["unseen".into()]));
+    assert!(is_done(decide(&register, 8, &write(Condition::Version(7), "new", 2)).1));
+}
+
+/// The number 10, put with this expiry, and a concurrent increment of 1.
+fn counter(expires: Option<WallTime>) -> Record {
+    let number = after(&absent(), Put { expires, ..put(&[], dot_a(5), "10") });
+    number.merged(&after(&absent(), Put { value: None, adds: Some(1), ..put(&[], dot_b(6), "") }))
+}
+
+#[test]
+fn increment_that_races_with_the_first_ballot_changes_the_version() {
+    let (register, decision) = decide(&counter(None), 7, &write(Condition::Version(5), "new", 1));
+    assert_eq!(decision, Decision::Refused);
+    assert_eq!(register.values(), ["11"]);
+    assert!(!is_done(decide(&register, 8, &write(Condition::Version(5), "new", 2)).1));
+    assert!(is_done(decide(&register, 8, &write(Condition::Version(7), "new", 2)).1));
+}
+
+#[test]
+fn increments_outlive_an_expiring_number_in_a_register() {
+    let (register, _) = decide(&counter(Some(WallTime(2_000))), 7, &write(Condition::Absent, "new", 1));
+    assert_eq!(register.shown_at(NOW).values(), ["11", "1"]);
+    assert_eq!(register.shown_at(WallTime(2_000)).values(), ["1"]);
+    assert_eq!(codec::decode::<Record>(&codec::encode(&register)).unwrap(), register);
+}
+
+#[test]
+fn retries_get_the_first_decision() {
+    let first = write(Condition::Absent, "a", 1);
+    let retry = ConditionalWrite { is_retry: true, ..first.clone() };
+    let (register, done) = decide(&absent(), 7, &first);
+    assert_eq!(decide(&register, 8, &retry).1, done);
+    let refused = ConditionalWrite { is_retry: true, ..write(Condition::Absent, "b", 2) };
+    let (register, decision) = decide(&register, 9, &refused);
+    assert_eq!(decision, Decision::Refused);
+    let delete = ConditionalWrite { value: None, ..write(Condition::Version(7), "", 3) };
+    let (register, decision) = decide(&register, 10, &delete);
+    assert!(is_done(decision) && register.is_tombstone());
+    let earlier_attempt = ConditionalWrite { is_retry: false, ..refused };
+    assert_eq!(
+        decide(&register, 11, &earlier_attempt).1,
+        Decision::Refused,
+        "the first decision stands, although the key is absent now"
+    );
+    let mut busy = register;
+    for number in 0..OPERATIONS_MAX as u64 {
+        busy = decide(&busy, 20 + 2 * number, &write(Condition::Absent, "c", 100 + number)).0;
+        let delete = write(Condition::Value("c".into()), "", 500 + number);
+        busy = decide(&busy, 21 + 2 * number, &ConditionalWrite { value: None, ..delete }).0;
+    }
+    assert_eq!(decide(&busy, 999, &retry).1, Decision::Forgotten);
+    assert_eq!(decide(&busy, 999, &first).1, Decision::Forgotten, "it may be a late copy");
+}
+
+#[test]
+fn garbage_collected_register_accepts_plain_values_again() {
+    let (register, _) = decide(&absent(), 7, &write(Condition::Absent, "a", 1));
+    let delete = ConditionalWrite { value: None, ..write(Condition::Version(7), "", 2) };
+    let (deleted, _) = decide(&register, 8, &delete);
+    assert_eq!(deleted.gone_from(), Some(WallTime::default()));
+    let round = Compact {
+        certified: deleted.hash(b"k"),
+        epoch: ReapEpoch(1),
+        writing: Vec::new(),
+        marks_before: WallTime::default(),
+    };
+    let Applied::Changed { record: closed, .. } = Record::apply(&Change::Compact(round), Some(&deleted))
+    else {
+        panic!("expected the GC round to change the record")
+    };
+    assert!(!closed.is_register() && closed.gone_from().is_some(), "the next round removes it");
+    let plain = after(&closed, put(&[], dot_a(9), "plain"));
+    // A replica that missed the end of the round still has the deletion.
+    for merged in [plain.merged(&deleted), deleted.merged(&plain), plain.merged(&register)] {
+        assert_eq!(merged, plain);
+    }
+    let (again, decision) = decide(&plain, 10, &write(Condition::Value("plain".into()), "b", 3));
+    assert!(is_done(decision) && again.is_register());
+    assert_eq!(again.merged(&deleted), again);
+}
+
+/// Generates the records of voters that receive promises, states and each other's records in random order.
+fn records(seed: u64) -> Vec<Record> {
+    let mut rng = Rng::from_number(seed);
+    let mut voters = [absent(), absent(), absent()];
+    let mut known = vec![absent()];
+    for round in 1..14 {
+        let at = rng.index(voters.len());
+        let record = match rng.below(4) {
+            0 => after(&absent(), put(&[], dot_a(round), "plain")),
+            1 => Record::promise(ballot(round), ReapEpoch(rng.below(2))),
+            2 => decide(&voters[at], round, &write(Condition::Absent, "state", round)).0,
+            _ => voters[rng.index(3)].clone(),
+        };
+        voters[at].merge(&record);
+        known.extend([record, voters[at].clone()]);
+    }
+    known
+}
+
+#[test]
+fn merges_of_registers_are_joins() {
+    for seed in 0..40 {
+        let records = records(seed);
+        for a in &records {
+            let bytes = codec::encode(a);
+            assert_eq!(a.encoded_len(), bytes.len() as u64);
+            assert_eq!(&codec::decode::<Record>(&bytes).unwrap(), a);
+            for b in records.iter().step_by(3) {
+                let join = a.merged(b);
+                assert_eq!(join, b.merged(a), "commutativity");
+                assert_eq!(a.clone().merge(b), join != *a, "merge reports whether it changed anything");
+                assert_eq!(a.includes(b), join == *a);
+                assert_eq!(join.merged(b), join, "absorption");
+                assert!(join.promised() >= a.promised() && join.accepted() >= a.accepted());
+                for c in records.iter().step_by(5) {
+                    assert_eq!(join.merged(c), a.merged(&b.merged(c)), "associativity");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Restores the Paxos state of a voter that has lost its disk.
+
+use std::collections::BTreeSet;
+
+use super::{Ballot, BallotIssuer, Proposal, Request, Response, Voter};
+use crate::id::NodeId;
+
+/// Reconstructs a safe voter state by running phase 1 against the other voters. The node must not vote until
+/// this completes.
+///
+/// Every majority that this node voted in also contained other voters, and any majority of the others
+/// includes at least one of them. That voter reports what was accepted, and promises to reject lower ballots.
+/// After that, no majority can be completed with a reply that this node has forgotten. The node then makes
+/// the same promise itself.
+///
+/// If a value was accepted, it may already be chosen. In that case the node proposes it, and runs recovery
+/// again for the next decision.
+///
+/// A recovering node does not reply to other recovering nodes. If half of the voters lose their disks at the
+/// same time, none of them can vote again.
+#[derive(Debug)]
+pub struct VoteRecovery<V> {
+    ballot: Option<Ballot>,
+    promised: BTreeSet<NodeId>,
+    highest_accepted: Option<Proposal<V>>,
+    highest_seen: Option<Ballot>,
+}
+
+/// The result of a [`VoteRecovery`].
+#[derive(Debug)]
+pub enum Recovered<V> {
+    /// Nothing has been chosen yet. The node may vote again, starting from this state.
+    Vote(Voter<V>),
+    /// This value may already be chosen.
+    Accepted(V),
+}
+
+impl<V> Default for VoteRecovery<V> {
+    fn default() -> VoteRecovery<V> {
+        VoteRecovery { ballot: None, promised: BTreeSet::new(), highest_accepted: None, highest_seen: None }
+    }
+}
+
+impl<V: Clone> VoteRecovery<V> {
+    /// Returns the request to send to all other voters. Call and resend it until recovery completes.
+    pub fn request(&mut self, ballots: &mut BallotIssuer) -> Request<V> {
+        let ballot = match self.ballot.filter(|ballot| self.highest_seen <= Some(*ballot)) {
+            Some(ballot) => ballot,
+            None => {
+                (self.promised, self.highest_accepted) = (BTreeSet::new(), None);
+                *self.ballot.insert(ballots.issue_above(self.highest_seen))
+            }
+        };
+        Request::Prepare { ballot }
+    }
+
+    /// Handles a reply, ignoring those for other ballots. Returns the result once a majority of the `others`
+    /// has promised.
+    pub fn handle(&mut self, from: NodeId, response: &Response<V>, others: usize) -> Option<Recovered<V>> {
+        match response {
+            Response::Promised { ballot, accepted } if Some(*ballot) == self.ballot => {
+                self.promised.insert(from);
+                let ballot_of =
+                    |proposal: &Option<Proposal<V>>| proposal.as_ref().map(|proposal| proposal.ballot);
+                if ballot_of(accepted) > ballot_of(&self.highest_accepted) {
+                    self.highest_accepted = accepted.clone();
+                }
+            }
+            Response::Rejected { ballot, promised } if Some(*ballot) == self.ballot => {
+                self.highest_seen = self.highest_seen.max(Some(*promised));
+                return None;
+            }
+            _ => return None,
+        }
+        (self.promised.len() > others / 2).then(|| match &self.highest_accepted {
+            Some(proposal) => Recovered::Accepted(proposal.value.clone()),
+            None => Recovered::Vote(Voter { promised: self.ballot, accepted: None }),
+        })
+    }
+}

@@ -1,0 +1,180 @@
+//! Planted bugs: deliberate faults that prove the simulator's checkers can detect them. Compiled into tests
+//! only.
+//!
+//! Bugs in the protocol itself are each guarded by a call to [`is`]. The others are implemented in the
+//! simulated disk, network or node startup. `sim/planted/catalog.rs` describes each bug, where it was seen,
+//! and which checkers find it.
+
+use std::cell::Cell;
+
+/// A planted bug.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Planted {
+    ActorSurvives,
+    ActorInTheBackup,
+    BareWrite,
+    DurableBeforeTheSync,
+    ReadBeforeDurable,
+    AtomicInNameOnly,
+    PutCoordinatedTwice,
+    RetryIsANewPut,
+    UnknownAsNotApplied,
+    LimitOnRepairs,
+    FutureRefused,
+    SumsOutliveACrash,
+    OneDotForTwoPuts,
+    EqualDotsDropped,
+    DeadForgotten,
+    IncarnationStays,
+    HearsayRoutes,
+    LaterClockWins,
+    ContextOfSiblings,
+    ContextOfAnotherKey,
+    ForgedContext,
+    LastAttemptDecides,
+    LostAsAbsent,
+    ClockFollowsTheWall,
+    AckUnchecked,
+    ForwardedAgain,
+    ReapWithoutAll,
+    StrangersAnswer,
+    LoggedAsNotApplied,
+    HintForStrict,
+    HintTriedOnce,
+    /// Not in the catalogue: makes a node panic, which the simulator must survive.
+    Panics,
+    LogCutInTheMiddle,
+    VotelessAnswers,
+    LateAccepted,
+    LateMeetsRecreated,
+    HintsAreNoObstacle,
+    FeedMerges,
+    ActorKept,
+    VoteBeforeTheRefill,
+    BackupsUnnoticed,
+    SilentAcks,
+    AskersRemembered,
+    AttemptsAfterTheReap,
+    ContextsKept,
+    RecordsUnbounded,
+    HintsBeforeTheScan,
+    RefillOfOnePage,
+    ExchangeOfOnePage,
+    HintScanOfOnePage,
+    HoldersKept,
+    RepliesDropped,
+    AcksNameEverybody,
+    HintedWhenAsked,
+    VotelessCounted,
+    ZonesUntold,
+    ClocksAveraged,
+    FencedLivesOn,
+    LeftWithoutHandingOver,
+    NewOwnersUnsynchronised,
+    JointQuorumOfNewOwners,
+    SilentOwnersHold,
+    JointWritesAskOldOwners,
+    JointReadsAskOldOwners,
+    SurvivorsUnsynchronised,
+    ProgressOfAnyVersion,
+    OneSynchronisedOwner,
+    /// Not in the catalogue: found by a scenario.
+    GivenUpWaitedFor,
+    EarlierGainsForgotten,
+    JointBeforeCopied,
+    CorruptReplicaVotes,
+    CopiedFromOneReplica,
+    DigestConfirmedBeforeDurable,
+    OldCopiesChangeTheRing,
+    SilentVotes,
+    ReapsDuringChanges,
+    AnyDigestServed,
+    AcksOfAnyDigest,
+    AnyDigestCopied,
+    IndexNotReplayed,
+    ListingOfOneOwner,
+    ListingBehindAPage,
+    WatchComparesWithPresent,
+    WatchIgnoresGaps,
+    WatchDeliversUnordered,
+    WatchShowsProposals,
+    ExpiredKeysListed,
+    CountersUnlisted,
+    DeletedRegistersListed,
+    WatchIgnoresExpiry,
+    ExpiriesNotMerged,
+    ReapedBeforeExpiry,
+    AdditionsForgotten,
+    AdditionsAskedTwice,
+    OneSubtotalForAll,
+    AdditionsToTheDead,
+    ConditionalWritesRepeated,
+    VotesAgainstPromises,
+    UnsettledStatesShown,
+    BallotsBeginAnew,
+    PlainWritesOfRegisters,
+    RefusedByOlderStates,
+    ContextOfLaterStates,
+    RegistersBeginWithoutMarks,
+    AnyRecordIsEqual,
+    InsertAsksOneOwner,
+    InsertCountsRefusals,
+    DirectRepliesNotCompared,
+    VotelessReadDirectly,
+    StrangersReadDirectly,
+    JointSlotsReadDirectly,
+    LargerSubtotalWins,
+    ReapedWithExpiredSibling,
+    ExpiryInherited,
+    SumsExpireWithNumbers,
+    RegistersBeginWithoutExpiries,
+    VersionIgnoresSiblings,
+    SumsKeepTheirVersions,
+    NegativeCountersUnlisted,
+    /// Not in the catalogue: found by the storage engine's tests. Elsewhere the per-slot hash sums reveal the
+    /// missing data before it does any harm.
+    FlushForgetsReplaced,
+    /// Not in the catalogue: found by the storage engine's tests.
+    CacheKeepsRemoved,
+    /// Not in the catalogue: it only delays repair. Found by the `antientropy` tests.
+    RequestedExchangeForgotten,
+    /// Not in the catalogue: found by the record tests.
+    ClosedSubtotalsReturn,
+    /// Not in the catalogue: found by the `consensus` tests.
+    AcceptedValueDropped,
+    /// Not in the catalogue: this bug and the ones below are found by the `ring_change` tests.
+    VotesNotDurable,
+    VotesWithoutADisk,
+    VotesOnOldVersions,
+    VersionsSkipped,
+    RingUsedBeforeDurable,
+}
+
+thread_local! {
+    /// A thread-local, because a simulation runs on one thread and the functions that change records take no
+    /// configuration.
+    static PLANTED: Cell<Option<Planted>> = const { Cell::new(None) };
+}
+
+/// Whether this bug is planted in the current thread.
+pub fn is(bug: Planted) -> bool {
+    PLANTED.get() == Some(bug)
+}
+
+/// Plants a bug, or none, until the guard is dropped.
+pub fn plant(bug: Option<Planted>) -> PlantedGuard {
+    PlantedGuard { before: PLANTED.replace(bug) }
+}
+
+/// Restores the previously planted bug, if any, when dropped.
+#[must_use]
+#[derive(Debug)]
+pub struct PlantedGuard {
+    before: Option<Planted>,
+}
+
+impl Drop for PlantedGuard {
+    fn drop(&mut self) {
+        PLANTED.set(self.before);
+    }
+}

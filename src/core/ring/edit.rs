@@ -1,0 +1,241 @@
+//! Membership edits requested by an operator, and the ring version that results from them.
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use super::member::{RingMember, Weight, Zone};
+use super::version::{BadRingChange, RingMembers, RingStage, VersionedRing};
+use crate::id::NodeId;
+
+/// One change requested by an operator. Several edits can be combined into one ring change. Edits are
+/// idempotent, so the operator's command can simply repeat them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RingEdit {
+    /// Adds a node to the ring.
+    Add {
+        /// A node that is not a ring member yet.
+        node: NodeId,
+    },
+    /// Removes a member.
+    Remove {
+        /// The member to remove.
+        node: NodeId,
+        /// Whether the member is permanently lost. If not, it hands off its data first.
+        is_lost: bool,
+    },
+    /// Removes a lost member and accepts the loss of any data that only it held. Needed when so many members
+    /// are lost that the change could not otherwise complete.
+    GiveUp {
+        /// The lost member.
+        node: NodeId,
+    },
+    /// Replaces a member with a new node, which takes over its slots.
+    Replace {
+        /// The member that leaves.
+        old: NodeId,
+        /// Its replacement, not a ring member yet.
+        new: NodeId,
+        /// Whether the old member is permanently lost. If not, it hands off its data first.
+        is_lost: bool,
+    },
+    /// Changes a member's zone or weight.
+    Set {
+        /// The member to change.
+        node: NodeId,
+        /// The new zone, or `None` to keep the current one.
+        zone: Option<Zone>,
+        /// The new weight, or `None` to keep the current one.
+        weight: Option<Weight>,
+    },
+}
+
+impl RingEdit {
+    /// Whether the ring's membership already reflects this edit. Ignores zones and weights.
+    #[must_use]
+    pub fn has_wanted_members(&self, ring: &VersionedRing) -> bool {
+        match self {
+            RingEdit::Add { node } => ring.members().contains(*node),
+            RingEdit::Remove { .. } | RingEdit::GiveUp { .. } | RingEdit::Replace { .. } => {
+                self.leaving().is_some_and(|node| ring.is_retired(node))
+            }
+            RingEdit::Set { .. } => true,
+        }
+    }
+
+    /// The member that this edit removes, if any.
+    #[must_use]
+    pub fn leaving(&self) -> Option<NodeId> {
+        match self {
+            RingEdit::Remove { node, .. }
+            | RingEdit::GiveUp { node }
+            | RingEdit::Replace { old: node, .. } => Some(*node),
+            RingEdit::Add { .. } | RingEdit::Set { .. } => None,
+        }
+    }
+
+    /// The member that this edit force-removes (`--data-lost`), if any.
+    #[must_use]
+    pub fn given_up(&self) -> Option<NodeId> {
+        match self {
+            RingEdit::GiveUp { node } => Some(*node),
+            _ => None,
+        }
+    }
+}
+
+/// Why an edit was rejected. The ring is unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum BadEdit {
+    /// The node is unknown, or may not join.
+    #[error("node {0} cannot join: it is unknown to the cluster, or a member already has its name")]
+    CannotJoin(NodeId),
+    /// The node is not a ring member.
+    #[error("node {0} is not a member of the ring")]
+    NoMember(NodeId),
+    /// The resulting ring change is invalid.
+    #[error(transparent)]
+    Change(#[from] BadRingChange),
+}
+
+/// Returns the next ring version for these edits, normally the start of a ring change, or `None` if they have
+/// all been applied already. `newcomer` looks up the placement data of a joining node.
+pub fn apply(
+    ring: &VersionedRing,
+    edits: &[RingEdit],
+    newcomer: impl Fn(NodeId) -> Option<RingMember>,
+) -> Result<Option<VersionedRing>, BadEdit> {
+    if *ring.stage() != RingStage::Stable {
+        return Err(BadRingChange::UnderWay.into());
+    }
+    let mut members = ring.members().as_slice().to_vec();
+    let (mut lost, mut released) = (Vec::new(), Vec::new());
+    let mut leave = |node: NodeId, is_lost: bool| {
+        match (is_lost, ring.members().contains(node)) {
+            (true, true) => lost.push(node),
+            // It has left the ring, but was lost before it finished handing off its data.
+            (true, false) if ring.is_retired(node) && !ring.is_released(node) => released.push(node),
+            _ => {}
+        }
+    };
+    let joining = |node: NodeId| newcomer(node).ok_or(BadEdit::CannotJoin(node));
+    for edit in edits {
+        let position = |node: NodeId| members.iter().position(|member| member.node == node);
+        match edit {
+            RingEdit::Add { node } if position(*node).is_some() => {}
+            RingEdit::Add { node } => members.push(joining(*node)?),
+            RingEdit::Remove { node, is_lost } => {
+                leave(*node, *is_lost);
+                members.retain(|member| member.node != *node);
+            }
+            RingEdit::GiveUp { node } => {
+                leave(*node, true);
+                members.retain(|member| member.node != *node);
+            }
+            RingEdit::Replace { old, new, is_lost } => {
+                leave(*old, *is_lost);
+                match (position(*old), position(*new)) {
+                    (Some(at), None) => {
+                        members[at] = RingMember { place: members[at].place, ..joining(*new)? }
+                    }
+                    (None, Some(_)) => {}
+                    (None, None) => return Err(BadEdit::NoMember(*old)),
+                    (Some(_), Some(_)) => return Err(BadEdit::CannotJoin(*new)),
+                }
+            }
+            RingEdit::Set { node, zone, weight } => {
+                let at = position(*node).ok_or(BadEdit::NoMember(*node))?;
+                let member = &mut members[at];
+                member.zone = zone.clone().unwrap_or_else(|| member.zone.clone());
+                member.weight = weight.unwrap_or(member.weight);
+            }
+        }
+    }
+    let given_up = edits.iter().filter_map(RingEdit::given_up).filter(|node| ring.members().contains(*node));
+    let given_up: Vec<NodeId> = given_up.collect();
+    match ring.prepare_without(RingMembers::new(members)?, &lost, &given_up) {
+        Ok(next) => Ok(Some(next)),
+        Err(BadRingChange::NoChange) => Ok(ring.release(&released, true)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::Place;
+
+    fn founded(ids: &[u64]) -> VersionedRing {
+        let members = ids.iter().map(|id| RingMember::new(NodeId(*id))).collect();
+        VersionedRing::founded(RingMembers::new(members).unwrap())
+    }
+
+    fn applied(ring: &VersionedRing, edits: &[RingEdit]) -> Result<Option<VersionedRing>, BadEdit> {
+        // Node 9 is unknown.
+        apply(ring, edits, |node| (node.0 < 9).then(|| RingMember::new(node)))
+    }
+
+    fn finish(next: &VersionedRing) -> VersionedRing {
+        next.enter_joint().unwrap().finish().unwrap()
+    }
+
+    #[test]
+    fn several_edits_form_one_change_and_are_idempotent() {
+        let ring = founded(&[1, 2, 3]);
+        let edits = [
+            RingEdit::Add { node: NodeId(4) },
+            RingEdit::Remove { node: NodeId(1), is_lost: false },
+            RingEdit::Replace { old: NodeId(2), new: NodeId(5), is_lost: true },
+            RingEdit::Set { node: NodeId(3), zone: None, weight: Some(Weight::new(7).unwrap()) },
+        ];
+        let next = applied(&ring, &edits).unwrap().unwrap();
+        assert!(ring.can_precede(&next));
+        assert_eq!(applied(&next, &edits), Err(BadRingChange::UnderWay.into()));
+        let finished = finish(&next);
+        assert!(finished.members().ids().eq([3, 4, 5].map(NodeId)));
+        let [third, _, fifth] = finished.members().as_slice() else { panic!() };
+        assert_eq!((third.weight.get(), fifth.place), (7, Place(2)), "the new node inherits the old place");
+        assert!(finished.is_released(NodeId(2)) && finished.handing_over() == [NodeId(1)]);
+        assert_eq!(applied(&finished, &edits), Ok(None));
+    }
+
+    #[test]
+    fn removing_a_former_member_as_lost_stops_waiting_for_its_handoff() {
+        let remove = |is_lost| [RingEdit::Remove { node: NodeId(1), is_lost }];
+        let left = finish(&applied(&founded(&[1, 2]), &remove(false)).unwrap().unwrap());
+        let released = applied(&left, &remove(true)).unwrap().unwrap();
+        assert!(left.can_precede(&released) && released.is_lost(NodeId(1)));
+        assert_eq!(applied(&released, &remove(true)), Ok(None));
+    }
+
+    #[test]
+    fn forced_removal_of_a_majority_needs_all_remaining_members() {
+        let ring = founded(&[1, 2, 3, 4, 5]);
+        let give_up = |nodes: &[u64]| -> Vec<RingEdit> {
+            nodes.iter().map(|node| RingEdit::GiveUp { node: NodeId(*node) }).collect()
+        };
+        let next = applied(&ring, &give_up(&[1, 2, 5])).unwrap().unwrap();
+        assert!(ring.can_precede(&next));
+        assert_eq!(next.voters(next.given_up()), (vec![NodeId(3), NodeId(4)], 2));
+        let finished = finish(&next);
+        assert!(finished.given_up().is_empty() && finished.is_released(NodeId(5)));
+        assert!(next.cancel().unwrap().given_up().is_empty());
+        let next = applied(&ring, &give_up(&[1, 2])).unwrap().unwrap();
+        assert_eq!(next.voters(next.given_up()), ((1..=5).map(NodeId).collect(), 3), "a majority is left");
+    }
+
+    #[test]
+    fn invalid_edits_are_rejected() {
+        let ring = founded(&[1, 2]);
+        let replace = |old, new| RingEdit::Replace { old: NodeId(old), new: NodeId(new), is_lost: true };
+        for (edit, why) in [
+            (RingEdit::Add { node: NodeId(9) }, BadEdit::CannotJoin(NodeId(9))),
+            (RingEdit::Set { node: NodeId(3), zone: None, weight: None }, BadEdit::NoMember(NodeId(3))),
+            (replace(3, 4), BadEdit::NoMember(NodeId(3))),
+            (replace(1, 2), BadEdit::CannotJoin(NodeId(2))),
+        ] {
+            assert_eq!(applied(&ring, &[edit]), Err(why));
+        }
+        let all = [1, 2].map(|id| RingEdit::Remove { node: NodeId(id), is_lost: false });
+        assert_eq!(applied(&ring, &all), Err(BadRingChange::Empty.into()));
+    }
+}

@@ -1,0 +1,30 @@
+//! The preference list of a slot: its replicas, followed by the nodes that hold hints for them.
+
+use super::placement::Ring;
+use super::slot::Slot;
+use crate::id::NodeId;
+
+/// One entry of a preference list (Dynamo paper, sections 4.3 and 4.6).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Preference {
+    /// The node at this position.
+    pub node: NodeId,
+    /// True for a replica; false for a node that only holds hints for unreachable replicas.
+    pub owner: bool,
+}
+
+impl Ring {
+    /// All members, in the order in which a coordinator should try them for this slot: the replicas as in
+    /// [`Ring::owners`], then the others, cheapest bid first. Load caps aside, the first of the others would
+    /// become a replica if one left.
+    ///
+    /// This ranks every member, which takes tens of microseconds with 1,000 members, so call it only when a
+    /// replica is unavailable.
+    #[must_use]
+    pub fn preference(&self, slot: Slot) -> Vec<Preference> {
+        let owners = self.owners(slot);
+        let fallbacks = self.ranked(slot).filter(|node| !owners.contains(node));
+        let owners = owners.iter().map(|node| Preference { node: *node, owner: true });
+        owners.chain(fallbacks.map(|node| Preference { node, owner: false })).collect()
+    }
+}

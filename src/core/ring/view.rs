@@ -1,0 +1,588 @@
+//! A node's view of the ring: the replicas of every slot, and the digests that let two nodes check that they
+//! agree on them.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, OnceLock, Weak};
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::entry::{Entry, Stage};
+use super::member::RingMember;
+use super::owner_sets::OwnerSets;
+use super::placement::Ring;
+use super::replicas::Replicas;
+use super::shared_slots::SharedSlots;
+use super::slot::Slot;
+use super::slot_set::SlotSet;
+use super::version::{RingStage, RingVersion, VersionedRing};
+use crate::id::{ClusterId, NodeId};
+
+/// A fingerprint of a slot's configuration. Requests between nodes carry it, and a node whose own digest
+/// differs refuses the request.
+///
+/// The replica list alone is not enough, because a replica may have lost its data since it acknowledged a
+/// write. The hash therefore covers the cluster id, the replica sets, and each replica's amnesia generation.
+/// It also covers the replicas' phases in ring version 1, and the version number in later ones.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct SlotDigest(pub u64);
+
+impl fmt::Debug for SlotDigest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "SlotDigest({:016x})", self.0)
+    }
+}
+
+/// The ring as this node knows it, with the digest of every slot. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct RingView(Arc<RingState>);
+
+#[derive(Debug)]
+struct RingState {
+    cluster: ClusterId,
+    version: RingVersion,
+    /// Shared by all views with the same members: raising an amnesia generation changes digests but not
+    /// placement.
+    ring: Arc<Ring>,
+    /// Present during a ring change.
+    change: Option<OwnerChange>,
+    /// The bytes that each member contributes to slot digests.
+    owner_bytes: BTreeMap<NodeId, OwnerBytes>,
+    /// One digest per distinct replica list or, in the joint stage, one per slot.
+    digests: Vec<SlotDigest>,
+    /// For each member, the slots that it shares with every other member. Computed on first use.
+    shared_slots: BTreeMap<NodeId, OnceLock<SharedWithOthers>>,
+    /// The distinct replica sets, computed on first use.
+    owner_sets: OnceLock<Arc<OwnerSets>>,
+    /// A hash of all slot digests, computed on first use.
+    digest: OnceLock<SlotDigest>,
+    /// Lost members that the current ring change does not wait for.
+    given_up: Vec<NodeId>,
+}
+
+/// Placement during a ring change.
+#[derive(Debug)]
+struct OwnerChange {
+    /// The ring after the change.
+    next: Arc<Ring>,
+    /// For each slot, its old replicas followed by those that it gains.
+    holders: Vec<Box<[NodeId]>>,
+    /// The slots whose replica set changes.
+    changed: SlotSet,
+    /// Whether requests also need a quorum of the new replica set.
+    is_joint: bool,
+}
+
+impl OwnerChange {
+    fn new(present: &Ring, next: Arc<Ring>, is_joint: bool) -> OwnerChange {
+        let all = |slot| {
+            let present = present.owners(slot);
+            let gained = next.owners(slot).iter().filter(|owner| !present.contains(owner));
+            present.iter().chain(gained).copied().collect()
+        };
+        let changed =
+            Slot::all().filter(|slot| are_others(present.owners(*slot), next.owners(*slot))).collect();
+        OwnerChange { holders: Slot::all().map(all).collect(), changed, next, is_joint }
+    }
+}
+
+/// Whether two replica lists differ, ignoring order.
+fn are_others(present: &[NodeId], next: &[NodeId]) -> bool {
+    next.len() != present.len() || next.iter().any(|owner| !present.contains(owner))
+}
+
+/// The bytes that a replica contributes to slot digests: its id, its amnesia generation and, in ring version
+/// 1, its phase.
+type OwnerBytes = Vec<u8>;
+
+/// The slots that a node shares with each other node.
+type SharedWithOthers = Vec<(NodeId, Arc<SharedSlots>)>;
+
+thread_local! {
+    /// The live views on this thread. A view is a pure function of its inputs, so the nodes of a simulation
+    /// can share one instead of each building its own.
+    static VIEWS_IN_USE: RefCell<Vec<Weak<RingState>>> = const { RefCell::new(Vec::new()) };
+}
+
+/// What a request needs to know about one slot.
+#[derive(Clone, Copy, Debug)]
+pub struct SlotView<'a> {
+    /// The slot described.
+    pub slot: Slot,
+    /// See [`SlotDigest`].
+    pub digest: SlotDigest,
+    /// All replicas, in preference order.
+    owners: &'a [NodeId],
+    /// The replica sets in each of which a request needs a quorum. The second exists only in the joint stage.
+    quorum_sets: (&'a [NodeId], Option<&'a [NodeId]>),
+}
+
+impl<'a> SlotView<'a> {
+    /// The replicas that a read may use, in preference order. In the joint stage this covers both replica
+    /// sets.
+    #[must_use]
+    #[inline]
+    pub fn read_set(&self) -> &'a [NodeId] {
+        self.owners
+    }
+
+    /// The replica sets in each of which a request needs a quorum: normally one, but two in the joint stage
+    /// if the change affects this slot.
+    pub fn quorum_sets(&self) -> impl Iterator<Item = &'a [NodeId]> + use<'a> {
+        let (present, next) = self.quorum_sets;
+        std::iter::once(present).chain(next)
+    }
+
+    /// Whether `node` is a replica.
+    #[must_use]
+    #[inline]
+    pub fn is_owner(&self, node: NodeId) -> bool {
+        self.owners.contains(&node)
+    }
+}
+
+/// The members after the current change, and whether the change is in the joint stage.
+type NextMembers<'a> = (&'a [RingMember], bool);
+
+impl RingView {
+    /// Builds the view of ring version 1 from the entries of the initial members. Returns `None` if no entry
+    /// is active.
+    #[must_use]
+    pub fn build<'a>(
+        cluster: ClusterId,
+        replicas: Replicas,
+        entries: impl IntoIterator<Item = &'a Entry>,
+    ) -> Option<RingView> {
+        let (members, owner_bytes) = ring_members(entries)?;
+        Some(RingView::assemble(cluster, replicas, (RingVersion::FIRST, &members, None), owner_bytes, &[]))
+    }
+
+    /// Builds the view of a later ring version. `amnesia` returns each member's amnesia generation as stored
+    /// durably on this node.
+    #[must_use]
+    pub fn of_version(
+        cluster: ClusterId,
+        replicas: Replicas,
+        ring: &VersionedRing,
+        amnesia: impl Fn(NodeId) -> u32,
+    ) -> RingView {
+        let next = match ring.stage() {
+            RingStage::Stable => None,
+            RingStage::Preparing { next } => Some((next.as_slice(), false)),
+            RingStage::Joint { next } => Some((next.as_slice(), true)),
+        };
+        let owner_bytes = |node: NodeId| [&node.0.to_le_bytes()[..], &amnesia(node).to_le_bytes()].concat();
+        let owner_bytes = ring.all_members().map(|node| (node, owner_bytes(node))).collect();
+        let members = ring.members().as_slice();
+        RingView::assemble(cluster, replicas, (ring.version(), members, next), owner_bytes, ring.given_up())
+    }
+
+    /// Builds a view, reusing a live view on this thread, or at least its rings, where possible.
+    fn assemble(
+        cluster: ClusterId,
+        replicas: Replicas,
+        (version, members, next): (RingVersion, &[RingMember], Option<NextMembers<'_>>),
+        owner_bytes: BTreeMap<NodeId, OwnerBytes>,
+        given_up: &[NodeId],
+    ) -> RingView {
+        let in_use: Vec<Arc<RingState>> = VIEWS_IN_USE.with_borrow_mut(|views| {
+            views.retain(|view| view.strong_count() > 0);
+            views.iter().filter_map(Weak::upgrade).collect()
+        });
+        let is_same = |view: &&Arc<RingState>| {
+            // The version determines the stage, so the stage need not be compared.
+            let next_of = |change: &OwnerChange| next.is_some_and(|(next, _)| change.next.is_of(next));
+            (view.cluster, view.version, view.ring.replicas()) == (cluster, version, replicas)
+                && view.owner_bytes == owner_bytes
+                && view.ring.is_of(members)
+                && view.change.as_ref().map_or(next.is_none(), next_of)
+        };
+        if let Some(view) = in_use.iter().find(is_same) {
+            return RingView(Arc::clone(view));
+        }
+        let ring_of = |members: &[RingMember]| {
+            let rings = in_use.iter().flat_map(|view| {
+                std::iter::once(&view.ring).chain(view.change.as_ref().map(|change| &change.next))
+            });
+            let same = rings.into_iter().find(|ring| ring.replicas() == replicas && ring.is_of(members));
+            same.map_or_else(|| Arc::new(Ring::build(members, replicas)), Arc::clone)
+        };
+        let ring = ring_of(members);
+        let change = next.map(|(next, is_joint)| OwnerChange::new(&ring, ring_of(next), is_joint));
+        let joint = change.as_ref().filter(|change| change.is_joint).map(|change| &*change.next);
+        let digests = digests(cluster, version, &ring, joint, &owner_bytes);
+        let shared_slots = owner_bytes.keys().map(|node| (*node, OnceLock::new())).collect();
+        let given_up = given_up.to_vec();
+        let view = Arc::new(RingState {
+            cluster,
+            version,
+            ring,
+            change,
+            owner_bytes,
+            digests,
+            shared_slots,
+            owner_sets: OnceLock::new(),
+            digest: OnceLock::new(),
+            given_up,
+        });
+        VIEWS_IN_USE.with_borrow_mut(|views| views.push(Arc::downgrade(&view)));
+        RingView(view)
+    }
+
+    /// The version of the ring.
+    #[must_use]
+    pub fn version(&self) -> RingVersion {
+        self.0.version
+    }
+
+    /// The ring. During a change, this is the old one.
+    #[must_use]
+    #[inline]
+    pub fn ring(&self) -> &Ring {
+        &self.0.ring
+    }
+
+    /// The number of replicas per slot. During a change, the smaller of the old and the new number.
+    #[must_use]
+    pub fn fewest_owners(&self) -> usize {
+        let next = self.0.change.as_ref().map(|change| &change.next);
+        let owners = |ring: &Arc<Ring>| ring.members().len().min(ring.replicas().get());
+        std::iter::once(&self.0.ring).chain(next).map(owners).min().unwrap_or_default()
+    }
+
+    /// The union of the members before and after the current change.
+    pub fn members(&self) -> impl Iterator<Item = NodeId> {
+        self.0.owner_bytes.keys().copied()
+    }
+
+    /// The lost members that the current change removes without waiting for them.
+    #[must_use]
+    pub fn given_up(&self) -> &[NodeId] {
+        &self.0.given_up
+    }
+
+    /// Whether the ring is changing.
+    #[must_use]
+    pub fn is_changing(&self) -> bool {
+        self.0.change.is_some()
+    }
+
+    /// Whether requests need a quorum of both the old and the new replica set.
+    #[must_use]
+    pub fn is_joint(&self) -> bool {
+        self.0.change.as_ref().is_some_and(|change| change.is_joint)
+    }
+
+    /// The replicas of a slot after the current change, or its current replicas if the ring is stable.
+    #[must_use]
+    #[inline]
+    pub fn next_owners(&self, slot: Slot) -> &[NodeId] {
+        self.0.change.as_ref().map_or_else(|| self.0.ring.owners(slot), |change| change.next.owners(slot))
+    }
+
+    /// The slots whose replica set the current change modifies.
+    #[must_use]
+    pub fn changed_slots(&self) -> SlotSet {
+        self.0.change.as_ref().map(|change| change.changed.clone()).unwrap_or_default()
+    }
+
+    /// The replicas and digest of a slot.
+    #[must_use]
+    #[inline]
+    pub fn slot(&self, slot: Slot) -> SlotView<'_> {
+        let present = self.0.ring.owners(slot);
+        let Some(change) = self.0.change.as_ref().filter(|change| change.is_joint) else {
+            let digest = self.0.digests[self.0.ring.owners.number_of(slot)];
+            return SlotView { slot, digest, owners: present, quorum_sets: (present, None) };
+        };
+        let (digest, next) = (self.0.digests[slot.index()], change.next.owners(slot));
+        let quorum_sets = (present, change.changed.contains(slot).then_some(next));
+        SlotView { slot, digest, owners: &change.holders[slot.index()], quorum_sets }
+    }
+
+    /// A combined digest of all slots, for requests that span the whole ring.
+    #[must_use]
+    pub fn digest(&self) -> SlotDigest {
+        *self.0.digest.get_or_init(|| {
+            let bytes: Vec<u8> =
+                Slot::all().flat_map(|slot| self.slot(slot).digest.0.to_le_bytes()).collect();
+            SlotDigest(xxh3_64(&bytes))
+        })
+    }
+
+    /// The id of the cluster.
+    #[must_use]
+    pub fn cluster(&self) -> ClusterId {
+        self.0.cluster
+    }
+
+    /// The distinct replica sets in each of which a request that spans all slots needs a quorum.
+    #[must_use]
+    pub fn owner_sets(&self) -> Arc<OwnerSets> {
+        let of_all = || OwnerSets::of(Slot::all().flat_map(|slot| self.slot(slot).quorum_sets()));
+        Arc::clone(self.0.owner_sets.get_or_init(|| Arc::new(of_all())))
+    }
+
+    /// The nodes that store a slot: its replicas, plus the nodes that are acquiring it in the current change
+    /// and copy it before requests depend on them. Not to be confused with hint holders.
+    #[must_use]
+    #[inline]
+    pub fn holders(&self, slot: Slot) -> &[NodeId] {
+        let change = self.0.change.as_ref();
+        change.map_or_else(|| self.0.ring.owners(slot), |change| &change.holders[slot.index()])
+    }
+
+    /// Whether `node` is one of the [holders](RingView::holders) of a slot.
+    #[must_use]
+    #[inline]
+    pub fn is_holder(&self, node: NodeId, slot: Slot) -> bool {
+        self.holders(slot).contains(&node)
+    }
+
+    /// The nodes that may hold hints for a slot: all members that are not replicas, in preference order.
+    pub fn fallback_nodes(&self, slot: Slot) -> impl Iterator<Item = NodeId> + use<'_> {
+        let owners = self.slot(slot).read_set();
+        let others = self.0.ring.preference(slot).into_iter().filter(|preference| !preference.owner);
+        others.map(|preference| preference.node).filter(|node| !owners.contains(node))
+    }
+
+    /// The slots that `own` shares with each other [holder](RingView::holders); empty if it is not in the ring.
+    #[must_use]
+    pub fn shared_slots(&self, own: NodeId) -> &[(NodeId, Arc<SharedSlots>)] {
+        let Some(shared_slots) = self.0.shared_slots.get(&own) else { return &[] };
+        shared_slots.get_or_init(|| {
+            let slots = Slot::all().map(|slot| (self.slot(slot), self.holders(slot)));
+            SharedSlots::of(own, slots).map(|(node, common)| (node, Arc::new(common))).collect()
+        })
+    }
+}
+
+impl PartialEq for RingView {
+    /// Whether both views have the same replicas and digests.
+    fn eq(&self, other: &RingView) -> bool {
+        let (a, b) = (&*self.0, &*other.0);
+        Arc::ptr_eq(&self.0, &other.0)
+            || ((a.cluster, a.version, &a.owner_bytes) == (b.cluster, b.version, &b.owner_bytes)
+                && a.ring == b.ring
+                && a.change.as_ref().map(|change| &change.next)
+                    == b.change.as_ref().map(|change| &change.next))
+    }
+}
+
+impl Eq for RingView {}
+
+impl From<&Entry> for RingMember {
+    fn from(entry: &Entry) -> RingMember {
+        RingMember { node: entry.id, place: entry.place, zone: entry.zone.clone(), weight: entry.weight }
+    }
+}
+
+/// Computes one digest per distinct replica list, or one per slot if there is a `joint` ring. The digests of
+/// ring version 1 are frozen, because 0.1.0 nodes compute them too.
+fn digests(
+    cluster: ClusterId,
+    version: RingVersion,
+    ring: &Ring,
+    joint: Option<&Ring>,
+    owner_bytes: &BTreeMap<NodeId, OwnerBytes>,
+) -> Vec<SlotDigest> {
+    let mut bytes = cluster.0.to_le_bytes().to_vec();
+    bytes.push(u8::from(ring.replicas()));
+    if version > RingVersion::FIRST {
+        bytes.extend(version.0.to_le_bytes());
+    }
+    let common = bytes.len();
+    let mut digest = |present: &[NodeId], next: &[NodeId]| {
+        bytes.truncate(common);
+        // No separator is needed: the ring version determines where the first set ends.
+        present.iter().chain(next).filter_map(|owner| owner_bytes.get(owner)).for_each(|of| bytes.extend(of));
+        SlotDigest(xxh3_64(&bytes))
+    };
+    match joint {
+        None => ring.owners.distinct().map(|owners| digest(owners, &[])).collect(),
+        Some(next) => Slot::all().map(|slot| digest(ring.owners(slot), next.owners(slot))).collect(),
+    }
+}
+
+/// Converts the active entries to ring members and their contributions to slot digests.
+fn ring_members<'a>(
+    entries: impl IntoIterator<Item = &'a Entry>,
+) -> Option<(Vec<RingMember>, BTreeMap<NodeId, OwnerBytes>)> {
+    let active = |entry: &&Entry| entry.phase.stage == Stage::Active;
+    let owner_bytes: BTreeMap<NodeId, &Entry> =
+        entries.into_iter().filter(active).map(|entry| (entry.id, entry)).collect();
+    let members: Vec<RingMember> = owner_bytes.values().map(|entry| RingMember::from(*entry)).collect();
+    let owner_bytes = owner_bytes.into_iter().map(|(node, entry)| (node, digest_bytes(entry))).collect();
+    (!members.is_empty()).then_some((members, owner_bytes))
+}
+
+fn digest_bytes(entry: &Entry) -> OwnerBytes {
+    let (id, phase, amnesia) = (entry.id.0.to_le_bytes(), entry.phase, entry.amnesia.to_le_bytes());
+    [&id[..], &phase.generation.to_le_bytes(), &[phase.stage as u8], &amnesia].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::{Incarnation, Place};
+    use crate::ring::entry::{Name, Phase};
+    use crate::ring::version::RingMembers;
+    use crate::ring::{Weight, Zone};
+
+    fn entry(id: u64) -> Entry {
+        Entry {
+            id: NodeId(id),
+            place: Place(id),
+            name: Name::new(format!("n{id}")).unwrap(),
+            addresses: Vec::new(),
+            zone: Zone::default(),
+            weight: Weight::default(),
+            incarnation: Incarnation(1),
+            version: 0,
+            amnesia: 0,
+            phase: Phase { generation: 0, stage: Stage::Active },
+        }
+    }
+
+    fn build(cluster: u64, replicas: Replicas, entries: &[Entry]) -> RingView {
+        RingView::build(ClusterId(cluster), replicas, entries).unwrap()
+    }
+
+    /// Builds a view on another thread, where no view can be reused.
+    fn built_elsewhere(cluster: u64, replicas: Replicas, entries: &[Entry]) -> RingView {
+        std::thread::scope(|scope| scope.spawn(|| build(cluster, replicas, entries)).join()).unwrap()
+    }
+
+    fn digests(view: &RingView) -> Vec<SlotDigest> {
+        Slot::all().map(|slot| view.slot(slot).digest).collect()
+    }
+
+    #[test]
+    fn version_1_digests_hash_the_same_bytes_as_the_first_release() {
+        let mut entries: Vec<Entry> = (1..=5).map(entry).collect();
+        (entries[1].amnesia, entries[1].phase.generation) = (9, 8);
+        let view = build(7, Replicas::THREE, &entries);
+        for slot in Slot::all() {
+            let mut bytes = [&ClusterId(7).0.to_le_bytes()[..], &[3]].concat();
+            for owner in view.ring().owners(slot) {
+                let Entry { id, phase, amnesia, .. } = &entries[owner.0 as usize - 1];
+                bytes.extend(id.0.to_le_bytes());
+                bytes.extend(phase.generation.to_le_bytes());
+                bytes.push(phase.stage as u8);
+                bytes.extend(amnesia.to_le_bytes());
+            }
+            assert_eq!(view.slot(slot).digest, SlotDigest(xxh3_64(&bytes)), "{slot:?}");
+        }
+    }
+
+    #[test]
+    fn a_shared_view_equals_a_newly_built_one() {
+        let plain: Vec<Entry> = (1..=5).map(entry).collect();
+        let changed = |change: fn(&mut Entry)| {
+            let mut entries = plain.clone();
+            change(&mut entries[1]);
+            entries
+        };
+        let beliefs = [
+            (7, Replicas::THREE, plain.clone()),
+            (8, Replicas::THREE, plain.clone()),
+            (7, Replicas::new(5).unwrap(), plain.clone()),
+            (7, Replicas::THREE, plain[..4].to_vec()),
+            (7, Replicas::THREE, changed(|entry| entry.amnesia = 1)),
+            (7, Replicas::THREE, changed(|entry| entry.phase.generation = 1)),
+            (7, Replicas::THREE, changed(|entry| entry.place = Place(77))),
+        ];
+        let views: Vec<RingView> =
+            beliefs.iter().map(|(cluster, replicas, entries)| build(*cluster, *replicas, entries)).collect();
+        for (at, (cluster, replicas, entries)) in beliefs.iter().enumerate() {
+            let alone = built_elsewhere(*cluster, *replicas, entries);
+            assert_eq!(digests(&views[at]), digests(&alone), "{at}");
+            assert!(views[at] == alone && views[at].ring() == alone.ring(), "{at}");
+            assert!(Arc::ptr_eq(&views[at].0, &build(*cluster, *replicas, entries).0), "{at}");
+            assert!(views[at + 1..].iter().all(|other| *other != views[at]), "{at}");
+        }
+        let again = changed(|entry| (entry.incarnation, entry.version) = (Incarnation(2), 9));
+        assert!(
+            build(7, Replicas::THREE, &again) == views[0],
+            "incarnation and version do not affect the view"
+        );
+        assert!(Arc::ptr_eq(&views[0].0.ring, &views[4].0.ring), "the views share one ring");
+    }
+
+    #[test]
+    fn shared_slots_are_symmetric_and_computed_once() {
+        let entries: Vec<Entry> = (1..=5).map(entry).collect();
+        let view = build(7, Replicas::THREE, &entries);
+        let node = |id| NodeId(id);
+        for own in (1..=5).map(node) {
+            let mut others: Vec<NodeId> = view.shared_slots(own).iter().map(|(other, _)| *other).collect();
+            others.sort_unstable();
+            assert!(others.iter().copied().eq((1..=5).map(node).filter(|id| *id != own)));
+            for (other, common) in view.shared_slots(own) {
+                let both = |slot: &Slot| [own, *other].iter().all(|node| view.slot(*slot).is_owner(*node));
+                assert!(common.slots().iter().eq(Slot::all().filter(both)), "{own} {other}");
+                let theirs = view.shared_slots(*other).iter().find(|(node, _)| *node == own).unwrap();
+                assert_eq!(theirs.1, *common);
+            }
+        }
+        let again = build(7, Replicas::THREE, &entries);
+        assert!(Arc::ptr_eq(&view.shared_slots(NodeId(1))[0].1, &again.shared_slots(NodeId(1))[0].1));
+        assert!(view.shared_slots(NodeId(9)).is_empty(), "a non-member shares no slots");
+        let mut raised = entries.clone();
+        raised[4].amnesia = 1;
+        let other = build(7, Replicas::THREE, &raised);
+        let digest = |view: &RingView, of: u64| {
+            let of_pair =
+                |(node, common): &(NodeId, Arc<SharedSlots>)| (*node == NodeId(of)).then(|| common.digest());
+            view.shared_slots(NodeId(1)).iter().find_map(of_pair).unwrap()
+        };
+        assert_ne!(digest(&view, 5), digest(&other, 5), "a data loss changes the digest");
+    }
+
+    fn versioned(ids: impl IntoIterator<Item = u64>) -> RingMembers {
+        RingMembers::new(ids.into_iter().map(|id| RingMember::from(&entry(id))).collect()).unwrap()
+    }
+
+    #[test]
+    fn joint_stage_needs_both_quorums_where_replicas_differ() {
+        let founded = VersionedRing::founded(versioned(1..=5));
+        let preparing = founded.prepare(versioned(1..=6)).unwrap();
+        let joint = preparing.enter_joint().unwrap();
+        let of = |ring: &VersionedRing| RingView::of_version(ClusterId(7), Replicas::THREE, ring, |_| 0);
+        let (before, present, after) = (of(&preparing), of(&joint), of(&joint.finish().unwrap()));
+        let mut gained = 0;
+        for slot in Slot::all() {
+            let (old, new) = (before.slot(slot), after.slot(slot));
+            assert!(
+                old.quorum_sets().eq([old.read_set()]),
+                "the old replicas form the quorum while the new ones copy"
+            );
+            let view = present.slot(slot);
+            if new.is_owner(NodeId(6)) {
+                gained += 1;
+                assert!(view.quorum_sets().eq([old.read_set(), new.read_set()]));
+                assert!(view.read_set().starts_with(old.read_set()) && view.is_owner(NodeId(6)));
+            }
+            assert!(view.read_set().iter().all(|node| old.is_owner(*node) || new.is_owner(*node)));
+            assert!(present.fallback_nodes(slot).all(|node| !view.is_owner(node)));
+            let digests = [old.digest, view.digest, new.digest];
+            assert!(digests.iter().collect::<std::collections::BTreeSet<_>>().len() == 3, "{slot:?}");
+        }
+        assert!(gained > 0);
+        assert!(before != present && present != after && of(&joint) == present);
+        assert!(Arc::ptr_eq(&of(&joint).0, &present.0));
+    }
+
+    #[test]
+    fn unused_views_are_dropped() {
+        let entries: Vec<Entry> = (1..=3).map(entry).collect();
+        let view = build(7, Replicas::THREE, &entries);
+        let left = Arc::downgrade(&view.0);
+        drop(view);
+        assert!(left.upgrade().is_none());
+        build(8, Replicas::THREE, &entries);
+        assert_eq!(VIEWS_IN_USE.with_borrow(Vec::len), 1);
+    }
+}

@@ -1,0 +1,210 @@
+//! The client's side of a watch: turns pages, listings and reads into events. It does no I/O, so the client library and
+//! the simulator share it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::expiries::{Expiries, first_expiry};
+use super::filter::{Order, OrderFilter};
+use crate::time::WallTime;
+use crate::wire::changes::{ChangePage, Checkpoint, PollChanges, WatchCursor};
+use crate::wire::client::ReadAnswer;
+use crate::wire::keys::{KEYS_MAX, KeyRange, ListKeys, ListedKeys};
+
+/// The maximum total size of the undecided keys in a checkpoint, which must fit into an HTTP header.
+const UNDECIDED_BYTES_MAX: usize = 2 << 10;
+
+/// The state of one watch.
+#[derive(Debug)]
+pub struct WatchState {
+    prefix: Bytes,
+    cursor: Option<WatchCursor>,
+    is_behind: bool,
+    filter: OrderFilter,
+    /// Keys whose current state the logs did not settle.
+    undecided: BTreeSet<Bytes>,
+    expiries: Expiries,
+    /// Keys whose expiry timer has fired, with its time.
+    expired: BTreeMap<Bytes, WallTime>,
+    scan: Option<Scan>,
+}
+
+/// A pass over the keys that existed before the watch started or was reset.
+#[derive(Debug)]
+struct Scan {
+    purpose: Purpose,
+    /// The range that has not been listed yet.
+    rest: Option<KeyRange>,
+    unread: BTreeSet<Bytes>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    /// Sets timers for the values that will expire.
+    Start,
+    /// Also reports values that expired while the watch was not running.
+    Resume,
+    /// Reports every key.
+    Reset,
+}
+
+impl WatchState {
+    /// A watch that starts at the present, or resumes after a checkpoint.
+    #[must_use]
+    pub fn new(prefix: Bytes, after: Option<Checkpoint>) -> WatchState {
+        let purpose = if after.is_some() { Purpose::Resume } else { Purpose::Start };
+        let (cursor, undecided) = after.map(|after| (after.cursor, after.undecided)).unzip();
+        WatchState {
+            cursor,
+            is_behind: true,
+            filter: OrderFilter::default(),
+            undecided: undecided.into_iter().flatten().filter(|key| key.starts_with(&prefix)).collect(),
+            expiries: Expiries::default(),
+            expired: BTreeMap::new(),
+            scan: Some(Scan::new(purpose, &prefix)),
+            prefix,
+        }
+    }
+
+    /// Forgets what was reported. Every existing key will be reported again before the next checkpoint.
+    pub fn reset(&mut self) {
+        let (cursor, scan) = (self.cursor.take(), Some(Scan::new(Purpose::Reset, &self.prefix)));
+        *self = WatchState { cursor, scan, ..WatchState::new(self.prefix.clone(), None) };
+    }
+
+    /// Whether a reset still has keys to report.
+    #[must_use]
+    pub fn is_resetting(&self) -> bool {
+        self.scan.as_ref().is_some_and(|scan| scan.purpose == Purpose::Reset && !scan.is_done())
+    }
+
+    /// Whether more changes are already available for the next poll.
+    #[must_use]
+    pub fn is_behind(&self) -> bool {
+        self.is_behind
+    }
+
+    /// The next poll request.
+    #[must_use]
+    pub fn poll(&self) -> PollChanges {
+        PollChanges { prefix: self.prefix.clone(), cursor: self.cursor.clone() }
+    }
+
+    /// Handles the response to a poll, and returns the changes to report.
+    pub fn on_page(&mut self, page: ChangePage) -> Vec<(Bytes, ReadAnswer)> {
+        if page.is_reset {
+            self.reset();
+        }
+        let mut changes = Vec::new();
+        for mut change in page.changes {
+            let lineage = change.lineage.take();
+            let (key, state) = change.into_parts();
+            let order = self.filter.admit_logged(&key, &state, lineage);
+            if self.record(&key, &state, order) {
+                changes.push((key, state));
+            }
+        }
+        self.undecided.extend(page.undecided);
+        // The scan after a resume cannot find a key that was garbage-collected, and checkpoints do not store
+        // timers.
+        let is_resuming = self.scan.as_ref().is_some_and(|scan| scan.purpose == Purpose::Resume);
+        let is_owed =
+            |key: &Bytes| is_resuming || self.expiries.contains(key) || self.expired.contains_key(key);
+        self.undecided.extend(page.collected.into_iter().filter(is_owed));
+        while let Some((key, at)) = self.expiries.pop_due(page.cursor.caught_up_at) {
+            self.expired.insert(key, at);
+        }
+        (self.cursor, self.is_behind) = (Some(page.cursor), page.has_more);
+        self.scan.take_if(|scan| scan.is_done() && !page.has_more);
+        self.filter.trim(self.is_behind);
+        changes
+    }
+
+    /// The listing to run now, if any.
+    #[must_use]
+    pub fn listing(&self) -> Option<ListKeys> {
+        let scan = self.scan.as_ref().filter(|scan| scan.unread.is_empty() && !self.is_behind)?;
+        Some(ListKeys { range: scan.rest.clone()?, keys_max: KEYS_MAX })
+    }
+
+    /// Handles the response to [`listing`](WatchState::listing).
+    pub fn on_listed(&mut self, listed: ListedKeys) {
+        let Some(scan) = &mut self.scan else { return };
+        if scan.purpose == Purpose::Reset {
+            scan.unread.extend(listed.keys);
+        } else {
+            // Listings mark every key with an expiring value as undecided.
+            let key = |place: &u32| listed.keys.get(*place as usize).cloned();
+            scan.unread.extend(listed.undecided.iter().filter_map(key));
+        }
+        let rest = scan.rest.take().zip(listed.through);
+        scan.rest = rest.map(|(rest, last)| KeyRange { from: [&last, &b"\0"[..]].concat().into(), ..rest });
+    }
+
+    /// The keys to read from a majority now, most urgent first. A read skips the states between the cursor and the present,
+    /// so reads wait until the watch has caught up, unless they would hold up a checkpoint.
+    pub fn unread(&self) -> impl Iterator<Item = &Bytes> {
+        let undecided = (!self.is_behind || !self.undecided_keys_fit()).then_some(&self.undecided);
+        let others = self.expired.keys().chain(self.scan.iter().flat_map(|scan| &scan.unread));
+        undecided.into_iter().flatten().chain((!self.is_behind).then_some(others).into_iter().flatten())
+    }
+
+    /// Handles the result of a read. Returns whether to report it.
+    pub fn on_read(&mut self, key: &Bytes, state: &ReadAnswer) -> bool {
+        let (is_undecided, due, expiry) =
+            (self.undecided.remove(key), self.expired.remove(key), first_expiry(state));
+        let scanned = self.scan.as_mut().and_then(|scan| scan.unread.remove(key).then_some(scan.purpose));
+        let may_be_news = is_undecided
+            // The node's clock may not have reached the timer's time yet.
+            || due.is_some_and(|due| expiry != Some(due))
+            || (scanned == Some(Purpose::Resume) && expiry.is_none())
+            || (scanned == Some(Purpose::Reset) && !state.values.is_empty());
+        if may_be_news {
+            let order = self.filter.admit_read(key, state, due.is_some());
+            return self.record(key, state, order);
+        }
+        if !self.expiries.contains(key) {
+            self.expiries.set(key, expiry);
+        }
+        false
+    }
+
+    /// Where to resume once the changes returned so far are processed. `None` while keys must be read first.
+    #[must_use]
+    pub fn checkpoint(&self) -> Option<Checkpoint> {
+        let is_ready = if self.is_behind { self.undecided_keys_fit() } else { self.undecided.is_empty() };
+        let cursor = self.cursor.as_ref().filter(|_| is_ready && !self.is_resetting())?.clone();
+        Some(Checkpoint { cursor, undecided: self.undecided.iter().cloned().collect() })
+    }
+
+    /// Acts on the filter's verdict. Returns whether to report the state.
+    fn record(&mut self, key: &Bytes, state: &ReadAnswer, order: Order) -> bool {
+        match order {
+            Order::Newer | Order::Same => {
+                self.expired.remove(key);
+                self.expiries.set(key, first_expiry(state));
+            }
+            Order::Unknown => drop(self.undecided.insert(key.clone())),
+            Order::Older => {}
+        }
+        order == Order::Newer
+    }
+
+    fn undecided_keys_fit(&self) -> bool {
+        let add = |bytes: usize, key: &Bytes| {
+            Some(bytes + size_of::<u64>() + key.len()).filter(|bytes| *bytes <= UNDECIDED_BYTES_MAX)
+        };
+        self.undecided.iter().try_fold(0, add).is_some()
+    }
+}
+
+impl Scan {
+    fn new(purpose: Purpose, prefix: &[u8]) -> Scan {
+        Scan { purpose, rest: Some(KeyRange::of_prefix(prefix)), unread: BTreeSet::new() }
+    }
+
+    fn is_done(&self) -> bool {
+        self.rest.is_none() && self.unread.is_empty()
+    }
+}

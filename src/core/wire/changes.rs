@@ -1,0 +1,217 @@
+//! Messages for watches. Requires protocol version 2.
+//!
+//! ```text
+//! client ──PollChanges { cursor }──▶ node      any node; it keeps no state between polls
+//! node   ──Ask { Changes }─────────▶ members   what have you logged after the cursor?
+//! node   ──Ask { Snapshot }────────▶ replicas  what were the records of these keys at the cursor?
+//! client ◀─ChangePage { cursor }──── node
+//! ```
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::client::ReadAnswer;
+use crate::causality::{Record, VersionVector};
+use crate::codec;
+use crate::id::{ClusterId, Incarnation, Lsn, NodeId, RequestId};
+use crate::ring::version::RingVersion;
+use crate::time::{Timestamp, WallTime};
+use crate::wire::history::{HistoryQuery, HistoryReply};
+
+/// A client's request for the next page of changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PollChanges {
+    /// Only keys with this prefix are watched.
+    pub prefix: Bytes,
+    /// The cursor from the previous page, or `None` to start from now.
+    pub cursor: Option<WatchCursor>,
+}
+
+/// A page of the changes after a cursor.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangePage {
+    /// Changes to the same key are in causal order.
+    pub changes: Vec<KeyChange>,
+    /// Keys that may have further changes. The client reads them before it continues.
+    pub undecided: Vec<Bytes>,
+    /// Keys that were garbage-collected and may have had an expired value.
+    #[serde(default)]
+    pub collected: Vec<Bytes>,
+    /// The cursor for the next poll.
+    pub cursor: WatchCursor,
+    /// Whether changes after the client's cursor are no longer available. If so, the new cursor starts from
+    /// now.
+    pub is_reset: bool,
+    /// Whether more changes are available immediately.
+    pub has_more: bool,
+}
+
+/// The state of a key after a change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyChange {
+    pub key: Bytes,
+    /// What a read would have returned. Its frozen encoding has no expiry times, so they are separate fields.
+    state: ReadAnswer,
+    expires: Option<WallTime>,
+    #[serde(default)]
+    others_expire: Vec<Option<WallTime>>,
+    /// `None` if the node runs 0.2.0.
+    #[serde(default)]
+    pub lineage: Option<Lineage>,
+}
+
+impl KeyChange {
+    /// A change after which a read of `key` returns `state`.
+    #[must_use]
+    pub fn new(key: Bytes, mut state: ReadAnswer, lineage: Option<Lineage>) -> KeyChange {
+        let (expires, others_expire) = (state.expires.take(), std::mem::take(&mut state.others_expire));
+        KeyChange { key, state, expires, others_expire, lineage }
+    }
+
+    /// Returns the key and its state, with the expiry times restored.
+    #[must_use]
+    pub fn into_parts(self) -> (Bytes, ReadAnswer) {
+        (self.key, ReadAnswer { expires: self.expires, others_expire: self.others_expire, ..self.state })
+    }
+}
+
+/// Lets a client order the states of a key even if their contexts have shrunk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Lineage {
+    /// The context entries of the actors that have a sibling. Every later state covers them, until they are superseded.
+    Plain(VersionVector),
+    /// The version of a register's value or deletion. Versions rise.
+    Register(Timestamp),
+}
+
+impl Lineage {
+    /// `None` if the record has no siblings.
+    #[must_use]
+    pub fn of(record: &Record) -> Option<Lineage> {
+        let dots = || record.siblings().iter().map(|sibling| sibling.dot);
+        let version = dots().map(|dot| dot.at).max()?;
+        let live = record.context().iter().filter(|entry| dots().any(|dot| dot.actor == entry.actor));
+        Some(if record.accepted().is_some() {
+            Lineage::Register(version)
+        } else {
+            Lineage::Plain(live.collect())
+        })
+    }
+}
+
+/// A watch's position in the log of each member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WatchCursor {
+    pub cluster: ClusterId,
+    /// The ring version whose members are listed in `logs`.
+    pub ring: RingVersion,
+    /// The last time the watch had seen every committed write, in node time.
+    pub caught_up_at: WallTime,
+    pub logs: BTreeMap<NodeId, LogCursor>,
+}
+
+/// A watch's position in one member's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogCursor {
+    /// The incarnation that created the node's data directory; `None` if the node has not replied yet.
+    pub directory: Option<Incarnation>,
+    /// The last entry read; `None` if the node has not replied since the watch started.
+    pub position: Option<Lsn>,
+    /// When the watch skipped entries of this log. Cleared once the other replicas' logs have covered the
+    /// gap.
+    pub gap_at: Option<WallTime>,
+}
+
+/// Everything that a client stores to resume a watch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Checkpoint {
+    /// The log positions.
+    pub cursor: WatchCursor,
+    /// Keys that changed before those positions and still have to be read.
+    pub undecided: Vec<Bytes>,
+}
+
+/// The first byte of a stored checkpoint without undecided keys. 0.2.0 reads only this format.
+const CURSOR_ONLY: u8 = 1;
+
+/// The first byte of a stored checkpoint with undecided keys.
+const WITH_KEYS: u8 = 2;
+
+impl Checkpoint {
+    /// Encodes the checkpoint for storage: a format byte, the fields and a checksum.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = match &self.undecided[..] {
+            [] => codec::encode(&(CURSOR_ONLY, &self.cursor)),
+            keys => codec::encode(&(WITH_KEYS, &self.cursor, keys)),
+        };
+        bytes.extend(checksum(&bytes));
+        bytes
+    }
+
+    /// Parses the stored form; `None` if it is corrupt.
+    #[must_use]
+    pub fn from_bytes(bytes: &[u8]) -> Option<Checkpoint> {
+        let (body, _) = bytes.split_last_chunk().filter(|(body, sum)| checksum(body) == **sum)?;
+        let (cursor, undecided) = match body.split_first()? {
+            (&CURSOR_ONLY, fields) => (codec::decode(fields).ok()?, Vec::new()),
+            (&WITH_KEYS, fields) => codec::decode(fields).ok()?,
+            _ => return None,
+        };
+        Some(Checkpoint { cursor, undecided })
+    }
+}
+
+fn checksum(bytes: &[u8]) -> [u8; 4] {
+    (xxh3_64(bytes) as u32).to_le_bytes()
+}
+
+/// A watch message between nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HistoryMessage {
+    /// Queries the receiver's change history.
+    Ask {
+        request: RequestId,
+        /// The data directory whose log the query's LSN refers to. A node with a different directory replies
+        /// from the start of its log.
+        directory: Option<Incarnation>,
+        query: HistoryQuery,
+    },
+    /// Reply to `Ask`.
+    Reply {
+        request: RequestId,
+        /// The sender's data directory.
+        directory: Incarnation,
+        reply: HistoryReply,
+    },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_bit_flip_and_truncation_of_a_stored_cursor_is_detected() {
+        let log = LogCursor { directory: Some(Incarnation(1)), position: Some(Lsn(9)), gap_at: None };
+        let cursor = WatchCursor {
+            cluster: ClusterId(7),
+            ring: RingVersion::FIRST,
+            caught_up_at: WallTime(5),
+            logs: [(NodeId(3), log)].into(),
+        };
+        for (format, undecided) in [(CURSOR_ONLY, Vec::new()), (WITH_KEYS, vec![Bytes::from("k")])] {
+            let checkpoint = Checkpoint { cursor: cursor.clone(), undecided };
+            let bytes = checkpoint.to_bytes();
+            assert_eq!((bytes[0], Checkpoint::from_bytes(&bytes)), (format, Some(checkpoint)));
+            for bit in 0..8 * bytes.len() {
+                let mut corrupt = bytes.clone();
+                corrupt[bit / 8] ^= 1 << (bit % 8);
+                assert_eq!(Checkpoint::from_bytes(&corrupt), None);
+                assert_eq!(Checkpoint::from_bytes(&bytes[..bit / 8]), None);
+            }
+        }
+    }
+}

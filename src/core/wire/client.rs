@@ -1,0 +1,463 @@
+//! Messages between clients and nodes.
+//!
+//! ```text
+//! client ──ClientFrame { id, deadline, Request }──▶ node
+//! client ◀──AnswerFrame { id, Answer }───────────── node      in any order: requests are pipelined
+//! ```
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+pub use super::changes::{ChangePage, PollChanges};
+pub use super::client_frame::{AnswerFrame, ClientFrame};
+pub use super::direct_read::{DirectRead, DirectReply};
+pub use super::explanation::{Explanation, Reaping, ReplicaView};
+pub use super::fault::{Direction, Fault, FaultRule, Injected};
+pub use super::insert::{Insert, Inserted};
+pub use super::keys::{ListKeys, ListedKeys};
+pub use super::local_record::{LocalRecord, ReadLocal};
+pub use super::program::{NodeProgram, Program, Programs};
+pub use super::reap::{Obstacle, ReapCause, ReapWait};
+pub use super::ring_request::{RingAnswer, RingRequest};
+pub use super::settings::NodeSettings;
+use crate::causality::{Condition, ContextToken, Dot, OperationId, Sibling};
+use crate::id::{ClusterId, Incarnation, NodeId};
+use crate::ring::entry::{Entry, Name};
+use crate::ring::replicas::Replicas;
+use crate::ring::slot::Slot;
+use crate::time::WallTime;
+
+/// The consistency level: how many replicas must acknowledge a write or reply to a read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Level {
+    /// One replica. A majority read may miss a write made at this level.
+    One,
+    /// More than half of the replicas. Any two such quorums overlap (Majority Quorum).
+    #[default]
+    Majority,
+    /// Every replica.
+    All,
+    /// A fixed number of replicas, clamped to the range from one to all of them.
+    Count(u8),
+}
+
+impl Level {
+    /// The number of replicas this level requires for a key that has `owners` replicas.
+    #[must_use]
+    pub fn of(self, owners: usize) -> usize {
+        match self {
+            Level::One => 1,
+            Level::Majority => owners / 2 + 1,
+            Level::All => owners,
+            Level::Count(count) => usize::from(count).clamp(1, owners.max(1)),
+        }
+    }
+}
+
+/// A client request. Variants marked `serde(skip)` require protocol version 2 and are encoded separately.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Request {
+    /// Stores, deletes or increments a value.
+    Write(Write),
+    /// Fetches all concurrent values of a key.
+    Read(Read),
+    /// Reports which replica holds which sibling of a key.
+    Explain { key: Bytes },
+    /// Fetches the routing information: members, replication factor and node time. This is the client's
+    /// handshake.
+    Topology,
+    /// Fetches the node's status.
+    Status,
+    /// Requires the admin role. Handled by the server rather than the protocol.
+    Admin(AdminRequest),
+    /// Fetches the Starling version of each node. Handled by the server.
+    #[serde(skip)]
+    Programs,
+    /// Fetches the ring, and optionally requests a ring change.
+    #[serde(skip)]
+    Ring(RingRequest),
+    /// Lists keys in order.
+    #[serde(skip)]
+    ListKeys(ListKeys),
+    /// Fetches the node's local record of a key.
+    #[serde(skip)]
+    ReadLocal(ReadLocal),
+    /// Fetches the next changes for a watch.
+    #[serde(skip)]
+    PollChanges(PollChanges),
+    /// Fetches the node's settings. Handled by the server.
+    #[serde(skip)]
+    Settings,
+    /// Bulk insert. Skips keys that already exist.
+    #[serde(skip)]
+    Insert(Insert),
+    /// One replica's part of a read that the client coordinates.
+    #[serde(skip)]
+    DirectRead(DirectRead),
+}
+
+/// A put, delete or increment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Write {
+    pub key: Bytes,
+    /// The new value. `None` is a delete, unless `adds` is set.
+    pub value: Option<Bytes>,
+    /// The causal context from a previous read. A put without one is *blind* and adds a sibling. A delete
+    /// without one reads the key first and deletes what it finds.
+    pub context: Option<ContextToken>,
+    /// Identifies the operation across retries.
+    pub operation: OperationId,
+    /// The attempt number, starting at 1. An increment stays at 1 as long as every earlier attempt was *not
+    /// applied*. Any other retry of an increment must go to the same node, which deduplicates it.
+    pub attempt: u32,
+    /// How many replicas must store the write durably.
+    pub w: Level,
+    /// Sloppy quorum: whether a hint counts towards `w` in place of the replica it is meant for.
+    pub sloppy: bool,
+    /// Time to live, measured from the start of the operation. Requires protocol version 2, and is sent as an
+    /// [`Extension`](super::extension::Extension).
+    #[serde(skip)]
+    pub ttl: Option<Duration>,
+    /// The amount to increment by. Excludes `value` and `context`. Sent as an extension.
+    #[serde(skip)]
+    pub adds: Option<i64>,
+    /// The write's precondition. Excludes `context`. Sent as an extension.
+    #[serde(skip)]
+    pub condition: Option<Box<Condition>>,
+}
+
+/// A get.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Read {
+    pub key: Bytes,
+    /// How many replicas must reply.
+    pub r: Level,
+    /// Whether a majority must hold the result before it is returned, so that no later majority read returns
+    /// an older value.
+    pub atomic: bool,
+}
+
+/// A node's response to a [`Request`]. Variants marked `serde(skip)` require protocol version 2 and are
+/// encoded separately.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Answer {
+    /// Response to `Write`.
+    Written(Written),
+    /// Response to `Read`.
+    Read(ReadAnswer),
+    /// Response to `Explain`.
+    Explained(Explanation),
+    /// Response to `Topology`.
+    Topology(Topology),
+    /// Response to `Status`.
+    Status(Status),
+    /// Response to `Admin`.
+    Admin(AdminAnswer),
+    /// The request was rejected before it started. Nothing was changed.
+    Refused(Problem),
+    /// Response to `Programs`.
+    #[serde(skip)]
+    Programs(Programs),
+    /// Response to `Ring`.
+    #[serde(skip)]
+    Ring(RingAnswer),
+    /// Response to `ListKeys`.
+    #[serde(skip)]
+    Keys(ListedKeys),
+    /// Response to `ReadLocal`.
+    #[serde(skip)]
+    LocalRecord(LocalRecord),
+    /// Response to `PollChanges`.
+    #[serde(skip)]
+    Changes(ChangePage),
+    /// Response to `Settings`.
+    #[serde(skip)]
+    Settings(NodeSettings),
+    /// Response to `Insert`.
+    #[serde(skip)]
+    Inserted(Inserted),
+    /// Response to `DirectRead`; `None` if the client must read through a coordinator instead.
+    #[serde(skip)]
+    Direct(Option<DirectReply>),
+}
+
+/// The outcome of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Outcome {
+    /// The write is durable on as many replicas as its consistency level requires.
+    Committed,
+    /// The write may be stored on some replica, and may become visible now or later.
+    Unknown,
+    /// The write failed before anything was logged, so no replica has it or ever will.
+    ///
+    /// A node reports this for a single attempt. The client library reports it for an operation only if it is
+    /// true of every attempt.
+    NotApplied,
+}
+
+/// The response to a write.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Written {
+    /// Whether the write took effect.
+    pub outcome: Outcome,
+    /// The causal context for the next write to this key. If the written value is now the key's only value,
+    /// this is the record's context. Otherwise it is the context that was sent, and the client has to read
+    /// the key to resolve the conflict.
+    pub context: Option<ContextToken>,
+    /// The dot that identifies the write, if known.
+    pub dot: Option<Dot>,
+    /// How many concurrent values the key has on the coordinator after the write, including the new one; 0 if
+    /// unknown.
+    pub siblings: u32,
+    /// The replicas that stored the write durably.
+    pub acks: Vec<NodeId>,
+    /// The nodes that stored it as a hint for an unreachable replica.
+    pub hinted: Vec<NodeId>,
+    /// Why the write was not committed.
+    pub problem: Option<Problem>,
+    /// The key's actual state, if the write's precondition failed. The outcome is then *committed* if the
+    /// failure is final for every attempt, or *not applied* if it applies only to this attempt.
+    ///
+    /// Requires protocol version 2, and is sent as an [`Extension`](super::extension::Extension).
+    #[serde(skip)]
+    pub found: Option<Box<ReadAnswer>>,
+}
+
+/// The response to a read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadAnswer {
+    /// Whether enough replicas replied. If not, the response has no values and no context.
+    pub available: bool,
+    /// The concurrent values, oldest dot first. Siblings with equal bytes appear once.
+    pub values: Vec<Sibling>,
+    /// Whether the key has a tombstone, as opposed to no record at all.
+    pub deleted: bool,
+    /// The causal context for the next write to this key; `None` if no replica that replied has a record of
+    /// it.
+    pub context: Option<ContextToken>,
+    /// The replicas whose replies were merged.
+    pub replies: Vec<NodeId>,
+    /// Why the read failed.
+    pub problem: Option<Problem>,
+    /// When the newest value expires, if it has a TTL. Requires protocol version 2, and is sent as an
+    /// [`Extension`](super::extension::Extension).
+    #[serde(skip)]
+    pub expires: Option<WallTime>,
+    /// When each of the other values expires; empty if none has a TTL. Sent as an extension.
+    #[serde(skip)]
+    pub others_expire: Vec<Option<WallTime>>,
+}
+
+/// A member's health according to gossip.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Health {
+    /// The member was heard from recently.
+    Alive,
+    /// The member announced a clean shutdown.
+    Stopped,
+    /// At least one other node cannot reach the member.
+    Suspect,
+    /// The member was suspected and did not refute the suspicion in time.
+    Down,
+}
+
+/// A cluster member as seen by the responding node: one row of `starling members`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberView {
+    /// The information the member publishes about itself.
+    pub entry: Entry,
+    /// The member's health according to gossip.
+    pub health: Health,
+    /// Whether the responding node can currently reach the member. Routing uses this rather than `health`.
+    pub reachable: bool,
+}
+
+/// The information a client needs to route requests.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Topology {
+    /// The responding node.
+    pub node: NodeId,
+    /// The node's cluster; `None` until the node has bootstrapped or joined one.
+    pub cluster: Option<ClusterId>,
+    /// The replication factor.
+    pub replicas: Replicas,
+    /// All known members, including the responding node.
+    pub members: Vec<MemberView>,
+    /// The node's wall clock. Operation ids are timestamped in node time.
+    pub time: WallTime,
+    /// Changes whenever any field other than `time` does. Compare it to detect a topology change.
+    pub version: u64,
+}
+
+/// A node's status, as shown by `starling status`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Status {
+    /// The node's id.
+    pub node: NodeId,
+    /// The node's name.
+    pub name: Name,
+    /// The address the node listens on.
+    pub address: Option<SocketAddr>,
+    /// The node's cluster; `None` until the node has bootstrapped or joined one.
+    pub cluster: Option<ClusterId>,
+    /// Why the node is not serving requests; `None` if it is.
+    pub waiting_for: Option<String>,
+    /// The node's incarnation, which increases on every start.
+    pub incarnation: Incarnation,
+    /// Milliseconds since the node started.
+    pub uptime_ms: u64,
+    /// The number of slots for which the node is a replica.
+    pub slots_owned: u32,
+    /// The number of client requests in flight.
+    pub requests: u32,
+    /// The offset of the node's clock from the median of the clocks that it has sampled, in milliseconds.
+    pub clock_offset_ms: i64,
+    /// Gauges, and counters since startup, sorted by name. The server adds its own to those of the protocol.
+    pub counts: Vec<(String, u64)>,
+    /// Slots whose replicas may be out of sync, or whose local data the node does not trust, as inclusive
+    /// ranges in ascending order. A difference between two replicas is reported by only one of them.
+    pub dirty: Vec<(u16, u16)>,
+    /// Nodes that own slots and that this node currently cannot reach.
+    pub unreachable: Vec<NodeId>,
+}
+
+impl Status {
+    /// Iterates over the slots in the `dirty` ranges.
+    pub fn dirty_slots(&self) -> impl Iterator<Item = Slot> + '_ {
+        let runs = self.dirty.iter().map(|(first, last)| *first..=*last);
+        runs.flatten().filter_map(|index| Slot::new(index).ok())
+    }
+
+    /// Adds slots to `dirty`, merging adjacent ranges.
+    pub fn add_dirty(&mut self, slots: impl IntoIterator<Item = Slot>) {
+        let mut all: BTreeSet<u16> = self.dirty_slots().map(Slot::get).collect();
+        all.extend(slots.into_iter().map(Slot::get));
+        self.dirty.clear();
+        for slot in all {
+            match self.dirty.last_mut() {
+                Some((_, last)) if *last + 1 == slot => *last = slot,
+                _ => self.dirty.push((slot, slot)),
+            }
+        }
+    }
+}
+
+/// An error reported by a node or the client library: a machine-readable code and a message.
+#[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
+#[error("{message}")]
+pub struct Problem {
+    /// The kind of error. Match on this rather than on the message.
+    pub code: Code,
+    /// A human-readable description of what happened and what to do about it.
+    pub message: String,
+}
+
+impl Problem {
+    /// Creates a problem from a code and a message.
+    pub fn new(code: Code, message: impl Into<String>) -> Problem {
+        Problem { code, message: message.into() }
+    }
+}
+
+/// An error code. The names are stable, and appear in snake case in `--json` output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Code {
+    /// Too few replicas are reachable.
+    Unavailable,
+    /// The deadline passed.
+    Timeout,
+    /// The node is overloaded. Retry after a short delay.
+    Overloaded,
+    /// The node is not ready to serve requests, for example because it is starting or stopping.
+    NotReady,
+    /// The coordinator and a replica disagree about the ring.
+    RingChanged,
+    /// The key is empty or too long.
+    BadKey,
+    /// The value is too large.
+    ValueTooLarge,
+    /// The write would make the key's record too large.
+    RecordTooLarge,
+    /// The key has too many concurrent values.
+    TooManySiblings,
+    /// The causal context has too many entries.
+    ContextTooLong,
+    /// The causal context belongs to a different key.
+    ContextOfAnotherKey,
+    /// The causal context is corrupt or forged.
+    ContextDamaged,
+    /// The operation is too old for the node to tell whether an earlier attempt was applied.
+    OperationExpired,
+    /// The disk is nearly full.
+    DiskFull,
+    /// The stored record is corrupt.
+    RecordLost,
+    /// The client's certificate does not permit the request.
+    Forbidden,
+    /// The request is invalid or unsupported.
+    BadRequest,
+    /// The connection failed.
+    Connection,
+}
+
+impl Code {
+    /// The code's stable name, such as `not_ready`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Code::Unavailable => "unavailable",
+            Code::Timeout => "timeout",
+            Code::Overloaded => "overloaded",
+            Code::NotReady => "not_ready",
+            Code::RingChanged => "ring_changed",
+            Code::BadKey => "bad_key",
+            Code::ValueTooLarge => "value_too_large",
+            Code::RecordTooLarge => "record_too_large",
+            Code::TooManySiblings => "too_many_siblings",
+            Code::ContextTooLong => "context_too_long",
+            Code::ContextOfAnotherKey => "context_of_another_key",
+            Code::ContextDamaged => "context_damaged",
+            Code::OperationExpired => "operation_expired",
+            Code::DiskFull => "disk_full",
+            Code::RecordLost => "record_lost",
+            Code::Forbidden => "forbidden",
+            Code::BadRequest => "bad_request",
+            Code::Connection => "connection",
+        }
+    }
+}
+
+/// An administrative request to a single node. Requires a client certificate with the admin role.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AdminRequest {
+    /// Sets the faults to inject into traffic to and from one peer, replacing any set before. The node must
+    /// have been started with `--faults`.
+    SetFault {
+        /// The peer's address.
+        peer: SocketAddr,
+        /// Faults for datagrams sent to the peer.
+        outbound: Fault,
+        /// Faults for datagrams received from the peer. Only `cut` and `loss_per_mille` apply.
+        inbound: Fault,
+    },
+    /// Removes all fault rules.
+    ClearFaults,
+    /// Lists the active fault rules.
+    ListFaults,
+    /// Shuts the node down gracefully.
+    Stop,
+}
+
+/// The response to an [`AdminRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AdminAnswer {
+    /// The request succeeded.
+    Done,
+    /// The active fault rules.
+    Faults(Vec<FaultRule>),
+}

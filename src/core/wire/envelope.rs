@@ -1,0 +1,241 @@
+//! The message envelope of version 2 of the client and peer protocols. It allows new messages to be added
+//! without a version 3.
+//!
+//! ```text
+//! ┌──────────┬──────────────────────────────┐
+//! │ kind: 0  │ a version 1 message          │   bincode, frozen; unlike in version 1, records may have expiry times
+//! └──────────┴──────────────────────────────┘
+//! ┌──────────┬─────────────┬────────────────┐
+//! │ kind: 1… │ number: u64 │ body           │   a MessagePack map with field names; bincode for kinds 13 to 16
+//! └──────────┴─────────────┴────────────────┘
+//!   u16        0: no reply
+//!              expected
+//! ```
+//!
+//! Integers are little-endian. To evolve the protocol:
+//!
+//! * Give each new message a new kind. A receiver ignores an unknown kind if its number is zero, and
+//!   otherwise replies "unsupported" with the same number. Either way the connection stays open.
+//! * Give each new field of an existing body a default (`#[serde(default)]`). Receivers ignore unknown
+//!   fields.
+//! * Never reuse a kind.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::codec::{self, DecodeError};
+
+/// A connection's protocol version, negotiated in the handshake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum ProtocolVersion {
+    /// Messages have no envelope, so none can be added.
+    V1,
+    /// Every message has an envelope.
+    V2,
+}
+
+impl ProtocolVersion {
+    /// All versions, newest first.
+    pub const ALL: [ProtocolVersion; 2] = [ProtocolVersion::V2, ProtocolVersion::V1];
+}
+
+/// The message type in a version 2 envelope.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Kind(pub u16);
+
+impl Kind {
+    /// A version 1 message.
+    const VERSION_1: Kind = Kind(0);
+    /// The receiver did not recognise the kind of the message with this number, and ignored it. Has no body.
+    pub const UNSUPPORTED: Kind = Kind(1);
+    /// [`Program`](super::program::Program).
+    pub const PROGRAM: Kind = Kind(2);
+    /// [`AskPrograms`](super::program::AskPrograms) and its response, [`Programs`](super::program::Programs).
+    pub const PROGRAMS: Kind = Kind(3);
+    /// [`RingMessage`](super::ring::RingMessage).
+    pub const RING: Kind = Kind(4);
+    /// [`RingRequest`](super::ring_request::RingRequest) and its response,
+    /// [`RingAnswer`](super::ring_request::RingAnswer).
+    pub const RING_REQUEST: Kind = Kind(5);
+    /// Between nodes, [`KeysMessage`](super::keys::KeysMessage). With clients,
+    /// [`ListKeys`](super::keys::ListKeys) and its response, [`ListedKeys`](super::keys::ListedKeys).
+    pub const KEYS: Kind = Kind(6);
+    /// A version 1 message with a TTL or expiry time as an [`Extension`](super::extension::Extension).
+    pub const EXPIRING: Kind = Kind(7);
+    /// A version 1 message with a counter increment as an extension.
+    pub const ADDING: Kind = Kind(8);
+    /// A version 1 message with a precondition, or the state that failed one, as an extension.
+    pub const CONDITIONAL: Kind = Kind(9);
+    /// [`ReadLocal`](super::local_record::ReadLocal) and its response,
+    /// [`LocalRecord`](super::local_record::LocalRecord).
+    pub const LOCAL_RECORD: Kind = Kind(10);
+    /// Between nodes, [`HistoryMessage`](super::changes::HistoryMessage). With clients,
+    /// [`PollChanges`](super::changes::PollChanges) and its response,
+    /// [`ChangePage`](super::changes::ChangePage).
+    pub const CHANGES: Kind = Kind(11);
+    /// [`AskSettings`](super::settings::AskSettings) and its response,
+    /// [`NodeSettings`](super::settings::NodeSettings).
+    pub const SETTINGS: Kind = Kind(12);
+    /// The request of a [digest read](super::digest_read), with a [fixed](encode_fixed) body.
+    pub const FETCH_UNLESS_EQUAL: Kind = Kind(13);
+    /// [`Equal`](super::digest_read::Equal), with a fixed body.
+    pub const EQUAL: Kind = Kind(14);
+    /// Between nodes, [`InsertMessage`](super::insert::InsertMessage) with a fixed body. With clients,
+    /// [`Insert`](super::insert::Insert) and its response, [`Inserted`](super::insert::Inserted), with named
+    /// fields.
+    pub const INSERT: Kind = Kind(15);
+    /// [`DirectRead`](super::direct_read::DirectRead) and its response, an optional
+    /// [`DirectReply`](super::direct_read::DirectReply). Both have fixed bodies.
+    pub const DIRECT_READ: Kind = Kind(16);
+}
+
+/// A frame with its envelope parsed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Frame<'a> {
+    /// A version 1 message. Decode it with [`codec::decode`].
+    Version1(&'a [u8]),
+    /// A message added in version 2.
+    Added {
+        kind: Kind,
+        /// The request id, echoed in the reply; zero if no reply is expected.
+        number: u64,
+        /// Decode with [`codec::decode_named`], unless the kind has a [fixed](encode_fixed) body.
+        body: &'a [u8],
+    },
+}
+
+impl<'a> Frame<'a> {
+    /// Parses the envelope of a frame received on a connection with the given protocol version.
+    pub fn open(version: ProtocolVersion, frame: &'a [u8]) -> Result<Frame<'a>, DecodeError> {
+        if version == ProtocolVersion::V1 {
+            return Ok(Frame::Version1(frame));
+        }
+        let cut_off = || DecodeError::new("the envelope is truncated");
+        let (kind, rest) = frame.split_first_chunk().ok_or_else(cut_off)?;
+        let kind = Kind(u16::from_le_bytes(*kind));
+        if kind == Kind::VERSION_1 {
+            return Ok(Frame::Version1(rest));
+        }
+        let (number, body) = rest.split_first_chunk().ok_or_else(cut_off)?;
+        Ok(Frame::Added { kind, number: u64::from_le_bytes(*number), body })
+    }
+}
+
+/// Appends a version 1 message, in an envelope if `version` requires one.
+pub fn encode_version_1<T: Serialize>(version: ProtocolVersion, message: &T, out: &mut Vec<u8>) {
+    begin_version_1(version, out);
+    codec::encode_into(message, out);
+}
+
+/// Appends the envelope for a version 1 message, if `version` requires one.
+pub fn begin_version_1(version: ProtocolVersion, out: &mut Vec<u8>) {
+    if version != ProtocolVersion::V1 {
+        out.extend(Kind::VERSION_1.0.to_le_bytes());
+    }
+}
+
+/// Decodes a frame that holds a version 1 message, on a connection of either version.
+pub fn decode_version_1<T: DeserializeOwned>(
+    version: ProtocolVersion,
+    frame: &[u8],
+) -> Result<T, DecodeError> {
+    match Frame::open(version, frame)? {
+        Frame::Version1(message) => codec::decode(message),
+        Frame::Added { kind, .. } => Err(DecodeError::new(format!("unexpected message kind {}", kind.0))),
+    }
+}
+
+/// Appends the reply to a message of an unknown kind.
+pub fn encode_unsupported(number: u64, out: &mut Vec<u8>) {
+    out.extend(Kind::UNSUPPORTED.0.to_le_bytes());
+    out.extend(number.to_le_bytes());
+}
+
+/// Appends a version 2 message with a MessagePack body. `number` is zero if no reply is expected.
+pub fn encode_added<T: Serialize>(kind: Kind, number: u64, body: &T, out: &mut Vec<u8>) {
+    out.extend(kind.0.to_le_bytes());
+    out.extend(number.to_le_bytes());
+    codec::encode_named_into(body, out);
+}
+
+/// Appends a version 2 message with a bincode body, which is faster but can never change.
+pub fn encode_fixed<T: Serialize>(kind: Kind, number: u64, body: &T, out: &mut Vec<u8>) {
+    codec::encode_into(&(kind.0, number, body), out);
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::Deserialize;
+
+    use super::*;
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Old {
+        text: String,
+    }
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct New {
+        flags: Vec<Option<(u8, f32)>>,
+        text: String,
+        #[serde(default)]
+        limit: u64,
+    }
+
+    fn added(body: &impl Serialize) -> Vec<u8> {
+        let mut frame = Vec::new();
+        encode_added(Kind(7), 0x11, body, &mut frame);
+        frame
+    }
+
+    fn body_of(frame: &[u8]) -> &[u8] {
+        match Frame::open(ProtocolVersion::V2, frame) {
+            Ok(Frame::Added { kind: Kind(7), number: 0x11, body }) => body,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn the_bytes_of_both_versions_match_the_pinned_format() {
+        let frame = |version| {
+            let mut frame = Vec::new();
+            encode_version_1(version, &0x0102_u16, &mut frame);
+            assert_eq!(decode_version_1(version, &frame), Ok(0x0102_u16));
+            frame
+        };
+        assert_eq!(frame(ProtocolVersion::V1), [2, 1]);
+        assert_eq!(frame(ProtocolVersion::V2), [0, 0, 2, 1]);
+        let text = added(&Old { text: "a".into() });
+        let map_of_one = 0x81;
+        let text_of = |length: u8| 0xa0 + length;
+        let body = [&[map_of_one, text_of(4)], &b"text"[..], &[text_of(1)], b"a"].concat();
+        assert_eq!(text, [&[7, 0, 0x11, 0, 0, 0, 0, 0, 0, 0], &body[..]].concat());
+    }
+
+    #[test]
+    fn unknown_fields_are_skipped_and_missing_ones_take_their_defaults() {
+        let new = New { flags: vec![None, Some((1, 0.5))], text: "a".into(), limit: 3 };
+        assert_eq!(codec::decode_named(body_of(&added(&new))), Ok(Old { text: "a".into() }));
+        #[derive(Serialize)]
+        struct Shorter {
+            text: &'static str,
+            flags: [(); 0],
+        }
+        let shorter = added(&Shorter { text: "b", flags: [] });
+        let expected = New { flags: Vec::new(), text: "b".into(), limit: 0 };
+        assert_eq!(codec::decode_named(body_of(&shorter)), Ok(expected));
+    }
+
+    #[test]
+    fn truncated_frame_is_an_error() {
+        let whole = added(&Old { text: "a".into() });
+        for length in 0..whole.len() {
+            let is_whole = match Frame::open(ProtocolVersion::V2, &whole[..length]) {
+                Ok(Frame::Added { body, .. }) => codec::decode_named::<Old>(body).is_ok(),
+                Ok(Frame::Version1(_)) => panic!("decoded as the wrong kind"),
+                Err(_) => false,
+            };
+            assert!(!is_whole, "{length}");
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Bulk inserts: many keys in one request, each written only if a majority of its replicas has no record of
+//! it.
+//!
+//! ```text
+//! client ──Insert──▶ coordinator ──Probe──────▶ every other replica, with the keys it stores
+//!                    coordinator ◀──Absent───── for each key
+//!                    coordinator ──Replicate──▶ every other replica, with the new records
+//!                    coordinator ◀──Stored───── for each record, once all are durable
+//! client ◀─Inserted─ coordinator
+//! ```
+//!
+//! Requires protocol version 2. The messages between nodes carry records, so their bodies use bincode and
+//! cannot gain fields.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::boot::LogProgress;
+use super::client::Level;
+use crate::causality::{Dot, OperationId, Record};
+use crate::id::{Actor, ReapEpoch, RequestId};
+use crate::ring::view::SlotDigest;
+use crate::time::Timestamp;
+
+/// The maximum number of entries in one request.
+pub const INSERT_ENTRIES_MAX: usize = 1_024;
+
+/// Writes the keys that do not exist yet. The request is not retried: the client writes any remaining keys
+/// with ordinary puts. After an unknown outcome, that put is another attempt of the same operation, so a copy
+/// that turns up later does not become a sibling.
+///
+/// For each key this is equivalent to a majority read followed by a blind put. It is not a test-and-set: a
+/// concurrent write to the key becomes a sibling.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Insert {
+    /// Key-value pairs.
+    pub entries: Vec<(Bytes, Bytes)>,
+    /// The operation id shared by all the writes.
+    pub operation: OperationId,
+    /// How many replicas must store each record durably.
+    pub w: Level,
+}
+
+/// The response to [`Insert`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Inserted {
+    /// One outcome per entry, in request order.
+    pub outcomes: Vec<Insertion>,
+}
+
+/// The outcome for one entry. It carries no reason; a put of the same key will report one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Insertion {
+    /// Durable on the required number of replicas, with this dot.
+    Committed(Dot),
+    /// May be stored on some replica.
+    Unknown,
+    /// No replica has it or ever will. Either the key already has a record, or the write would need
+    /// forwarding or hints, which bulk inserts do not support.
+    NotApplied,
+}
+
+/// A message between the coordinator of an insert and another replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum InsertMessage {
+    /// Asks which of these keys the replica has no record of.
+    Probe {
+        request: RequestId,
+        /// Each key with the sender's digest of its slot.
+        keys: Vec<(SlotDigest, Bytes)>,
+    },
+    /// A batch of [`Replicate`](super::peer::PeerMessage::Replicate) messages with a single reply.
+    Replicate {
+        request: RequestId,
+        /// The actor of all the writes.
+        actor: Actor,
+        records: Vec<InsertedRecord>,
+    },
+    /// Reply to `Probe` or `Replicate`.
+    Reply {
+        request: RequestId,
+        /// The replica's log position, which covers everything the reply depends on.
+        progress: LogProgress,
+        reply: InsertReply,
+    },
+}
+
+/// An inserted record in transit to another replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InsertedRecord {
+    /// The sender's digest of the slot.
+    pub digest: SlotDigest,
+    /// The GC epoch at which the sender read the record from storage.
+    pub epoch: ReapEpoch,
+    pub key: Bytes,
+    pub record: Record,
+}
+
+/// A replica's result for each key, in request order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum InsertReply {
+    /// Whether the key's slot is readable on the replica and the key has no record there, not even a
+    /// tombstone.
+    Absent(Vec<bool>),
+    /// Like `entry` in [`Stored`](super::peer::PeerMessage::Stored); zero if the replica refused the record.
+    Stored(Vec<Timestamp>),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::time::WallTime;
+    use crate::wire::client::{Answer, AnswerFrame, ClientFrame, Request};
+    use crate::wire::client_frame::ReceivedRequest;
+    use crate::wire::envelope::ProtocolVersion::V2;
+    use crate::wire::envelope::{Frame, Kind};
+    use crate::wire::peer::PeerMessage;
+
+    #[test]
+    fn request_and_response_round_trip_in_client_frames() {
+        let (entries, mut frame) = (vec![("k".into(), Bytes::from_static(b"\xff"))], Vec::new());
+        let operation = OperationId { started: WallTime(5), nonce: u64::MAX };
+        let request = Request::Insert(Insert { entries, operation, w: Level::Count(2) });
+        assert_eq!(ClientFrame::since(&request), V2);
+        let request = ClientFrame { id: 3, deadline_ms: 250, request };
+        request.encode(V2, &mut frame);
+        assert_eq!(ClientFrame::decode(V2, &frame), Ok(ReceivedRequest::Known(request)));
+        let dot = Dot { actor: Actor(u64::MAX), at: Timestamp(7) };
+        let outcomes = vec![Insertion::Committed(dot), Insertion::Unknown, Insertion::NotApplied];
+        let answer = AnswerFrame { id: 3, answer: Answer::Inserted(Inserted { outcomes }) };
+        frame.clear();
+        answer.encode(V2, &mut frame);
+        assert_eq!(AnswerFrame::decode(V2, &frame), Ok(Some(answer)));
+    }
+
+    #[test]
+    fn messages_between_nodes_have_the_pinned_bytes_and_fail_to_decode_when_truncated() {
+        let words = |words: &[u64]| Vec::from_iter(words.iter().flat_map(|word| word.to_le_bytes()));
+        let (request, progress, digest) = (RequestId(0x11), LogProgress::default(), SlotDigest(0x22));
+        let record =
+            InsertedRecord { digest, epoch: ReapEpoch(0x33), key: "k".into(), record: Record::default() };
+        let reply = |reply| InsertMessage::Reply { request, progress, reply };
+        let cases: [(InsertMessage, &[&[u8]]); 4] = [
+            (
+                InsertMessage::Probe { request, keys: vec![(digest, "k".into())] },
+                &[&[0, 0, 0, 0], &words(&[0x11, 1, 0x22, 1]), b"k"],
+            ),
+            (
+                InsertMessage::Replicate { request, actor: Actor(0x44), records: vec![record] },
+                &[&[1, 0, 0, 0], &words(&[0x11, 0x44, 1, 0x22, 0x33, 1]), b"k", &words(&[0; 4])],
+            ),
+            (
+                reply(InsertReply::Absent(vec![true])),
+                &[&[2, 0, 0, 0], &words(&[0x11, 0, 0]), &[0, 0, 0, 0], &words(&[1]), &[1]],
+            ),
+            (
+                reply(InsertReply::Stored(vec![Timestamp(0x55)])),
+                &[&[2, 0, 0, 0], &words(&[0x11, 0, 0]), &[1, 0, 0, 0], &words(&[1, 0x55])],
+            ),
+        ];
+        for (message, parts) in cases {
+            let (message, body, mut frame) = (PeerMessage::Insert(message), parts.concat(), Vec::new());
+            message.encode(V2, &mut frame);
+            assert_eq!(Frame::open(V2, &frame), Ok(Frame::Added { kind: Kind(15), number: 0, body: &body }));
+            assert_eq!(PeerMessage::decode_added(Kind(15), &body), Some(Ok(message)));
+            let is_refused = |end| PeerMessage::decode_added(Kind(15), &body[..end]).unwrap().is_err();
+            assert!((0..body.len()).all(is_refused));
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! The messages that nodes exchange with each other and with clients. They are plain data, encoded by
+//! [`codec`](crate::codec) and framed by [`frame`].
+
+pub mod boot;
+pub mod changes;
+pub mod client;
+pub mod client_frame;
+pub mod digest_read;
+pub mod direct_read;
+pub mod envelope;
+pub mod exchange;
+pub mod explanation;
+pub mod extension;
+pub mod fault;
+pub mod frame;
+pub mod gossip;
+pub mod history;
+pub mod insert;
+pub mod keys;
+pub mod local_record;
+pub mod peer;
+pub mod program;
+pub mod reap;
+pub mod ring;
+pub mod ring_request;
+pub mod settings;

@@ -1,0 +1,38 @@
+//! Reports which version of Starling each node runs. Requires protocol version 2.
+//!
+//! ```text
+//! either node ──Program──────▶ the other    after the hello
+//! client      ──AskPrograms──▶ node
+//! client      ◀──Programs───── node         its own version and those its peers reported
+//! ```
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::NodeId;
+
+/// The binary that the sender runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Program {
+    /// For example `0.1.0 (0a1b2c3d4e)`.
+    #[serde(default)]
+    pub version: String,
+}
+
+/// Asks a node for its own version and those of its peers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AskPrograms {}
+
+/// The response to [`AskPrograms`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Programs {
+    /// Omits nodes whose version the sender does not know.
+    #[serde(default)]
+    pub nodes: Vec<NodeProgram>,
+}
+
+/// The binary that one node runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeProgram {
+    pub node: NodeId,
+    pub program: Program,
+}

@@ -1,0 +1,146 @@
+//! Messages for tombstone GC ("reaping"), in which the replicas of a slot agree to remove tombstones.
+//!
+//! ```text
+//! driver ──Propose──▶ every replica   raise the slot's GC epoch; do you hold exactly these tombstones?
+//! driver ◀──Agreed─── replica         raised durably; these are the ones I held
+//! driver ◀──Declined─ replica         nothing was changed
+//! driver ──Commit───▶ every replica   we all held these: remove them
+//! driver ◀──Done───── replica         removed durably
+//! driver ◀──Ask────── any node        why are this slot's tombstones still there?
+//! driver ──Told─────▶ that node
+//! ```
+//!
+//! Any message may be lost, duplicated, delayed or reordered. An epoch is never used twice: the driver
+//! durably raises its own before proposing to the others, and a round that does not finish is replaced by one
+//! with a higher epoch.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::causality::RecordHash;
+use crate::id::{Actor, NodeId, ReapEpoch, RequestId};
+use crate::ring::entry::Entry;
+use crate::ring::slot::Slot;
+use crate::ring::view::SlotDigest;
+use crate::time::WallTime;
+
+/// A key and the hash of its record.
+pub type CertifiedKey = (Bytes, RecordHash);
+
+/// A message in a tombstone GC round.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reap {
+    /// Asks the receiver to agree to a round.
+    Propose {
+        slot: Slot,
+        /// The driver's digest of the slot. The receiver declines if its own differs.
+        digest: SlotDigest,
+        epoch: ReapEpoch,
+        /// A random id, so that replies to an earlier proposal that the driver forgot in a crash are not
+        /// counted.
+        proposal: u64,
+        /// The tombstones the driver wants to remove and the records it wants to compact.
+        keys: Vec<CertifiedKey>,
+    },
+    /// The sender has durably raised its GC epoch. `equal` describes the records that it held *before* doing
+    /// so.
+    Agreed {
+        slot: Slot,
+        epoch: ReapEpoch,
+        /// As in `Propose`.
+        proposal: u64,
+        /// For each proposed key, whether the sender's record has the same hash.
+        equal: Vec<bool>,
+        /// The sender's current actor, which may still write.
+        writing: Actor,
+    },
+    /// The sender did not agree. Nothing was changed.
+    Declined {
+        slot: Slot,
+        epoch: ReapEpoch,
+        /// As in `Propose`.
+        proposal: u64,
+        why: Obstacle,
+    },
+    /// Every replica held these records when it raised its epoch, so they can be removed or compacted.
+    Commit {
+        slot: Slot,
+        /// As in `Propose`.
+        digest: SlotDigest,
+        epoch: ReapEpoch,
+        /// Tombstones to remove.
+        removed: Vec<CertifiedKey>,
+        /// Records whose contexts to compact.
+        compacted: Vec<CertifiedKey>,
+        /// The current actors of all replicas.
+        writing: Vec<Actor>,
+        /// Forget operations that started before this node time.
+        marks_before: WallTime,
+    },
+    /// The commit is durable on the sender.
+    Done { slot: Slot, epoch: ReapEpoch },
+    /// Asks a slot's driver why its tombstones have not been collected.
+    Ask { request: RequestId, slot: Slot },
+    /// Reply to `Ask`.
+    Told { request: RequestId, wait: ReapWait },
+}
+
+/// Why a slot's tombstones have not been garbage-collected, and when the next attempt is due.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReapWait {
+    /// What is holding up garbage collection.
+    pub cause: ReapCause,
+    /// Milliseconds until the next attempt.
+    pub again_in_ms: u64,
+}
+
+/// Why a slot's tombstones have not been garbage-collected yet. The *driver* is the replica that runs the
+/// slot's GC rounds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReapCause {
+    /// A GC round is in progress.
+    UnderWay,
+    /// Nothing is known to block GC, and the next round is due.
+    Due,
+    /// The tombstone is too recent: it is still needed to recognise retries of operations on the key.
+    Young,
+    /// The driver has not seen a delete in the slot since it started. Its periodic sweep will find older
+    /// tombstones.
+    Unnoticed,
+    /// The driver cannot reach this replica.
+    Unreachable(NodeId),
+    /// This replica did not reply in time.
+    Silent(NodeId),
+    /// This replica declined the round, for the given reason.
+    Declined(NodeId, Obstacle),
+    /// The replicas' records differed.
+    Unequal,
+}
+
+/// Why a replica declined a tombstone GC round.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Obstacle {
+    /// The replica has a different ring. Carries its entries for the slot's replicas.
+    OtherRing(Vec<Entry>),
+    /// The replica has already agreed to this epoch, which is at least as high as the proposed one.
+    Raised(ReapEpoch),
+    /// These nodes, and possibly others, may hold hints for the slot.
+    Hints(Vec<NodeId>),
+    /// The replica may have lost records in the slot.
+    Untrusted,
+    /// The replica is starting, stopping, overloaded or has no ring, or a ring change is in progress.
+    Busy,
+}
+
+/// The GC epochs of one slot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReapState {
+    /// The latest round that this node has agreed to. Records read from the store are sent with this epoch.
+    pub raised: ReapEpoch,
+    /// The latest round whose removals this node has applied. For an absent key, records read under an
+    /// earlier epoch are rejected.
+    pub committed: ReapEpoch,
+    /// Operations that started before this node time may have been removed along with their keys, so a retry
+    /// of one cannot be distinguished from a new operation.
+    pub forgotten: WallTime,
+}

@@ -1,0 +1,179 @@
+//! Messages for ring changes. Requires protocol version 2.
+//!
+//! ```text
+//! proposer ──Consensus::Request──▶ member     Paxos, to choose the next ring version
+//! proposer ◀─Consensus::Response── member     once the response is durable
+//! node     ──Newest──────────────▶ node       my newest version; reply if you have newer ones
+//! node     ◀─Versions───────────── node       the versions after it, in order
+//! node     ◀─Snapshot───────────── node       only the newest, if the ones in between were discarded
+//!
+//! leader   ──AskProgress─────────▶ member     have you finished your part of the change?
+//! leader   ◀─Progress───────────── member
+//! newcomer ──Join────────────────▶ member     once a second until admitted
+//! newcomer ◀─Wait───────────────── leader     why it has not been admitted yet
+//!
+//! former replica ──Offer─────────▶ replica    do you have these records?
+//! former replica ◀─Compared─────── replica    for each: yes (durably), no, or ask later
+//! ```
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::boot::LogProgress;
+use crate::causality::RecordHash;
+use crate::consensus::{Request, Response};
+use crate::id::{NodeId, RequestId};
+use crate::ring::version::{RingVersion, VersionedRing};
+use crate::ring::view::SlotDigest;
+
+/// A message about ring versions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RingMessage {
+    /// A Paxos request from the proposer of a ring version to a voter.
+    Request {
+        /// The version being decided.
+        version: RingVersion,
+        request: Request<VersionedRing>,
+    },
+    /// A voter's Paxos response.
+    Response {
+        /// The version being decided.
+        version: RingVersion,
+        response: Response<VersionedRing>,
+        /// The voter's log position, which covers this response.
+        #[serde(default)]
+        progress: LogProgress,
+    },
+    /// The newest version that the sender has adopted.
+    Newest { version: RingVersion },
+    /// Chosen versions, in order and without gaps.
+    Versions { rings: Vec<VersionedRing> },
+    /// The newest version, sent when the requested versions have been discarded. Only non-members adopt it.
+    Snapshot { ring: VersionedRing },
+    /// The leader of a ring change asks for the receiver's progress.
+    AskProgress {
+        /// The leader's current version.
+        version: RingVersion,
+    },
+    /// Reply to `AskProgress`.
+    Progress {
+        /// The sender's current version.
+        version: RingVersion,
+        /// Whether the sender has finished its part of that version.
+        is_done: bool,
+        /// The sender's log position.
+        #[serde(default)]
+        progress: LogProgress,
+    },
+    /// A non-member asks to join the ring. Receivers also send it any newer versions, because it needs to
+    /// know the members.
+    Join {
+        /// The sender's current version.
+        version: RingVersion,
+    },
+    /// Reply to `Join`.
+    Wait {
+        /// What admission is waiting for.
+        reason: RingWait,
+    },
+    /// Offers leftover records from slots the sender no longer owns. The sender deletes each record once all
+    /// replicas have it.
+    Offer { request: RequestId, records: Vec<OfferedRecord> },
+    /// Reply to `Offer`.
+    Compared {
+        request: RequestId,
+        /// One result per offered record, in order.
+        answers: Vec<OfferAnswer>,
+        /// The sender's log position.
+        progress: LogProgress,
+    },
+}
+
+/// A record left over on a former replica of its slot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OfferedRecord {
+    /// The sender's digest of the slot.
+    pub digest: SlotDigest,
+    pub key: Bytes,
+    pub hash: RecordHash,
+}
+
+/// A replica's result for one offered record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OfferAnswer {
+    /// The replica holds this record durably.
+    Held,
+    /// The replica has a different record of the key, or none.
+    Lacking,
+    /// The replica cannot tell yet: it disagrees about the slot's replicas, or is rebuilding the slot.
+    Unknown,
+}
+
+/// What the next step of a ring change is waiting for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RingWait {
+    /// Waiting a few seconds, so that nodes that arrive close together are admitted in one change.
+    FurtherNewcomers,
+    /// A one-member cluster waits for a second newcomer, because with two members both must be up for every
+    /// write.
+    SecondNewcomer,
+    /// The node is configured to wait for an operator's command, or was first started with 0.1.0.
+    Command,
+    /// An operator cancelled the node's admission.
+    OnHold,
+    /// The last change was rolled back.
+    Pause {
+        /// Time until the next change starts.
+        seconds: u64,
+    },
+    /// This node is reachable but does not reply to ring messages.
+    Silent(NodeId),
+    /// This node is unreachable.
+    Unreachable(NodeId),
+    /// This node is copying the slots it will own after the change.
+    Copying(NodeId),
+    /// A replica is unreachable, and some slots have too few other replicas to copy from.
+    MissingOwner {
+        node: NodeId,
+        /// How many slots are waiting for it.
+        slots: u16,
+    },
+    /// This node has left the ring and is handing over its records.
+    HandingOver(NodeId),
+}
+
+impl RingWait {
+    /// A human-readable description, using `name` to look up node names.
+    #[must_use]
+    pub fn text(&self, name: impl Fn(NodeId) -> String) -> String {
+        match self {
+            RingWait::FurtherNewcomers => {
+                "allowing a few seconds for more nodes to join in the same change".to_owned()
+            }
+            RingWait::SecondNewcomer => {
+                "two new nodes have to join together, because a two-member cluster needs both members for \
+                 every write; run `starling members add` to admit just one"
+                    .to_owned()
+            }
+            RingWait::Command => "run `starling members add` to admit it".to_owned(),
+            RingWait::OnHold => {
+                "its admission was cancelled; run `starling members add` to admit it".to_owned()
+            }
+            RingWait::Pause { seconds } => {
+                format!("the last ring change was rolled back; the next one starts in {seconds} s")
+            }
+            RingWait::Silent(node) => format!(
+                "{} does not reply to ring messages; if it runs an older version of Starling, upgrade it",
+                name(*node)
+            ),
+            RingWait::Unreachable(node) => format!("{} cannot be reached", name(*node)),
+            RingWait::Copying(node) => format!("{} is copying records for its new slots", name(*node)),
+            RingWait::MissingOwner { node, slots } => {
+                format!("{}, a replica of {slots} slots that must be copied, cannot be reached", name(*node))
+            }
+            RingWait::HandingOver(node) => {
+                format!("{} has left, and is handing over its records", name(*node))
+            }
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Client requests to read or change the ring. Requires protocol version 2.
+//!
+//! ```text
+//! client ──RingRequest──▶ leader of ring changes      once a second until the change ends
+//! client ◀─RingAnswer──── leader
+//! ```
+
+use serde::{Deserialize, Serialize};
+
+use super::ring::RingWait;
+use crate::id::NodeId;
+use crate::ring::edit::RingEdit;
+use crate::ring::version::{RingVersion, VersionedRing};
+
+/// The maximum number of edits in one request.
+pub const EDITS_MAX: usize = 1_000;
+
+/// Fetches the ring and optionally requests changes. Only the leader of ring changes acts on the requested
+/// edits.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RingRequest {
+    /// The requested edits. The node discards them after a few seconds unless the request is repeated.
+    #[serde(default)]
+    pub edits: Vec<RingEdit>,
+    /// The ring version when the edits were first requested. They are not applied if a change has been
+    /// cancelled since.
+    pub since: RingVersion,
+    /// Cancels the change in progress if it has this version.
+    #[serde(default)]
+    pub cancel: Option<RingVersion>,
+}
+
+impl RingRequest {
+    /// A read-only request.
+    pub const QUESTION: RingRequest =
+        RingRequest { edits: Vec::new(), since: RingVersion::FIRST, cancel: None };
+
+    /// Whether the request is read-only.
+    #[must_use]
+    pub fn is_question(&self) -> bool {
+        self.edits.is_empty() && self.cancel.is_none()
+    }
+}
+
+/// A node's view of the ring.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RingAnswer {
+    /// The current version.
+    pub ring: VersionedRing,
+    /// The node that the sender believes leads ring changes.
+    pub leader: Option<NodeId>,
+    /// What the next step is waiting for, if the sender is the leader.
+    #[serde(default)]
+    pub waits_for: Option<RingWait>,
+}

@@ -1,0 +1,176 @@
+//! Authentication and authorisation of HTTP requests.
+
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use hyper::StatusCode;
+use starling_transport::certificate::PeerCertificate;
+use starling_transport::latch::Latch;
+use starling_transport::validity::Lifetime;
+use starling_transport::{Identity, Role};
+
+use super::error::HttpError;
+use super::message::Request;
+use super::query::Query;
+use super::{Gateway, GatewayConfig, tokens};
+
+/// How long to wait before looking up an unknown token a second time. A token that was just issued may not be
+/// loaded yet.
+const NEW_TOKEN_WAIT: Duration = Duration::from_millis(750);
+
+/// The transport underneath HTTP.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Carrier {
+    Tcp,
+    Tls,
+    Quic,
+}
+
+type Callback = Box<dyn FnOnce() + Send>;
+
+/// The client at the other end of a connection.
+pub(super) struct Peer {
+    pub(super) carrier: Carrier,
+    certificate: Option<PeerCertificate>,
+    /// Called the first time the client presents valid credentials.
+    on_authenticated: Mutex<Option<Callback>>,
+    verified: Mutex<Verified>,
+    /// Set when the connection should close once its in-flight requests finish.
+    pub(super) closing: Latch,
+}
+
+/// The cached result of verifying a client certificate.
+#[derive(Default)]
+struct Verified {
+    /// The configuration whose CAs were used.
+    config: Weak<GatewayConfig>,
+    /// `None` if the certificate was rejected.
+    grant: Option<(Role, Lifetime)>,
+}
+
+impl Peer {
+    pub(super) fn new(
+        carrier: Carrier,
+        certificate: Option<PeerCertificate>,
+        config: &Arc<GatewayConfig>,
+        on_authenticated: impl FnOnce() + Send + 'static,
+    ) -> Arc<Peer> {
+        let peer = Peer {
+            carrier,
+            certificate,
+            on_authenticated: Mutex::new(Some(Box::new(on_authenticated))),
+            verified: Mutex::default(),
+            closing: Latch::default(),
+        };
+        if peer.role(config).is_some() {
+            peer.set_authenticated();
+        }
+        Arc::new(peer)
+    }
+
+    fn set_authenticated(&self) {
+        if let Some(callback) = self.on_authenticated.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            callback();
+        }
+    }
+
+    /// The role of the client certificate. It is verified again after a reload and when it expires.
+    fn role(&self, config: &Arc<GatewayConfig>) -> Option<Role> {
+        let certificate = self.certificate.as_ref()?;
+        let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_expired = verified.grant.is_some_and(|(_, lifetime)| lifetime.time_left().is_zero());
+        if has_expired || verified.config.as_ptr() != Arc::as_ptr(config) {
+            let role = config.credentials.identify(certificate).as_ref().map(Identity::role);
+            let grant = role.zip(config.credentials.lifetime_of(certificate));
+            if verified.grant.is_some() && grant.is_none() {
+                // A client can present a renewed certificate only on a new connection.
+                self.closing.set();
+            }
+            *verified = Verified { config: Arc::downgrade(config), grant };
+        }
+        verified.grant.map(|(role, _)| role)
+    }
+}
+
+/// The sender of one request. A token takes precedence over a certificate.
+pub(super) struct Caller {
+    peer: Arc<Peer>,
+    token: Option<String>,
+}
+
+impl Caller {
+    pub(super) fn of(peer: &Arc<Peer>, request: &Request, query: &Query) -> Result<Caller, HttpError> {
+        let token = match request.header("authorization")?.map(|value| value.split_once(' ')) {
+            Some(Some((scheme, token))) if scheme.eq_ignore_ascii_case("bearer") => {
+                Some(token.trim().to_owned())
+            }
+            Some(_) => {
+                return Err(unauthorized(
+                    "malformed Authorization header: expected `Authorization: Bearer TOKEN`",
+                ));
+            }
+            None => query.parsed("access_token", |token| Ok(token.to_owned()))?,
+        };
+        Ok(Caller { peer: Arc::clone(peer), token })
+    }
+
+    /// Checks that the caller has the `needed` role under the current tokens and CAs.
+    pub(super) async fn authorize(&self, needed: Role, gateway: &Gateway) -> Result<(), HttpError> {
+        let mut role = self.role(&gateway.config());
+        if role.is_err() && self.token.as_ref().is_some_and(|token| token.starts_with(tokens::PREFIX)) {
+            async_io::Timer::after(NEW_TOKEN_WAIT).await;
+            role = self.role(&gateway.config());
+        }
+        let role = role.map_err(unauthorized)?;
+        self.peer.set_authenticated();
+        match role {
+            role if role >= needed => Ok(()),
+            role => {
+                Err(forbidden(format!("this request requires the {needed} role, but your role is {role}")))
+            }
+        }
+    }
+
+    fn role(&self, config: &Arc<GatewayConfig>) -> Result<Role, &'static str> {
+        match (&self.token, &self.peer.certificate) {
+            (Some(_), _) if config.http.tokens.is_none() => Err(
+                "this node has no tokens configured: start it with --tokens FILE (see `starling token add`)",
+            ),
+            (Some(token), _) => config.tokens.role_of(token).ok_or("this node does not recognise the token"),
+            (None, Some(_)) => self
+                .peer
+                .role(config)
+                .ok_or("the client certificate has expired, is no longer trusted, or has no role: see `starling cert client`"),
+            (None, None) => {
+                Err("authentication required: send `Authorization: Bearer TOKEN` (see `starling token`) or \
+                     a client certificate")
+            }
+        }
+    }
+}
+
+/// Returns the request's `Origin`, if it has one. Origins other than the node's own and those in
+/// `http.origins` are rejected, because a browser attaches the user's client certificate to requests from any
+/// page.
+pub(super) fn check_origin(
+    request: &Request,
+    peer: &Peer,
+    config: &GatewayConfig,
+) -> Result<Option<String>, HttpError> {
+    let Some(origin) = request.header("origin")? else { return Ok(None) };
+    let host = request.head.uri.authority().map(|authority| authority.as_str()).or(request.header("host")?);
+    let scheme = if peer.carrier == Carrier::Tcp { "http" } else { "https" };
+    let own = host.map(|host| format!("{scheme}://{host}"));
+    if config.http.origins.iter().chain(&own).any(|allowed| allowed.eq_ignore_ascii_case(origin)) {
+        return Ok(Some(origin.to_owned()));
+    }
+    Err(forbidden(format!("the origin {origin} is not allowed: add it to http.origins")))
+}
+
+fn unauthorized(message: &str) -> HttpError {
+    HttpError::new(StatusCode::UNAUTHORIZED, "unauthorized", message)
+}
+
+fn forbidden(message: String) -> HttpError {
+    HttpError::new(StatusCode::FORBIDDEN, "forbidden", message)
+}

@@ -1,0 +1,168 @@
+//! HTTP/1.1 over TCP, with or without TLS.
+
+use std::convert::Infallible;
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_io::{Async, Timer};
+use async_std::future::timeout;
+use bytes::Bytes;
+use futures_lite::{AsyncRead, AsyncWrite, StreamExt, future};
+use futures_rustls::TlsAcceptor;
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::body::{Body as _, Frame, Incoming};
+use hyper::server::conn::http1::Builder;
+use hyper::service::service_fn;
+use smol_hyper::rt::{FuturesIo, SmolTimer};
+use socket2::SockRef;
+use starling_transport::admission::{Admission, Slot};
+use starling_transport::certificate::PeerCertificate;
+use starling_transport::tls;
+
+use super::access::{Carrier, Peer};
+use super::limits::{BODY_TIMEOUT, CLOSE_GRACE, HEAD_BYTES_MAX, IDLE_TIMEOUT, READ_TIMEOUT};
+use super::message::{Body, Request, set_header};
+use super::{Gateway, routes};
+
+/// When authenticated clients hold every connection slot: the number of extra connections that get a single
+/// response, and the time limit for each.
+const OVERFLOW: (usize, Duration) = (32, Duration::from_secs(2));
+
+/// A listening TCP socket.
+pub(super) struct Listener {
+    socket: Async<TcpListener>,
+    has_tls: bool,
+    pub(super) url: String,
+}
+
+/// An accepted connection.
+struct Connection {
+    gateway: Arc<Gateway>,
+    slot: Arc<Slot>,
+    /// Whether the connection is over the limit.
+    is_overflow: bool,
+}
+
+impl Listener {
+    pub(super) fn bind(address: SocketAddr, has_tls: bool) -> Result<Listener, String> {
+        let scheme = if has_tls { "https" } else { "http" };
+        let failed =
+            |error| format!("cannot listen on TCP {address}: {error}; give --{scheme} another address");
+        let socket = Async::<TcpListener>::bind(address).map_err(failed)?;
+        let url = format!("{scheme}://{}", socket.get_ref().local_addr().map_err(failed)?);
+        Ok(Listener { socket, has_tls, url })
+    }
+
+    /// Accepts connections until the node drains, and then closes the socket.
+    pub(super) async fn accept(self, gateway: Arc<Gateway>) {
+        let (admission, overflow, has_tls) = (Admission::default(), Admission::default(), self.has_tls);
+        let _listening = gateway.sockets.take(usize::MAX);
+        loop {
+            let draining = async {
+                gateway.draining.wait().await;
+                None
+            };
+            // Empty the backlog first: closing the socket would reset the connections in it.
+            let Some(accepted) = future::or(async { Some(self.socket.accept().await) }, draining).await
+            else {
+                return;
+            };
+            let Ok((stream, address)) = accepted else {
+                // The process may be out of file descriptors for a while.
+                Timer::after(Duration::from_millis(100)).await;
+                continue;
+            };
+            let slot = admission.admit(address.ip(), gateway.config().http.connections_max, usize::MAX);
+            let is_overflow = slot.is_none();
+            if let Some(slot) = slot.or_else(|| overflow.admit(address.ip(), OVERFLOW.0, usize::MAX)) {
+                let open = gateway.sockets.take(usize::MAX);
+                let connection = Connection { gateway: Arc::clone(&gateway), slot, is_overflow };
+                async_std::task::spawn(async move {
+                    future::or(connection.aborted(), connection.open(stream, has_tls)).await;
+                    drop(open);
+                });
+            }
+            // Yield, because the node runs on this thread too.
+            future::yield_now().await;
+        }
+    }
+}
+
+impl Connection {
+    /// Completes when the connection must close immediately.
+    async fn aborted(&self) -> Option<()> {
+        if self.is_overflow {
+            let _ = timeout(OVERFLOW.1, self.slot.evicted()).await;
+        } else {
+            self.slot.evicted().await;
+        }
+        None
+    }
+
+    /// Serves the connection until it closes. Returns `None` on an error, which affects only this client.
+    async fn open(&self, stream: Async<TcpStream>, has_tls: bool) -> Option<()> {
+        stream.get_ref().set_nodelay(true).ok()?;
+        // This also drops a connection whose client has stopped reading; see tcp(7).
+        let _ = SockRef::from(stream.get_ref()).set_tcp_user_timeout(Some(BODY_TIMEOUT));
+        if !has_tls {
+            return self.serve(stream, Carrier::Tcp, None).await;
+        }
+        let acceptor = TlsAcceptor::from(tls::https_server(&self.gateway.config().credentials).ok()?);
+        let stream = timeout(READ_TIMEOUT, acceptor.accept(stream)).await.ok()?.ok()?;
+        let certificate = stream.get_ref().1.peer_certificates().map(|chain| PeerCertificate(chain.to_vec()));
+        self.serve(stream, Carrier::Tls, certificate).await
+    }
+
+    async fn serve(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        carrier: Carrier,
+        certificate: Option<PeerCertificate>,
+    ) -> Option<()> {
+        let slot = Arc::clone(&self.slot);
+        let peer = Peer::new(carrier, certificate, &self.gateway.config(), move || slot.authenticate());
+        let mut http = Builder::new();
+        http.timer(SmolTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
+        http.keep_alive(!self.is_overflow);
+        let service = service_fn(|request| self.respond(&peer, request));
+        let mut connection = pin!(http.serve_connection(FuturesIo::new(stream), service));
+        // A busy client gets `Connection: close` with its next response, so that none of its requests hits a
+        // closed socket.
+        let closing = async {
+            self.gateway.closing(&peer).await;
+            Timer::after(CLOSE_GRACE).await;
+            None
+        };
+        if let Some(ended) = future::or(async { Some(connection.as_mut().await) }, closing).await {
+            return ended.ok();
+        }
+        connection.as_mut().graceful_shutdown();
+        connection.await.ok()
+    }
+
+    async fn respond(
+        &self,
+        peer: &Arc<Peer>,
+        request: hyper::Request<Incoming>,
+    ) -> Result<hyper::Response<UnsyncBoxBody<Bytes, Infallible>>, Infallible> {
+        let (head, body) = request.into_parts();
+        let has_body = !body.is_end_stream();
+        let body = StreamExt::map(body.into_data_stream(), |chunk| chunk.map_err(|error| error.to_string()));
+        let mut request = Request { head, body: body.fuse().boxed() };
+        let mut response = routes::respond(&self.gateway, peer, &mut request, self.is_overflow).await;
+        let is_closing = self.gateway.draining.is_set() || peer.closing.is_set();
+        set_header(&mut response, "connection", is_closing.then_some("close"));
+        if has_body && !response.status().is_success() {
+            async_std::task::spawn(request.skip_body(BODY_TIMEOUT));
+        }
+        Ok(response.map(|body| match body {
+            Body::Whole(content) => Full::new(content).boxed_unsync(),
+            Body::Stream(chunks) => {
+                StreamBody::new(chunks.map(|chunk| Ok(Frame::data(chunk)))).boxed_unsync()
+            }
+        }))
+    }
+}

@@ -1,0 +1,117 @@
+//! JSON output shared by the command line and the HTTP API.
+
+use std::collections::BTreeMap;
+use std::time::SystemTime;
+
+use serde::Serialize;
+use starling_client::{Name, Problem, Reading, Status, WatchEvent};
+
+use crate::text::{self, Text};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ErrorJson {
+    pub code: &'static str,
+    pub message: String,
+}
+
+impl From<&Problem> for ErrorJson {
+    fn from(problem: &Problem) -> ErrorJson {
+        ErrorJson { code: problem.code.name(), message: problem.message.clone() }
+    }
+}
+
+/// Serialises an object as a single line of JSON.
+pub fn to_line(object: &impl Serialize) -> String {
+    // Serialisation fails only for maps with non-string keys, and we have none.
+    serde_json::to_string(object).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"))
+}
+
+/// A key with its values.
+#[derive(Serialize)]
+pub struct ReadingJson {
+    key: Text,
+    /// Oldest first; empty if the key is absent.
+    values: Vec<Text>,
+    context: Option<String>,
+    /// A string, since JavaScript would round the number.
+    version: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at_ms: Option<u64>,
+}
+
+impl ReadingJson {
+    pub fn of(reading: &Reading, base64: bool) -> ReadingJson {
+        ReadingJson {
+            key: Text::of(reading.key(), base64),
+            values: reading.values().iter().map(|value| Text::of(value, base64)).collect(),
+            context: reading.context().token().map(text::context_text),
+            version: reading.version().map(|version| version.to_string()),
+            expires_at_ms: expires_at_ms(reading),
+        }
+    }
+}
+
+/// When the newest value expires, in milliseconds since the Unix epoch.
+pub fn expires_at_ms(reading: &Reading) -> Option<u64> {
+    u64::try_from(reading.expires()?.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_millis()).ok()
+}
+
+/// A watch event.
+#[derive(Serialize)]
+#[serde(tag = "event", rename_all = "lowercase")]
+pub enum EventJson {
+    Change(ReadingJson),
+    Checkpoint { cursor: String },
+    Reset,
+}
+
+impl EventJson {
+    pub fn of(event: &WatchEvent, base64: bool) -> EventJson {
+        match event {
+            WatchEvent::Changed(reading) => EventJson::Change(ReadingJson::of(reading, base64)),
+            WatchEvent::Checkpoint(cursor) => EventJson::Checkpoint { cursor: cursor.to_string() },
+            WatchEvent::Reset => EventJson::Reset,
+        }
+    }
+}
+
+/// A node's status, or the error that prevented fetching it.
+#[derive(Serialize)]
+pub struct StatusJson<'a> {
+    node: &'a str,
+    id: Option<String>,
+    address: Option<String>,
+    cluster: Option<String>,
+    serving: bool,
+    waiting_for: Option<&'a str>,
+    incarnation: Option<u64>,
+    uptime_ms: Option<u64>,
+    slots_owned: Option<u32>,
+    requests: Option<u32>,
+    clock_offset_ms: Option<i64>,
+    counts: BTreeMap<&'a str, u64>,
+    error: Option<ErrorJson>,
+}
+
+impl<'a> StatusJson<'a> {
+    pub fn of(name: &'a Name, answer: &'a Result<Status, Problem>) -> StatusJson<'a> {
+        let status = answer.as_ref().ok();
+        StatusJson {
+            node: name.as_str(),
+            id: status.map(|status| status.node.to_string()),
+            address: status.and_then(|status| status.address).map(|address| address.to_string()),
+            cluster: status.and_then(|status| status.cluster).map(|cluster| cluster.to_string()),
+            serving: status.is_some_and(|status| status.waiting_for.is_none()),
+            waiting_for: status.and_then(|status| status.waiting_for.as_deref()),
+            incarnation: status.map(|status| status.incarnation.0),
+            uptime_ms: status.map(|status| status.uptime_ms),
+            slots_owned: status.map(|status| status.slots_owned),
+            requests: status.map(|status| status.requests),
+            clock_offset_ms: status.map(|status| status.clock_offset_ms),
+            counts: status
+                .map(|status| status.counts.iter().map(|(name, count)| (name.as_str(), *count)).collect())
+                .unwrap_or_default(),
+            error: answer.as_ref().err().map(ErrorJson::from),
+        }
+    }
+}

@@ -1,0 +1,352 @@
+//! Reads, writes and counters.
+
+mod ranges;
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use hyper::StatusCode;
+use serde::Serialize;
+use starling_client::{
+    Client, Code, Condition, Context, ContextToken, Deadlines, Decided, Found, Get, Level, NodeId, Put,
+    Reading, Receipt, WriteError,
+};
+use starling_core::units::{self, Bare};
+
+use super::Gateway;
+use super::error::HttpError;
+use super::limits::{DEADLINE_MAX, Permit, REQUESTS_MAX};
+use super::message::{Request, Response, TEXT, json, response, set_header};
+use super::query::Query;
+use crate::json::{ReadingJson, expires_at_ms};
+use crate::text::{self, Text};
+
+/// How long a request without an explicit deadline waits for unreachable replicas.
+const WAIT_FOR_OWNERS: Duration = Duration::from_secs(1);
+
+const CONTEXT_HEADER: &str = "starling-context";
+
+/// A key-value request that has been admitted under the concurrency limit.
+pub(super) struct KeyRequest<'a> {
+    client: Client,
+    key: Bytes,
+    query: &'a Query,
+    /// The deadline that the client asked for, if any.
+    deadline: Option<Duration>,
+    started: Instant,
+    _permit: Permit,
+}
+
+/// How a read of a single value reports concurrent values.
+#[derive(Clone, Copy)]
+pub(super) enum Siblings {
+    /// Status 300, which many HTTP clients treat as success.
+    MultipleChoices,
+    /// Status 409, an error for every client.
+    Conflict,
+}
+
+impl Siblings {
+    fn response(self, reading: &Reading) -> Response {
+        match self {
+            Siblings::MultipleChoices => json(StatusCode::MULTIPLE_CHOICES, &ReadingJson::of(reading, false)),
+            Siblings::Conflict => {
+                let message = format!(
+                    "the key has {} concurrent values: merge them and write the result with their context, \
+                     or add `latest` to read the newest",
+                    reading.values().len()
+                );
+                let found = Found { values: reading.values().to_vec(), version: reading.version() };
+                not_done(HttpError::new(StatusCode::CONFLICT, "concurrent_values", message), &found)
+            }
+        }
+    }
+}
+
+/// What a write replaces.
+enum Basis {
+    /// The key's current values.
+    Current,
+    /// The values that this context covers.
+    Context(Option<ContextToken>),
+    /// The current value, provided that the condition holds.
+    Condition(Condition),
+    /// The current value, provided that there is one (`If-Match: *`).
+    Present,
+}
+
+#[derive(Serialize)]
+struct WrittenJson {
+    outcome: &'static str,
+    context: String,
+    version: Option<String>,
+    siblings: u32,
+    /// The replicas that have the write on disk.
+    acks: Vec<String>,
+    /// The nodes that store it as a hint.
+    hinted: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct NotDoneJson {
+    #[serde(flatten)]
+    error: HttpError,
+    values: Vec<Text>,
+    version: Option<String>,
+}
+
+impl KeyRequest<'_> {
+    pub(super) async fn admit<'a>(
+        gateway: &Gateway,
+        key: Bytes,
+        query: &'a Query,
+    ) -> Result<KeyRequest<'a>, HttpError> {
+        let _permit = gateway
+            .requests
+            .take(REQUESTS_MAX)
+            .ok_or_else(|| HttpError::too_many("requests", REQUESTS_MAX))?;
+        let deadline = query.parsed("deadline", |text| match units::span(text, Bare::Refused)? {
+            span if span.is_zero() || span > DEADLINE_MAX => {
+                Err(format!("must be between 1ms and {}s", DEADLINE_MAX.as_secs()))
+            }
+            span => Ok(span),
+        })?;
+        Ok(KeyRequest {
+            client: gateway.client().await?,
+            key,
+            query,
+            deadline,
+            started: Instant::now(),
+            _permit,
+        })
+    }
+
+    fn time_left(&self) -> Duration {
+        self.deadline.unwrap_or(Deadlines::default().request).saturating_sub(self.started.elapsed())
+    }
+
+    fn wait_for_owners(&self) -> Duration {
+        self.deadline.unwrap_or(WAIT_FOR_OWNERS)
+    }
+
+    fn level(&self, name: &str) -> Result<Level, HttpError> {
+        Ok(self.query.parsed(name, text::parse_level)?.unwrap_or_default())
+    }
+
+    fn read(&self) -> Get {
+        self.client.get(&self.key).deadline(self.time_left()).wait_for_owners(self.wait_for_owners())
+    }
+
+    async fn reading(&self) -> Result<Reading, HttpError> {
+        let get = self.read().r(self.level("r")?);
+        Ok(if self.query.flag("atomic")? { get.atomic() } else { get }.await?)
+    }
+
+    /// Returns the value as the body, unless `json` is set.
+    pub(super) async fn get(self, siblings: Siblings) -> Result<Response, HttpError> {
+        let (is_json, takes_latest) = (self.query.flag("json")?, self.query.flag("latest")?);
+        if is_json && takes_latest {
+            return Err(HttpError::bad_request(
+                "`json` and `latest` cannot be combined: `json` returns all values, with the newest last",
+            ));
+        }
+        let reading = self.reading().await?;
+        let response = match reading.values() {
+            [] => not_found().into_response(),
+            _ if is_json => json(StatusCode::OK, &ReadingJson::of(&reading, false)),
+            [_, _, ..] if !takes_latest => siblings.response(&reading),
+            [.., value] if str::from_utf8(value).is_ok() => response(StatusCode::OK, TEXT, value.clone()),
+            [.., value] => response(StatusCode::OK, "application/octet-stream", value.clone()),
+        };
+        Ok(with_metadata(response, &reading))
+    }
+
+    /// Returns the same JSON shape whether the key has zero, one or several values.
+    pub(super) async fn get_entry(self) -> Result<Response, HttpError> {
+        let reading = self.reading().await?;
+        let mut entry = serde_json::json!(ReadingJson::of(&reading, false));
+        // Never null: a client that passes it on must not end up writing without a context.
+        entry["context"] = context_text(reading.context()).into();
+        Ok(with_metadata(json(StatusCode::OK, &entry), &reading))
+    }
+
+    pub(super) async fn put(self, request: &mut Request, bytes_max: usize) -> Result<Response, HttpError> {
+        let value = request.read_body(bytes_max).await?;
+        KeyRequest { started: Instant::now(), ..self }.write(request, Some(value)).await
+    }
+
+    /// Puts `value`, or deletes the key if it is `None`.
+    pub(super) async fn write(
+        self,
+        request: &mut Request,
+        value: Option<Bytes>,
+    ) -> Result<Response, HttpError> {
+        let (ttl, w) = (self.query.parsed("ttl", text::parse_ttl)?, self.level("w")?);
+        let is_sloppy = self.query.flag("sloppy")?;
+        let is_majority = w == Level::Majority && !is_sloppy;
+        let seen = match self.basis(request)? {
+            Basis::Condition(_) | Basis::Present if !is_majority => {
+                return Err(HttpError::bad_request(
+                    "conditional writes always use a majority: omit `w` and `sloppy`",
+                ));
+            }
+            Basis::Condition(condition) => return self.write_if(Some(condition), value, ttl).await,
+            Basis::Present => return self.write_if(None, value, ttl).await,
+            Basis::Context(token) => Context::from_token(&self.key, token),
+            Basis::Current if is_majority && value.is_none() => {
+                return self.commit(self.client.delete(&self.key)).await;
+            }
+            // The read must not need more replicas than the write.
+            Basis::Current => self.read().r(if is_sloppy { Level::One } else { w }).await?.into_context(),
+        };
+        let put = match value {
+            Some(value) => self.client.put_with(&seen, value),
+            None if seen.has_seen_nothing() => return Err(not_found()),
+            None => self.client.delete_with(&seen),
+        };
+        self.commit(ttl.into_iter().fold(put, Put::ttl)).await
+    }
+
+    async fn commit(&self, put: Put) -> Result<Response, HttpError> {
+        let put = put.w(self.level("w")?).deadline(self.time_left()).wait_for_owners(self.wait_for_owners());
+        let put = match self.query.boolean("sloppy")? {
+            Some(true) => put.sloppy(),
+            Some(false) => put.strict(),
+            None => put,
+        };
+        Ok(match put.decide().await? {
+            Decided::Done(receipt) => committed(&self.client, &receipt),
+            Decided::NotDone(found) => {
+                let message = "the key uses conditional writes, and has a value that this write has not \
+                               seen; read it again";
+                not_done(HttpError::new(StatusCode::CONFLICT, "conflict", message), &found)
+            }
+        })
+    }
+
+    /// Runs a conditional write. A `condition` of `None` requires only that the key has a value.
+    async fn write_if(
+        &self,
+        condition: Option<Condition>,
+        value: Option<Bytes>,
+        ttl: Option<Duration>,
+    ) -> Result<Response, HttpError> {
+        let mut found = Found { values: Vec::new(), version: None };
+        let mut next = match &condition {
+            Some(condition) => Some(condition.clone()),
+            None => self.read().await?.version().map(Condition::Version),
+        };
+        while let Some(tried) = next {
+            let put = match &value {
+                Some(value) => self.client.put_if(&self.key, tried.clone(), value.clone()),
+                None => self.client.delete_if(&self.key, tried.clone()),
+            };
+            let put = ttl.into_iter().fold(put, |put, ttl| put.ttl(ttl));
+            let put = put.deadline(self.time_left()).wait_for_owners(self.wait_for_owners());
+            found = match put.await.map_err(conflict_if_bad)? {
+                Decided::Done(receipt) => return Ok(committed(&self.client, &receipt)),
+                Decided::NotDone(found) => found,
+            };
+            next = found.version.map(Condition::Version).filter(|next| condition.is_none() && *next != tried);
+        }
+        Ok(not_done(
+            HttpError::new(StatusCode::PRECONDITION_FAILED, "condition_failed", "the precondition failed"),
+            &found,
+        ))
+    }
+
+    fn basis(&self, request: &Request) -> Result<Basis, HttpError> {
+        let headers =
+            (request.header("if-match")?, request.header("if-none-match")?, request.header(CONTEXT_HEADER)?);
+        let basis = match (headers, self.query.flag("blind")?) {
+            ((None, None, None), false) => Ok(Basis::Current),
+            ((None, None, None), true) | ((None, None, Some(NO_CONTEXT)), false) => Ok(Basis::Context(None)),
+            ((None, None, Some(text)), false) => {
+                text::parse_context(text).map(|token| Basis::Context(Some(token)))
+            }
+            ((Some("*"), None, None), false) => Ok(Basis::Present),
+            ((Some(tag), None, None), false) if tag.starts_with("W/") => {
+                Err("If-Match requires a single strong ETag, but this one is weak, probably because of a \
+                     compressing proxy: turn off the proxy's compression, or remove the W/"
+                    .to_owned())
+            }
+            ((Some(tag), None, None), false) => match tag.trim_matches('"').parse() {
+                Ok(version) => Ok(Basis::Condition(Condition::Version(version))),
+                Err(_) => Err("If-Match must be * or a single ETag returned by a GET or PUT".to_owned()),
+            },
+            ((None, Some("*"), None), false) => Ok(Basis::Condition(Condition::Absent)),
+            ((None, Some(_), None), false) => Err("If-None-Match must be *".to_owned()),
+            _ => {
+                Err("If-Match, If-None-Match, Starling-Context and `blind` are mutually exclusive".to_owned())
+            }
+        };
+        basis.map_err(HttpError::bad_request)
+    }
+
+    pub(super) async fn increment(self, request: &mut Request) -> Result<Response, HttpError> {
+        if !matches!(self.basis(request)?, Basis::Current) || request.read_body(0).await.is_err() {
+            return Err(HttpError::bad_request(
+                "an increment cannot have a body, condition or context: pass the amount as ?by=NUMBER",
+            ));
+        }
+        let number = self.query.parsed("by", text::parse_number)?.unwrap_or(1);
+        self.commit(self.client.increment(&self.key, number)).await
+    }
+}
+
+/// The header value for an empty context. Omitting the header instead would make the write replace any values
+/// written since the read.
+const NO_CONTEXT: &str = "none";
+
+fn context_text(context: &Context) -> String {
+    context.token().map_or(NO_CONTEXT.to_owned(), text::context_text)
+}
+
+fn with_metadata(mut response: Response, reading: &Reading) -> Response {
+    set_header(&mut response, "etag", reading.version().map(entity_tag));
+    set_header(&mut response, CONTEXT_HEADER, Some(context_text(reading.context())));
+    set_header(&mut response, "starling-siblings", Some(reading.values().len()));
+    set_header(&mut response, "starling-expires-at-ms", expires_at_ms(reading));
+    response
+}
+
+fn not_found() -> HttpError {
+    HttpError::new(StatusCode::NOT_FOUND, "not_found", "the key has no value")
+}
+
+/// Maps `BadRequest` from a conditional write to 409. We have already validated the request, so the node must
+/// be objecting to the key's state: it is a counter or has concurrent values.
+fn conflict_if_bad(error: WriteError) -> HttpError {
+    match error {
+        WriteError::NotApplied { problem } if problem.code == Code::BadRequest => {
+            HttpError::new(StatusCode::CONFLICT, "conflict", problem.message)
+        }
+        error => error.into(),
+    }
+}
+
+fn entity_tag(version: u64) -> String {
+    format!("\"{version}\"")
+}
+
+fn committed(client: &Client, receipt: &Receipt) -> Response {
+    let (context, version) =
+        (context_text(&receipt.context), receipt.version().map(|version| version.to_string()));
+    let name =
+        |node: &NodeId| client.name_of(*node).map_or_else(|| node.to_string(), |name| name.to_string());
+    let [acks, hinted] = [&receipt.acks, &receipt.hinted].map(|nodes| nodes.iter().map(name).collect());
+    let written =
+        WrittenJson { outcome: "committed", context, version, siblings: receipt.siblings, acks, hinted };
+    let mut response = json(StatusCode::OK, &written);
+    set_header(&mut response, "etag", receipt.version().map(entity_tag));
+    set_header(&mut response, CONTEXT_HEADER, Some(written.context));
+    response
+}
+
+fn not_done(error: HttpError, found: &Found) -> Response {
+    let values = found.values.iter().map(|value| Text::of(value, false)).collect();
+    let version = found.version.map(|version| version.to_string());
+    let mut response = json(error.status, &NotDoneJson { error, values, version });
+    set_header(&mut response, "etag", found.version.map(entity_tag));
+    response
+}

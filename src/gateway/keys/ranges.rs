@@ -1,0 +1,98 @@
+//! Paginated multi-key requests: listings and prefix deletions.
+
+use bytes::Bytes;
+use hyper::StatusCode;
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use serde::Serialize;
+use serde_json::json;
+use starling_client::DeletePrefixError;
+
+use super::{Basis, KeyRequest};
+use crate::error::HttpError;
+use crate::limits::LISTED_KEYS_MAX;
+use crate::message::{Request, Response, json};
+use crate::text::Text;
+
+#[derive(Serialize)]
+struct PageJson {
+    keys: Vec<Text>,
+    next: Option<String>,
+}
+
+#[derive(Serialize)]
+struct DeletionJson {
+    deleted: u64,
+    leases_kept: u64,
+    next: Option<String>,
+}
+
+#[derive(Serialize)]
+struct IncompleteJson {
+    #[serde(flatten)]
+    error: HttpError,
+    deleted: u64,
+}
+
+impl KeyRequest<'_> {
+    pub(crate) async fn list(self) -> Result<Response, HttpError> {
+        let key = |name| self.query.bytes(name).unwrap_or_default();
+        let list = self.client.list(key("prefix")).from(key("from")).after(key("after"));
+        let list = self.query.bytes("to").into_iter().fold(list, |list, end| list.to(end));
+        let list = self.limit()?.into_iter().fold(list, |list, limit| list.limit(limit));
+        let page = list.deadline(self.time_left()).wait_for_owners(self.wait_for_owners()).await?;
+        let keys = page.keys.iter().map(|key| Text::of(key, false)).collect();
+        Ok(json(StatusCode::OK, &PageJson { keys, next: page.next.map(|after| self.next_page(after)) }))
+    }
+
+    pub(crate) async fn delete_prefix(self, request: &mut Request) -> Result<Response, HttpError> {
+        if !matches!(self.basis(request)?, Basis::Current) {
+            return Err(HttpError::bad_request("a prefix deletion cannot have a condition or context"));
+        }
+        let key = |name| self.query.bytes(name).unwrap_or_default();
+        let deletion = self.client.delete_prefix(key("prefix")).after(key("after")).w(self.level("w")?);
+        let deletion = deletion.limit(self.limit()?.unwrap_or(LISTED_KEYS_MAX) as u64);
+        let deletion = deletion.deadline(self.time_left()).wait_for_owners(self.wait_for_owners());
+        if self.query.flag("dry_run")? {
+            let count = deletion.count().await.map_err(|error| error.problem)?;
+            return Ok(json(StatusCode::OK, &json!({"count": count})));
+        }
+        if !self.query.flag("confirm")? {
+            return Err(HttpError::bad_request(
+                "this deletes every key with the prefix: add `confirm`, or `dry_run` to count the keys",
+            ));
+        }
+        match deletion.await {
+            Ok(done) => {
+                let next = done.next.map(|after| self.next_page(after));
+                Ok(json(
+                    StatusCode::OK,
+                    &DeletionJson { deleted: done.deleted, leases_kept: done.leases_kept, next },
+                ))
+            }
+            Err(DeletePrefixError { deleted: 0, unknown: 0, problem, .. }) => Err(problem.into()),
+            // Every other error status promises that nothing was changed.
+            Err(stopped) => {
+                let message = format!("{stopped}. Repeat the request to delete the rest");
+                let error = HttpError::new(StatusCode::GATEWAY_TIMEOUT, "incomplete", message);
+                Ok(json(error.status, &IncompleteJson { error, deleted: stopped.deleted }))
+            }
+        }
+    }
+
+    fn limit(&self) -> Result<Option<usize>, HttpError> {
+        self.query.parsed("limit", |text| match text.parse() {
+            Ok(limit @ 1..=LISTED_KEYS_MAX) => Ok(limit),
+            _ => Err(format!("must be a number from 1 to {LISTED_KEYS_MAX}")),
+        })
+    }
+
+    /// The path and query of the request that continues after this key.
+    fn next_page(&self, after: Bytes) -> String {
+        let kept = ["prefix", "to", "limit", "confirm", "w", "deadline"]
+            .into_iter()
+            .filter_map(|name| Some((name, self.query.bytes(name)?)));
+        let pair =
+            |(name, value): (&str, Bytes)| format!("{name}={}", percent_encode(&value, NON_ALPHANUMERIC));
+        format!("/v1/keys?{}", Vec::from_iter(kept.chain([("after", after)]).map(pair)).join("&"))
+    }
+}

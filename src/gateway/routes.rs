@@ -1,0 +1,240 @@
+//! Request routing, and the headers common to all responses.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use hyper::{Method, StatusCode};
+use percent_encoding::percent_decode_str;
+use starling_transport::Role;
+
+use super::access::{Caller, Carrier, Peer, check_origin};
+use super::error::HttpError;
+use super::keys::{KeyRequest, Siblings};
+use super::message::{Body, JSON, Request, Response, TEXT, json, response, set_header};
+use super::query::Query;
+use super::{Gateway, STOPPING, monitoring, watch};
+
+const OPENAPI: &str = include_str!("openapi.json");
+
+/// The headers that cross-origin pages may send, and the headers that they may read.
+const CORS_HEADERS: (&str, &str) = (
+    "authorization, content-type, if-match, if-none-match, last-event-id, starling-context",
+    "etag, retry-after, starling-context, starling-expires-at-ms, starling-siblings",
+);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Action {
+    GetValue,
+    GetEntry,
+    Get,
+    Put,
+    Delete,
+    Increment,
+    List,
+    DeletePrefix,
+    Watch,
+    Status,
+    Metrics,
+    Health,
+    Ready,
+    OpenApi,
+}
+
+struct Route {
+    action: Action,
+    method: &'static str,
+    /// A trailing `{key}` matches the rest of the path, slashes included. Other routes take the key as the parameter `key`.
+    path: &'static str,
+    role: Option<Role>,
+    parameters: &'static [&'static str],
+}
+
+const ROUTES: &[Route] = {
+    const fn route(
+        action: Action,
+        method: &'static str,
+        path: &'static str,
+        role: Option<Role>,
+        parameters: &'static [&'static str],
+    ) -> Route {
+        Route { action, method, path, role, parameters }
+    }
+    const READER: Option<Role> = Some(Role::Reader);
+    const WRITER: Option<Role> = Some(Role::Writer);
+    &[
+        route(Action::GetValue, "GET", "/v1/value", READER, &["key", "latest", "r", "atomic", "deadline"]),
+        route(Action::Put, "PUT", "/v1/value", WRITER, &["key", "ttl", "blind", "w", "sloppy", "deadline"]),
+        route(Action::Delete, "DELETE", "/v1/value", WRITER, &["key", "w", "sloppy", "deadline"]),
+        route(Action::GetEntry, "GET", "/v1/entry", READER, &["key", "r", "atomic", "deadline"]),
+        route(Action::Increment, "POST", "/v1/counter", WRITER, &["key", "by", "w", "sloppy", "deadline"]),
+        route(Action::Get, "GET", "/v1/keys/{key}", READER, &["json", "latest", "r", "atomic", "deadline"]),
+        route(Action::Put, "PUT", "/v1/keys/{key}", WRITER, &["ttl", "blind", "w", "sloppy", "deadline"]),
+        route(Action::Delete, "DELETE", "/v1/keys/{key}", WRITER, &["w", "sloppy", "deadline"]),
+        route(Action::Increment, "POST", "/v1/counters/{key}", WRITER, &["by", "w", "sloppy", "deadline"]),
+        route(
+            Action::List,
+            "GET",
+            "/v1/keys",
+            READER,
+            &["prefix", "from", "to", "after", "limit", "deadline"],
+        ),
+        route(
+            Action::DeletePrefix,
+            "DELETE",
+            "/v1/keys",
+            WRITER,
+            &["prefix", "confirm", "dry_run", "after", "limit", "w", "deadline"],
+        ),
+        route(Action::Watch, "GET", "/v1/watch", READER, &["prefix", "after", "existing", "access_token"]),
+        route(Action::Status, "GET", "/v1/status", READER, &[]),
+        route(Action::Metrics, "GET", "/metrics", READER, &[]),
+        route(Action::Health, "GET", "/health", None, &[]),
+        route(Action::Ready, "GET", "/ready", None, &[]),
+        route(Action::OpenApi, "GET", "/v1/openapi.json", None, &[]),
+    ]
+};
+
+impl Route {
+    /// If `path` matches this route, returns the key in it, still percent-encoded.
+    fn key_in<'a>(&self, path: &'a str) -> Option<&'a str> {
+        match self.path.strip_suffix("{key}") {
+            Some(start) => path.strip_prefix(start),
+            None => (path == self.path).then_some(""),
+        }
+    }
+}
+
+/// Handles a request. `is_overflow` means that its connection is over the `http.connections_max` limit.
+pub(super) async fn respond(
+    gateway: &Arc<Gateway>,
+    peer: &Arc<Peer>,
+    request: &mut Request,
+    is_overflow: bool,
+) -> Response {
+    let config = gateway.config();
+    let (origin, result) = match check_origin(request, peer, &config) {
+        Ok(origin) => (origin, dispatch(gateway, peer, request, is_overflow).await),
+        Err(error) => (None, Err(error)),
+    };
+    let mut response = result.unwrap_or_else(HttpError::into_response);
+    gateway.responses.count(peer.carrier, response.status());
+    let length = if let Body::Whole(content) = response.body() { Some(content.len()) } else { None };
+    set_header(&mut response, "content-length", length);
+    set_header(&mut response, "cache-control", Some("no-store"));
+    // Browsers must never interpret a stored value as HTML or script.
+    set_header(&mut response, "x-content-type-options", Some("nosniff"));
+    set_header(&mut response, "access-control-expose-headers", origin.as_ref().map(|_| CORS_HEADERS.1));
+    set_header(&mut response, "access-control-allow-origin", origin);
+    let node = config.node.as_ref().filter(|_| peer.carrier == Carrier::Tls && gateway.http3.is_some());
+    set_header(&mut response, "alt-svc", node.map(|node| format!("h3=\":{}\"", node.address().port())));
+    if request.head.method == Method::HEAD {
+        *response.body_mut() = Body::Whole(Bytes::new());
+    }
+    response
+}
+
+async fn dispatch(
+    gateway: &Arc<Gateway>,
+    peer: &Arc<Peer>,
+    request: &mut Request,
+    is_overflow: bool,
+) -> Result<Response, HttpError> {
+    let (method, path) = (&request.head.method, request.head.uri.path());
+    let has_method =
+        |route: &&Route| method == route.method || (method == Method::HEAD && route.method == "GET");
+    let Some((route, key)) =
+        ROUTES.iter().filter(has_method).find_map(|route| Some((route, route.key_in(path)?)))
+    else {
+        return Ok(without_route(method, path));
+    };
+    // Keep serving health probes: a node must not be restarted just because it has many clients.
+    if is_overflow && path.starts_with("/v1/") {
+        let error = HttpError::too_many("connections", gateway.config().http.connections_max);
+        return if route.action == Action::Watch { Ok(watch::retry_later(&error, None)) } else { Err(error) };
+    }
+    let mut key: Bytes = percent_decode_str(key).collect();
+    let query = &Query::parse(request.head.uri.query().unwrap_or_default(), route.parameters)?;
+    let is_public = route.action == Action::Metrics
+        && peer.carrier != Carrier::Quic
+        && gateway.config().http.public_metrics;
+    if let Some(role) = route.role.filter(|_| !is_public) {
+        Caller::of(peer, request, query)?.authorize(role, gateway).await?;
+    }
+    if route.parameters.contains(&"key") {
+        key = query.bytes("key").ok_or_else(|| HttpError::bad_request("the key is missing: add ?key=KEY"))?;
+    }
+    let keys = KeyRequest::admit(gateway, key, query);
+    match route.action {
+        Action::GetValue => keys.await?.get(Siblings::Conflict).await,
+        Action::GetEntry => keys.await?.get_entry().await,
+        Action::Get => keys.await?.get(Siblings::MultipleChoices).await,
+        Action::Put => keys.await?.put(request, gateway.config().value_bytes_max).await,
+        Action::Delete => keys.await?.write(request, None).await,
+        Action::Increment => keys.await?.increment(request).await,
+        Action::List => keys.await?.list().await,
+        Action::DeletePrefix => keys.await?.delete_prefix(request).await,
+        Action::Watch => {
+            watch::open(gateway, Caller::of(peer, request, query)?, request.header("last-event-id")?, query)
+                .await
+        }
+        Action::Status => monitoring::status(gateway),
+        Action::Metrics => monitoring::metrics(gateway),
+        Action::Health => Ok(monitoring::health()),
+        Action::Ready if gateway.draining.is_set() => Ok(json(
+            StatusCode::SERVICE_UNAVAILABLE,
+            &serde_json::json!({"ready": false, "reason": STOPPING}),
+        )),
+        Action::Ready => Ok(monitoring::ready(gateway)),
+        Action::OpenApi => Ok(response(StatusCode::OK, JSON, OPENAPI)),
+    }
+}
+
+/// Handles an unknown path, an unsupported method, or a CORS preflight request.
+fn without_route(method: &Method, path: &str) -> Response {
+    let methods = ROUTES.iter().filter(|route| route.key_in(path).is_some()).map(|route| route.method);
+    let methods = Vec::from_iter(methods).join(", ");
+    if methods.is_empty() {
+        let message = "no such path; values are at /v1/value?key=KEY or /v1/keys/KEY, and /v1/openapi.json lists all routes";
+        return HttpError::new(StatusCode::NOT_FOUND, "no_such_path", message).into_response();
+    }
+    let mut response = if method == Method::OPTIONS {
+        let mut response = response(StatusCode::OK, TEXT, "");
+        set_header(&mut response, "access-control-allow-methods", Some(&methods));
+        set_header(&mut response, "access-control-allow-headers", Some(CORS_HEADERS.0));
+        set_header(&mut response, "access-control-max-age", Some(600));
+        response
+    } else {
+        let hint = if path.starts_with("/v1/counter") { "; read a counter at /v1/value?key=KEY" } else { "" };
+        let message = format!("method not allowed; this path supports {methods}{hint}");
+        HttpError::new(StatusCode::METHOD_NOT_ALLOWED, "no_such_method", message).into_response()
+    };
+    set_header(&mut response, "allow", Some(methods));
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn openapi_document_has_exactly_these_routes_parameters_and_roles() {
+        let document: Value = serde_json::from_str(OPENAPI).unwrap();
+        let paths = document["paths"].as_object().unwrap();
+        assert_eq!(
+            paths.values().map(|methods| methods.as_object().unwrap().len()).sum::<usize>(),
+            ROUTES.len()
+        );
+        for route in ROUTES {
+            let operation = &paths[route.path][route.method.to_lowercase()];
+            let references = operation["parameters"].as_array().unwrap().iter();
+            let parameters =
+                references.map(|one| document.pointer(&one["$ref"].as_str().unwrap()[1..]).unwrap());
+            let names: Vec<_> =
+                parameters.filter(|one| one["in"] == "query").map(|one| &one["name"]).collect();
+            assert_eq!(json!(names), json!(route.parameters), "{:?}", route.action);
+            assert_eq!(operation["security"][0]["token"][0], json!(route.role), "{:?}", route.action);
+        }
+    }
+}

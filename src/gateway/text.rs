@@ -1,0 +1,202 @@
+//! Text forms of keys, values and request options, shared by the command line and the HTTP API. Bytes are
+//! written as UTF-8 where possible, and as base64 otherwise.
+
+use std::time::Duration;
+
+use base64::engine::general_purpose::{NO_PAD, PAD, STANDARD, URL_SAFE_NO_PAD};
+use base64::engine::{DecodePaddingMode, GeneralPurpose};
+use base64::{DecodeError, Engine, alphabet};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use starling_core::causality::ContextToken;
+use starling_core::units::{self, Bare};
+use starling_core::wire::client::Level;
+
+/// Bytes in JSON: a string if they are UTF-8, `{"base64":"..."}` otherwise.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged, deny_unknown_fields)]
+pub enum Text {
+    Plain(String),
+    /// Arbitrary bytes.
+    Encoded {
+        /// RFC 4648, section 4, with padding.
+        base64: String,
+    },
+}
+
+impl Text {
+    /// Encodes bytes for output. `always_base64` is the `--base64` flag.
+    pub fn of(bytes: &[u8], always_base64: bool) -> Text {
+        match std::str::from_utf8(bytes) {
+            Ok(text) if !always_base64 => Text::Plain(text.to_owned()),
+            _ => Text::Encoded { base64: STANDARD.encode(bytes) },
+        }
+    }
+
+    pub fn into_bytes(self) -> Result<Bytes, String> {
+        match self {
+            Text::Plain(text) => Ok(text.into()),
+            Text::Encoded { base64 } => decode_base64(&base64),
+        }
+    }
+}
+
+/// Converts an argument to bytes: verbatim, or decoded from base64 if `--base64` is set.
+pub fn parse_bytes(word: &str, base64: bool) -> Result<Bytes, String> {
+    if base64 { decode_base64(word) } else { Ok(Bytes::copy_from_slice(word.as_bytes())) }
+}
+
+fn decode_base64(text: &str) -> Result<Bytes, String> {
+    decode(text).map(Bytes::from).map_err(|error| {
+        let begin: String = text.chars().take(40).collect();
+        let rest = if begin.len() < text.len() { "..." } else { "" };
+        format!("{begin:?}{rest} is not base64: {error}")
+    })
+}
+
+/// Accepts either alphabet of RFC 4648, with or without padding, and white space anywhere, because `base64` and
+/// terminals wrap lines.
+fn decode(text: &str) -> Result<Vec<u8>, DecodeError> {
+    const PADDING: DecodePaddingMode = DecodePaddingMode::Indifferent;
+    const PLAIN: GeneralPurpose =
+        GeneralPurpose::new(&alphabet::STANDARD, PAD.with_decode_padding_mode(PADDING));
+    const FOR_URLS: GeneralPurpose =
+        GeneralPurpose::new(&alphabet::URL_SAFE, NO_PAD.with_decode_padding_mode(PADDING));
+    let mut digits = text.as_bytes().to_vec();
+    digits.retain(|byte| !byte.is_ascii_whitespace());
+    let is_for_urls = digits.iter().any(|byte| matches!(byte, b'-' | b'_'));
+    if is_for_urls { FOR_URLS.decode(digits) } else { PLAIN.decode(digits) }
+}
+
+/// Formats bytes for one line of terminal output: as text with control characters escaped, or as
+/// `base64:...`. Text is quoted only when necessary.
+pub fn shown(bytes: &[u8], base64: bool) -> String {
+    match std::str::from_utf8(bytes) {
+        Ok(text) if !base64 => {
+            let simple = |c: char| c.is_ascii_graphic() && !matches!(c, '"' | '\'' | '\\' | ',' | '|');
+            if !text.is_empty() && text.chars().all(simple) { text.to_owned() } else { format!("{text:?}") }
+        }
+        _ => format!("base64:{}", STANDARD.encode(bytes)),
+    }
+}
+
+/// Formats bytes as a shell word that a command would parse back to the same bytes. Returns `None` if they
+/// need `--base64` and `base64` is not set.
+pub fn word(bytes: &[u8], base64: bool) -> Option<String> {
+    if base64 {
+        return Some(STANDARD.encode(bytes));
+    }
+    let text = std::str::from_utf8(bytes).ok().filter(|text| !text.chars().any(char::is_control))?;
+    Some(shell_words::quote(text).into_owned())
+}
+
+/// Encodes a context as unpadded URL-safe base64 (RFC 4648, section 5).
+pub fn context_text(context: &ContextToken) -> String {
+    URL_SAFE_NO_PAD.encode(context.as_bytes())
+}
+
+/// Parses the output of [`context_text`]. Only the nodes can verify that a context is authentic.
+pub fn parse_context(text: &str) -> Result<ContextToken, String> {
+    match decode(text) {
+        Ok(bytes) => Ok(ContextToken::from(Bytes::from(bytes))),
+        Err(error) => Err(format!("invalid context ({error}): pass it exactly as the get returned it")),
+    }
+}
+
+/// Parses a consistency level: `one`, `majority`, `all`, or a replica count from 1 to 255.
+pub fn parse_level(text: &str) -> Result<Level, String> {
+    match text.to_lowercase().as_str() {
+        "one" => Ok(Level::One),
+        "majority" => Ok(Level::Majority),
+        "all" => Ok(Level::All),
+        _ => match text.parse() {
+            Ok(0) | Err(_) => Err(format!(
+                "{text:?} is not a consistency level: use one, majority, all, or a number from 1 to 255"
+            )),
+            Ok(count) => Ok(Level::Count(count)),
+        },
+    }
+}
+
+/// Parses the amount of an increment.
+pub fn parse_number(text: &str) -> Result<i64, String> {
+    text.trim().parse().map_err(|_| format!("{text:?} is not an integer from -2^63 to 2^63 - 1"))
+}
+
+/// Parses a TTL. The unit is required, because users of other stores would expect a bare number to mean
+/// seconds.
+pub fn parse_ttl(text: &str) -> Result<Duration, String> {
+    let ttl = units::span(text, Bare::Refused)?;
+    if ttl.is_zero() {
+        Err("the TTL must be greater than zero; to remove the value now, delete the key".to_owned())
+    } else {
+        Ok(ttl)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_invalid_utf8_is_base64_encoded() {
+        let json = |bytes: &[u8], force| serde_json::to_string(&Text::of(bytes, force)).unwrap();
+        assert_eq!(json("ä\n".as_bytes(), false), r#""ä\n""#);
+        assert_eq!(json(&[0xff, 0], false), r#"{"base64":"/wA="}"#);
+        assert_eq!(json(b"k", true), r#"{"base64":"aw=="}"#);
+    }
+
+    #[test]
+    fn bytes_round_trip_through_json() {
+        for bytes in [&b""[..], b"plain", &[0xff, 0xfe], "\u{0}é".as_bytes()] {
+            for force in [false, true] {
+                let text = serde_json::to_string(&Text::of(bytes, force)).unwrap();
+                let back: Text = serde_json::from_str(&text).unwrap();
+                assert_eq!(back.into_bytes().unwrap(), bytes);
+            }
+        }
+    }
+
+    #[test]
+    fn invalid_base64_is_refused() {
+        assert!(parse_bytes("not base64!", true).unwrap_err().contains("not base64"));
+        assert!(parse_bytes(&"!".repeat(1 << 20), true).unwrap_err().len() < 200);
+        assert!(serde_json::from_str::<Text>(r#"{"base64":"aw==","x":1}"#).is_err());
+        assert!(parse_context("***").unwrap_err().contains("invalid context"));
+    }
+
+    #[test]
+    fn base64_may_be_wrapped_and_use_either_alphabet() {
+        let bytes = [0xfb; 60];
+        let lines = STANDARD.encode(bytes).as_bytes().chunks(76).map(<[u8]>::to_vec).collect::<Vec<_>>();
+        let wrapped = String::from_utf8(lines.join(&b"\r\n"[..])).unwrap() + "\n";
+        assert_eq!(parse_bytes(&wrapped, true).unwrap(), bytes[..]);
+        for spelled in ["+/8=", "+/8", "-_8=", "-_8", " - _8\t"] {
+            assert_eq!(parse_bytes(spelled, true).unwrap(), [0xfb, 0xff][..], "{spelled:?}");
+        }
+        assert_eq!(parse_context("-_8\n  B"), parse_context("-_8B"));
+        assert_eq!(parse_bytes(" \n", true).unwrap(), b""[..]);
+    }
+
+    #[test]
+    fn displayed_text_is_one_line() {
+        assert_eq!(shown(b"v1", false), "v1");
+        assert_eq!(shown(b"", false), r#""""#);
+        assert_eq!(shown(b"a b\n", false), r#""a b\n""#);
+        assert_eq!(shown(&[0xff], false), "base64:/w==");
+    }
+
+    #[test]
+    fn quoted_words_round_trip() {
+        assert_eq!(word(b"user 1's", false).as_deref(), Some(r#"'user 1'\''s'"#));
+        assert_eq!((word(b"a\nb", false), word(&[0xff], false)), (None, None));
+        assert_eq!(parse_bytes(&word(&[0xff], true).unwrap(), true).unwrap(), [0xff][..]);
+    }
+
+    #[test]
+    fn contexts_round_trip_through_text() {
+        let token = ContextToken::from(Bytes::from_static(&[0xfb, 0xff, 1]));
+        assert_eq!(context_text(&token), "-_8B");
+        assert_eq!(parse_context("-_8B"), Ok(token));
+    }
+}

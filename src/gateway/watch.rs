@@ -1,0 +1,118 @@
+//! Watches as server-sent events. Checkpoint events carry the cursor as their id, so a browser resumes
+//! automatically.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_std::future::timeout;
+use bytes::Bytes;
+use futures_lite::future;
+use futures_lite::stream::{self, StreamExt};
+use hyper::StatusCode;
+use starling_client::{BadCursor, Changes, Cursor, Role, Watch, WatchEvent};
+
+use super::access::Caller;
+use super::error::HttpError;
+use super::limits::{Permit, WATCHES_MAX};
+use super::message::{Body, Response, response, set_header};
+use super::query::Query;
+use super::{Gateway, STOPPING, not_ready};
+use crate::json::{EventJson, to_line};
+
+/// A comment is sent after this much silence, so that proxies keep the connection open.
+const KEEP_ALIVE: Duration = Duration::from_secs(6);
+
+/// How long clients should wait before they reconnect.
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+
+struct EventStream {
+    gateway: Arc<Gateway>,
+    caller: Caller,
+    changes: Changes,
+    _permit: Permit,
+}
+
+/// Starts a watch. It reports the writes that begin after the response headers are sent.
+pub(super) async fn open(
+    gateway: &Arc<Gateway>,
+    caller: Caller,
+    last_event_id: Option<&str>,
+    query: &Query,
+) -> Result<Response, HttpError> {
+    let parse = |text: &str| text.parse::<Cursor>().map_err(|error: BadCursor| error.to_string());
+    let resumed = last_event_id.map(parse).transpose().map_err(HttpError::bad_request)?;
+    let cursor = resumed.clone().or(query.parsed("after", parse)?);
+    let with_existing = query.flag("existing")?;
+    let start = async {
+        let _permit =
+            gateway.watches.take(WATCHES_MAX).ok_or_else(|| HttpError::too_many("watches", WATCHES_MAX))?;
+        let watch = gateway.client().await?.watch(query.bytes("prefix").unwrap_or_default());
+        let watch = cursor.into_iter().fold(watch, Watch::after);
+        let changes = if with_existing { watch.with_existing() } else { watch }.await?;
+        Ok(EventStream { gateway: Arc::clone(gateway), caller, changes, _permit })
+    };
+    match future::or(stopping(gateway), start).await {
+        Ok(events) => {
+            let next = async |events: Option<EventStream>| events?.next().await;
+            Ok(event_stream(Body::Stream(stream::unfold(Some(events), next).boxed())))
+        }
+        Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE => {
+            Ok(retry_later(&error, resumed.as_ref()))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Reports a temporary error as a stream of one event. `EventSource` reconnects when a stream ends, but gives up for good after
+/// any status other than 200.
+pub(super) fn retry_later(error: &HttpError, last_event_id: Option<&Cursor>) -> Response {
+    // Repeated for clients that forget their last id when a stream has none.
+    let id = last_event_id.map(|cursor| format!("id: {cursor}\n")).unwrap_or_default();
+    event_stream(Body::Whole((id + &waiting_event(error)).into()))
+}
+
+fn event_stream(body: Body) -> Response {
+    let mut response = response(StatusCode::OK, "text/event-stream", "");
+    *response.body_mut() = body;
+    // Asks nginx not to buffer events.
+    set_header(&mut response, "x-accel-buffering", Some("no"));
+    response
+}
+
+fn waiting_event(error: &HttpError) -> String {
+    format!("retry: {}\nevent: waiting\ndata: {}\n\n", RECONNECT_DELAY.as_millis(), to_line(error))
+}
+
+/// Fails when the node begins to stop.
+async fn stopping<T>(gateway: &Gateway) -> Result<T, HttpError> {
+    gateway.draining.wait().await;
+    Err(not_ready(STOPPING))
+}
+
+impl EventStream {
+    /// The next event, and the stream unless that event is its last. The stream ends without an event when the caller's token
+    /// or certificate is no longer valid.
+    async fn next(mut self) -> Option<(Bytes, Option<EventStream>)> {
+        let event = async { Ok(timeout(KEEP_ALIVE, self.changes.next_event()).await) };
+        let event = match future::or(stopping(&self.gateway), event).await {
+            Ok(event) => event,
+            Err(error) => return Some((waiting_event(&error).into(), None)),
+        };
+        let text = match event {
+            Ok(Ok(event)) => {
+                let data = to_line(&EventJson::of(&event, false));
+                match event {
+                    WatchEvent::Changed(_) => format!("event: change\ndata: {data}\n\n"),
+                    WatchEvent::Checkpoint(cursor) => {
+                        format!("event: checkpoint\nid: {cursor}\ndata: {data}\n\n")
+                    }
+                    WatchEvent::Reset => format!("event: reset\ndata: {data}\n\n"),
+                }
+            }
+            Ok(Err(error)) => waiting_event(&error.into()),
+            Err(_) => ":\n\n".to_owned(),
+        };
+        self.caller.authorize(Role::Reader, &self.gateway).await.ok()?;
+        Some((text.into(), Some(self)))
+    }
+}

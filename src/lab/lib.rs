@@ -1,0 +1,24 @@
+//! The lab: a local cluster of real node processes, with fault injection.
+//!
+//! ```text
+//! starling lab ──┬── node n1 ─┐
+//!   (Lab)        ├── node n2  ├─ real processes, each with its own port, data and log in the lab's directory
+//!                ├── node n3 ─┘
+//!                └── supervisor   kills the nodes if the lab itself is killed
+//! ```
+//!
+//! Commands, link faults and scenarios are defined in [`starling_check::scenario`] and shared with the
+//! simulator.
+
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
+
+pub mod cluster;
+pub mod control;
+pub mod load;
+pub mod monitor;
+pub mod process;
+pub mod program;
+pub mod record;
+pub mod scenario;
+pub mod soak;
+pub mod supervisor;

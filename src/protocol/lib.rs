@@ -1,0 +1,25 @@
+//! Starling's distributed protocol, written as deterministic state machines that do no I/O.
+//!
+//! Time is passed in as an argument ([`Now`](starling_core::time::Now)), randomness comes from a seed ([`Rng`](starling_core::rng::Rng)), and effects
+//! are returned as plain data ([`output::Output`]). The server and the simulator run the same state machines,
+//! each with its own network, disk and clock.
+//!
+//! Start with [`starling_core::causality`] for the data model, then [`replication`] for quorum reads and
+//! writes. [`node`] connects all the parts.
+
+pub mod antientropy;
+pub mod disk_tracker;
+pub mod hints;
+pub mod input;
+pub mod local_node;
+pub mod membership;
+pub mod node;
+pub mod output;
+pub mod peers;
+pub mod reaper;
+pub mod recovery;
+pub mod repair_budget;
+pub mod replication;
+pub mod ring_change;
+pub mod slots;
+pub mod storage;

@@ -1,0 +1,413 @@
+//! Runs a protocol node in a process, connecting it to the disk, the network, clocks and signals.
+//!
+//! ```text
+//!  peers ──┐                       ┌──▶ peers      one QUIC connection per pair of nodes
+//!  clients ┼──▶ driver ─▶ Node ─▶ ─┼──▶ clients    the responses to a batch of requests are sent together
+//!  timer ──┤      ▲                └──▶ disk ─▶ log thread, store thread ("feeder")
+//!  disk ───┘      └── one lock, one executor thread
+//! ```
+
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_std::channel::{Sender, bounded};
+use bytes::Bytes;
+use futures_lite::future;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use starling_core::codec;
+use starling_core::config::NodeConfig;
+use starling_core::id::NodeId;
+use starling_core::ring::entry::{Entry, Name};
+use starling_core::rng::Rng;
+use starling_core::wire::boot::{BootClaim, BootRecord};
+use starling_protocol::membership::Recovered;
+use starling_protocol::node::{self, Node, StartError};
+use starling_protocol::storage::op::MetaKey;
+use starling_transport::certificate::Credentials;
+use starling_transport::endpoint::{Endpoint, EndpointOptions};
+use starling_transport::error::BindError;
+use starling_transport::faults::Faults;
+use starling_transport::http3::Http3Connection;
+use starling_transport::identity::Identity;
+use starling_transport::tls::Protocol;
+use thiserror::Error;
+
+mod clock;
+pub mod cluster_name;
+pub mod config;
+mod dialling;
+mod driver;
+mod handle;
+pub mod host_names;
+mod metrics;
+mod peer_frames;
+mod peers;
+mod process_status;
+mod reset_secret;
+mod self_checks;
+mod sessions;
+pub mod signals;
+
+use starling_store::{Disk, DiskOptions, OpenError, Poisoned};
+
+use clock::Clock;
+use cluster_name::ClusterNameError;
+pub use dialling::PROGRAM_VERSION;
+use driver::Driver;
+pub use handle::NodeHandle;
+use host_names::HostNames;
+use peers::Peers;
+use sessions::AdminHandler;
+use signals::Signals;
+
+/// How long a stopping node waits for requests in flight.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The reason given to peers and clients when a stopping node closes or refuses their links.
+const STOPPING_REASON: &str = "the node is stopping";
+
+/// Everything needed to run a node in this process.
+#[derive(Clone, Debug)]
+pub struct ServerOptions {
+    /// The protocol's configuration. In its addresses, port 0 means the port that the OS picks.
+    pub node: NodeConfig,
+    /// The address to listen on.
+    pub listen: SocketAddr,
+    /// The host names of the node's seeds and advertised addresses, which are resolved again while the node runs.
+    /// Empty if there are none.
+    pub names: HostNames,
+    /// The data directory.
+    pub data: PathBuf,
+    pub disk: DiskOptions,
+    /// The node's certificate and key.
+    pub credentials: Credentials,
+    /// Whether faults may be injected into the node's socket.
+    pub faults: bool,
+    /// What to do if the data is missing or cannot be trusted.
+    pub recovery: Recovery,
+    /// Receives incoming HTTP/3 connections; `None` if the node does not serve HTTP/3.
+    pub http3: Option<Sender<Http3Connection>>,
+}
+
+/// What a node does if its data directory is empty or cannot be trusted.
+#[derive(Clone, Debug, Default)]
+pub enum Recovery {
+    /// An empty directory means a new node. An untrusted directory is an error.
+    #[default]
+    Off,
+    /// The operator wants the node rebuilt from the other replicas if its data is lost. Both an empty and an
+    /// untrusted directory fail with an error for which [`RunError::is_data_loss`] is true. The caller then
+    /// asks the members for this node's entry, and runs the node again with `As`.
+    Wanted,
+    /// The directory is empty, and the node is recovered as the member with this entry.
+    As(Box<Entry>),
+}
+
+/// Why a node stopped, or did not start. Acknowledged writes are on disk in every case.
+#[derive(Debug, Error)]
+pub enum RunError {
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    Disk(#[from] OpenError),
+    /// The data directory belongs to another cluster.
+    #[error(transparent)]
+    ClusterName(#[from] ClusterNameError),
+    /// The durable state does not match the configuration.
+    #[error(transparent)]
+    Start(#[from] StartError),
+    /// The socket cannot be opened.
+    #[error(transparent)]
+    Bind(#[from] BindError),
+    /// The data directory is empty, and the node must not start as a new one.
+    #[error("the data directory {} is empty", .0.display())]
+    NoData(PathBuf),
+    /// The signal handlers cannot be installed.
+    #[error("cannot install signal handlers: {0}")]
+    Signals(#[source] std::io::Error),
+    /// The OS random number generator failed.
+    #[error("the system's random number generator failed: {0}")]
+    Randomness(getrandom::Error),
+    /// The disk failed while the node ran.
+    #[error(transparent)]
+    Poisoned(#[from] Poisoned),
+    /// The node's code panicked, so its state can no longer be trusted.
+    #[error("the node panicked (see the log); restart it, and please report the bug")]
+    Panicked,
+    /// This node was recovered without its disk by another process. This process must exit, because its
+    /// acknowledgements no longer count.
+    #[error(
+        "this node was recovered by another process (amnesia generation {generation}), so this process is \
+         fenced off. Either move its data directory aside, or stop the other process and restart this one \
+         with --recover"
+    )]
+    Fenced {
+        /// The other process's amnesia generation, which a node increases whenever it has lost records.
+        generation: u32,
+    },
+    /// Another member remembers a later state of this node than its data directory holds: the directory is an old
+    /// copy, or another process runs from a copy.
+    #[error(
+        "the data directory is stale: {by} has seen a later state of this node ({}). The directory is a \
+         restored backup or a copy, or another process is running from a copy of it. Make sure that no other \
+         process is running as this node, move the directory aside, and start the node with --recover to \
+         rebuild it from the other replicas",
+        describe_mismatch(remembers, claim)
+    )]
+    StaleDirectory {
+        /// The name of that member.
+        by: String,
+        /// The latest run of this node that the member knows of, and the log position it had reached.
+        remembers: BootRecord,
+        /// This process's claim about its current and previous runs.
+        claim: BootClaim,
+    },
+    /// The node is new, but the cluster already has a member with its name.
+    #[error(
+        "the cluster already has a member named {name} ({member}), but this data directory holds none of its \
+         data. If the disk of {name} is not mounted, mount it and restart the node. If the data is lost, \
+         start the node with --recover to rebuild it from the other replicas. To add a new node, choose a \
+         different --name"
+    )]
+    NameTaken {
+        name: Name,
+        /// The existing member's id.
+        member: NodeId,
+    },
+    /// The node has left the cluster, and the other members no longer need anything from it.
+    #[error(
+        "{name} has left the cluster{}. To reuse this machine, move the data directory aside; it will then \
+         join as a new node",
+        if *has_handed_over {
+            " and handed over all of its data"
+        } else {
+            ": it was removed as lost by `starling members remove` or `replace`"
+        }
+    )]
+    Retired {
+        name: Name,
+        /// Whether it handed over all of its data.
+        has_handed_over: bool,
+    },
+    /// The UDP socket failed permanently.
+    #[error("the node's UDP socket has failed; see the log for the cause")]
+    SocketFailed,
+}
+
+/// Describes how the member's boot record differs from the data directory.
+fn describe_mismatch(remembers: &BootRecord, claim: &BootClaim) -> String {
+    let BootClaim { now, began, .. } = claim;
+    format!(
+        "incarnation {} reached log position {}, but this directory's log ended at {} before incarnation {}",
+        remembers.incarnation.0, remembers.position.0, began.0, now.incarnation.0
+    )
+}
+
+impl RunError {
+    /// Whether the node must not be restarted from this data directory, because the data is older than what
+    /// the node has done since, possibly in another process.
+    #[must_use]
+    pub fn is_superseded(&self) -> bool {
+        matches!(self, RunError::Fenced { .. } | RunError::StaleDirectory { .. } | RunError::Retired { .. })
+    }
+
+    /// Whether the data is lost or untrusted. The node can then be rebuilt from the other replicas.
+    #[must_use]
+    pub fn is_data_loss(&self) -> bool {
+        use starling_store::OpenError::{DamagedFile, DiskFault, Store, Untrusted};
+        matches!(
+            self,
+            RunError::NoData(_)
+                | RunError::Disk(Untrusted(_) | Store(_) | DamagedFile(_) | DiskFault { .. })
+                | RunError::StaleDirectory { .. }
+                | RunError::Fenced { .. }
+                | RunError::NameTaken { .. }
+        )
+    }
+}
+
+/// Called by [`run`] when the node starts listening, and before it stops.
+pub trait Observer: Send {
+    /// The node has started listening.
+    fn listening(&mut self, node: NodeHandle);
+
+    /// The node is about to stop. It keeps serving until this completes.
+    fn drain(&mut self) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+}
+
+impl<F: FnMut(SocketAddr) + Send> Observer for F {
+    fn listening(&mut self, node: NodeHandle) {
+        self(node.address());
+    }
+}
+
+/// Runs a node until it is stopped by SIGTERM, SIGINT or an admin request, or until `until` completes. The
+/// node then rejects new requests, finishes those in flight, announces its shutdown to the other members and
+/// syncs its disk before this function returns.
+pub async fn run(
+    server_options: ServerOptions,
+    mut observer: impl Observer,
+    until: impl Future<Output = ()>,
+) -> Result<(), RunError> {
+    let ServerOptions {
+        mut node,
+        listen,
+        mut names,
+        data,
+        disk: disk_options,
+        credentials,
+        faults,
+        recovery,
+        http3,
+    } = server_options;
+    let mut signals = Signals::listen(&[SIGTERM, SIGINT]).map_err(RunError::Signals)?;
+    let mut seed = [0; 32];
+    getrandom::fill(&mut seed).map_err(RunError::Randomness)?;
+    let mut rng = Rng::from_seed(seed);
+
+    let (wake, disk_wakeups) = bounded(1);
+    let wake = move || {
+        let _ = wake.try_send(());
+    };
+    let disk = Disk::open_with_interrupt(&data, disk_options, wake, || signals.has_received_any())?;
+    let has_data = disk.meta().contains_key(&MetaKey::Identity);
+    if !has_data && matches!(recovery, Recovery::Wanted) {
+        disk.close()?;
+        return Err(RunError::NoData(data));
+    }
+    if matches!(recovery, Recovery::Wanted)
+        && let Some(member) = overshadowed_member(disk.meta())
+    {
+        disk.close()?;
+        return Err(RunError::NameTaken { name: node.name, member });
+    }
+    if let Identity::Node { cluster, .. } = credentials.identity() {
+        cluster_name::check(&data, cluster)?;
+    }
+    let faults = faults.then(|| Arc::new(Faults::new(rng.fork())));
+    let reset_secret = reset_secret::load_or_create(&data);
+    let options =
+        EndpointOptions { faults: faults.clone(), reset_secret, http3, ..EndpointOptions::default() };
+    let endpoint = Endpoint::bind(listen, &credentials, options)?;
+    let address = endpoint.local_address();
+    for advertised in node.addresses.iter_mut().filter(|advertised| advertised.port() == 0) {
+        advertised.set_port(address.port());
+    }
+
+    names.set_listen_address(address);
+
+    let clock = Clock::start();
+    let mut outputs = Vec::new();
+    let name = node.name.clone();
+    let node = match recovery {
+        Recovery::As(entry) if !has_data => Node::recover(node, &entry, clock.now(), rng, &mut outputs)?,
+        _ => Node::start(node, disk.meta(), disk.durable(), clock.now(), rng, &mut outputs)?,
+    };
+    tracing::info!(%name, id = %node.id(), %address, data = %data.display(), "starting");
+    let driver = Driver::new(node, disk, outputs, Peers::new(endpoint.clone(), clock), clock);
+    async_std::task::spawn(Driver::run_timer(Arc::downgrade(&driver)));
+    async_std::task::spawn(Driver::run_disk(Arc::downgrade(&driver), disk_wakeups));
+    async_std::task::spawn(host_names::keep_resolved(Arc::downgrade(&driver), names));
+    async_std::task::spawn(self_checks::run(Arc::downgrade(&driver), address));
+
+    let (stop, stop_asked) = bounded(1);
+    let admin = AdminHandler { faults, stop };
+    // Polled here rather than spawned: it holds the socket, and must end when this future is dropped.
+    let mut accepting = pin!(accept_links(&driver, &endpoint, &admin));
+    observer.listening(NodeHandle::new(&driver));
+
+    let stop_requested = async {
+        let admin_stop = async {
+            let _ = stop_asked.recv().await;
+        };
+        let signal = async {
+            signals.next().await;
+        };
+        future::or(future::or(signal, admin_stop), until).await;
+        Ok(())
+    };
+    let driver_failed = async { Err(driver.failure().await) };
+    let socket_failed = async {
+        accepting.as_mut().await;
+        Err(RunError::SocketFailed)
+    };
+    let outcome = future::or(future::or(stop_requested, driver_failed), socket_failed).await;
+    if let Err(RunError::Poisoned(_) | RunError::Panicked) = outcome {
+        // The disk is neither flushed nor dropped: after a failed sync its contents are unknown. The next start
+        // recovers from the log.
+        std::mem::forget(driver.take_disk());
+        endpoint.close("the node has failed").await;
+        return outcome;
+    }
+    if let Err(RunError::Retired { .. }) = outcome {
+        future::or(observer.drain(), signals.next()).await;
+    }
+    let superseded = match &outcome {
+        Err(RunError::Retired { .. }) => Some("the node has left the cluster"),
+        Err(RunError::Fenced { .. } | RunError::StaleDirectory { .. } | RunError::NameTaken { .. }) => {
+            Some("another process or member has this node's identity")
+        }
+        _ => None,
+    };
+    if let Some(reason) = superseded {
+        // Do not announce the shutdown: the members would apply it to the other process with this id.
+        endpoint.refuse(reason);
+        driver.peers().close(driver.clients(), reason).await;
+        if let Some(disk) = driver.take_disk() {
+            disk.close()?;
+        }
+        endpoint.close(reason).await;
+        return outcome;
+    }
+    tracing::info!("stopping");
+    let stop = async {
+        // The HTTP gateway is a client of this node, and may have to open its link first.
+        let keep_accepting = async {
+            if outcome.is_ok() {
+                accepting.await;
+            }
+        };
+        future::or(observer.drain(), keep_accepting).await;
+        endpoint.refuse(STOPPING_REASON);
+        driver.stop(DRAIN_TIMEOUT).await;
+    };
+    let second_signal = async {
+        signals.next().await;
+        tracing::warn!("received another stop signal; not waiting for requests in flight");
+    };
+    future::or(stop, second_signal).await;
+    endpoint.refuse(STOPPING_REASON);
+    driver.peers().close(driver.clients(), STOPPING_REASON).await;
+    if let Some(disk) = driver.take_disk() {
+        disk.close()?;
+    }
+    // Close the endpoint last. While it is open it can tell diallers why they are refused.
+    endpoint.close(STOPPING_REASON).await;
+    tracing::info!("stopped");
+    outcome
+}
+
+/// The member whose name this node duplicates, if this node once started without its data and joined as a new
+/// member. Only 0.1.0 allowed that.
+fn overshadowed_member(meta: &BTreeMap<MetaKey, Bytes>) -> Option<NodeId> {
+    let own: node::Identity = codec::decode(meta.get(&MetaKey::Identity)?).ok()?;
+    Some(Recovered::parse(meta).ok()?.namesake(own.node)?.id)
+}
+
+/// Starts a task for every incoming link. Returns when the endpoint is closed.
+async fn accept_links(driver: &Arc<Driver>, endpoint: &Endpoint, admin: &AdminHandler) {
+    while let Some(link) = endpoint.accept().await {
+        let driver = Arc::downgrade(driver);
+        match link.protocol() {
+            Protocol::Peer => async_std::task::spawn(Peers::accept(driver, link)),
+            Protocol::Client => async_std::task::spawn(sessions::serve(driver, link, admin.clone())),
+        };
+    }
+}

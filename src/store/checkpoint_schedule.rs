@@ -1,0 +1,47 @@
+//! Tracks when the next checkpoint is due and whether the last one is complete.
+
+use std::time::{Duration, Instant};
+
+use starling_core::id::Lsn;
+
+/// A checkpoint is due once this long has passed without record reads, record writes or checkpoints. Under
+/// load, a checkpoint costs more CPU time than it saves the next start. On an idle node it delays nobody.
+pub(super) const QUIET_SPAN: Duration = Duration::from_secs(30);
+
+pub(super) struct CheckpointSchedule {
+    /// Bytes written to the log since the last checkpoint began.
+    pub(super) logged_bytes: u64,
+    /// When a record was last read or written.
+    pub(super) used_at: Instant,
+    /// Whether a record has been read or written since `used_at`, which is updated only once per batch.
+    pub(super) is_used: bool,
+    /// When the last checkpoint began.
+    pub(super) last: Instant,
+    /// The LSN of the last checkpoint entry.
+    pub(super) entry: Lsn,
+    /// Set when a checkpoint is due: the LSN that it must cover.
+    pub(super) wanted: Option<Lsn>,
+    /// Whether the store has been written since the last checkpoint began.
+    pub(super) is_fed_since: bool,
+    /// The store is durable up to this LSN, but the log entry that records it is not synced yet.
+    pub(super) unconfirmed_low_water: Option<Lsn>,
+    /// Whether a checkpoint is due as soon as replay finishes.
+    pub(super) after_replay: bool,
+}
+
+impl CheckpointSchedule {
+    /// The schedule at startup. `entry` is the last LSN that needs no further checkpoint.
+    pub(super) fn new(now: Instant, entry: Lsn, after_replay: bool) -> CheckpointSchedule {
+        CheckpointSchedule {
+            logged_bytes: 0,
+            used_at: now,
+            is_used: false,
+            last: now,
+            entry,
+            wanted: None,
+            is_fed_since: false,
+            unconfirmed_low_water: None,
+            after_replay,
+        }
+    }
+}

@@ -1,0 +1,543 @@
+//! A node's disk: a write-ahead log and a store (sled), each with its own thread.
+//!
+//! ```text
+//!  driver ──submit──▶ Disk ── Engine (protocol::storage)         one owner, no locks
+//!         ◀─replies──  │ │
+//!       dispatch_jobs  │ │ poll                       ▲ wake
+//!        ┌─────────────┘ └──────────────┐             │
+//!        ▼ group, one at a time         ▼ flush batch │
+//!   starling-log: write, fdatasync   starling-store: sled, checkpoint, scrub, compaction
+//! ```
+//!
+//! A request is executed in memory and gets an immediate *applied* reply. The log thread then syncs the group
+//! of entries that contains it (*durable*), while new entries collect in the next group.
+//!
+//! New records stay in the memtable until it fills up or a checkpoint is due. The store thread (the "feeder")
+//! then flushes the latest record of each key to the store, in batches ("feeds").
+//!
+//! The store thread also checks the store against the per-slot sums in the log. It first covers the slots
+//! that the warm-up at startup did not reach (*verification*), then cycles slowly through all of them
+//! (*scrub*).
+
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
+
+mod block_file;
+mod blocks;
+mod checkpoint_schedule;
+mod compaction;
+mod corrupt_blocks;
+mod directory;
+mod feeder;
+mod feeder_jobs;
+mod large_records;
+mod log;
+mod opening;
+mod options;
+mod scrub;
+mod segment_file;
+mod sled;
+mod sled_files;
+mod space;
+mod start;
+mod stores;
+mod warm_up;
+mod worker;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use starling_core::causality::{Change, RecordHash, Refusal};
+use starling_core::id::Lsn;
+use starling_core::ring::slot::Slot;
+use starling_protocol::storage::engine::Engine;
+use starling_protocol::storage::log::Group;
+use starling_protocol::storage::op::{DamageKind, DiskReply, DiskRequest, MetaKey, Ticket};
+use starling_protocol::storage::store::StoreError;
+use starling_protocol::storage::sums::Sums;
+use starling_protocol::storage::suspect_slots::SuspectSlots;
+use thiserror::Error;
+
+use self::checkpoint_schedule::CheckpointSchedule;
+use self::compaction::{Compaction, CompactionEvent};
+use self::directory::{Directory, Failure};
+pub use self::directory::{LOST_FOLDER_PREFIX, OpenError, is_node_file};
+use self::feeder::{Comparison, FeederJob, StoreSize, WhichStore};
+pub use self::options::DiskOptions;
+use self::scrub::Scrub;
+use self::sled::{SledStore, disk_usage};
+use self::space::FreeSpace;
+use self::worker::{Event, Worker, WriterJob};
+
+/// How long closing waits for the memtable flush. Service managers kill a process that takes much longer.
+const CLOSING_FLUSH_MAX: Duration = Duration::from_secs(8);
+
+/// The disk has failed and the node must stop. Entries that were not reported durable may or may not be on
+/// disk.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("this node's disk has failed: {0}")]
+pub struct Poisoned(pub String);
+
+/// The disk of one node.
+///
+/// Owned by the driver. No method waits for a sync, except [`wait`](Disk::wait) and [`close`](Disk::close). Dropping
+/// it without closing loses nothing that was reported durable, but the next start must replay the log.
+pub struct Disk {
+    // Drop order matters: first the threads, then sled, then the directory lock.
+    writer: Worker<WriterJob>,
+    feeder: Worker<FeederJob>,
+    engine: Engine<SledStore>,
+    events: Receiver<Event>,
+    directory: Directory,
+    options: DiskOptions,
+    /// When the thread got its current job; `None` while it is idle.
+    writer_busy_since: Option<Instant>,
+    feeder_busy_since: Option<Instant>,
+    /// When the idle store thread will report [`Event::Idle`], unless it gets a job first.
+    feeder_sleeps_until: Option<Instant>,
+    checkpoints: CheckpointSchedule,
+    scrub: Scrub,
+    compaction: Compaction,
+    /// Whether maintenance takes priority over flushing. Toggled on every job, so that both make progress on
+    /// a busy node.
+    prefers_maintenance: bool,
+    suspect_slots: SuspectSlots,
+    /// [`DiskRequest::Mend`] requests (drop a slot's corrupt records) waiting for the store thread to go
+    /// idle.
+    pending_mends: VecDeque<(Ticket, Slot)>,
+    store_size: Arc<StoreSize>,
+    space: FreeSpace,
+    progress_logged_at: Instant,
+    /// The number of end markers synced; see [`Group::seal_at`].
+    seals_synced: u64,
+    /// Set while closing, to flush the memtable however small it is.
+    is_closing: bool,
+    poisoned: Option<Poisoned>,
+}
+
+impl Disk {
+    /// Executes a request immediately and pushes its reply. Call [`dispatch_jobs`](Disk::dispatch_jobs) after a batch
+    /// of requests.
+    pub fn submit(
+        &mut self,
+        ticket: Ticket,
+        request: DiskRequest,
+        replies: &mut Vec<DiskReply>,
+    ) -> Result<(), Poisoned> {
+        self.check_poison()?;
+        if self.space.is_due() {
+            self.check_space();
+            self.check_stall()?;
+        }
+        self.set_refusal(&request);
+        self.handle_corrupt_blocks()?;
+        let found = self.suspect_slots.verify(&request, &mut self.engine);
+        if found.map_err(|StoreError(reason)| self.poison(reason))? > 0 {
+            tracing::error!("a request found corrupt or missing records in the store");
+        }
+        if let Some(reply) = self.suspect_slots.answer(ticket, &request) {
+            replies.push(reply);
+            self.suspect_slots.report_new(replies);
+            return Ok(());
+        }
+        if matches!(request, DiskRequest::ListKeys { .. }) && !self.is_index_complete() {
+            replies.push(DiskReply::KeysListed { ticket, lsn: Lsn(0), page: None });
+            return Ok(());
+        }
+        if let DiskRequest::Mend { slot } = request {
+            self.pending_mends.push_back((ticket, slot));
+            return self.run_pending_mends(replies);
+        }
+        self.directory.raise_format(request.format()).map_err(|error| self.poison(error.to_string()))?;
+        let listed = if let DiskRequest::List { slot, .. } = request { Some(slot) } else { None };
+        let slot_of_key = request.slot_and_key().map(|(slot, _)| slot);
+        self.checkpoints.is_used |= slot_of_key.is_some() || matches!(request, DiskRequest::Compare { .. });
+        self.engine.submit(ticket, request, replies).map_err(|StoreError(reason)| self.poison(reason))?;
+        if let Some(reply) = replies.last_mut() {
+            self.check_for_corrupt_blocks(listed, reply)?;
+            self.suspect_slots.check_reply(slot_of_key, reply);
+        }
+        self.suspect_slots.report_new(replies);
+        Ok(())
+    }
+
+    /// Tells the engine whether to refuse this request for lack of space, or because the disk cannot keep up.
+    fn set_refusal(&mut self, request: &DiskRequest) {
+        let is_new_write = matches!(request, DiskRequest::Update { change: Change::Put(_), .. });
+        let is_overloaded =
+            is_new_write && self.is_saturated() || self.backlog_bytes() > self.options.backlog_bytes_max;
+        let full = self.space.refusal();
+        if is_overloaded || self.space.free_bytes() < self.options.free_space_reserve() {
+            self.engine.refuse(full.or(is_overloaded.then_some(Refusal::Overloaded)));
+        } else {
+            self.engine.refuse_except_deletes(full);
+        }
+    }
+
+    /// Prepares for requests that are about to be submitted; see [`Engine::prefetch`].
+    pub fn prefetch<'a>(&self, requests: impl Iterator<Item = &'a DiskRequest>) {
+        self.engine.prefetch(requests);
+    }
+
+    /// Applies the options that can change while the disk is open.
+    pub fn reconfigure(&mut self, new: &DiskOptions) {
+        let DiskOptions {
+            segment_bytes,
+            checkpoint_interval,
+            cache_bytes,
+            large_record_bytes,
+            scrub_bytes_per_second,
+            ..
+        } = self.options;
+        self.options = DiskOptions {
+            segment_bytes,
+            checkpoint_interval,
+            cache_bytes,
+            large_record_bytes,
+            scrub_bytes_per_second,
+            ..*new
+        };
+        self.engine.set_history_bytes(new.history_bytes);
+        self.check_space();
+    }
+
+    /// Executes pending `Mend` requests if the store thread is idle. The slot must not change in the store
+    /// while they run.
+    fn run_pending_mends(&mut self, replies: &mut Vec<DiskReply>) -> Result<(), Poisoned> {
+        while self.feeder_busy_since.is_none()
+            && let Some((ticket, slot)) = self.pending_mends.pop_front()
+        {
+            self.suspect_slots.mended(slot);
+            let request = DiskRequest::Mend { slot };
+            self.engine.submit(ticket, request, replies).map_err(|StoreError(reason)| self.poison(reason))?;
+        }
+        Ok(())
+    }
+
+    /// Removes a record if it still has the certified hash; see [`Engine::remove`].
+    pub fn remove(&mut self, slot: Slot, key: Bytes, certified: RecordHash) -> Result<Option<Lsn>, Poisoned> {
+        self.check_poison()?;
+        self.engine.remove(slot, key, certified).map_err(|StoreError(reason)| self.poison(reason))
+    }
+
+    /// Gives pending jobs to the idle threads.
+    pub fn dispatch_jobs(&mut self) {
+        if let Some(group) = self.engine.take_group() {
+            self.checkpoints.logged_bytes += group.len() as u64;
+            self.writer_busy_since = Some(Instant::now());
+            self.writer.send(WriterJob::Write(group));
+        }
+        if self.feeder_busy_since.is_none() {
+            match self.next_feeder_job() {
+                Some(job) => self.start_feeder_job(job),
+                None => self.let_feeder_sleep(),
+            }
+        }
+    }
+
+    /// Processes the threads' reports, pushes replies, and hands out new jobs. Call this after every `wake`,
+    /// and at least every few seconds so that a hung thread is noticed.
+    pub fn poll(&mut self, replies: &mut Vec<DiskReply>) -> Result<(), Poisoned> {
+        while let Ok(event) = self.events.try_recv() {
+            self.on_event(event, replies);
+        }
+        self.check_poison()?;
+        self.engine.store().check().map_err(|StoreError(reason)| self.poison(reason))?;
+        self.check_stall()?;
+        if self.space.is_due() {
+            // Checked here as well, so that the log reports a full disk even if there are no writes.
+            self.check_space();
+        }
+        self.handle_corrupt_blocks()?;
+        self.run_pending_mends(replies)?;
+        self.suspect_slots.report_new(replies);
+        self.dispatch_jobs();
+        Ok(())
+    }
+
+    /// Like [`poll`](Disk::poll), but first waits up to `timeout` for a report.
+    pub fn wait(&mut self, timeout: Duration, replies: &mut Vec<DiskReply>) -> Result<(), Poisoned> {
+        self.check_poison()?;
+        self.dispatch_jobs();
+        match self.events.recv_timeout(timeout) {
+            Ok(event) => self.on_event(event, replies),
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => {
+                return Err(self.poison("the disk threads have exited".to_owned()));
+            }
+        }
+        self.poll(replies)
+    }
+
+    /// Syncs the log, flushes the memtable, makes a final checkpoint and stops the threads. Replies to
+    /// requests still in flight are dropped. Anything not flushed within [`CLOSING_FLUSH_MAX`] stays in the
+    /// log for the next start.
+    pub fn close(mut self) -> Result<(), Poisoned> {
+        // The next start verifies the store again and deletes any incomplete copy of it.
+        self.scrub.stop();
+        self.compaction.abort(Instant::now());
+        self.is_closing = true;
+        let mut replies = Vec::new();
+        let step = Duration::from_secs(1);
+        let is_drained = |disk: &Disk| {
+            let engine = &disk.engine;
+            engine.synced_through() == engine.last() && engine.fed_through() == engine.last()
+        };
+        let begun = Instant::now();
+        while !is_drained(&self) || self.feeder_busy_since.is_some() || self.compaction.is_running() {
+            if begun.elapsed() > CLOSING_FLUSH_MAX && self.durable() == self.engine.last() {
+                return self.seal();
+            }
+            self.compaction.abort(Instant::now());
+            self.wait(step, &mut replies)?;
+        }
+        if self.is_dirty() {
+            self.begin_checkpoint();
+            while self.feeder_busy_since.is_some() || self.checkpoints.unconfirmed_low_water.is_some() {
+                self.wait(step, &mut replies)?;
+            }
+        }
+        self.seal()
+    }
+
+    /// Closes a fully synced log by writing an end marker.
+    fn seal(mut self) -> Result<(), Poisoned> {
+        let seals_synced = self.seals_synced;
+        self.writer.send(WriterJob::Seal(Group::seal_at(self.engine.synced_through())));
+        while self.seals_synced == seals_synced {
+            self.wait(Duration::from_secs(1), &mut Vec::new())?;
+        }
+        Ok(())
+    }
+
+    /// The node's metadata: durable state that belongs to no key.
+    #[must_use]
+    pub fn meta(&self) -> &BTreeMap<MetaKey, Bytes> {
+        self.engine.meta()
+    }
+
+    /// The LSN up to which the log is synced.
+    #[must_use]
+    pub fn durable(&self) -> Lsn {
+        self.engine.synced_through()
+    }
+
+    /// The LSN up to which the store has all log entries.
+    #[must_use]
+    pub fn fed_through(&self) -> Lsn {
+        self.engine.fed_through()
+    }
+
+    /// Record count and content sum of each slot, including unsynced updates.
+    #[must_use]
+    pub fn sums(&self) -> &Sums {
+        self.engine.sums()
+    }
+
+    /// Whether new writes are refused as overloaded. Writes that other replicas have already applied are
+    /// accepted up to a higher limit, because refusing them would make the replicas diverge.
+    #[must_use]
+    pub fn is_saturated(&self) -> bool {
+        self.backlog_bytes() > self.options.backlog_bytes_max / 4 * 3
+    }
+
+    /// The memory used by unsynced log entries and the memtable.
+    fn backlog_bytes(&self) -> u64 {
+        self.engine.unfed_bytes() + self.engine.unsynced_bytes()
+    }
+
+    /// Slots that do not match their sums in the log, or that contain a corrupt record. They are found by the
+    /// startup verification, by reads and by the scrub. The node must not count towards such a slot's read
+    /// quorums until its corrupt records are dropped and it is rebuilt from the other replicas.
+    #[must_use]
+    pub fn untrusted_slots(&self) -> &BTreeSet<Slot> {
+        self.suspect_slots.slots()
+    }
+
+    /// Whether the startup verification is complete.
+    #[must_use]
+    pub fn is_verified(&self) -> bool {
+        self.scrub.is_verified()
+    }
+
+    /// Charges the scrub's reads to the node's repair budget. `charge` takes the number of bytes and returns
+    /// how long the scrub must wait.
+    pub fn pace_scrub(&mut self, charge: impl FnOnce(u64) -> Duration) {
+        let wait = charge(self.scrub.take_uncharged_bytes());
+        if !wait.is_zero() {
+            self.scrub.postpone(Instant::now(), wait);
+        }
+    }
+
+    /// The disk's metrics: sizes in bytes, and counts since the process started.
+    #[must_use]
+    pub fn counts(&self) -> [(&'static str, u64); 11] {
+        let large_bytes = self.store_size.large_bytes.load(Ordering::Relaxed);
+        [
+            ("cached_record_bytes", self.engine.cached_bytes()),
+            ("disk_bytes", disk_usage(&self.directory.path).unwrap_or_default() + large_bytes),
+            ("disk_compactions", self.compaction.count),
+            ("disk_damaged_records", self.suspect_slots.damaged()),
+            ("disk_free_bytes", self.space.free_bytes()),
+            ("disk_free_floor_bytes", self.options.free_space_floor),
+            ("disk_refuses_writes", u64::from(self.space.is_below_floor())),
+            ("disk_scrub_passes", self.scrub.passes),
+            ("disk_scrubbed_bytes", self.scrub.bytes),
+            ("live_bytes", self.store_size.live_bytes.load(Ordering::Relaxed)),
+            ("memtable_bytes", self.engine.unfed_bytes()),
+        ]
+    }
+
+    /// The data directory.
+    #[must_use]
+    pub fn path(&self) -> &PathBuf {
+        &self.directory.path
+    }
+
+    fn on_event(&mut self, event: Event, replies: &mut Vec<DiskReply>) {
+        match event {
+            Event::Synced(through) => {
+                self.writer_busy_since = None;
+                self.engine.synced(through, replies);
+                let checkpoints = &mut self.checkpoints;
+                if checkpoints.entry <= through
+                    && let Some(low_water) = checkpoints.unconfirmed_low_water.take()
+                {
+                    // On a nearly full disk, freeing space matters more than keeping history for watches.
+                    let history_floor =
+                        if self.space.is_below_floor() { low_water } else { self.engine.history_floor() };
+                    self.writer.send(WriterJob::Free { low_water, history_floor });
+                }
+            }
+            Event::Sealed => self.seals_synced += 1,
+            Event::Fed(feed) => {
+                self.feeder_busy_since = None;
+                self.engine.fed(feed);
+                if !self.engine.is_replayed() && self.progress_logged_at.elapsed() >= Duration::from_secs(1) {
+                    self.progress_logged_at = Instant::now();
+                    let left_bytes = self.engine.unfed_bytes();
+                    tracing::info!(left_bytes, "replaying the log into the store");
+                }
+            }
+            Event::Checkpointed(through) => {
+                self.feeder_busy_since = None;
+                self.checkpoints.entry = self.engine.checkpoint(through);
+                self.checkpoints.unconfirmed_low_water = Some(through);
+                self.consider_compaction();
+            }
+            Event::Verified(comparison) => {
+                self.feeder_busy_since = None;
+                self.on_verified(&comparison);
+            }
+            Event::Compacted(event) => {
+                self.feeder_busy_since = None;
+                let disk_bytes = self.store_size.disk_bytes.load(Ordering::Relaxed);
+                self.compaction.on_event(&event, disk_bytes, Instant::now(), &self.options);
+                if let CompactionEvent::Switched(store) = event {
+                    // The store thread has its own handle to the old store, and will close it.
+                    drop(self.engine.change_store(store));
+                }
+            }
+            Event::Idle => self.feeder_sleeps_until = None,
+            Event::Failed(reason) => {
+                self.poison(reason);
+            }
+        }
+    }
+
+    /// Handles the result of verifying some slots of the store or of a compaction's copy.
+    fn on_verified(&mut self, comparison: &Comparison) {
+        let (now, last) = (Instant::now(), comparison.last);
+        let is_suspect = |slot: &Slot| self.suspect_slots.slots().contains(slot);
+        if comparison.which == WhichStore::Copy {
+            let is_right = comparison.differing.iter().all(|(slot, _)| is_suspect(slot));
+            if !is_right {
+                tracing::error!(differing = ?comparison.differing, "aborting compaction: the new store does not match the log");
+            }
+            self.compaction.on_compared(last, comparison.bytes, is_right, now, &self.options);
+            return;
+        }
+        for (slot, damaged) in &comparison.differing {
+            let why = if *damaged > 0 { DamageKind::Damaged } else { DamageKind::Mismatch };
+            if self.suspect_slots.mark(*slot, why) {
+                self.suspect_slots.count_damaged(*damaged);
+                tracing::error!(%slot, damaged, "a slot in the store has corrupt or missing records");
+            }
+        }
+        let was_verified = self.scrub.is_verified();
+        if self.scrub.on_compared(last, comparison.bytes, now) && !was_verified {
+            tracing::info!(
+                untrusted = self.suspect_slots.slots().len(),
+                "verified the store against the log"
+            );
+            self.consider_compaction();
+        }
+    }
+
+    fn consider_compaction(&mut self) {
+        if self.scrub.is_verified() && !self.is_closing {
+            self.check_space();
+            let load = |bytes: &std::sync::atomic::AtomicU64| bytes.load(Ordering::Relaxed);
+            let (disk_bytes, live) = (load(&self.store_size.disk_bytes), load(&self.store_size.live_bytes));
+            // Large records are not in sled, and are not copied.
+            let live = live.saturating_sub(load(&self.store_size.large_bytes));
+            self.compaction.start_if_needed(
+                disk_bytes,
+                live,
+                self.space.bytes_for_compaction(),
+                &self.options,
+            );
+        }
+    }
+
+    fn check_space(&mut self) {
+        self.space.check(&self.directory.path, &self.options);
+        self.compaction.abort_if_out_of_space(
+            self.space.bytes_for_compaction(),
+            Instant::now(),
+            &self.options,
+        );
+    }
+
+    fn check_stall(&mut self) -> Result<(), Poisoned> {
+        for (thread, since) in [("log", self.writer_busy_since), ("store", self.feeder_busy_since)] {
+            if since.is_some_and(|since| since.elapsed() > self.options.stall_limit) {
+                return Err(self.poison(format!(
+                    "the {thread} thread has not responded for {:?}",
+                    self.options.stall_limit
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_poison(&self) -> Result<(), Poisoned> {
+        self.poisoned.clone().map_or(Ok(()), Err)
+    }
+
+    fn poison(&mut self, reason: String) -> Poisoned {
+        if self.poisoned.is_none() {
+            tracing::error!(reason, "the disk has failed");
+            let is_damaged = self.engine.store().is_damaged();
+            self.directory.record_failure(if is_damaged { Failure::Store } else { Failure::Disk });
+        }
+        self.engine.store().abandon(&reason);
+        self.writer.abandon();
+        self.feeder.abandon();
+        self.poisoned.get_or_insert(Poisoned(reason)).clone()
+    }
+}
+
+impl fmt::Debug for Disk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Disk").field("directory", &self.directory).field("poisoned", &self.poisoned).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests;

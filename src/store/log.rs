@@ -1,0 +1,328 @@
+//! The segmented write-ahead log: preallocated files, one sync per group.
+//!
+//! ```text
+//! log/00000000000000000007.seg   closed; kept until the store has all of its entries
+//! log/00000000000000000008.seg   current; zeros are written ahead of the log's end
+//! log/00000000000000000003.spare no longer needed; will be recycled under a new generation
+//! log/00000000000000000000.spare a new zero-filled file, if there is no other spare
+//! ```
+//!
+//! Files are zero-filled in advance because a sync that must also persist a new file length or new blocks
+//! costs a file system journal commit: 4 ms instead of 0.2 ms, measured on a busy machine. The zeros are
+//! written in steps, so that neither the first write nor a new segment waits for a whole segment of them. A
+//! recycled file needs none.
+//!
+//! Each step in the current segment costs a journal commit too, and delays the groups queued behind it. A log
+//! without a spare therefore prepares one between groups, keeping it as long as the used part of the current
+//! segment. That file needs no sync until it becomes a segment.
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use starling_core::id::Lsn;
+use starling_protocol::storage::log::{Group, LogId, Scan, Scanner, SegmentName};
+
+use super::OpenError;
+use super::segment_file::{FILL_BYTES, SegmentFile};
+
+/// How far ahead of the log's end the idle writer keeps the segment zero-filled.
+const FILL_AHEAD_BYTES: u64 = 4 << 20;
+
+/// A new spare is written in steps of this size. A group that arrives during a step waits for it.
+const SPARE_STEP_BYTES: u64 = 256 << 10;
+
+/// The name of a new spare. No segment has generation zero.
+const NEW_SPARE: &str = "00000000000000000000.spare";
+
+/// How many files an idle log keeps for recycling.
+const IDLE_SPARES: usize = 1;
+
+/// How many closed segments are kept so that the next start can rebuild the change history. Every start
+/// closes one.
+const HISTORY_SEGMENTS: usize = 2;
+
+/// The log of one data directory. Owned by the writer thread.
+///
+/// Do not use it after an error. The state after a failed sync is unknown, and a retry would only hide that.
+#[derive(Debug)]
+pub(super) struct SegmentedLog {
+    folder: PathBuf,
+    log: LogId,
+    segment_bytes: u64,
+    current: Segment,
+    closed: Vec<ClosedSegment>,
+    spares: Vec<PathBuf>,
+    /// The [`NEW_SPARE`] file while this process is writing it. It is not listed in `spares` then.
+    new_spare: Option<SegmentFile>,
+}
+
+#[derive(Debug)]
+struct Segment {
+    generation: u64,
+    path: PathBuf,
+    file: SegmentFile,
+    /// The last entry in the segment.
+    last: Lsn,
+    /// Whether the file's name and length may not be durable yet.
+    is_new: bool,
+    /// Whether a new spare may be written while this is the current segment. Cleared if writing one fails.
+    prepares_successor: bool,
+}
+
+#[derive(Debug)]
+struct ClosedSegment {
+    path: PathBuf,
+    last: Lsn,
+}
+
+/// The log as found at startup. Reading it changes nothing, so an untrusted directory is preserved for
+/// investigation.
+#[derive(Debug)]
+pub(super) struct FoundLog {
+    folder: PathBuf,
+    log: LogId,
+    generation: u64,
+    end: Lsn,
+    synced: Lsn,
+    closed: Vec<ClosedSegment>,
+    spares: Vec<PathBuf>,
+}
+
+impl FoundLog {
+    /// Reads the log in `folder`, if there is one.
+    pub(super) fn read(folder: &Path, log: LogId, history_bytes: u64) -> Result<(FoundLog, Scan), OpenError> {
+        let failed = |doing| move |source| OpenError::io(doing, folder, source);
+        let (mut segments, mut spares) = (Vec::new(), Vec::new());
+        let files = match fs::read_dir(folder) {
+            Ok(files) => files.collect(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            Err(error) => return Err(failed("list")(error)),
+        };
+        for file in files {
+            let path = file.map_err(failed("list"))?.path();
+            let generation =
+                path.file_stem().and_then(|stem| stem.to_str()).and_then(|stem| stem.parse().ok());
+            match (generation, path.extension().and_then(|extension| extension.to_str())) {
+                (Some(generation), Some("seg")) => segments.push((generation, path)),
+                (Some(_), Some("spare")) => spares.push(path),
+                _ => tracing::warn!(?path, "ignoring an unexpected file in the log directory"),
+            }
+        }
+        segments.sort_unstable();
+        let mut scanner = Scanner::new(log);
+        scanner.set_history_bytes(history_bytes);
+        let mut closed = Vec::new();
+        for (generation, path) in &segments {
+            let bytes = fs::read(path).map_err(|source| OpenError::io("read", path, source))?;
+            if scanner.segment(*generation, &bytes)? {
+                closed.push(ClosedSegment { path: path.clone(), last: scanner.end() });
+                scanner.coalesce();
+            } else {
+                spares.push(path.clone());
+            }
+        }
+        let generation = segments.last().map_or(0, |(generation, _)| *generation);
+        let scan = scanner.finish();
+        let (folder, end, synced) = (folder.to_owned(), scan.end, scan.synced);
+        Ok((FoundLog { folder, log, generation, end, synced, closed, spares }, scan))
+    }
+
+    /// Syncs everything that was read, and starts a new segment with an end marker.
+    ///
+    /// Because every start begins a new segment, the bytes after a torn tail are never overwritten, and no
+    /// later recovery can misinterpret them.
+    pub(super) fn resume(mut self, segment_bytes: u64) -> io::Result<SegmentedLog> {
+        fs::create_dir_all(&self.folder)?;
+        for closed in &self.closed {
+            if closed.last > self.synced {
+                rewrite_file(&closed.path)?;
+            } else {
+                File::open(&closed.path)?.sync_all()?;
+            }
+        }
+        let spare = self.spares.pop();
+        let current = Segment::create(&self.folder, self.generation + 1, segment_bytes, spare, self.end)?;
+        let FoundLog { folder, log, closed, spares, .. } = self;
+        let mut log = SegmentedLog { folder, log, segment_bytes, current, closed, spares, new_spare: None };
+        log.release_spares()?;
+        log.append(Group::seal_at(self.end))?;
+        // The log's directory itself may be new.
+        log.folder.parent().map_or(Ok(()), sync_folder)?;
+        Ok(log)
+    }
+}
+
+impl SegmentedLog {
+    /// Writes and syncs a group. When this returns, the group survives a power failure.
+    pub(super) fn append(&mut self, group: Group) -> io::Result<()> {
+        let length = group.len() as u64;
+        if length > self.current.file.room() {
+            self.roll(length)?;
+        }
+        let through = group.through();
+        let bytes = group.seal(SegmentName { log: self.log, generation: self.current.generation });
+        let segment = &mut self.current;
+        segment.file.append(&bytes)?;
+        segment.last = through;
+        if segment.is_new {
+            segment.file.file().sync_all()?;
+            sync_folder(&self.folder)?;
+            segment.is_new = false;
+        } else {
+            segment.file.file().sync_data()?;
+        }
+        Ok(())
+    }
+
+    /// Writes one step of zeros, to the current segment if it is running low and otherwise to a new spare.
+    /// Returns whether there was anything to do.
+    pub(super) fn fill_ahead(&mut self) -> io::Result<bool> {
+        let segment = &mut self.current.file;
+        match segment.fill_ahead(FILL_AHEAD_BYTES, FILL_BYTES) {
+            Ok(true) => segment.file().sync_data().map(|()| true),
+            Ok(false) => self.fill_new_spare().or_else(|error| self.give_up_new_spare(&error)),
+            // Not fatal, since nothing is lost. If the disk stays full, writing a group will fail.
+            Err(error) if is_out_of_space(&error) => self.give_up_new_spare(&error),
+            failed => failed,
+        }
+    }
+
+    /// Deletes the new spare. The log works without it, and may need the space.
+    fn give_up_new_spare(&mut self, error: &io::Error) -> io::Result<bool> {
+        if std::mem::take(&mut self.current.prepares_successor) {
+            tracing::warn!(%error, "cannot preallocate the next log segment");
+            self.take_new_spare().map_or(Ok(()), fs::remove_file)?;
+        }
+        Ok(false)
+    }
+
+    /// Writes one step of a new spare, if one is needed and is shorter than the used part of the current
+    /// segment. A log shorter than one step needs no spare.
+    fn fill_new_spare(&mut self) -> io::Result<bool> {
+        let wanted = self.current.file.len();
+        if wanted < SPARE_STEP_BYTES || !self.spares.is_empty() || !self.current.prepares_successor {
+            return Ok(false);
+        }
+        let spare = match &mut self.new_spare {
+            Some(spare) => spare,
+            none => {
+                let file = File::create(self.folder.join(NEW_SPARE))?;
+                none.insert(SegmentFile::new(file, self.segment_bytes)?)
+            }
+        };
+        spare.fill_ahead(wanted, SPARE_STEP_BYTES)
+    }
+
+    /// Stops writing the new spare, and returns its path.
+    fn take_new_spare(&mut self) -> Option<PathBuf> {
+        self.new_spare.take().map(|_| self.folder.join(NEW_SPARE))
+    }
+
+    /// Frees the segments that have no entry after the low-water mark. Their files are kept for recycling,
+    /// because the same load will need as many again before the next checkpoint.
+    ///
+    /// Up to [`HISTORY_SEGMENTS`] are retained if they have entries after `history_floor`.
+    pub(super) fn free(&mut self, low_water: Lsn, history_floor: Lsn) -> io::Result<()> {
+        // Free segments oldest first and without gaps, so that a crash leaves no hole in the log.
+        let below = |position| self.closed.iter().take_while(|closed| closed.last <= position).count();
+        let done = below(low_water)
+            .min(below(history_floor).max(self.closed.len().saturating_sub(HISTORY_SEGMENTS)));
+        for closed in self.closed.drain(..done) {
+            let spare = closed.path.with_extension("spare");
+            fs::rename(&closed.path, &spare)?;
+            self.spares.push(spare);
+            sync_folder(&self.folder)?;
+        }
+        self.keep_spares(done.max(IDLE_SPARES))
+    }
+
+    /// Deletes the spares that an idle log does not need.
+    pub(super) fn release_spares(&mut self) -> io::Result<()> {
+        self.keep_spares(IDLE_SPARES)
+    }
+
+    fn keep_spares(&mut self, count: usize) -> io::Result<()> {
+        // A freed segment is already fully allocated, so it replaces the new spare.
+        if !self.spares.is_empty() {
+            self.take_new_spare().map_or(Ok(()), fs::remove_file)?;
+        }
+        self.spares.drain(count.min(self.spares.len())..).try_for_each(fs::remove_file)
+    }
+
+    fn roll(&mut self, needed: u64) -> io::Result<()> {
+        let capacity = self.segment_bytes.max(needed);
+        let (generation, last) = (self.current.generation + 1, self.current.last);
+        let spare = self.spares.pop().or_else(|| self.take_new_spare());
+        let next = Segment::create(&self.folder, generation, capacity, spare, last)?;
+        let full = std::mem::replace(&mut self.current, next);
+        self.closed.push(ClosedSegment { path: full.path, last: full.last });
+        Ok(())
+    }
+
+    #[cfg(test)]
+    pub(super) fn files(&self) -> (usize, usize) {
+        (self.closed.len() + 1, self.spares.len())
+    }
+}
+
+impl Segment {
+    fn create(
+        folder: &Path,
+        generation: u64,
+        capacity: u64,
+        spare: Option<PathBuf>,
+        last: Lsn,
+    ) -> io::Result<Segment> {
+        let path = folder.join(format!("{generation:020}.seg"));
+        let file = match spare {
+            Some(spare) => {
+                fs::rename(spare, &path)?;
+                OpenOptions::new().write(true).open(&path)?
+            }
+            None => OpenOptions::new().write(true).create_new(true).open(&path)?,
+        };
+        Ok(Segment {
+            generation,
+            path,
+            file: SegmentFile::new(file, capacity)?,
+            last,
+            is_new: true,
+            prepares_successor: true,
+        })
+    }
+}
+
+/// Whether the disk is full, or the user's quota is exhausted.
+fn is_out_of_space(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// Overwrites a file with its own contents and syncs it.
+///
+/// Linux marks pages as clean even if writing them failed. They can still be read, so all looks well, but no
+/// later sync will write them.
+pub(super) fn rewrite_file(path: &Path) -> io::Result<()> {
+    let file = OpenOptions::new().read(true).write(true).open(path)?;
+    let mut buffer = vec![0; FILL_BYTES as usize];
+    let mut at = 0;
+    loop {
+        let read = match file.read_at(&mut buffer, at) {
+            Ok(0) => return file.sync_all(),
+            Ok(read) => read,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            Err(error) => return Err(error),
+        };
+        file.write_all_at(&buffer[..read], at)?;
+        at += read as u64;
+    }
+}
+
+/// Syncs a directory, so that its entries survive a power failure.
+pub(super) fn sync_folder(folder: &Path) -> io::Result<()> {
+    File::open(folder)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests;

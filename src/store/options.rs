@@ -1,0 +1,101 @@
+//! Disk options.
+
+use std::time::Duration;
+
+use starling_protocol::storage::history::HISTORY_BYTES;
+
+/// Enough space for the largest memtable flush that is allowed on a nearly full disk.
+const FREE_SPACE_RESERVE_MAX: u64 = 128 << 20;
+
+/// A node's disk options, set in the `[disk]` table of the configuration.
+#[derive(Clone, Debug)]
+pub struct DiskOptions {
+    /// The size of a log segment. Default 64 MiB. A larger group gets a segment of its own.
+    pub segment_bytes: u64,
+    /// Make a checkpoint after this many bytes of log, which bounds replay time. Default 1 GiB.
+    pub checkpoint_bytes: u64,
+    /// Make a checkpoint after this time if there are new entries. Default 5 minutes. A node also makes one
+    /// after 30 s without record reads or writes.
+    pub checkpoint_interval: Duration,
+    /// Flush the memtable when it exceeds this size. Until a flush or checkpoint, overwriting a record costs
+    /// the store nothing. Capped at half of `backlog_bytes_max` and four fifths of `cache_bytes`. Default 160
+    /// MiB.
+    pub memtable_bytes: u64,
+    /// Refuse updates as overloaded when the memtable and the unsynced log entries exceed this size, which
+    /// means that the log or the store cannot keep up. New writes are refused at three quarters of it.
+    /// Default 320 MiB.
+    pub backlog_bytes_max: u64,
+    /// Refuse updates other than deletes when the file system has fewer free bytes than this. Default 512
+    /// MiB.
+    pub free_space_floor: u64,
+    /// A disk thread that spends longer than this on one job counts as hung, and the disk as failed. Default
+    /// 60 s. sled is known to hang when another program fills the disk.
+    pub stall_limit: Duration,
+    /// The maximum time that startup spends reading the store before the node serves. Default 10 s.
+    pub warm_up_max: Duration,
+    /// Memory for records: four fifths for the memtable and the record cache, the rest for sled's pages.
+    /// Default 200 MiB. Reading or replacing a record that is not in memory costs a read of its block.
+    pub cache_bytes: u64,
+    /// Memory for the change history, from which watches resume. Default 32 MiB.
+    pub history_bytes: u64,
+    /// Store records of at least this size in separate files. Default 32 KiB; zero disables this.
+    pub large_record_bytes: u64,
+    /// Start packing records into blocks once the node has this many, or more than fit in memory. 0.1.0
+    /// cannot read blocks. Default 50,000; with zero, a store that does not use blocks yet never starts to.
+    pub blocks_from_records: u64,
+    /// Compact the store when its size on disk exceeds this percentage of the live data. Default 300; zero
+    /// disables compaction.
+    pub compact_percent: u64,
+    /// Never compact a store that is smaller than this on disk. Default 64 MiB.
+    pub compact_floor_bytes: u64,
+    /// The rate limit for compaction, in bytes of live data. Default 16 MiB.
+    pub compact_bytes_per_second: u64,
+    /// The rate limit for the scrub, in bytes of live data. Default 1 MiB; zero disables the scrub.
+    pub scrub_bytes_per_second: u64,
+}
+
+impl DiskOptions {
+    /// The share of `cache_bytes` for the memtable and the record cache.
+    pub(super) fn record_memory_bytes(&self) -> u64 {
+        self.cache_bytes / 5 * 4
+    }
+
+    /// The size of sled's cache: only a quarter of its share, because sled uses more memory than it accounts
+    /// for. sled rejects a tiny cache, hence the minimum.
+    pub(super) fn page_cache_bytes(&self) -> u64 {
+        (self.cache_bytes / 20).max(1 << 20)
+    }
+
+    /// Free bytes below which even deletes are refused. Deletes and compaction may use the rest of the floor.
+    pub(super) fn free_space_reserve(&self) -> u64 {
+        (self.free_space_floor / 4).min(FREE_SPACE_RESERVE_MAX)
+    }
+
+    /// The memtable size that triggers a flush.
+    pub(super) fn flush_bytes(&self) -> u64 {
+        self.memtable_bytes.min(self.backlog_bytes_max / 2).min(self.record_memory_bytes())
+    }
+}
+
+impl Default for DiskOptions {
+    fn default() -> Self {
+        DiskOptions {
+            segment_bytes: 64 << 20,
+            checkpoint_bytes: 1 << 30,
+            checkpoint_interval: Duration::from_secs(300),
+            memtable_bytes: 160 << 20,
+            backlog_bytes_max: 320 << 20,
+            free_space_floor: 512 << 20,
+            stall_limit: Duration::from_secs(60),
+            warm_up_max: Duration::from_secs(10),
+            cache_bytes: 200 << 20,
+            history_bytes: HISTORY_BYTES,
+            large_record_bytes: 32 << 10,
+            blocks_from_records: 50_000,
+            compact_percent: 300,
+            compact_floor_bytes: 64 << 20,
+            compact_bytes_per_second: 16 << 20,
+            scrub_bytes_per_second: 1 << 20,
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Monitors the free space and the free inodes of the data directory's file system, and decides when writes are refused.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use nix::sys::statvfs::{Statvfs, statvfs};
+use starling_core::causality::Refusal;
+
+use super::DiskOptions;
+
+/// Minimum interval between two queries of the free space.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How many free bytes to keep for each unflushed byte.
+const FLUSH_SPACE_FACTOR: u64 = 8;
+
+/// This much unflushed data is always allowed, because the space below the floor has room for it.
+const DEFERRED_BYTES_MIN: u64 = 16 << 20;
+
+/// Writes are refused below this many free inodes. The rest are kept for log segments, sled's snapshots and
+/// the next start.
+const INODE_FLOOR: u64 = 32;
+
+/// The result of the last query.
+pub(super) struct FreeSpace {
+    /// `u64::MAX` before the first successful query.
+    free_bytes: u64,
+    free_inodes: u64,
+    /// Why writes are refused, if they are.
+    refusal: Option<Refusal>,
+    checked_at: Instant,
+}
+
+/// The number of files that can still be created next to `path`; `u64::MAX` if the file system has no limit.
+pub(super) fn free_inodes(path: &Path) -> u64 {
+    statvfs(path).map_or(u64::MAX, |space| inodes_of(&space))
+}
+
+fn inodes_of(space: &Statvfs) -> u64 {
+    // Btrfs and others allocate inodes on demand, and report a total of zero.
+    if space.files() == 0 { u64::MAX } else { space.files_available() }
+}
+
+impl FreeSpace {
+    /// Assumes unlimited space until the first check.
+    pub(super) fn new(now: Instant) -> FreeSpace {
+        FreeSpace { free_bytes: u64::MAX, free_inodes: u64::MAX, refusal: None, checked_at: now }
+    }
+
+    /// Whether it is time to [`check`](FreeSpace::check) again.
+    pub(super) fn is_due(&self) -> bool {
+        self.checked_at.elapsed() >= CHECK_INTERVAL
+    }
+
+    /// Queries the free space. Logs when the node starts refusing writes and when it accepts them again.
+    pub(super) fn check(&mut self, data: &Path, options: &DiskOptions) {
+        self.checked_at = Instant::now();
+        let space = match statvfs(data) {
+            Ok(space) => space,
+            // In this case, only a failed write will reveal a full disk.
+            Err(error) => return tracing::warn!(%error, "cannot check free disk space"),
+        };
+        self.free_bytes = space.blocks_available() * space.fragment_size();
+        self.free_inodes = inodes_of(&space);
+        let (free_bytes, floor_bytes) = (self.free_bytes, options.free_space_floor);
+        let refusal = if free_bytes < floor_bytes {
+            Some(Refusal::DiskFull { free_bytes, floor_bytes })
+        } else {
+            (self.free_inodes < INODE_FLOOR).then_some(Refusal::OutOfInodes(self.free_inodes))
+        };
+        match (std::mem::replace(&mut self.refusal, refusal), refusal) {
+            (None, Some(refusal)) => tracing::warn!(data = %data.display(), "the node is full: {refusal}"),
+            (Some(_), None) => {
+                tracing::info!(free_mib = free_bytes >> 20, "the disk has space again; accepting writes")
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether the node is short of space or inodes, and refuses writes.
+    pub(super) fn is_below_floor(&self) -> bool {
+        self.refusal.is_some()
+    }
+
+    /// Why writes are refused, if they are.
+    pub(super) fn refusal(&self) -> Option<Refusal> {
+        self.refusal
+    }
+
+    /// The free bytes that a compaction can count on. It creates files, so this is zero if inodes have run
+    /// out.
+    pub(super) fn bytes_for_compaction(&self) -> u64 {
+        if self.free_inodes < INODE_FLOOR { 0 } else { self.free_bytes }
+    }
+
+    /// Free space in bytes.
+    pub(super) fn free_bytes(&self) -> u64 {
+        self.free_bytes
+    }
+
+    /// How much unflushed data may build up in the memtable or the log. A flush takes several times its size
+    /// on disk, and must still fit if writes have meanwhile brought the free space down to the floor.
+    pub(super) fn deferred_bytes_max(&self, options: &DiskOptions) -> u64 {
+        (self.free_bytes.saturating_sub(options.free_space_floor) / FLUSH_SPACE_FACTOR)
+            .max(DEFERRED_BYTES_MIN)
+    }
+}

@@ -1,0 +1,51 @@
+//! Tests when the memtable is flushed.
+
+use super::*;
+use crate::checkpoint_schedule::QUIET_SPAN;
+
+#[test]
+fn a_record_that_is_replaced_in_memory_never_reaches_the_store() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = DiskOptions { memtable_bytes: 1 << 20, ..small_options() };
+    let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
+    for number in 0..20 {
+        update(&mut disk, key(number % 2), put(number + 1, Some(b"v")));
+    }
+    let last = disk.engine.last();
+    wait_until(&mut disk, |disk| disk.durable() == last);
+    assert_eq!((disk.fed_through(), disk.engine.store().through().unwrap()), (Lsn(0), Lsn(0)));
+    assert!(
+        disk.engine.unfed_bytes() < 20 * 200,
+        "only 2 of 20 records should be unflushed: {}",
+        disk.engine.unfed_bytes()
+    );
+    // A long log triggers a checkpoint, which flushes all records.
+    disk.checkpoints.logged_bytes = disk.options.checkpoint_bytes;
+    wait_until(&mut disk, |disk| disk.checkpoints.entry > last);
+    assert_eq!((disk.engine.unfed_bytes(), disk.is_dirty()), (0, false));
+    assert!(disk.fed_through() >= last);
+    disk.close().unwrap();
+}
+
+#[test]
+fn idle_disk_makes_a_checkpoint() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = DiskOptions { memtable_bytes: 1 << 20, ..small_options() };
+    let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
+    update(&mut disk, key(1), put(1, Some(b"v")));
+    let last = disk.engine.last();
+    wait_until(&mut disk, |disk| disk.durable() == last && disk.feeder_busy_since.is_none());
+    let is_put_off = |disk: &mut Disk| {
+        disk.dispatch_jobs();
+        disk.checkpoints.wanted.is_none() && !disk.engine.is_flushing()
+    };
+    disk.checkpoints.used_at -= QUIET_SPAN;
+    assert!(is_put_off(&mut disk), "the last checkpoint is recent");
+    disk.checkpoints.last -= QUIET_SPAN;
+    let read = DiskRequest::Read { slot: Slot::of_key(&key(1)), key: key(1) };
+    disk.submit(Ticket(0), read, &mut Vec::new()).unwrap();
+    assert!(is_put_off(&mut disk), "a read counts as activity");
+    disk.checkpoints.used_at -= QUIET_SPAN;
+    wait_until(&mut disk, |disk| disk.checkpoints.entry > last);
+    disk.close().unwrap();
+}

@@ -1,0 +1,426 @@
+//! Tests that flipped bits and lost records are detected by reads and the scrub, never served, reported once,
+//! and dropped.
+
+use starling_core::stored_value::StoredValue;
+use starling_core::wire::keys::KeyRange;
+use starling_protocol::storage::log::{Entry, LogId};
+
+use super::super::log::FoundLog;
+use super::compaction::{compact, listed};
+use super::*;
+
+/// Flips a bit in a stored record, or removes the record, without a log entry.
+fn corrupt(disk: &mut Disk, number: u64, is_lost: bool) -> Slot {
+    let last = disk.engine.last();
+    wait_until(disk, |disk| disk.engine.fed_through() == last && disk.feeder_busy_since.is_none());
+    let (key, slot) = (key(number), Slot::of_key(&key(number)));
+    disk.engine.clear_cache();
+    let store = disk.engine.store_mut();
+    let mut bytes = store.get(slot, &key).unwrap().unwrap().as_bytes().to_vec();
+    bytes[40] ^= 4;
+    let value = (!is_lost).then(|| StoredValue::from(Bytes::from(bytes)));
+    store.replace(&[Replacement::new(slot, key, value)], last).unwrap();
+    slot
+}
+
+fn reported_doubts(disk: &mut Disk) -> Vec<DiskReply> {
+    let mut replies = Vec::new();
+    disk.poll(&mut replies).unwrap();
+    replies.retain(|reply| matches!(reply, DiskReply::DamageFound { .. }));
+    replies
+}
+
+fn mend(disk: &mut Disk, slot: Slot) -> (Lsn, u64) {
+    let mut replies = Vec::new();
+    disk.submit(Ticket(77), DiskRequest::Mend { slot }, &mut replies).unwrap();
+    let begun = Instant::now();
+    loop {
+        for reply in replies.drain(..) {
+            if let DiskReply::Mended { ticket: Ticket(77), lsn, dropped } = reply {
+                return (lsn, dropped);
+            }
+        }
+        disk.wait(Duration::from_millis(50), &mut replies).unwrap();
+        assert!(begun.elapsed() < TIMEOUT);
+    }
+}
+
+/// Opens a disk with this scrub rate and writes 200 keys.
+fn disk_with_200_keys(path: &Path, scrub_bytes_per_second: u64) -> Disk {
+    let options = DiskOptions { scrub_bytes_per_second, ..small_options() };
+    let mut disk = Disk::open(path, options, || {}).unwrap();
+    for number in 0..200 {
+        update(&mut disk, key(number), put(number + 1, Some(&value(number))));
+    }
+    disk
+}
+
+#[test]
+fn reading_a_corrupt_record_makes_the_slot_suspect_until_it_is_dropped() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = disk_with_200_keys(folder.path(), 0);
+    let slot = corrupt(&mut disk, 7, false);
+    let mut replies = Vec::new();
+    for _ in 0..2 {
+        disk.submit(Ticket(1), DiskRequest::Read { slot, key: key(7) }, &mut replies).unwrap();
+    }
+    let lost = || DiskReply::Read { ticket: Ticket(1), lsn: Lsn(0), stored: Stored::Lost };
+    let doubted = DiskReply::DamageFound { slots: vec![slot], why: DamageKind::Damaged };
+    assert_eq!(replies, [lost(), doubted, lost()], "reported once");
+    assert!(reported_doubts(&mut disk).is_empty());
+    assert!(disk.untrusted_slots().iter().eq([&slot]));
+
+    let (lsn, dropped) = mend(&mut disk, slot);
+    assert_eq!((dropped, disk.untrusted_slots().len()), (1, 0));
+    assert_eq!(read(&mut disk, key(7)), Stored::Absent);
+    // Write the record again, as a rebuild would.
+    update(&mut disk, key(7), put(900, Some(b"again")));
+    wait_until(&mut disk, |disk| disk.durable() > lsn);
+    drop(disk);
+    let mut disk = open(folder.path());
+    wait_until(&mut disk, Disk::is_verified);
+    assert_eq!(disk.untrusted_slots().len(), 0, "the repair survives a restart");
+    assert_eq!(read(&mut disk, key(7)), Stored::Present(record(900, b"again")));
+}
+
+#[test]
+fn hash_read_returns_the_hash_unless_the_record_is_corrupt() {
+    for with_record in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let mut disk = disk_with_200_keys(folder.path(), 0);
+        let slot = corrupt(&mut disk, 7, false);
+        let mut read_hash = |key: Bytes| {
+            let (request, mut replies) =
+                (DiskRequest::ReadHash { slot: Slot::of_key(&key), key, with_record }, Vec::new());
+            disk.submit(Ticket(1), request, &mut replies).unwrap();
+            let DiskReply::ReadHash { found, .. } = replies.remove(0) else { panic!() };
+            (found.map(|found| (found.hash, found.record)), replies)
+        };
+        let whole = record(9, &value(8));
+        let found = Some((whole.hash(&key(8)), with_record.then_some(whole)));
+        // From the store, and then from the cache.
+        assert_eq!([read_hash(key(8)), read_hash(key(8))], [(found.clone(), vec![]), (found, vec![])]);
+        assert_eq!(read_hash(key(999)), (Some((Default::default(), None)), vec![]));
+        let doubted = DiskReply::DamageFound { slots: vec![slot], why: DamageKind::Damaged };
+        assert_eq!([read_hash(key(7)), read_hash(key(7))], [(None, vec![doubted]), (None, vec![])]);
+    }
+}
+
+#[test]
+fn scrub_finds_corruption_that_no_read_hits() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = disk_with_200_keys(folder.path(), 1 << 30);
+    let expected = [
+        (corrupt(&mut disk, 7, false), DamageKind::Damaged),
+        (corrupt(&mut disk, 8, true), DamageKind::Mismatch),
+    ];
+    let mut replies = Vec::new();
+    let begun = Instant::now();
+    let passes = disk.scrub.passes;
+    while disk.scrub.passes < passes + 3 {
+        disk.wait(Duration::from_millis(50), &mut replies).unwrap();
+        assert!(begun.elapsed() < TIMEOUT);
+    }
+    let mut found: Vec<_> = replies
+        .iter()
+        .filter_map(|reply| match reply {
+            DiskReply::DamageFound { slots, why } => Some(slots.iter().map(|slot| (*slot, *why))),
+            _ => None,
+        })
+        .flatten()
+        .collect();
+    found.sort();
+    let mut expected = expected.to_vec();
+    expected.sort();
+    assert_eq!(found, expected, "reported once, however often it is found");
+    assert_eq!(disk.suspect_slots.damaged(), 1);
+    for (slot, why) in expected {
+        let (_, dropped) = mend(&mut disk, slot);
+        assert_eq!(dropped, u64::from(why == DamageKind::Damaged));
+    }
+    let passes = disk.scrub.passes;
+    wait_until(&mut disk, |disk| disk.scrub.passes >= passes + 2);
+    assert_eq!(disk.untrusted_slots().len(), 0);
+    assert_eq!(read(&mut disk, key(7)), Stored::Absent);
+    assert_eq!(read(&mut disk, key(8)), Stored::Absent);
+    assert!(disk.scrub.bytes > 0);
+    disk.close().unwrap();
+    let mut disk = open(folder.path());
+    wait_until(&mut disk, Disk::is_verified);
+    assert_eq!(disk.untrusted_slots().len(), 0);
+}
+
+#[test]
+fn existing_corruption_is_reported_after_startup() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = disk_with_200_keys(folder.path(), 0);
+    let last = disk.engine.last();
+    wait_until(&mut disk, |disk| disk.durable() == last && disk.engine.fed_through() == last);
+    disk.begin_checkpoint();
+    wait_until(&mut disk, |disk| {
+        disk.checkpoints.unconfirmed_low_water.is_none() && disk.feeder_busy_since.is_none()
+    });
+    let slot = corrupt(&mut disk, 7, false);
+    disk.close().unwrap();
+    let mut disk = open(folder.path());
+    let mut replies = Vec::new();
+    while !disk.is_verified() {
+        disk.wait(Duration::from_millis(50), &mut replies).unwrap();
+    }
+    assert!(replies.contains(&DiskReply::DamageFound { slots: vec![slot], why: DamageKind::Damaged }));
+}
+
+/// The startup verification may not have reached the slot yet, so the first request for it verifies it.
+#[test]
+fn record_missing_at_open_is_reported_lost_by_the_first_read() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = disk_with_200_keys(folder.path(), 0);
+    let last = disk.engine.last();
+    wait_until(&mut disk, |disk| disk.durable() == last && disk.engine.fed_through() == last);
+    disk.begin_checkpoint();
+    wait_until(&mut disk, |disk| {
+        disk.checkpoints.unconfirmed_low_water.is_none() && disk.feeder_busy_since.is_none()
+    });
+    corrupt(&mut disk, 8, true);
+    disk.close().unwrap();
+    let mut disk = open(folder.path());
+    assert_eq!(read_lost(&mut disk, 8), Stored::Lost);
+    assert!(disk.untrusted_slots().contains(&Slot::of_key(&key(8))));
+}
+
+#[test]
+fn warm_up_fills_the_cache_and_reports_corruption() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = disk_with_200_keys(folder.path(), 0);
+    let slot = corrupt(&mut disk, 8, true);
+    disk.close().unwrap();
+    let mut disk =
+        Disk::open(folder.path(), DiskOptions { warm_up_max: TIMEOUT, ..small_options() }, || {}).unwrap();
+    assert!(disk.engine.cached_bytes() > 199_000);
+    assert!(disk.untrusted_slots().iter().eq([&slot]));
+    assert_eq!(
+        reported_doubts(&mut disk),
+        [DiskReply::DamageFound { slots: vec![slot], why: DamageKind::Mismatch }]
+    );
+}
+
+#[test]
+fn verification_covers_slots_that_an_interrupted_warm_up_missed() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = disk_with_200_keys(folder.path(), 0);
+    let last_key = (0..200).max_by_key(|number| Slot::of_key(&key(*number))).unwrap();
+    let slot = corrupt(&mut disk, last_key, true);
+    disk.close().unwrap();
+    let (options, slots) = (DiskOptions { warm_up_max: TIMEOUT, ..small_options() }, std::cell::Cell::new(0));
+    let is_interrupted = || slots.replace(slots.get() + 1) >= 50;
+    let mut disk = Disk::open_with_interrupt(folder.path(), options, || {}, is_interrupted).unwrap();
+    assert!((50_000..100_000).contains(&disk.engine.cached_bytes()) && disk.untrusted_slots().is_empty());
+    wait_until(&mut disk, Disk::is_verified);
+    assert!(disk.untrusted_slots().iter().eq([&slot]));
+}
+
+#[test]
+fn verification_skips_slots_found_intact_at_startup() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = disk_with_200_keys(folder.path(), 0);
+    // A record that was never logged, in a slot that should be empty.
+    let is_free = |key: &Bytes| disk.sums().get(Slot::of_key(key)).count == 0;
+    let stray = (200..).map(key).find(is_free).unwrap();
+    let (slot, sealed) = (Slot::of_key(&stray), StoredValue::seal(&stray, &record(1, b"v")));
+    let stray_bytes = (stray.len() + sealed.as_bytes().len()) as u64;
+    let last = disk.engine.last();
+    wait_until(&mut disk, |disk| disk.fed_through() == last && disk.feeder_busy_since.is_none());
+    disk.engine.store_mut().replace(&[Replacement::new(slot, stray, Some(sealed))], last).unwrap();
+    disk.close().unwrap();
+
+    let options = DiskOptions { warm_up_max: TIMEOUT, scrub_bytes_per_second: 0, ..small_options() };
+    let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
+    wait_until(&mut disk, Disk::is_verified);
+    assert_eq!(disk.scrub.bytes, stray_bytes);
+    assert!(disk.untrusted_slots().iter().eq([&slot]));
+}
+
+#[test]
+fn store_size_is_correct_after_warm_up_and_replay() {
+    let folder = tempfile::tempdir().unwrap();
+    disk_with_200_keys(folder.path(), 0).close().unwrap();
+    let lazy = DiskOptions { memtable_bytes: 1 << 20, warm_up_max: TIMEOUT, ..small_options() };
+    let mut disk = Disk::open(folder.path(), lazy.clone(), || {}).unwrap();
+    wait_until(&mut disk, |disk| disk.is_verified() && !disk.is_dirty());
+    let last = (150..250).map(|number| overwrite(&mut disk, key(number), 1_000, b"short")).last().unwrap();
+    wait_until(&mut disk, |disk| disk.durable() >= last);
+    drop(disk);
+
+    let live_bytes = |options| {
+        let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
+        wait_until(&mut disk, Disk::is_verified);
+        assert!(disk.untrusted_slots().is_empty());
+        let bytes = disk.store_size.live_bytes.load(Ordering::Relaxed);
+        disk.close().unwrap();
+        bytes
+    };
+    let (warmed_up, counted_anew) = (live_bytes(lazy), live_bytes(small_options()));
+    assert!(warmed_up == counted_anew && counted_anew > 150_000, "{warmed_up}, {counted_anew}");
+}
+
+#[test]
+fn scrub_covers_slots_that_verification_skipped() {
+    let folder = tempfile::tempdir().unwrap();
+    disk_with_200_keys(folder.path(), 0).close().unwrap();
+    let mut disk =
+        Disk::open(folder.path(), DiskOptions { warm_up_max: TIMEOUT, ..small_options() }, || {}).unwrap();
+    wait_until(&mut disk, Disk::is_verified);
+    let slot = corrupt(&mut disk, 8, true);
+    wait_until(&mut disk, |disk| disk.untrusted_slots().contains(&slot));
+}
+
+/// Compaction copies corrupt records unchanged, so the corruption can still be detected and repaired.
+#[test]
+fn corrupt_store_can_be_compacted_and_then_repaired() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = disk_with_200_keys(folder.path(), 0);
+    let slot = corrupt(&mut disk, 7, false);
+    assert_eq!(read_lost(&mut disk, 7), Stored::Lost);
+    disk.compaction.request();
+    wait_until(&mut disk, |disk| !disk.compaction.is_running());
+    assert_eq!(disk.compaction.count, 1);
+    assert_eq!(read_lost(&mut disk, 7), Stored::Lost);
+    assert_eq!(mend(&mut disk, slot).1, 1);
+    let last = disk.engine.last();
+    wait_until(&mut disk, |disk| disk.engine.fed_through() == last);
+    disk.close().unwrap();
+    let mut disk = open(folder.path());
+    wait_until(&mut disk, Disk::is_verified);
+    assert_eq!(disk.untrusted_slots().len(), 0);
+    assert_eq!(read(&mut disk, key(7)), Stored::Absent);
+}
+
+/// Whichever operation hits a corrupt block first, the disk keeps running and distrusts only the slots that
+/// had records in it.
+#[test]
+fn corrupt_block_affects_only_its_slots() {
+    let finders: [fn(&mut Disk); 4] = [
+        |disk| (0..200).for_each(|number| assert_ne!(read_lost(disk, number), Stored::Absent)),
+        |disk| disk.scrub.restart_verification(),
+        |disk| disk.compaction.request(),
+        |disk| (200..600).for_each(|number| try_put(disk, number)),
+    ];
+    for (round, find) in finders.into_iter().enumerate() {
+        let (folder, mut disk) = disk_with_a_corrupt_block(&value(7)[..100]);
+        find(&mut disk);
+        wait_until(&mut disk, |disk| {
+            !disk.untrusted_slots().is_empty() && disk.is_index_complete() && !disk.compaction.is_running()
+        });
+        let suspects = disk.untrusted_slots().clone();
+        assert!(
+            suspects.contains(&Slot::of_key(&key(7))) && suspects.len() < 20,
+            "round {round}: {suspects:?}"
+        );
+        suspects.iter().for_each(|slot| _ = mend(&mut disk, *slot));
+        let is_lost = |number: &u64| read(&mut disk, key(*number)) == Stored::Absent;
+        let lost: Vec<u64> = (0..200).filter(is_lost).collect();
+        assert!(lost.contains(&7) && lost.len() <= 4, "round {round}: {lost:?}");
+        assert!(lost.iter().all(|number| suspects.contains(&Slot::of_key(&key(*number)))));
+        assert_eq!(listed(&mut disk), disk.sums().records(), "round {round}");
+        disk.close().unwrap();
+        assert!(open_verified(folder.path()).untrusted_slots().is_empty(), "round {round}");
+    }
+}
+
+#[test]
+fn corrupt_block_of_the_key_index_is_rebuilt() {
+    let (_folder, mut disk) = disk_with_a_corrupt_block(b"\xff\xfekey 77");
+    let range = KeyRange { from: Bytes::new(), to: None };
+    let mut replies = Vec::new();
+    disk.submit(Ticket(1), DiskRequest::ListKeys { range, keys_max: 1_000 }, &mut replies).unwrap();
+    assert!(matches!(replies[..], [DiskReply::KeysListed { page: None, .. }]), "{replies:?}");
+    wait_until(&mut disk, Disk::is_index_complete);
+    assert_eq!((listed(&mut disk), disk.untrusted_slots().len()), (200, 0));
+}
+
+/// A running disk with 200 keys, whose block file has a flipped bit wherever it contains these bytes.
+fn disk_with_a_corrupt_block(bytes: &[u8]) -> (tempfile::TempDir, Disk) {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = disk_with_200_keys(folder.path(), 0);
+    // Compaction packs all records into blocks.
+    wait_until(&mut disk, |disk| disk.fed_through() >= Lsn(200));
+    compact(&mut disk, |_| {});
+    disk.engine.clear_cache();
+    let file = fs::File::options().write(true).open(folder.path().join("store-2/blocks")).unwrap();
+    let contents = fs::read(folder.path().join("store-2/blocks")).unwrap();
+    for (at, _) in contents.windows(bytes.len()).enumerate().filter(|(_, window)| *window == bytes) {
+        file.write_all_at(&[bytes[0] ^ 1], at as u64).unwrap();
+    }
+    (folder, disk)
+}
+
+/// Writes a key, which is refused if its slot is suspect.
+fn try_put(disk: &mut Disk, number: u64) {
+    let (slot, change) = (Slot::of_key(&key(number)), put(number + 1, Some(b"v")));
+    disk.submit(Ticket(1), DiskRequest::Update { slot, key: key(number), change }, &mut Vec::new()).unwrap();
+}
+
+fn read_lost(disk: &mut Disk, number: u64) -> Stored {
+    let mut replies = Vec::new();
+    let (slot, key) = (Slot::of_key(&key(number)), key(number));
+    disk.submit(Ticket(2), DiskRequest::Read { slot, key }, &mut replies).unwrap();
+    match replies.swap_remove(0) {
+        DiskReply::Read { stored, .. } => stored,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Flips each byte of a multi-segment log in turn. Either all acknowledged entries are read, or the directory
+/// is untrusted. Only the last group of a log without an end marker may be treated as torn.
+#[test]
+fn flipped_log_byte_is_detected_or_truncates_only_the_last_group() {
+    let folder = tempfile::tempdir().unwrap();
+    let identity = LogId(9);
+    let log = folder.path().join("log");
+    let scan = |folder: &Path| FoundLog::read(folder, identity, 0).map(|(_, scan)| scan);
+    for run in 0..3_u64 {
+        // Leave the log unclosed, so that only the next start writes an end marker.
+        let mut segments = FoundLog::read(&log, identity, 0).unwrap().0.resume(1 << 20).unwrap();
+        for number in 10 * run + 1..=10 * run + 10 {
+            let (key, record) = (key(number), record(number, b"a value"));
+            let (slot, value) = (Slot::of_key(&key), StoredValue::seal(&key, &record));
+            let mut group = Group::new(Lsn(number));
+            group.push(&Entry::Put { slot, key, old: RecordHash(0), value });
+            segments.append(group).unwrap();
+        }
+    }
+    let good = scan(&log).unwrap();
+    let mut segments: Vec<PathBuf> = fs::read_dir(&log).unwrap().map(|file| file.unwrap().path()).collect();
+    segments.retain(|path| path.extension().is_some_and(|extension| extension == "seg"));
+    segments.sort();
+    assert!(segments.len() >= 3);
+    let (mut refused, mut cut, mut padding) = (0, 0, 0);
+    let mut cut_at = BTreeSet::new();
+    for (number, path) in segments.iter().enumerate() {
+        let bytes = fs::read(path).unwrap();
+        let used = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
+        // Only the used part of the file is written, to keep the test fast; the rest is zeros.
+        for at in 0..used {
+            let mut bad = bytes[..used + 64].to_vec();
+            bad[at] ^= 1 << (at % 8);
+            fs::write(path, &bad).unwrap();
+            match scan(&log) {
+                Err(OpenError::Untrusted(_)) => refused += 1,
+                Err(error) => panic!("{error}"),
+                Ok(found) if found.end == good.end => {
+                    assert_eq!(found.entries, good.entries);
+                    padding += 1;
+                }
+                Ok(found) => {
+                    assert_eq!(number, segments.len() - 1, "byte {at} of {}", path.display());
+                    assert_eq!(found.entries, good.entries[..found.entries.len()]);
+                    cut_at.insert(found.end);
+                    cut += 1;
+                }
+            }
+        }
+        fs::write(path, &bytes).unwrap();
+    }
+    assert_eq!(cut_at.len(), 1, "only the last group may be truncated: {cut_at:?}");
+    assert!(refused > 10 * padding && cut > 56, "{refused} {cut} {padding}");
+}

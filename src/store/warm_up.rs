@@ -1,0 +1,53 @@
+//! The warm-up: verifies slots before the node serves, which also fills the record cache and the key filter.
+//!
+//! Otherwise the first request for each slot would wait for its verification, as would every request queued
+//! behind it. A slow node holds up its clients and their quorums, whereas one that has not started yet does
+//! not.
+//!
+//! The store thread's verification skips these slots, unless the node has had large records. Reading them
+//! again would slow down the first requests.
+
+use std::time::{Duration, Instant};
+
+use starling_core::ring::slot::Slot;
+use starling_protocol::storage::store::StoreError;
+
+use super::Disk;
+use super::feeder::FeederJob;
+
+/// The interval between progress log messages.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+impl Disk {
+    /// Runs for at most [`warm_up_max`](super::DiskOptions::warm_up_max). A failure is returned by the next
+    /// call to the disk.
+    pub(super) fn warm_up(&mut self, is_interrupted: impl Fn() -> bool) {
+        let (begun, limit) = (Instant::now(), self.options.warm_up_max);
+        let slots: Vec<Slot> = self.engine.sums().iter().map(|(slot, _)| slot).collect();
+        if !slots.is_empty() {
+            tracing::info!(
+                records = self.engine.sums().records(),
+                "warming up the store for at most {limit:?}"
+            );
+        }
+        let mut sizes = Vec::new();
+        for (done, &slot) in
+            slots.iter().enumerate().take_while(|_| begun.elapsed() < limit && !is_interrupted())
+        {
+            if self.progress_logged_at.elapsed() >= PROGRESS_INTERVAL {
+                self.progress_logged_at = Instant::now();
+                tracing::info!(percent = 100 * done / slots.len(), "warming up the store");
+            }
+            let found = match self.suspect_slots.verify_slot(slot, &mut self.engine) {
+                Ok(found) => found,
+                Err(StoreError(reason)) => return drop(self.poison(reason)),
+            };
+            if found.damage.is_some() {
+                tracing::error!(%slot, "a slot in the store has corrupt or missing records");
+            } else if let Some(bytes) = found.stored_bytes {
+                sizes.push((slot, bytes));
+            }
+        }
+        self.feeder.send(FeederJob::SkipInVerification(sizes));
+    }
+}

@@ -1,0 +1,160 @@
+//! Code shared by the two disk threads, the log writer and the [store thread](super::feeder). The log writer
+//! itself is also defined here.
+//!
+//! Each thread runs its jobs in order and reports each result. A failure or panic is reported and stops the
+//! thread. Nothing is retried, because the state after a failed write or sync is unknown.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
+use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
+
+use starling_core::id::Lsn;
+use starling_protocol::storage::engine::Feed;
+use starling_protocol::storage::log::Group;
+
+use super::compaction::CompactionEvent;
+use super::feeder::Comparison;
+use super::log::SegmentedLog;
+use super::sled::panic_message;
+
+/// A log that has been idle for this long deletes its surplus spare files.
+const LOG_IDLE_AFTER: Duration = Duration::from_secs(30);
+
+/// A job for the log writer.
+pub(super) enum WriterJob {
+    /// Write and sync a group.
+    Write(Group),
+    /// Write and sync an end marker.
+    Seal(Group),
+    /// Free the segments below a low-water mark.
+    Free { low_water: Lsn, history_floor: Lsn },
+}
+
+/// A report from one of the threads.
+pub(super) enum Event {
+    /// A group is synced.
+    Synced(Lsn),
+    /// An end marker is synced.
+    Sealed,
+    /// A flush batch was written to the store.
+    Fed(Feed),
+    /// The store is durable up to this position.
+    Checkpointed(Lsn),
+    /// A range of slots was verified.
+    Verified(Comparison),
+    /// A compaction step is done.
+    Compacted(CompactionEvent),
+    /// The store thread has been idle for a while, so a checkpoint or maintenance may be due.
+    Idle,
+    /// A job failed, and the thread has exited.
+    Failed(String),
+}
+
+/// Sends reports to the disk, and wakes the task that polls it.
+#[derive(Clone)]
+pub(super) struct Reporter {
+    pub(super) events: Sender<Event>,
+    pub(super) wake: Arc<dyn Fn() + Send + Sync>,
+}
+
+impl Reporter {
+    pub(super) fn report(&self, event: Event) {
+        // This fails only after the disk was dropped.
+        let _ = self.events.send(event);
+        (self.wake)();
+    }
+}
+
+/// A thread and its job queue. The thread exits when the queue is closed.
+pub(super) struct Worker<J> {
+    jobs: Option<Sender<J>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl<J: Send + 'static> Worker<J> {
+    pub(super) fn spawn(
+        name: &str,
+        reporter: Reporter,
+        run: impl FnOnce(&Receiver<J>, &Reporter) -> Result<(), String> + Send + 'static,
+    ) -> io::Result<Worker<J>> {
+        let (jobs, inbox) = channel();
+        let thread = Builder::new().name(name.to_owned()).spawn(move || {
+            let outcome = catch_unwind(AssertUnwindSafe(|| run(&inbox, &reporter)));
+            match outcome {
+                Ok(Ok(())) => {}
+                Ok(Err(reason)) => reporter.report(Event::Failed(reason)),
+                Err(panic) => reporter.report(Event::Failed(panic_message(panic.as_ref()))),
+            }
+        })?;
+        Ok(Worker { jobs: Some(jobs), thread: Some(thread) })
+    }
+
+    /// Queues a job. If the thread has exited, it has already reported why.
+    pub(super) fn send(&self, job: J) {
+        if let Some(jobs) = &self.jobs {
+            let _ = jobs.send(job);
+        }
+    }
+
+    /// Detaches the thread without waiting for it, because after a failure it may hang forever.
+    pub(super) fn abandon(&mut self) {
+        self.jobs = None;
+        self.thread = None;
+    }
+}
+
+impl<J> Drop for Worker<J> {
+    /// Waits until the thread has finished its queued jobs.
+    fn drop(&mut self) {
+        self.jobs = None;
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Starts the thread that writes and syncs the log.
+pub(super) fn writer(mut log: SegmentedLog, reporter: Reporter) -> io::Result<Worker<WriterJob>> {
+    Worker::spawn("starling-log", reporter, move |jobs, reporter| {
+        loop {
+            let job = match jobs.try_recv() {
+                Ok(job) => job,
+                Err(TryRecvError::Disconnected) => return Ok(()),
+                Err(TryRecvError::Empty) => {
+                    if log.fill_ahead().map_err(log_failed)? {
+                        continue;
+                    }
+                    match jobs.recv_timeout(LOG_IDLE_AFTER) {
+                        Ok(job) => job,
+                        Err(RecvTimeoutError::Timeout) => {
+                            log.release_spares().map_err(log_failed)?;
+                            continue;
+                        }
+                        Err(RecvTimeoutError::Disconnected) => return Ok(()),
+                    }
+                }
+            };
+            match job {
+                WriterJob::Write(group) => {
+                    let through = group.through();
+                    log.append(group).map_err(log_failed)?;
+                    reporter.report(Event::Synced(through));
+                }
+                WriterJob::Seal(group) => {
+                    log.append(group).map_err(log_failed)?;
+                    reporter.report(Event::Sealed);
+                }
+                WriterJob::Free { low_water, history_floor } => {
+                    log.free(low_water, history_floor).map_err(log_failed)?
+                }
+            }
+        }
+    })
+}
+
+fn log_failed(error: io::Error) -> String {
+    format!("cannot write to the log: {error}")
+}

@@ -1,0 +1,55 @@
+//! The transport used by nodes and clients: links that carry frames over QUIC, authenticated by certificates.
+//!
+//! ```text
+//!  endpoint ── connect / accept ──▶ link { sender, receiver }      frames of bytes, defined in `starling_core::wire`
+//!     │                               │
+//!     │ tls ◀── certificate ◀── authority, identity                authentication and permissions
+//!     │                               │ outbox                     queued frames, in one buffer
+//!  quinn (QUIC, RFC 9000) ────────────┘
+//!     │ runtime                                                    tasks and timers on async-std
+//!  socket ◀── faults, delay                                        UDP, with injected faults
+//! ```
+//!
+//! There is one QUIC connection (a *link*) per pair of nodes and per client, with one long-lived stream of
+//! length-prefixed frames; links between nodes have a second stream for bulk transfers. This costs a fifth of the CPU
+//! time of one stream per request. The transport works in programs on any async runtime.
+
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
+
+pub mod admission;
+pub mod authority;
+pub mod certificate;
+pub mod closed_connections;
+mod delay;
+pub mod endpoint;
+pub mod error;
+pub mod faults;
+pub mod http3;
+pub mod identity;
+mod key_file;
+pub mod latch;
+pub mod link;
+mod outbox;
+pub mod pem;
+pub mod runtime;
+mod socket;
+pub mod stagger;
+pub mod tls;
+mod trust;
+pub mod validity;
+
+pub use authority::Authority;
+pub use certificate::Credentials;
+pub use closed_connections::ResetSecret;
+pub use endpoint::{Endpoint, EndpointOptions};
+pub use error::{BindError, ConnectError};
+pub use faults::Faults;
+pub use identity::{Identity, Role};
+pub use link::{CloseCode, Link, LinkError, LinkReceiver, LinkSender, PushError};
+pub use tls::Protocol;
+
+/// The former name of [`closed_connections`].
+#[deprecated(note = "use `closed_connections`")]
+pub mod afterlife {
+    pub use super::closed_connections::ResetSecret;
+}
