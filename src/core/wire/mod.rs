@@ -13,6 +13,8 @@ pub mod explanation;
 pub mod extension;
 pub mod fault;
 pub mod frame;
+#[cfg(test)]
+mod golden;
 pub mod gossip;
 pub mod history;
 pub mod insert;

@@ -1,0 +1,372 @@
+//! Pins the bytes of every request, response and peer message, in each protocol version that can carry it.
+//! `STARLING_BLESS=1` rewrites the files in `tests/golden`. A line that changes there breaks released nodes and
+//! clients.
+
+use std::fmt::{Debug, Write as _};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::boot::LogProgress;
+use super::changes::{HistoryMessage, KeyChange, WatchCursor};
+use super::client::*;
+use super::client_frame::ReceivedRequest;
+use super::digest_read::Equal;
+use super::envelope::ProtocolVersion::{self, V1, V2};
+use super::exchange::Exchange;
+use super::gossip::{Body, Gossip};
+use super::history::HistoryQuery;
+use super::insert::{InsertMessage, Insertion};
+use super::keys::{KeyRange, KeysMessage};
+use super::peer::{Hello, PeerMessage, PeerRefusal};
+use super::reap::Reap;
+use super::ring::RingMessage;
+use crate::causality::{Condition, ContextToken, Dot, OperationId, Record, RecordHash, Sibling};
+use crate::id::{Actor, ClusterId, Incarnation, Lsn, NodeId, Place, ReapEpoch, RequestId};
+use crate::ring::edit::RingEdit;
+use crate::ring::entry::{Entry, Name, Phase};
+use crate::ring::member::RingMember;
+use crate::ring::replicas::Replicas;
+use crate::ring::slot::Slot;
+use crate::ring::version::{RingMembers, RingVersion, VersionedRing};
+use crate::ring::view::SlotDigest;
+use crate::time::{Timestamp, WallTime};
+
+const NODE: NodeId = NodeId(0xa1);
+const CLUSTER: ClusterId = ClusterId(0xc1);
+const DOT: Dot = Dot { actor: Actor(0xd1), at: Timestamp(0xd2) };
+const OPERATION: OperationId = OperationId { started: WallTime(0xe1), nonce: 0xe2 };
+const PROGRESS: LogProgress = LogProgress { nonce: 0xf1, position: Lsn(0xf2) };
+const TTL: Option<Duration> = Some(Duration::from_secs(60));
+const ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 7400);
+
+fn key() -> Bytes {
+    "key".into()
+}
+
+fn context() -> Option<ContextToken> {
+    Some(Bytes::from("context").into())
+}
+
+fn name() -> Name {
+    Name::new("n1").unwrap()
+}
+
+fn problem() -> Problem {
+    Problem::new(Code::Timeout, "late")
+}
+
+fn write(
+    value: bool,
+    has_context: bool,
+    ttl: Option<Duration>,
+    adds: Option<i64>,
+    condition: Option<Condition>,
+) -> Request {
+    Request::Write(Write {
+        key: key(),
+        value: value.then(|| "value".into()),
+        context: context().filter(|_| has_context),
+        operation: OPERATION,
+        attempt: 2,
+        w: Level::Count(3),
+        sloppy: true,
+        ttl,
+        adds,
+        condition: condition.map(Box::new),
+    })
+}
+
+fn writes() -> Vec<(&'static str, Request)> {
+    vec![
+        ("put", write(true, true, None, None, None)),
+        ("blind-put", write(true, false, None, None, None)),
+        ("put-with-ttl", write(true, true, TTL, None, None)),
+        ("delete", write(false, true, None, None, None)),
+        ("blind-delete", write(false, false, None, None, None)),
+        ("increment", write(false, false, None, Some(-7), None)),
+        ("put-if-absent", write(true, false, None, None, Some(Condition::Absent))),
+        ("put-if-value-with-ttl", write(true, false, TTL, None, Some(Condition::Value("old".into())))),
+        ("delete-if-version", write(false, false, None, None, Some(Condition::Version(9)))),
+        ("invalid-increment-with-value", write(true, false, None, Some(-7), None)),
+        ("invalid-increment-with-context", write(false, true, None, Some(-7), None)),
+        ("invalid-put-if-with-context", write(true, true, TTL, None, Some(Condition::Absent))),
+        ("invalid-delete-if-with-context", write(false, true, None, None, Some(Condition::Absent))),
+    ]
+}
+
+/// The requests that a node may forward to another.
+fn forwarded_requests() -> Vec<(&'static str, Request)> {
+    let read = Request::Read(Read { key: key(), r: Level::All, atomic: true });
+    [writes(), vec![("read", read), ("explain", Request::Explain { key: key() })]].concat()
+}
+
+fn cursor() -> WatchCursor {
+    WatchCursor { cluster: CLUSTER, ring: RingVersion::FIRST, caught_up_at: WallTime(5), logs: [].into() }
+}
+
+fn range() -> KeyRange {
+    KeyRange { from: "a".into(), to: Some("b".into()) }
+}
+
+fn requests() -> Vec<(&'static str, ClientFrame)> {
+    let outbound = Fault { delay_ms: 20, ..Fault::default() };
+    let inbound = Fault { cut: true, ..Fault::default() };
+    let insert = Insert { entries: vec![(key(), "value".into())], operation: OPERATION, w: Level::One };
+    let with_deadline = vec![
+        ("topology", Request::Topology),
+        ("status", Request::Status),
+        ("set-fault", Request::Admin(AdminRequest::SetFault { peer: ADDRESS, outbound, inbound })),
+        ("clear-faults", Request::Admin(AdminRequest::ClearFaults)),
+        ("list-faults", Request::Admin(AdminRequest::ListFaults)),
+        ("stop", Request::Admin(AdminRequest::Stop)),
+        ("list-keys", Request::ListKeys(ListKeys { range: range(), keys_max: 9 })),
+        ("poll-changes", Request::PollChanges(PollChanges { prefix: key(), cursor: Some(cursor()) })),
+        ("insert", Request::Insert(insert)),
+    ];
+    let ring = RingRequest { edits: vec![RingEdit::Add { node: NODE }], ..RingRequest::QUESTION };
+    let without_deadline = vec![
+        ("programs", Request::Programs),
+        ("settings", Request::Settings),
+        ("ring", Request::Ring(ring)),
+        ("read-local", Request::ReadLocal(ReadLocal { key: key() })),
+        ("direct-read", Request::DirectRead(DirectRead { key: key(), wants_values: true })),
+    ];
+    let frames = |requests: Vec<_>, deadline_ms| {
+        requests.into_iter().map(move |(name, request)| (name, ClientFrame { id: 3, deadline_ms, request }))
+    };
+    frames([forwarded_requests(), with_deadline].concat(), 250)
+        .chain(frames(without_deadline, u32::MAX))
+        .collect()
+}
+
+fn read(expires: Option<WallTime>, others_expire: &[Option<WallTime>]) -> ReadAnswer {
+    ReadAnswer {
+        available: true,
+        values: vec![Sibling { dot: DOT, value: Some("value".into()) }],
+        deleted: false,
+        context: context(),
+        replies: vec![NODE],
+        problem: None,
+        expires,
+        others_expire: others_expire.to_vec(),
+    }
+}
+
+/// The responses that a node may relay from another.
+fn forwarded_answers() -> Vec<(&'static str, Answer)> {
+    let written = |found: Option<ReadAnswer>| {
+        Answer::Written(Written {
+            outcome: Outcome::Unknown,
+            context: context(),
+            dot: Some(DOT),
+            siblings: 2,
+            acks: vec![NODE],
+            hinted: vec![NodeId(0xa2)],
+            problem: Some(problem()),
+            found: found.map(Box::new),
+        })
+    };
+    let (soon, later) = (Some(WallTime(8)), Some(WallTime(9)));
+    let replica = ReplicaView { node: NODE, reachable: true, record: Ok(Some(Record::default())) };
+    vec![
+        ("written", written(None)),
+        ("condition-failed", written(Some(read(None, &[])))),
+        ("condition-failed-expiring", written(Some(read(soon, &[])))),
+        ("read", Answer::Read(read(None, &[]))),
+        ("read-expiring", Answer::Read(read(soon, &[]))),
+        ("read-several-expiring", Answer::Read(read(soon, &[later, None]))),
+        ("read-older-expiring", Answer::Read(read(None, &[later]))),
+        ("explained", Answer::Explained(Explanation { slot: 7, replicas: vec![replica], reaping: None })),
+        ("refused", Answer::Refused(problem())),
+    ]
+}
+
+fn answers() -> Vec<(&'static str, AnswerFrame)> {
+    let entry = Entry {
+        id: NODE,
+        place: Place(1),
+        name: name(),
+        addresses: vec![ADDRESS],
+        zone: Default::default(),
+        weight: Default::default(),
+        incarnation: Incarnation(2),
+        version: 3,
+        amnesia: 4,
+        phase: Phase::FOUNDED,
+    };
+    let topology = Topology {
+        node: NODE,
+        cluster: Some(CLUSTER),
+        replicas: Replicas::THREE,
+        members: vec![MemberView { entry, health: Health::Suspect, reachable: true }],
+        time: WallTime(5),
+        version: 6,
+    };
+    let status = Status {
+        node: NODE,
+        name: name(),
+        address: Some(ADDRESS),
+        cluster: Some(CLUSTER),
+        waiting_for: Some("peers".into()),
+        incarnation: Incarnation(1),
+        uptime_ms: 2,
+        slots_owned: 3,
+        requests: 4,
+        clock_offset_ms: -5,
+        counts: vec![("reads".into(), 6)],
+        dirty: vec![(7, 8)],
+        unreachable: vec![NodeId(0xa2)],
+    };
+    let (fault, injected) = Default::default();
+    let rule = FaultRule { peer: ADDRESS, direction: Direction::Outbound, fault, injected };
+    let program = NodeProgram { node: NODE, program: Program { version: "0.2.0".into() } };
+    let ring = VersionedRing::founded(RingMembers::new(vec![RingMember::new(NODE)]).unwrap());
+    let page = ChangePage {
+        changes: vec![KeyChange::new(key(), read(Some(WallTime(8)), &[None]), None)],
+        undecided: vec!["a".into()],
+        collected: vec!["b".into()],
+        cursor: cursor(),
+        is_reset: false,
+        has_more: true,
+    };
+    let settings = NodeSettings { values: [("a".into(), "1".into())].into(), ..NodeSettings::default() };
+    let outcomes = vec![Insertion::Committed(DOT), Insertion::Unknown, Insertion::NotApplied];
+    let direct =
+        DirectReply { node: NODE, digest: SlotDigest(1), majority: 2, hash: RecordHash(3), shown: None };
+    let others = vec![
+        ("topology", Answer::Topology(topology)),
+        ("status", Answer::Status(status)),
+        ("admin-done", Answer::Admin(AdminAnswer::Done)),
+        ("faults", Answer::Admin(AdminAnswer::Faults(vec![rule]))),
+        ("programs", Answer::Programs(Programs { nodes: vec![program] })),
+        ("ring", Answer::Ring(RingAnswer { ring, leader: Some(NODE), waits_for: None })),
+        ("keys", Answer::Keys(ListedKeys { keys: vec![key()], undecided: vec![0], through: Some(key()) })),
+        (
+            "local-record",
+            Answer::LocalRecord(LocalRecord { actor: DOT.actor, record: Some("record".into()) }),
+        ),
+        ("changes", Answer::Changes(page)),
+        ("settings", Answer::Settings(settings)),
+        ("inserted", Answer::Inserted(Inserted { outcomes })),
+        ("direct", Answer::Direct(Some(direct))),
+    ];
+    let frame = |(name, answer)| (name, AnswerFrame { id: 3, answer });
+    forwarded_answers().into_iter().chain(others).map(frame).collect()
+}
+
+fn peer_messages() -> Vec<(String, PeerMessage)> {
+    let (request, digest, epoch, progress) = (RequestId(0x11), SlotDigest(0x22), ReapEpoch(0x33), PROGRESS);
+    let (raised, committed, hash) = (ReapEpoch(0x44), ReapEpoch(0x55), RecordHash(0x66));
+    let (record, slot) = (Record::default, Slot::new(258).unwrap());
+    let hello = Hello { node: NODE, name: name(), cluster: Some(CLUSTER), incarnation: Incarnation(1) };
+    let gossip = Gossip { cluster: Some(CLUSTER), body: Body::PingRequest { target: NODE } };
+    let reap = Reap::Agreed { slot, epoch, proposal: 1, equal: vec![true], writing: DOT.actor };
+    let query = HistoryQuery::Snapshot { at: Lsn(1), keys: vec![key()] };
+    let messages = [
+        ("hello", PeerMessage::Hello(hello)),
+        (
+            "replicate",
+            PeerMessage::Replicate { request, digest, epoch, actor: DOT.actor, key: key(), record: record() },
+        ),
+        ("stored", PeerMessage::Stored { request, entry: DOT.at, progress }),
+        ("fetch", PeerMessage::Fetch { request, digest, key: key(), known: None }),
+        ("fetch-unless-equal", PeerMessage::Fetch { request, digest, key: key(), known: Some(hash) }),
+        ("fetched", PeerMessage::Fetched { request, raised, committed, progress, record: Some(record()) }),
+        ("refused", PeerMessage::Refused { request, reason: PeerRefusal::Reaped }),
+        ("gossip", PeerMessage::Gossip(gossip)),
+        ("exchange", PeerMessage::Exchange(Exchange::Nudge { slots: vec![slot] })),
+        ("reap", PeerMessage::Reap(reap)),
+        ("hint", PeerMessage::Hint { request, digest, epoch, target: NODE, key: key(), record: record() }),
+        ("hinted", PeerMessage::Hinted { request, progress }),
+        ("ask-hints", PeerMessage::AskHints { request, slots: vec![slot] }),
+        ("no-hints", PeerMessage::NoHints { request, slots: vec![slot] }),
+        ("ring", PeerMessage::Ring(RingMessage::Newest { version: RingVersion::FIRST })),
+        ("keys", PeerMessage::Keys(KeysMessage::Ask { request, digest, range: range(), keys_max: 9 })),
+        ("history", PeerMessage::History(HistoryMessage::Ask { request, directory: None, query })),
+        ("equal", PeerMessage::Equal(Equal { request, hash, raised, committed, progress })),
+        ("insert", PeerMessage::Insert(InsertMessage::Probe { request, keys: vec![(digest, key())] })),
+    ];
+    let forward =
+        |(name, ask)| (format!("forward-{name}"), PeerMessage::Forward { request, deadline_ms: 250, ask });
+    let forwarded =
+        |(name, answer)| (format!("forwarded-{name}"), PeerMessage::Forwarded { request, progress, answer });
+    let messages = messages.into_iter().map(|(name, message)| (name.to_owned(), message));
+    messages
+        .chain(forwarded_requests().into_iter().map(forward))
+        .chain(forwarded_answers().into_iter().map(forwarded))
+        .collect()
+}
+
+/// Compares the encodings of `messages` with a golden file, and checks that they decode again.
+fn check<T: Debug + PartialEq>(
+    file: &str,
+    messages: Vec<(impl AsRef<str>, T)>,
+    since: impl Fn(&T) -> ProtocolVersion,
+    encode: impl Fn(&T, ProtocolVersion, &mut Vec<u8>),
+    decode: impl Fn(ProtocolVersion, &[u8]) -> Option<T>,
+) {
+    let mut text = String::from("# One frame per line: name, protocol version, bytes.\n");
+    for (name, message) in &messages {
+        for version in [V1, V2].into_iter().filter(|version| *version >= since(message)) {
+            let (name, mut bytes, mut again) = (name.as_ref(), Vec::new(), Vec::new());
+            encode(message, version, &mut bytes);
+            let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            writeln!(text, "{name} {version:?} {hex}").unwrap();
+            let decoded = decode(version, &bytes).unwrap_or_else(|| panic!("{name} does not decode"));
+            // Version 1 drops optional fields, such as expiry times.
+            assert!(version == V1 || decoded == *message, "{name} decodes as {decoded:?}");
+            encode(&decoded, version, &mut again);
+            assert_eq!(again, bytes, "{name}");
+        }
+    }
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden").join(file);
+    if std::env::var_os("STARLING_BLESS").is_some_and(|value| value == "1") {
+        std::fs::write(&path, &text).unwrap();
+    }
+    let pinned = std::fs::read_to_string(&path).unwrap();
+    text.lines().zip(pinned.lines()).for_each(|(line, pinned)| assert_eq!(line, pinned));
+    assert_eq!(text.lines().count(), pinned.lines().count());
+}
+
+#[test]
+fn requests_match_their_golden_file() {
+    let decode = |version, bytes: &[u8]| match ClientFrame::decode(version, bytes) {
+        Ok(ReceivedRequest::Known(frame)) => Some(frame),
+        _ => None,
+    };
+    check(
+        "requests.hex",
+        requests(),
+        |frame| ClientFrame::since(&frame.request),
+        ClientFrame::encode,
+        decode,
+    );
+}
+
+#[test]
+fn responses_match_their_golden_file() {
+    let since = |frame: &AnswerFrame| match frame.answer {
+        Answer::Written(_)
+        | Answer::Read(_)
+        | Answer::Explained(_)
+        | Answer::Topology(_)
+        | Answer::Status(_)
+        | Answer::Admin(_)
+        | Answer::Refused(_) => V1,
+        _ => V2,
+    };
+    let decode = |version, bytes: &[u8]| AnswerFrame::decode(version, bytes).ok()?;
+    check("responses.hex", answers(), since, AnswerFrame::encode, decode);
+}
+
+#[test]
+fn peer_messages_match_their_golden_file() {
+    let decode = |version, bytes: &[u8]| match super::envelope::Frame::open(version, bytes).ok()? {
+        super::envelope::Frame::Version1(message) => crate::codec::decode(message).ok(),
+        super::envelope::Frame::Added { kind, body, .. } => PeerMessage::decode_added(kind, body)?.ok(),
+    };
+    check("peer-messages.hex", peer_messages(), PeerMessage::since, PeerMessage::encode, decode);
+}
