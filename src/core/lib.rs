@@ -9,6 +9,9 @@
 //!
 //! This crate is internal to Starling. Applications depend on `starling-kv`.
 
+#[macro_use]
+mod planted_macro;
+
 pub mod causality;
 pub mod codec;
 pub mod config;

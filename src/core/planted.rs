@@ -1,9 +1,9 @@
 //! Planted bugs: deliberate faults that prove the simulator's checkers can detect them. Compiled into tests
 //! only.
 //!
-//! Bugs in the protocol itself are each guarded by a call to [`is`]. The others are implemented in the
-//! simulated disk, network or node startup. `sim/planted/catalog.rs` describes each bug, where it was seen,
-//! and which checkers find it.
+//! Bugs in the protocol itself are each one [`planted!`](crate::planted!) line. The others are implemented in
+//! the simulated disk, network or node startup. `sim/planted/catalog.rs` describes each bug, where it was
+//! seen, and which checkers find it.
 
 use std::cell::Cell;
 

@@ -4,8 +4,6 @@ use std::fmt;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-#[cfg(feature = "planted-bugs")]
-use crate::planted::{self, Planted};
 use serde::{Deserialize, Serialize};
 
 /// An instant on the node's monotonic clock, in microseconds since an arbitrary origin. Only differences are
@@ -126,16 +124,8 @@ pub struct HybridClock {
 impl HybridClock {
     /// Issues a timestamp greater than any issued or observed before.
     pub fn issue(&mut self, wall: WallTime) -> Timestamp {
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::ClockFollowsTheWall) && wall < self.last.millis() {
-            self.last = Timestamp::at(wall);
-            return self.last;
-        }
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::OneDotForTwoPuts) || planted::is(Planted::EqualDotsDropped) {
-            self.last = self.last.max(Timestamp::at(wall));
-            return self.last;
-        }
+        planted!(ClockFollowsTheWall if wall < self.last.millis() => self.last = Timestamp::default());
+        planted!(OneDotForTwoPuts | EqualDotsDropped => self.last.0 = self.last.0.saturating_sub(1));
         self.last = Timestamp::at(wall).max(Timestamp(self.last.0 + 1));
         self.last
     }

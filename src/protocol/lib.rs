@@ -7,6 +7,9 @@
 //! Start with [`starling_core::causality`] for the data model, then [`replication`] for quorum reads and
 //! writes. [`node`] connects all the parts.
 
+#[macro_use(planted)]
+extern crate starling_core;
+
 pub mod antientropy;
 pub mod disk_tracker;
 pub mod hints;

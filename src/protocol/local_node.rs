@@ -4,8 +4,6 @@
 use bytes::Bytes;
 use starling_core::causality::{Change, Record, RecordAge};
 use starling_core::id::{Actor, NodeId, ReapEpoch, RequestId};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
 use starling_core::ring::view::{RingView, SlotView};
@@ -65,10 +63,7 @@ impl<'a> LocalSlots<'a> {
     /// quorums. It is not readable while it may be missing records that this node has acknowledged.
     #[must_use]
     pub fn votes_for(&self, key: &[u8]) -> bool {
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::VotelessAnswers) {
-            return true;
-        }
+        planted!(VotelessAnswers => return true);
         self.status_of(key) == SlotStatus::Votes
     }
 

@@ -19,6 +19,8 @@ mod exchanges;
 mod hints;
 mod membership;
 mod pause_detector;
+#[cfg(feature = "planted-bugs")]
+mod planted;
 mod reaping;
 mod recovery;
 mod requests;
@@ -33,8 +35,6 @@ use starling_core::codec;
 use starling_core::config::NodeConfig;
 use starling_core::consensus::BallotIssuer;
 use starling_core::id::{Actor, ClusterId, Incarnation, NodeId};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::entry::Entry;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::RingView;
@@ -453,10 +453,7 @@ impl Node {
 
 impl Peers for Membership {
     fn is_reachable(&self, node: NodeId) -> bool {
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::HearsayRoutes) {
-            return self.health(node) == Some(starling_core::wire::client::Health::Alive);
-        }
+        planted!(HearsayRoutes => return planted::is_alive_by_gossip(self, node));
         Membership::is_reachable(self, node)
     }
 

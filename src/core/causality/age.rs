@@ -2,8 +2,6 @@
 
 use super::Record;
 use crate::id::ReapEpoch;
-#[cfg(feature = "planted-bugs")]
-use crate::planted::{self, Planted};
 
 /// The GC epochs that determine whether a received record is too old to merge. They stop a delayed message
 /// from resurrecting a value whose tombstone has been garbage-collected.
@@ -22,11 +20,8 @@ impl RecordAge {
     /// record could resurrect a deleted value.
     #[must_use]
     pub fn predates_reap(&self, stored: Option<&Record>) -> bool {
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::LateAccepted) || planted::is(Planted::LateMeetsRecreated) && stored.is_some()
-        {
-            return false;
-        }
+        planted!(LateAccepted => return false);
+        planted!(LateMeetsRecreated if stored.is_some() => return false);
         self.read < stored.map_or(self.committed, Record::epoch)
     }
 }

@@ -12,8 +12,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::VersionVector;
 use crate::codec;
-#[cfg(feature = "planted-bugs")]
-use crate::planted::{self, Planted};
 use crate::rng::Rng;
 
 /// The MAC key that a cluster's nodes use to sign contexts. It is generated at bootstrap and shared only with
@@ -135,14 +133,12 @@ impl ContextToken {
         let (body, seal) = bytes.split_at(bytes.len() - TAG);
         // Compare in constant time, so that timing does not reveal how much of a forged MAC is correct.
         let difference = tag(body, secret).iter().zip(seal).fold(0, |sum, (a, b)| sum | (a ^ b));
-        #[cfg(feature = "planted-bugs")]
-        let difference = if planted::is(Planted::ForgedContext) { 0 } else { difference };
+        planted!(ForgedContext => let difference = 0);
         if difference != 0 {
             return Err(ContextError::Damaged);
         }
         let is_of_key = body[2..HEADER] == xxh3_64(key).to_le_bytes();
-        #[cfg(feature = "planted-bugs")]
-        let is_of_key = is_of_key || planted::is(Planted::ContextOfAnotherKey);
+        planted!(ContextOfAnotherKey => let is_of_key = true);
         if !is_of_key {
             return Err(ContextError::AnotherKey);
         }

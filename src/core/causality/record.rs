@@ -10,8 +10,6 @@ use super::short_list::ShortList;
 use super::{Dot, KeyState, OperationId, OperationMark, Operations, RecordAge, VersionVector};
 use crate::config::Limits;
 use crate::id::{Actor, ReapEpoch};
-#[cfg(feature = "planted-bugs")]
-use crate::planted::{self, Planted};
 use crate::time::WallTime;
 
 mod compaction;
@@ -19,6 +17,8 @@ mod counter;
 mod encoding;
 mod expiry;
 mod hash;
+#[cfg(feature = "planted-bugs")]
+mod planted;
 mod refusal;
 mod register;
 mod shown;
@@ -222,12 +222,7 @@ impl Record {
     #[must_use]
     pub fn key_state(&self) -> KeyState {
         let deletions = self.parts.siblings.iter().filter(|sibling| sibling.value.is_none()).count();
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::NegativeCountersUnlisted)
-            && self.parts.subtotals.iter().any(|dot| self.subtotal(*dot) < Some(0))
-        {
-            return KeyState::Deleted;
-        }
+        planted!(NegativeCountersUnlisted if planted::has_negative_sum(self) => return KeyState::Deleted);
         match self.parts.siblings.len() {
             // Whether the key exists depends on the time.
             _ if self.has_expiry() => KeyState::Mixed,
@@ -317,8 +312,7 @@ impl Record {
         let amnesia = put.base.as_ref().is_some_and(|base| record.has_lost_writes_of(put.dot.actor, base));
         let changed = put.base.as_ref().is_some_and(|base| record.merge(base));
         let is_register = record.is_register();
-        #[cfg(feature = "planted-bugs")]
-        let is_register = is_register && !planted::is(Planted::PlainWritesOfRegisters);
+        planted!(PlainWritesOfRegisters => let is_register = false);
         if is_register {
             return Applied::Refused(Refusal::Register);
         }
@@ -330,11 +324,8 @@ impl Record {
         }
         // The client's context is no proof of amnesia, because it may cover writes that tombstone GC has
         // removed here. It can never legitimately cover the dot that was just issued, though.
-        #[cfg(feature = "planted-bugs")]
-        let amnesia = amnesia && !planted::is(Planted::EqualDotsDropped);
         let is_used = record.context().covers(put.dot) || put.context.covers(put.dot);
-        #[cfg(feature = "planted-bugs")]
-        let is_used = is_used && !planted::is(Planted::EqualDotsDropped);
+        planted!(EqualDotsDropped => let (amnesia, is_used) = (false, false));
         if amnesia || is_used {
             return Applied::Refused(Refusal::Amnesia);
         }
@@ -398,14 +389,8 @@ impl Record {
         parts.operations.insert(OperationMark { operation: put.operation, dot: put.dot });
         parts.supersede_all_attempts();
         parts.operations.prune();
-        let expires = put.expires;
-        #[cfg(feature = "planted-bugs")]
-        let expires = expires.or(parts
-            .expiries
-            .first()
-            .map(|other| other.at)
-            .filter(|_| planted::is(Planted::ExpiryInherited)));
-        let expiry = expires.map(|at| Expiry { dot: put.dot, at });
+        let expiry = put.expires.map(|at| Expiry { dot: put.dot, at });
+        planted!(ExpiryInherited if expiry.is_none() => let expiry = planted::inherit_expiry(parts, put.dot));
         parts.settle_expiries(expiry.as_slice());
         parts.settle_subtotals(&[]);
     }
@@ -418,28 +403,24 @@ impl Record {
         if self.includes_without_merging(other) {
             return false;
         }
+        planted!(EqualDotsDropped | ExpiriesNotMerged | LaterClockWins => return planted::merge(self, other));
         // Fast path for a replica receiving a write: `other` includes this record, so share it instead of
         // copying.
-        let is_replaced = other.includes_without_merging(self);
-        #[cfg(feature = "planted-bugs")]
-        let is_replaced = is_replaced
-            && ![Planted::EqualDotsDropped, Planted::ExpiriesNotMerged, Planted::LaterClockWins]
-                .into_iter()
-                .any(planted::is);
-        if is_replaced {
+        if other.includes_without_merging(self) {
             self.parts = Arc::clone(&other.parts);
             return true;
         }
+        self.join(other)
+    }
+
+    /// The general case of [`merge`](Record::merge), where each record may have writes that the other is
+    /// missing.
+    fn join(&mut self, other: &Record) -> bool {
         // Marks outside the window are pruned again and do not count as a change, so compare the final sets.
         let marks = self.parts.operations.clone();
         let mut changed = false;
         let (mine, theirs) = (Arc::make_mut(&mut self.parts), &other.parts);
         let held = mine.siblings.len();
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::EqualDotsDropped) {
-            mine.siblings
-                .retain(|s| other.find(s.dot).map_or(true, |at| theirs.siblings[at].value == s.value));
-        }
         // A sibling survives if the other side holds it too or has never seen it.
         mine.siblings.retain(|s| !theirs.context.covers(s.dot) || other.find(s.dot).is_ok());
         changed |= mine.siblings.len() < held;
@@ -468,17 +449,8 @@ impl Record {
         mine.operations.insert_all(&theirs.operations);
         changed |= mine.supersede_all_attempts();
         mine.operations.prune();
-        #[cfg(feature = "planted-bugs")]
-        let is_forgotten = planted::is(Planted::ExpiriesNotMerged);
-        #[cfg(not(feature = "planted-bugs"))]
-        let is_forgotten = false;
-        mine.settle_expiries(if is_forgotten { &[] } else { &theirs.expiries });
+        mine.settle_expiries(&theirs.expiries);
         mine.settle_subtotals(&theirs.subtotals);
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::LaterClockWins) {
-            let newest = mine.siblings.iter().map(|s| s.dot.at).max();
-            mine.siblings.retain(|s| Some(s.dot.at) == newest);
-        }
         changed | (mine.operations != marks)
     }
 

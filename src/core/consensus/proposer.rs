@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use super::{Ballot, BallotIssuer, Proposal, Request, Response};
 use crate::id::NodeId;
-#[cfg(feature = "planted-bugs")]
-use crate::planted::{self, Planted};
 use crate::rng::Rng;
 use crate::time::Moment;
 
@@ -112,8 +110,7 @@ impl<V: Clone> Proposer<V> {
                     // A lower ballot may already have chosen this value. We may propose our own only if no
                     // voter in the quorum has accepted anything.
                     let taken_over = highest_accepted.take().map(|proposal| proposal.value);
-                    #[cfg(feature = "planted-bugs")]
-                    let taken_over = taken_over.filter(|_| !planted::is(Planted::AcceptedValueDropped));
+                    planted!(AcceptedValueDropped => let taken_over = None);
                     let value = taken_over.unwrap_or_else(|| self.own_value.clone());
                     self.phase = Phase::Accepting { value, accepted: BTreeSet::new() };
                     self.resend_pause = RESEND_AFTER;

@@ -4,8 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-#[cfg(feature = "planted-bugs")]
-use crate::planted::{self, Planted};
 use crate::time::WallTime;
 use crate::wire::client::ReadAnswer;
 
@@ -23,8 +21,7 @@ impl Expiries {
 
     /// Replaces the key's timer; `None` cancels it.
     pub(super) fn set(&mut self, key: &Bytes, at: Option<WallTime>) {
-        #[cfg(feature = "planted-bugs")]
-        let at = at.filter(|_| !planted::is(Planted::WatchIgnoresExpiry));
+        planted!(WatchIgnoresExpiry => let at = None);
         if let Some(old) = self.by_key.remove(key) {
             self.by_time.remove(&(old, key.clone()));
         }

@@ -11,8 +11,6 @@ use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128};
 
 use super::expiries::first_expiry;
 use crate::causality::{ContextToken, VersionVector};
-#[cfg(feature = "planted-bugs")]
-use crate::planted::{self, Planted};
 use crate::time::Timestamp;
 use crate::wire::changes::Lineage;
 use crate::wire::client::ReadAnswer;
@@ -93,10 +91,7 @@ impl Summary {
     }
 
     fn order_of_logged(&mut self, new: &Summary) -> Order {
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::WatchDeliversUnordered) && !self.context.dominates(&new.context) {
-            return Order::Newer;
-        }
+        planted!(WatchDeliversUnordered if !self.context.dominates(&new.context) => return Order::Newer);
         if self.context.is_empty() || new.context.is_empty() {
             return Order::Unknown;
         }

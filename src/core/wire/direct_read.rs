@@ -7,8 +7,6 @@ use serde::{Deserialize, Serialize};
 use super::client::{Answer, ReadAnswer};
 use crate::causality::{ContextToken, RecordHash, Sibling};
 use crate::id::NodeId;
-#[cfg(feature = "planted-bugs")]
-use crate::planted::{self, Planted};
 use crate::ring::view::SlotDigest;
 use crate::time::WallTime;
 
@@ -59,8 +57,7 @@ pub fn agreed(answers: impl IntoIterator<Item = Answer>) -> Option<ReadAnswer> {
         let Answer::Direct(Some(DirectReply { node, digest, majority, hash, shown })) = answer else {
             return None;
         };
-        #[cfg(feature = "planted-bugs")]
-        let hash = if planted::is(Planted::DirectRepliesNotCompared) { Default::default() } else { hash };
+        planted!(DirectRepliesNotCompared => let hash = Default::default());
         if *first.get_or_insert((digest, hash, majority)) != (digest, hash, majority)
             || replies.contains(&node)
         {

@@ -3,8 +3,6 @@
 use bytes::Bytes;
 use starling_core::causality::{Record, RecordHash};
 use starling_core::id::ReapEpoch;
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::wire::exchange::Item;
 
@@ -64,10 +62,7 @@ impl Listing {
         env.budget.charge_listing(env.now, page.entries.len() as u64 + 1);
         self.entries.extend(page.entries);
         self.after = page.next;
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::ExchangeOfOnePage) {
-            self.after = None;
-        }
+        planted!(ExchangeOfOnePage => self.after = None);
         if self.after.is_some() {
             return ListingProgress::More;
         }

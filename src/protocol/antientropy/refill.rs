@@ -39,8 +39,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use starling_core::causality::Applied;
 use starling_core::id::NodeId;
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::shared_slots::SharedSlots;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
@@ -293,10 +291,7 @@ impl Refill {
         let holds_all = |node: NodeId| {
             if node == *own { !self.voteless.contains(slot) } else { self.is_copied(node, slot) }
         };
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::CopiedFromOneReplica) {
-            return view.ring().owners(slot).iter().copied().any(holds_all);
-        }
+        planted!(CopiedFromOneReplica => return view.ring().owners(slot).iter().copied().any(holds_all));
         view.slot(slot).quorum_sets().next().is_some_and(|owners| has_enough(view, owners, holds_all))
     }
 
@@ -387,8 +382,7 @@ impl Refill {
 /// Whether enough of these replicas satisfy `is_counted`; see [`enough_owners`].
 fn has_enough(view: &RingView, owners: &[NodeId], is_counted: impl Fn(NodeId) -> bool) -> bool {
     let given_up = view.given_up();
-    #[cfg(feature = "planted-bugs")]
-    let given_up = if planted::is(Planted::GivenUpWaitedFor) { &[] } else { given_up };
+    planted!(GivenUpWaitedFor => let given_up = &[]);
     owners.iter().filter(|owner| is_counted(**owner)).count() >= enough_owners(owners, given_up)
 }
 

@@ -7,8 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::causality::Applied;
 use starling_core::id::NodeId;
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::hash_range::HashRange;
 use starling_core::ring::shared_slots::SharedSlots;
 use starling_core::ring::slot::Slot;
@@ -347,8 +345,7 @@ impl RefillSource {
     /// already known.
     fn mark_copied(&mut self, slot: Slot) -> bool {
         let is_voteless = self.voteless.contains(slot);
-        #[cfg(feature = "planted-bugs")]
-        let is_voteless = is_voteless && !planted::is(Planted::VotelessCounted);
+        planted!(VotelessCounted => let is_voteless = false);
         let copied = if is_voteless { &mut self.copied_without_vote } else { &mut self.copied };
         let is_news = copied.insert(slot);
         if is_news {
@@ -440,10 +437,7 @@ impl RefillSource {
 
     fn page_is_done(&mut self, context: &Context<'_>, env: &mut ExchangeEnv<'_>) {
         let Step::Pulling(pulling) = &mut self.step else { return };
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::RefillOfOnePage) {
-            pulling.next = None;
-        }
+        planted!(RefillOfOnePage => pulling.next = None);
         if pulling.has_failed {
             self.step = Step::Idle { until: env.now + ROUND_PAUSE };
         } else if pulling.next.is_some() {

@@ -5,8 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use starling_core::id::{Incarnation, NodeId};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::shared_slots::{PairDigest, SharedSlots};
 use starling_core::ring::slot::Slot;
 use starling_core::rng::Rng;
@@ -116,10 +114,8 @@ impl ExchangeSchedule {
     /// The slots shared with a peer, provided its digest matches this node's.
     pub(super) fn shared_under(&self, digest: PairDigest, node: NodeId) -> Option<Arc<SharedSlots>> {
         let shared = self.shared(node)?;
-        let is_same_ring = shared.digest() == digest;
-        #[cfg(feature = "planted-bugs")]
-        let is_same_ring = is_same_ring || planted::is(Planted::AnyDigestCopied);
-        is_same_ring.then(|| Arc::clone(shared))
+        planted!(AnyDigestCopied => return Some(Arc::clone(shared)));
+        (shared.digest() == digest).then(|| Arc::clone(shared))
     }
 
     /// All peers, with the slots shared with each.
@@ -231,11 +227,9 @@ impl ExchangeSchedule {
             peer.dirty = dirty;
             peer.retry = RETRY_MIN;
         }
-        let is_requested = peer.is_requested;
-        #[cfg(feature = "planted-bugs")]
-        let is_requested = is_requested && !planted::is(Planted::RequestedExchangeForgotten);
+        planted!(RequestedExchangeForgotten => peer.is_requested = false);
         let pause = match end {
-            ExchangeResult::Equal | ExchangeResult::Unmoved if is_requested => AFTER_TRANSFER,
+            ExchangeResult::Equal | ExchangeResult::Unmoved if peer.is_requested => AFTER_TRANSFER,
             ExchangeResult::Equal | ExchangeResult::Unmoved => {
                 // Add jitter, so that different pairs of nodes do not run in lockstep.
                 let eighth = u64::try_from(self.cycle.as_millis()).unwrap_or(u64::MAX) / 8;

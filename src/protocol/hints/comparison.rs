@@ -15,8 +15,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::causality::RecordHash;
 use starling_core::id::{NodeId, RequestId};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::time::Moment;
@@ -202,8 +200,7 @@ fn finish(env: &mut HintsEnv<'_>) {
             continue;
         }
         let is_held = held_by == slot.read_set().len();
-        #[cfg(feature = "planted-bugs")]
-        let is_held = is_held || planted::is(Planted::SilentOwnersHold);
+        planted!(SilentOwnersHold => let is_held = true);
         if slot.digest != digest {
             env.store.comparison.postponed.insert(key.0);
         } else if is_lacking {

@@ -3,8 +3,6 @@
 use bytes::Bytes;
 use starling_core::causality::Record;
 use starling_core::id::{NodeId, ReapEpoch, RequestId};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::wire::peer::PeerMessage;
 
@@ -174,12 +172,13 @@ impl FallbackNodes {
     /// The fallback nodes that hold the record.
     #[must_use]
     pub fn holding(&self) -> Vec<NodeId> {
-        let is_held = |assignment: &&Assignment| assignment.state == State::Held;
-        #[cfg(feature = "planted-bugs")]
-        let is_held = |assignment: &&Assignment| {
-            is_held(assignment) || planted::is(Planted::HintedWhenAsked) && assignment.state == State::Asked
-        };
-        self.assignments.iter().filter(is_held).map(|assignment| assignment.fallback).collect()
+        planted!(HintedWhenAsked => return self.fallbacks_in(&[State::Asked, State::Held]));
+        self.fallbacks_in(&[State::Held])
+    }
+
+    fn fallbacks_in(&self, states: &[State]) -> Vec<NodeId> {
+        let assignments = self.assignments.iter().filter(|assignment| states.contains(&assignment.state));
+        assignments.map(|assignment| assignment.fallback).collect()
     }
 
     /// Assigns the first node in the preference list that is reachable, is not a replica, and has no

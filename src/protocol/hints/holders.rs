@@ -6,8 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::codec;
 use starling_core::id::{NodeId, RequestId};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
 use starling_core::ring::view::RingView;
@@ -265,10 +263,7 @@ impl HintHolders {
 
     /// Removes a holder from a slot, unless a hint may have reached it after the poll `request`.
     fn remove(&mut self, from: NodeId, request: RequestId, slot: Slot) -> bool {
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::HoldersKept) {
-            return false;
-        }
+        planted!(HoldersKept => return false);
         let Some(holders) = self.by_slot.get_mut(&slot) else { return false };
         if holders.get(&from).is_none_or(|holder| request <= holder.last_question) {
             return false;

@@ -6,8 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::causality::{Record, RecordHash};
 use starling_core::id::{Lsn, NodeId, RequestId};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::wire::peer::PeerMessage;
 
@@ -148,10 +146,7 @@ pub fn on_read(key: Bytes, stored: Stored, env: &mut HintsEnv<'_>) {
     for owner in owners {
         send(owner, request, &hint_key, &record, env);
     }
-    #[cfg(feature = "planted-bugs")]
-    if planted::is(Planted::HintTriedOnce) {
-        remove_from_disk(&hint_key, hash, env);
-    }
+    planted!(HintTriedOnce => remove_from_disk(&hint_key, hash, env));
 }
 
 fn send(owner: NodeId, request: RequestId, hint_key: &HintKey, record: &Record, env: &mut HintsEnv<'_>) {

@@ -5,8 +5,6 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::{SLOTS, Slot};
 use starling_core::ring::version::RingVersion;
 use starling_core::time::Moment;
@@ -162,8 +160,7 @@ fn on_page(slot: Slot, page: Page, env: &mut HintsEnv<'_>) {
     env.repair_budget.charge_listing(env.node.now.monotonic, page.entries.len() as u64);
     let steps = &mut env.store.scan.steps;
     let has_more = page.next.is_some();
-    #[cfg(feature = "planted-bugs")]
-    let has_more = has_more && !planted::is(Planted::HintScanOfOnePage);
+    planted!(HintScanOfOnePage => let has_more = false);
     if has_more {
         steps.push_front(Step::List(slot, page.next));
     }

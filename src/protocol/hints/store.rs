@@ -7,8 +7,6 @@ use starling_core::causality::{Applied, RecordHash, Refusal};
 use starling_core::codec;
 use starling_core::config::HintConfig;
 use starling_core::id::{Lsn, NodeId, ReapEpoch, RequestId};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::{RingView, SlotDigest};
 use starling_core::time::Moment;
@@ -226,8 +224,7 @@ impl HintStore {
         view: &RingView,
         before: Option<&RingView>,
     ) -> Vec<(MetaKey, Option<Bytes>)> {
-        #[cfg(feature = "planted-bugs")]
-        let before = before.filter(|_| !planted::is(Planted::LeftWithoutHandingOver));
+        planted!(LeftWithoutHandingOver => let before = None);
         if let Some(before) = before {
             let is_lost = |slot: &Slot| before.is_holder(own, *slot) && !view.is_holder(own, *slot);
             self.scan.resume(Slot::all().filter(is_lost));
@@ -240,8 +237,7 @@ impl HintStore {
     /// is complete, because the hints that it has yet to find may use up all the space.
     fn has_room(&self, key: &HintKey, target: NodeId, bytes: u64, config: &HintConfig) -> bool {
         let is_scan_complete = self.is_scan_complete();
-        #[cfg(feature = "planted-bugs")]
-        let is_scan_complete = is_scan_complete || planted::is(Planted::HintsBeforeTheScan);
+        planted!(HintsBeforeTheScan => let is_scan_complete = true);
         if !is_scan_complete {
             return false;
         }

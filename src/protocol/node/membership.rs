@@ -1,7 +1,5 @@
 //! Executes membership's effects, and propagates ring updates to the other components.
 
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::time::Now;
 use starling_core::wire::client::Health;
 use starling_core::wire::peer::PeerMessage;
@@ -45,10 +43,7 @@ impl Node {
                 }
             }
             Effect::Fenced(generation) => {
-                #[cfg(feature = "planted-bugs")]
-                if planted::is(Planted::FencedLivesOn) {
-                    return;
-                }
+                planted!(FencedLivesOn => return);
                 self.stop_with(Notice::Fenced { generation }, out);
             }
             Effect::Denied { by, remembers } => {

@@ -1,8 +1,6 @@
 //! Connects tombstone GC to the rest of the node.
 
 use starling_core::id::NodeId;
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::time::{Moment, Now};
 use starling_core::wire::peer::PeerMessage;
@@ -100,20 +98,14 @@ impl Node {
         let available_at = self.antientropy.budget_mut().available_at(now.monotonic);
         let (hint_holders, slots) = (&self.hint_holders, self.recovery.slots());
         let obstacle = |slot: Slot| {
-            #[cfg(feature = "planted-bugs")]
-            if view.is_changing() && planted::is(Planted::ReapsDuringChanges) {
-                return None;
-            }
+            planted!(ReapsDuringChanges if view.is_changing() => return None);
             if view.is_changing() {
                 return Some(Obstacle::Busy);
             }
             if slots.status(slot) != SlotStatus::Votes {
                 return Some(Obstacle::Untrusted);
             }
-            #[cfg(feature = "planted-bugs")]
-            if planted::is(Planted::HintsAreNoObstacle) {
-                return None;
-            }
+            planted!(HintsAreNoObstacle => return None);
             let holders: Vec<NodeId> = hint_holders
                 .holders(slot)
                 .filter(|node| !view.slot(slot).is_owner(*node))

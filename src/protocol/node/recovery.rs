@@ -1,7 +1,5 @@
 //! Connects slot recovery to the rest of the node.
 
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::time::Now;
 
 use super::Node;
@@ -53,10 +51,7 @@ impl Node {
             match effect {
                 Effect::Notice(notice) => out.push(Output::Notice(notice)),
                 Effect::ReplaceActor => {
-                    #[cfg(feature = "planted-bugs")]
-                    if planted::is(Planted::ActorKept) {
-                        continue;
-                    }
+                    planted!(ActorKept => continue);
                     // An actor that is not durable yet has issued no dots.
                     if self.dot_issuer.has_issued() {
                         self.replace_actor(out);

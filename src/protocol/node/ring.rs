@@ -4,8 +4,6 @@
 use std::time::Duration;
 
 use starling_core::id::NodeId;
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::edit::{self, BadEdit, RingEdit};
 use starling_core::ring::entry::{Entry, Name, Phase, Stage};
 use starling_core::ring::member::RingMember;
@@ -55,10 +53,7 @@ impl Node {
     /// directory is not a stale copy, which would be missing recent promises.
     #[must_use]
     pub fn is_ring_confirmed(&self) -> bool {
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::OldCopiesChangeTheRing) {
-            return true;
-        }
+        planted!(OldCopiesChangeTheRing => return true);
         self.recovery.is_ring_confirmed(&self.membership)
     }
 

@@ -37,8 +37,6 @@ use bytes::Bytes;
 use starling_core::causality::{Applied, Change, Compact, Record, RecordHash};
 use starling_core::config::ReapConfig;
 use starling_core::id::{Actor, NodeId, ReapEpoch};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::RingView;
 use starling_core::time::{Moment, WallTime};
@@ -344,8 +342,7 @@ impl Reaper {
         }
         let view = env.view.slot(slot);
         let away = view.read_set().iter().find(|node| **node != self.own && !env.peers.is_reachable(**node));
-        #[cfg(feature = "planted-bugs")]
-        let away = away.filter(|_| !planted::is(Planted::ReapWithoutAll));
+        planted!(ReapWithoutAll => let away = None);
         let why = match ((env.obstacle)(slot), away) {
             (Some(obstacle), _) => Some(ReapCause::Declined(self.own, obstacle)),
             (None, Some(node)) => Some(ReapCause::Unreachable(*node)),

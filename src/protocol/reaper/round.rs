@@ -6,8 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::causality::Record;
 use starling_core::id::{Actor, NodeId, ReapEpoch};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::time::{Moment, Timestamp, WallTime};
@@ -258,8 +256,7 @@ impl Round {
             *certified &= equal.get(at).copied().unwrap_or(false);
         }
         let needed = self.owners.len();
-        #[cfg(feature = "planted-bugs")]
-        let needed = if planted::is(Planted::ReapWithoutAll) { needed / 2 + 1 } else { needed };
+        planted!(ReapWithoutAll => let needed = needed / 2 + 1);
         if agreed.len() < needed {
             return Step::Wait;
         }
@@ -355,8 +352,7 @@ impl Round {
 /// How long until all operations on the record are old enough to be forgotten.
 pub(super) fn time_until_old_enough(record: &Record, min_age: Duration, node_time: WallTime) -> Duration {
     let gone_from = record.gone_from().unwrap_or_default();
-    #[cfg(feature = "planted-bugs")]
-    let gone_from = if planted::is(Planted::ReapedBeforeExpiry) { WallTime::default() } else { gone_from };
+    planted!(ReapedBeforeExpiry => let gone_from = WallTime::default());
     let newest = record.operations().newest().unwrap_or_default().max(gone_from);
     // Later ballots must exceed the last one even after it has been forgotten, so wait until the clocks are
     // past it.

@@ -23,8 +23,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::config::NodeConfig;
 use starling_core::id::NodeId;
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
 use starling_core::ring::view::RingView;
@@ -238,10 +236,7 @@ impl Recovery {
                 // The lost record may have been a hint. If this node is not a replica, there is nothing to
                 // rebuild.
                 self.release_unowned(env);
-                #[cfg(feature = "planted-bugs")]
-                if planted::is(Planted::VoteBeforeTheRefill) {
-                    self.slots.apply(slot, SlotEvent::Refilled);
-                }
+                planted!(VoteBeforeTheRefill => self.slots.apply(slot, SlotEvent::Refilled));
                 self.act_on_slots(now, env, out);
             }
             Event::SlotsSaved => {
@@ -266,9 +261,7 @@ impl Recovery {
                 self.check_directory(now, env, out);
             }
             Event::Refilled { fenced, refilled } => {
-                #[cfg(feature = "planted-bugs")]
-                let refilled =
-                    if planted::is(Planted::VoteBeforeTheRefill) { fenced.clone() } else { refilled };
+                planted!(VoteBeforeTheRefill => let refilled = fenced.clone());
                 for slot in fenced.iter().chain(&refilled) {
                     self.slots.apply(*slot, SlotEvent::Fenced);
                 }

@@ -10,8 +10,6 @@ use std::time::Duration;
 
 use starling_core::causality::{Dot, OPERATION_LIFETIME, OperationId};
 use starling_core::config::CLOCK_SKEW_MAX;
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::view::SlotDigest;
 use starling_core::time::{Moment, Now, WallTime};
 
@@ -70,8 +68,7 @@ impl RecentAdditions {
     /// Looks up earlier attempts of an increment.
     pub(super) fn find(&self, operation: OperationId, now: Moment) -> Memory {
         let is_complete = now.since(self.complete_since) > REMEMBERED_FOR;
-        #[cfg(feature = "planted-bugs")]
-        let is_complete = is_complete || planted::is(Planted::AdditionsForgotten);
+        planted!(AdditionsForgotten => let is_complete = true);
         match self.known.get(&operation) {
             Some(memory) => *memory,
             None if is_complete => Memory::Nothing,

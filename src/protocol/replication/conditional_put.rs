@@ -6,8 +6,6 @@
 
 use starling_core::causality::{ConditionalWrite, Decision, Guard, Record, Refusal};
 use starling_core::id::{NodeId, RequestId};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Write, Written};
 
@@ -121,8 +119,7 @@ impl ConditionalPut {
         // state was voted on; otherwise another node may have changed it since. A retry always needs a round,
         // because the replicas must record its refusal.
         let is_decided = self.arrived < after && !self.change.is_retry;
-        #[cfg(feature = "planted-bugs")]
-        let is_decided = is_decided || planted::is(Planted::RefusedByOlderStates);
+        planted!(RefusedByOlderStates => let is_decided = true);
         if !is_decided {
             return self.begin(env);
         }
@@ -216,8 +213,7 @@ impl ConditionalPut {
         }
         if !self.change.guard.holds(&shown) {
             let is_same = replies.stale.is_empty();
-            #[cfg(feature = "planted-bugs")]
-            let is_same = is_same || planted::is(Planted::UnsettledStatesShown);
+            planted!(UnsettledStatesShown => let is_same = true);
             if is_same && (!record.is_register() || record.is_settled() && !self.change.is_retry) {
                 return self.refuse(Outcome::NotApplied, record, env);
             }
@@ -256,8 +252,7 @@ impl ConditionalPut {
                 // If an earlier attempt succeeded, the register may by now hold a newer value that the client
                 // has not read. Its context must not be returned.
                 let is_newest = matches!(record.siblings(), [only] if only.dot == dot);
-                #[cfg(feature = "planted-bugs")]
-                let is_newest = is_newest || planted::is(Planted::ContextOfLaterStates);
+                planted!(ContextOfLaterStates => let is_newest = true);
                 let context = is_newest.then(|| env.keyring.seal(record.context(), &self.write.key));
                 let written = Written {
                     outcome: Outcome::Committed,

@@ -10,8 +10,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::causality::{Applied, Guard, OPERATION_LIFETIME};
 use starling_core::id::{Incarnation, NodeId, RequestId};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::{RingView, SlotDigest};
 use starling_core::rng::Rng;
@@ -277,8 +275,7 @@ impl Coordinator {
             let message = "the node has not copied the key's slot yet, or has lost it; try another replica";
             return env.answer(origin, refusal(&operation, Problem::new(Code::NotReady, message)));
         }
-        #[cfg(feature = "planted-bugs")]
-        let is_from_client = is_from_client || planted::is(Planted::ForwardedAgain);
+        planted!(ForwardedAgain => let is_from_client = true);
         if let Request::Write(write) = &operation
             && (write.adds.is_some() && write.attempt > 1)
             && (!is_owner || is_closed)

@@ -12,8 +12,6 @@
 
 use starling_core::causality::Record;
 use starling_core::id::{Lsn, SessionId};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotView;
 use starling_core::wire::client::{Answer, Level, ReadAnswer};
@@ -85,12 +83,9 @@ fn countable<'a>(slot: Slot, node: &LocalNode<'a>) -> Option<SlotView<'a>> {
     let slot = node.slots.view.slot(slot);
     let is_owner = slot.is_owner(node.id);
     let is_joint = slot.quorum_sets().nth(1).is_some();
-    #[cfg(feature = "planted-bugs")]
-    let (is_owner, votes, is_joint) = (
-        is_owner || planted::is(Planted::StrangersReadDirectly),
-        votes || planted::is(Planted::VotelessReadDirectly),
-        is_joint && !planted::is(Planted::JointSlotsReadDirectly),
-    );
+    planted!(StrangersReadDirectly => let is_owner = true);
+    planted!(VotelessReadDirectly => let votes = true);
+    planted!(JointSlotsReadDirectly => let is_joint = false);
     (is_owner && votes && !is_joint).then_some(slot)
 }
 

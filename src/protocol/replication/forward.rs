@@ -3,8 +3,6 @@
 use std::time::Duration;
 
 use starling_core::id::{NodeId, RequestId};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Outcome, Problem, Request};
 use starling_core::wire::peer::PeerMessage;
@@ -105,8 +103,7 @@ impl Forward {
     /// The first reachable replica that has not been asked yet.
     fn next_unasked(&self, env: &ReplicationEnv<'_>) -> Option<NodeId> {
         let is_first_awaited = is_addition(&self.operation) && !self.is_fully_answered();
-        #[cfg(feature = "planted-bugs")]
-        let is_first_awaited = is_first_awaited && !planted::is(Planted::AdditionsAskedTwice);
+        planted!(AdditionsAskedTwice => let is_first_awaited = false);
         if is_first_awaited {
             return None;
         }

@@ -5,8 +5,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::causality::{Applied, Dot, Record, Refusal, Sibling};
 use starling_core::id::{NodeId, ReapEpoch, RequestId};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::time::{Moment, Timestamp, WallTime};
 use starling_core::wire::client::{Answer, Code, Level, Problem, Read, ReadAnswer};
 use starling_core::wire::peer::PeerRefusal;
@@ -416,10 +414,7 @@ fn is_chosen(
     stale: &[NodeId],
     env: &ReplicationEnv<'_>,
 ) -> bool {
-    #[cfg(feature = "planted-bugs")]
-    if planted::is(Planted::UnsettledStatesShown) {
-        return true;
-    }
+    planted!(UnsettledStatesShown => return true);
     record.is_settled() && up_to_date(key, from, stale, env).status() == QuorumStatus::Reached
 }
 

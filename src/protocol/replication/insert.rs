@@ -16,8 +16,6 @@ use std::collections::BTreeMap;
 
 use starling_core::causality::{Applied, Dot, VersionVector};
 use starling_core::id::{NodeId, ReapEpoch, RequestId};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Problem, Write};
@@ -180,8 +178,7 @@ impl BulkInsert {
                 for (place, stored) in self.asked.remove(&from).into_iter().flatten().zip(stored) {
                     let Entry { quorum, dot, .. } = &mut self.entries[place];
                     let is_proof = dot.is_some_and(|dot| env.dots.accepts_ack(dot, stored));
-                    #[cfg(feature = "planted-bugs")]
-                    let is_proof = is_proof || planted::is(Planted::InsertCountsRefusals);
+                    planted!(InsertCountsRefusals => let is_proof = true);
                     if is_proof { quorum.accept(from) } else { quorum.decline(from) }
                 }
             }
@@ -248,12 +245,7 @@ impl Entry {
             && view.read_set().iter().all(|owner| env.node.can_reach(*owner))
             && put::check_size(&write, env).is_ok();
         let quorum = Quorum::of_reads(&view, Level::Majority);
-        #[cfg(feature = "planted-bugs")]
-        let quorum = if planted::is(Planted::InsertAsksOneOwner) {
-            Quorum::of_reads(&view, Level::One)
-        } else {
-            quorum
-        };
+        planted!(InsertAsksOneOwner => let quorum = Quorum::of_reads(&view, Level::One));
         is_admitted.then_some(Entry { place, slot, write, quorum, dot: None, is_dropped: false })
     }
 }

@@ -5,8 +5,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::causality::KeyState;
 use starling_core::id::{NodeId, RequestId};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::owner_sets::RingQuorum;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Problem};
@@ -85,10 +83,8 @@ impl Listing {
         if self.quorum.accept(from) {
             self.pages.push(page);
         }
-        #[cfg(feature = "planted-bugs")]
-        let is_reached = self.quorum.is_reached() || planted::is(Planted::ListingOfOneOwner);
-        #[cfg(not(feature = "planted-bugs"))]
         let is_reached = self.quorum.is_reached();
+        planted!(ListingOfOneOwner => let is_reached = true);
         if !is_reached {
             return Progress::Pending;
         }
@@ -169,12 +165,7 @@ impl Operation for Listing {
 /// remaining pages may not form a quorum.
 fn merge(pages: Vec<KeyPage>, keys_max: usize) -> ListedKeys {
     let mut through: Option<Bytes> = pages.iter().filter_map(|page| page.through.clone()).min();
-    #[cfg(feature = "planted-bugs")]
-    let through_all = pages.iter().map(|page| page.through.clone()).max().flatten();
-    #[cfg(feature = "planted-bugs")]
-    if planted::is(Planted::ListingBehindAPage) {
-        through = through_all;
-    }
+    planted!(ListingBehindAPage => through = pages.iter().map(|page| page.through.clone()).max().flatten());
     let mut entries: Vec<(Bytes, KeyState)> = pages.into_iter().flat_map(|page| page.keys).collect();
     // The stable sort is fast on concatenated sorted runs.
     entries.sort_by(|one, other| one.0.cmp(&other.0));

@@ -35,6 +35,8 @@ pub mod key_pages;
 pub mod latency;
 mod listing;
 mod local_read;
+#[cfg(feature = "planted-bugs")]
+mod planted;
 mod put;
 pub mod quorum;
 mod quorum_read;

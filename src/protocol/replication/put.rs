@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use starling_core::causality::{Applied, Change, Dot, Put as PutChange, Record, Refusal, VersionVector};
 use starling_core::id::{NodeId, ReapEpoch, RequestId};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Write};
@@ -329,9 +327,7 @@ impl Put {
             State::Applying { .. } | State::Recalling { .. } => return Progress::Pending,
             State::Replicating { record, epoch, quorum, resend_at, pause, .. } => {
                 let next = Quorum::of_writes(&slot, self.write.w);
-                #[cfg(feature = "planted-bugs")]
-                let next =
-                    if planted::is(Planted::AcksOfAnyDigest) { next.accepted_by(quorum) } else { next };
+                planted!(AcksOfAnyDigest => let next = super::planted::keep_acks(next, quorum));
                 *quorum = next;
                 *pause = env.config.resend_after;
                 *resend_at = env.node.now.monotonic + *pause;
@@ -416,10 +412,7 @@ impl Put {
     /// Fails a write that cannot reach its quorum. The outcome is *not applied* if the write was never
     /// submitted to the local disk, and *unknown* otherwise.
     fn give_up(&mut self, problem: Problem, env: &mut ReplicationEnv<'_>) -> Progress {
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::LoggedAsNotApplied) {
-            return self.refuse(problem, env);
-        }
+        planted!(LoggedAsNotApplied => return self.refuse(problem, env));
         match &self.state {
             _ if self.is_answered => Progress::Done,
             State::Reading { .. } => self.refuse(problem, env),
@@ -456,8 +449,7 @@ impl Operation for Put {
             (State::Replicating { dot, .. }, Event::Stored { from, entry }) => {
                 // Only an entry that covers the dot proves that the replica has merged the write.
                 let is_proof = env.dots.accepts_ack(*dot, entry);
-                #[cfg(feature = "planted-bugs")]
-                let is_proof = is_proof || planted::is(Planted::AckUnchecked);
+                planted!(AckUnchecked => let is_proof = true);
                 if is_proof { self.on_stored(from, env) } else { Progress::Pending }
             }
             // The replica has completed a GC round since the record was read, so reread it from the local

@@ -2,8 +2,6 @@
 
 use smallvec::SmallVec;
 use starling_core::id::NodeId;
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::view::SlotView;
 use starling_core::wire::client::Level;
 
@@ -43,10 +41,7 @@ impl Quorum {
     /// A write quorum for a slot.
     #[must_use]
     pub fn of_writes(slot: &SlotView<'_>, level: Level) -> Quorum {
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::JointWritesAskOldOwners) {
-            return Quorum::over(slot.quorum_sets().take(1), level);
-        }
+        planted!(JointWritesAskOldOwners => return Quorum::over(slot.quorum_sets().take(1), level));
         Quorum::over(slot.quorum_sets(), level)
     }
 
@@ -56,8 +51,7 @@ impl Quorum {
     pub fn of_reads(slot: &SlotView<'_>, level: Level) -> Quorum {
         let is_below_majority = |owners: &[NodeId]| level.of(owners.len()) < Level::Majority.of(owners.len());
         let sets = if slot.quorum_sets().next().is_some_and(is_below_majority) { 1 } else { usize::MAX };
-        #[cfg(feature = "planted-bugs")]
-        let sets = if planted::is(Planted::JointReadsAskOldOwners) { 1 } else { sets };
+        planted!(JointReadsAskOldOwners => let sets = 1);
         Quorum::over(slot.quorum_sets().take(sets), level)
     }
 
@@ -70,11 +64,7 @@ impl Quorum {
                 required: level.of(members.len()),
             })
             .collect::<SmallVec<[OwnerSet; 1]>>();
-        #[cfg(feature = "planted-bugs")]
-        let sets = match sets.last() {
-            Some(newest) if planted::is(Planted::JointQuorumOfNewOwners) => SmallVec::from([newest.clone()]),
-            _ => sets,
-        };
+        planted!(JointQuorumOfNewOwners => let sets = sets.last().cloned().into_iter().collect());
         Quorum { sets, accepted: Owners::new(), declined: Owners::new(), hinted: Owners::new() }
     }
 
@@ -84,13 +74,6 @@ impl Quorum {
             self.accepted.push(node);
             self.declined.retain(|declined| *declined != node);
         }
-    }
-
-    /// Also counts the agreements in `other`.
-    #[cfg(feature = "planted-bugs")]
-    pub(super) fn accepted_by(mut self, other: &Quorum) -> Quorum {
-        other.accepted.iter().for_each(|node| self.accept(*node));
-        self
     }
 
     /// Stops counting a replica's agreement.

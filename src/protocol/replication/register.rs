@@ -10,8 +10,6 @@ use bytes::Bytes;
 use starling_core::causality::{Applied, ConditionalWrite, Decision, Record, Refusal};
 use starling_core::consensus::Ballot;
 use starling_core::id::{NodeId, ReapEpoch, RequestId};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::time::{Moment, Timestamp, WallTime};
 use starling_core::wire::client::{Code, Level, Problem};
@@ -179,8 +177,7 @@ impl RegisterProposer {
     fn begin_ballot(&mut self, env: &mut ReplicationEnv<'_>) {
         self.begun = env.node.node_time();
         let round = Timestamp::at(self.begun).0;
-        #[cfg(feature = "planted-bugs")]
-        let round = if planted::is(Planted::BallotsBeginAnew) { 0 } else { round };
+        planted!(BallotsBeginAnew => let round = 0);
         let ahead_max = Timestamp::at(WallTime::default().plus(AHEAD_MAX)).0;
         self.ballot = env.ballots.issue_from(round, ahead_max, self.highest_seen);
         self.begin_phase(Phase::Preparing { replies: Vec::new() }, env);
@@ -245,10 +242,7 @@ impl RegisterProposer {
     fn on_reply(&mut self, from: NodeId, reply: Reply, env: &mut ReplicationEnv<'_>) -> Step {
         let Some(record) = &reply.record else { return Step::Pending };
         if record.promised() > Some(self.ballot) {
-            #[cfg(feature = "planted-bugs")]
-            if planted::is(Planted::VotesAgainstPromises) && record.accepted() == Some(self.ballot) {
-                self.quorum.accept(from);
-            }
+            planted!(VotesAgainstPromises => super::planted::vote(&mut self.quorum, from, record, self.ballot));
             self.highest_seen = self.highest_seen.max(record.promised());
             self.restart_soon(env);
             return self.step(env);

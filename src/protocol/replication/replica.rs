@@ -7,8 +7,6 @@
 use bytes::Bytes;
 use starling_core::causality::{Applied, Dot, Record, RecordHash, Refusal};
 use starling_core::id::{Actor, Lsn, NodeId, RequestId};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::entry::Entry;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
@@ -85,16 +83,12 @@ pub fn on_replicated(
     // Request id 0 is used by read repair, which needs no acknowledgement.
     if request != RequestId::default() {
         let is_register = record.is_register();
-        #[cfg(feature = "planted-bugs")]
-        let is_register = is_register
-            && !(planted::is(Planted::PlainWritesOfRegisters)
-                && record.promised().is_some_and(|ballot| ballot.actor != actor));
+        planted!(PlainWritesOfRegisters => let is_register = super::planted::is_own_register(&record, actor));
         if is_register {
             return send_register(from, request, slot, lsn, record, env);
         }
         let gone = subtotal.filter(|subtotal| record.is_dead(*subtotal));
-        #[cfg(feature = "planted-bugs")]
-        let gone = gone.filter(|_| !planted::is(Planted::AdditionsToTheDead));
+        planted!(AdditionsToTheDead => let gone = None);
         let entry = gone.map_or_else(|| record.context().get(actor), |subtotal| subtotal.at);
         let stored = SyncWaiter::Stored { to: from, request, entry };
         // The counter was deleted or replaced here, so later increments to that partial sum are lost even
@@ -124,8 +118,7 @@ fn send_register(
 ) {
     // A node that has lost data may have lost a promise.
     let votes = env.node.slots.statuses.status(slot) == SlotStatus::Votes;
-    #[cfg(feature = "planted-bugs")]
-    let votes = votes || planted::is(Planted::CorruptReplicaVotes);
+    planted!(CorruptReplicaVotes => let votes = true);
     if !votes {
         return env.node.send(from, PeerMessage::Refused { request, reason: PeerRefusal::Refilling });
     }
@@ -198,15 +191,13 @@ pub fn on_fetch_compared(
     lsn: Lsn,
     env: &mut ReplicationEnv<'_>,
 ) {
-    #[cfg(feature = "planted-bugs")]
-    let is_equal = is_equal || planted::is(Planted::AnyRecordIsEqual);
+    planted!(AnyRecordIsEqual => let is_equal = true);
     if !is_equal {
         return on_fetch(from, request, digest, &key, None, env);
     }
     let Reply { raised, committed, .. } = env.node.slots.reply(Slot::of_key(&key), None);
     let reply = EqualReply { hash: known, raised, committed };
-    #[cfg(feature = "planted-bugs")]
-    let lsn = if planted::is(Planted::DigestConfirmedBeforeDurable) { Lsn(0) } else { lsn };
+    planted!(DigestConfirmedBeforeDurable => let lsn = Lsn(0));
     if let Some(waiter) = env.node.disk.wait(lsn, SyncWaiter::Equal { to: from, request, reply }) {
         on_durable(waiter, env);
     }
@@ -266,11 +257,9 @@ pub(super) fn check_request(
 ) -> Result<(), PeerRefusal> {
     let slot = node.slots.of_key(key);
     let is_owner = slot.is_owner(node.id);
-    #[cfg(feature = "planted-bugs")]
-    let is_owner = is_owner || planted::is(Planted::StrangersAnswer);
+    planted!(StrangersAnswer => let is_owner = true);
     let is_same_ring = slot.digest == digest;
-    #[cfg(feature = "planted-bugs")]
-    let is_same_ring = is_same_ring || planted::is(Planted::AnyDigestServed);
+    planted!(AnyDigestServed => let is_same_ring = true);
     if is_same_ring && is_owner {
         // Queued disk requests hold whole records, and coordinators cannot see how long the queue is.
         return if node.is_disk_behind() { Err(PeerRefusal::Overloaded) } else { Ok(()) };

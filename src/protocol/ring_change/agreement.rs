@@ -10,8 +10,6 @@ use starling_core::consensus::{
     Ballot, BallotIssuer, Proposer, Recovered, Request, Response, VoteRecovery, Voter,
 };
 use starling_core::id::{Actor, NodeId};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::member::RingMember;
 use starling_core::ring::version::{RingVersion, VersionedRing};
 use starling_core::rng::Rng;
@@ -136,12 +134,11 @@ impl SavedRing {
             match key {
                 MetaKey::Ring(version) => drop(saved.adopted.insert(*version, codec::decode_named(bytes)?)),
                 MetaKey::RingVote => saved.voter = codec::decode_named(bytes)?,
-                #[cfg(feature = "planted-bugs")]
-                MetaKey::ForgottenVotes if planted::is(Planted::VotesWithoutADisk) => {}
                 MetaKey::ForgottenVotes => saved.has_forgotten = true,
                 _ => {}
             }
         }
+        planted!(VotesWithoutADisk => saved.has_forgotten = false);
         Ok(saved)
     }
 }
@@ -339,13 +336,7 @@ impl Agreement {
     ) {
         let newest = self.newest().version();
         if version <= newest {
-            #[cfg(feature = "planted-bugs")]
-            if planted::is(Planted::VotesOnOldVersions) {
-                let response = Voter::default().handle(request);
-                let progress = LogProgress::default();
-                let message = RingMessage::Response { version, response, progress };
-                return out.push(Effect::Send { to: from, message });
-            }
+            planted!(VotesOnOldVersions => return out.push(super::planted::revote(from, version, request)));
             return self.send_versions_after(from, RingVersion(version.0.saturating_sub(1)), out);
         }
         if version > newest.next() {
@@ -425,9 +416,7 @@ impl Agreement {
         for ring in rings {
             let last = self.adopting.back().unwrap_or_else(|| self.newest());
             let follows = ring.version() == last.version().next();
-            #[cfg(feature = "planted-bugs")]
-            let follows =
-                follows || (planted::is(Planted::VersionsSkipped) && ring.version() > last.version());
+            planted!(VersionsSkipped if ring.version() > last.version() => let follows = true);
             if follows {
                 self.adopting.push_back(ring);
             }
@@ -445,13 +434,8 @@ impl Agreement {
             vec![(MetaKey::Ring(ring.version()), Some(encode(ring))), (MetaKey::RingVote, None)];
         let oldest_kept = RingVersion((ring.version().0 + 1).saturating_sub(VERSIONS_KEPT));
         entries.extend(self.adopted.range(..oldest_kept).map(|(version, _)| (MetaKey::Ring(*version), None)));
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::RingUsedBeforeDurable) {
-            self.persist(entries, AfterWrite::Adopt, out);
-            out.extend(self.adopting.front().cloned().map(Effect::Adopted));
-            return;
-        }
         self.persist(entries, AfterWrite::Adopt, out);
+        planted!(RingUsedBeforeDurable => out.extend(self.adopting.front().cloned().map(Effect::Adopted)));
     }
 
     fn adopt_first(&mut self, out: &mut Vec<Effect>) {

@@ -7,8 +7,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_core::id::NodeId;
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::edit::{self, RingEdit};
 use starling_core::ring::member::RingMember;
 use starling_core::ring::version::{RingStage, RingVersion, VersionedRing, enough_owners};
@@ -172,8 +170,7 @@ impl ChangeLeader {
     /// version.
     fn progress(&self, node: NodeId, env: &LeaderEnv<'_>) -> Option<bool> {
         let (at, version, is_done) = self.answers.get(&node)?;
-        #[cfg(feature = "planted-bugs")]
-        let version = if planted::is(Planted::ProgressOfAnyVersion) { &env.ring.version() } else { version };
+        planted!(ProgressOfAnyVersion => let version = &env.ring.version());
         (*version == env.ring.version() && env.now.since(*at) < ANSWER_VALID).then_some(*is_done)
     }
 
@@ -275,8 +272,7 @@ impl ChangeLeader {
         }
         self.silent_since = None;
         let is_copying = next.iter().any(|node| self.progress(*node, env) == Some(false));
-        #[cfg(feature = "planted-bugs")]
-        let is_copying = is_copying && !planted::is(Planted::JointBeforeCopied);
+        planted!(JointBeforeCopied => let is_copying = false);
         if is_copying { None } else { env.ring.enter_joint() }
     }
 
@@ -288,15 +284,8 @@ impl ChangeLeader {
         }
         self.blocked_since = None;
         self.waits_for = self.first_not_done(env);
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::NewOwnersUnsynchronised) {
-            return env.ring.finish();
-        }
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::OneSynchronisedOwner) {
-            let has_one = |slot| env.view.next_owners(slot).iter().any(|node| self.is_done(*node, env));
-            return env.ring.finish().filter(|_| env.view.changed_slots().iter().all(has_one));
-        }
+        planted!(NewOwnersUnsynchronised => return env.ring.finish());
+        planted!(OneSynchronisedOwner => return super::planted::finish(env, |node| self.is_done(node, env)));
         if !has_majorities(env, |node| self.is_done(node, env)) {
             self.complete_since = None;
             return None;

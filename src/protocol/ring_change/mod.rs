@@ -12,6 +12,8 @@
 
 mod agreement;
 mod leader;
+#[cfg(feature = "planted-bugs")]
+mod planted;
 mod synchronisation;
 #[cfg(test)]
 mod tests;

@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use starling_core::codec::{self, DecodeError};
 use starling_core::id::NodeId;
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
 use starling_core::ring::version::RingVersion;
@@ -88,14 +86,8 @@ impl Synchronisation {
             self.to_gain = gained;
         } else {
             self.needed = changed;
-            #[cfg(feature = "planted-bugs")]
-            if planted::is(Planted::SurvivorsUnsynchronised) && view.ring().load(own) > 0 {
-                self.needed = SlotSet::new();
-            }
-            #[cfg(feature = "planted-bugs")]
-            if planted::is(Planted::EarlierGainsForgotten) {
-                self.gained = SlotSet::new();
-            }
+            planted!(SurvivorsUnsynchronised if view.ring().load(own) > 0 => self.needed = SlotSet::new());
+            planted!(EarlierGainsForgotten => self.gained = SlotSet::new());
             if self.done_at.is_none() {
                 self.gained.unite(&gained);
             }

@@ -4,14 +4,14 @@ mod comparison;
 mod history;
 mod listing;
 mod lookup;
+#[cfg(feature = "planted-bugs")]
+mod planted;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use starling_core::causality::{Applied, Change, KeyState, Record, RecordHash, Refusal};
 use starling_core::id::Lsn;
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
 use starling_core::stored_value::{StoredValue, claimed_hash, seal_into};
@@ -168,8 +168,7 @@ impl<S: Store> Engine<S> {
         // Always rewrite the index entry, since a crash may have rolled the index back further than the
         // record.
         let state = value.as_ref().map(StoredValue::key_state);
-        #[cfg(feature = "planted-bugs")]
-        let state = state.filter(|_| !planted::is(Planted::IndexNotReplayed));
+        planted!(IndexNotReplayed => let state = None);
         if lsn > checkpointed_at {
             self.sums.change(slot, old, value.as_ref().map_or(RecordHash(0), StoredValue::hash));
         }
@@ -376,10 +375,8 @@ impl<S: Store> Engine<S> {
             (true, false) => self.key_filter.remove(slot, key),
             _ => {}
         }
-        let may_be_cached = had_record;
-        #[cfg(feature = "planted-bugs")]
-        let may_be_cached = may_be_cached && !planted::is(Planted::CacheKeepsRemoved);
-        let take_cached = || may_be_cached.then(|| self.cache.remove(slot, key))?;
+        planted!(CacheKeepsRemoved => let had_record = false);
+        let take_cached = || had_record.then(|| self.cache.remove(slot, key))?;
         self.memtable.insert(slot, key, value, state, version, take_cached);
         self.cache.shrink_to(self.cache_bytes_max());
     }
@@ -464,12 +461,6 @@ impl<S: Store> Engine<S> {
     #[must_use]
     pub fn sums(&self) -> &Sums {
         &self.sums
-    }
-
-    /// Installs wrong sums, to test the simulator's checkers.
-    #[cfg(feature = "planted-bugs")]
-    pub fn spoil_sums(&mut self, sums: Sums) {
-        self.sums = sums;
     }
 
     /// Whether everything recovered from the log has been flushed to the store.

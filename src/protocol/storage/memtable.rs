@@ -11,8 +11,6 @@ use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 use starling_core::causality::{KeyState, RecordHash};
 use starling_core::id::Lsn;
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::claimed_hash;
 
@@ -145,10 +143,7 @@ impl Memtable {
         new: Version,
         take_cached: impl FnOnce() -> Option<KeyValue>,
     ) {
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::FlushForgetsReplaced) {
-            self.frozen.records.remove(slot, key);
-        }
+        planted!(FlushForgetsReplaced => self.frozen.records.remove(slot, key));
         let Generation { records, unindexed, unindexed_bytes } = &mut self.active;
         if (state.is_some() || value.is_none())
             && unindexed.insert(Key::from_slice(key), (new.lsn, state)).is_none()

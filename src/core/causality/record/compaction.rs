@@ -7,8 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{Parts, Record, RecordHash};
 use crate::id::{Actor, ReapEpoch};
-#[cfg(feature = "planted-bugs")]
-use crate::planted::{self, Planted};
 use crate::time::WallTime;
 
 /// Compacts one record. A deleted register is closed. Any other record loses the context entries of actors
@@ -29,10 +27,7 @@ impl Record {
     /// The number of context entries and partial sums that [`compact`](Record::compact) would remove.
     #[must_use]
     pub fn compactable(&self, writing: &[Actor], marks_before: WallTime) -> usize {
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::ContextsKept) {
-            return 0;
-        }
+        planted!(ContextsKept => return 0);
         if self.is_register() {
             return 0;
         }
@@ -60,10 +55,7 @@ impl Record {
             parts.close_register(round.epoch);
             return true;
         }
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::ClosedSubtotalsReturn) {
-            parts.merge_closed_subtotals(&round.writing);
-        }
+        planted!(ClosedSubtotalsReturn => parts.merge_closed_subtotals(&round.writing));
         let Parts { epoch, context, siblings, operations, .. } = parts;
         let before = (*epoch, context.len(), operations.len(), siblings.len());
         operations.forget_before(round.marks_before);

@@ -17,8 +17,6 @@ use bytes::Bytes;
 use super::{Expiry, Parts, Put, Record, Refusal, Sibling};
 use crate::causality::Dot;
 use crate::id::Actor;
-#[cfg(feature = "planted-bugs")]
-use crate::planted::{self, Planted};
 use crate::time::Timestamp;
 
 /// The partial sum of one actor's increments. Its encoding sorts by `through`, so that [`Record::merge`]
@@ -108,10 +106,8 @@ impl Parts {
     /// Adds to the partial sum of the actor that issued `dot`. Starting a new partial sum replaces any
     /// deletions.
     pub(super) fn add(&mut self, dot: Dot, by: i64) -> Result<(), Refusal> {
-        let is_own = |subtotal: &&Dot| subtotal.actor == dot.actor;
-        #[cfg(feature = "planted-bugs")]
-        let is_own = |subtotal: &&Dot| is_own(subtotal) || planted::is(Planted::OneSubtotalForAll);
-        let own = self.subtotals.iter().find(is_own).copied();
+        let own = self.subtotals.iter().find(|subtotal| subtotal.actor == dot.actor).copied();
+        planted!(OneSubtotalForAll => let own = self.subtotals.first().copied());
         let own = own.and_then(|own| self.siblings.binary_search_by_key(&own, |sibling| sibling.dot).ok());
         let before = own.map(|at| Subtotal::from_value(self.siblings[at].value.as_ref())).unwrap_or_default();
         let total = before.total.checked_add(by).ok_or(Refusal::CounterOverflow)?;
@@ -122,12 +118,7 @@ impl Parts {
             return Err(Refusal::CounterOverflow);
         }
         let through = dot.at;
-        #[cfg(feature = "planted-bugs")]
-        let through = if planted::is(Planted::LargerSubtotalWins) {
-            Timestamp(total as u64 ^ 1 << 63)
-        } else {
-            through
-        };
+        planted!(LargerSubtotalWins => let through = Timestamp(total as u64 ^ 1 << 63));
         let value = Subtotal { through, total }.to_value();
         match own {
             Some(at) => self.siblings[at].value = value,
@@ -219,10 +210,7 @@ impl Parts {
     /// before the increments must not match them. If all the base numbers expire, the bare sum is kept as
     /// well, because increments never expire.
     pub(super) fn freeze_counter(&mut self, ballot: Dot) {
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::SumsKeepTheirVersions) {
-            return self.show_sum();
-        }
+        planted!(SumsKeepTheirVersions => return self.show_sum());
         if self.subtotals.is_empty() {
             return;
         }

@@ -7,8 +7,6 @@ use bytes::Bytes;
 
 use super::{Parts, Record};
 use crate::causality::Dot;
-#[cfg(feature = "planted-bugs")]
-use crate::planted::{self, Planted};
 use crate::time::WallTime;
 
 /// When a value expires.
@@ -33,12 +31,7 @@ impl Record {
     pub fn gone_from(&self) -> Option<WallTime> {
         let Parts { siblings, expiries, .. } = &*self.parts;
         let values = siblings.iter().filter(|sibling| sibling.value.is_some()).count();
-        #[cfg(feature = "planted-bugs")]
-        let values = if planted::is(Planted::ReapedWithExpiredSibling) && self.has_expiry() {
-            expiries.len()
-        } else {
-            values
-        };
+        planted!(ReapedWithExpiredSibling if self.has_expiry() => let values = expiries.len());
         let last = expiries.iter().map(|expiry| expiry.at).max().unwrap_or_default();
         ((!siblings.is_empty() || self.has_ballots()) && values == expiries.len()).then_some(last)
     }

@@ -29,8 +29,6 @@ use super::{Expiry, Parts, Record, Sibling};
 use crate::causality::{Dot, OperationId, OperationMark, VersionVector};
 use crate::consensus::Ballot;
 use crate::id::{Actor, ReapEpoch};
-#[cfg(feature = "planted-bugs")]
-use crate::planted::{self, Planted};
 use crate::time::{Timestamp, WallTime};
 
 /// A register's Paxos acceptor state.
@@ -120,8 +118,7 @@ impl Condition {
             // of them.
             Condition::Version(version) => {
                 let is_alone = values.len() == 1;
-                #[cfg(feature = "planted-bugs")]
-                let is_alone = is_alone || planted::is(Planted::VersionIgnoresSiblings);
+                planted!(VersionIgnoresSiblings => let is_alone = true);
                 let has_version = |sibling: &Sibling| sibling.value.is_some() && sibling.dot.at.0 == *version;
                 is_alone && shown.siblings().iter().any(has_version)
             }
@@ -210,14 +207,8 @@ impl Record {
             let parts = Arc::make_mut(&mut next.parts);
             parts.freeze_counter(dot_of(ballot));
             parts.renew_ambiguous_versions(dot_of(ballot));
-            #[cfg(feature = "planted-bugs")]
-            if planted::is(Planted::RegistersBeginWithoutMarks) {
-                parts.operations = Default::default();
-            }
-            #[cfg(feature = "planted-bugs")]
-            if planted::is(Planted::RegistersBeginWithoutExpiries) {
-                parts.expiries.clear();
-            }
+            planted!(RegistersBeginWithoutMarks => parts.operations = Default::default());
+            planted!(RegistersBeginWithoutExpiries => parts.expiries.clear());
         }
         let shown = next.shown_at(now);
         let parts = Arc::make_mut(&mut next.parts);
@@ -294,11 +285,9 @@ impl Parts {
     /// be in flight on another node, and must not succeed after the client has been told that the condition
     /// failed.
     fn decide(&mut self, ballot: Ballot, write: &ConditionalWrite, shown: &Record) -> Decision {
-        #[cfg(feature = "planted-bugs")]
-        let is_new = planted::is(Planted::ConditionalWritesRepeated);
-        #[cfg(not(feature = "planted-bugs"))]
-        let is_new = false;
-        if let Some(dot) = self.operations.find(write.operation).filter(|_| !is_new) {
+        let earlier_attempt = self.operations.find(write.operation);
+        planted!(ConditionalWritesRepeated => let earlier_attempt = None);
+        if let Some(dot) = earlier_attempt {
             return if dot.at == Timestamp::default() { Decision::Refused } else { Decision::Done(dot) };
         }
         if self.operations.may_have_forgotten(write.operation) {

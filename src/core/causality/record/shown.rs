@@ -6,8 +6,6 @@ use smallvec::SmallVec;
 
 use super::expiry::Expiry;
 use super::{Record, Sibling};
-#[cfg(feature = "planted-bugs")]
-use crate::planted::{self, Planted};
 use crate::time::WallTime;
 
 impl Record {
@@ -22,10 +20,7 @@ impl Record {
         let mut shown = self.clone();
         let parts = Arc::make_mut(&mut shown.parts);
         parts.register = None;
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::SumsExpireWithNumbers) {
-            parts.show_sum();
-        }
+        planted!(SumsExpireWithNumbers => parts.show_sum());
         for Expiry { dot, at } in std::mem::take(&mut parts.expiries) {
             if at <= now
                 && let Ok(place) = parts.siblings.binary_search_by_key(&dot, |sibling| sibling.dot)

@@ -2,8 +2,6 @@
 
 use super::{Record, Refusal, Sibling};
 use crate::config::Limits;
-#[cfg(feature = "planted-bugs")]
-use crate::planted::{self, Planted};
 
 /// The dimensions of a record that [`Limits`] restricts.
 #[derive(Clone, Copy)]
@@ -37,10 +35,7 @@ impl Size {
         if self.siblings > limits.siblings_max {
             return Some(Refusal::TooManySiblings(clamped(self.siblings - 1)));
         }
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::RecordsUnbounded) {
-            return None;
-        }
+        planted!(RecordsUnbounded => return None);
         if self.siblings > 1 && self.bytes > limits.record_bytes_max {
             return Some(Refusal::RecordTooLarge(self.bytes));
         }

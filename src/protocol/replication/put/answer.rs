@@ -4,8 +4,6 @@
 //! outcome says that, and other attempts of the same write may have a different outcome.
 
 use starling_core::causality::{Dot, Record, Refusal};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::wire::client::{Answer, Code, Outcome, Problem, Written};
 
 use super::{Put, State};
@@ -36,8 +34,7 @@ impl Put {
             // that this client has not read, and the client's next write would erase them. An increment never
             // gets it, because the client has not seen the sum.
             let is_only_value = others == Some(0) && self.write.adds.is_none();
-            #[cfg(feature = "planted-bugs")]
-            let is_only_value = is_only_value || planted::is(Planted::ContextOfSiblings);
+            planted!(ContextOfSiblings => let is_only_value = true);
             written.context = if is_only_value {
                 Some(env.keyring.seal(record.context(), &self.write.key))
             } else {

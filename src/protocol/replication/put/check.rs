@@ -3,8 +3,6 @@
 use std::cell::Cell;
 
 use starling_core::causality::{Condition, ContextError, Guard, OPERATION_LIFETIME, VersionVector};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::wire::client::{Code, Outcome, Problem, Write};
 
@@ -64,10 +62,7 @@ pub(in crate::replication) fn check_size(write: &Write, env: &ReplicationEnv<'_>
 
 /// Whether a hint counts as an acknowledgement from the replica that it is held for.
 pub(super) fn counts_hints(write: &Write) -> bool {
-    #[cfg(feature = "planted-bugs")]
-    if planted::is(Planted::HintForStrict) {
-        return true;
-    }
+    planted!(HintForStrict => return true);
     write.sloppy
 }
 
@@ -91,10 +86,7 @@ pub(super) fn check_operation_is_remembered(
     write: &Write,
     env: &ReplicationEnv<'_>,
 ) -> Result<(), (Outcome, Problem)> {
-    #[cfg(feature = "planted-bugs")]
-    if planted::is(Planted::AttemptsAfterTheReap) {
-        return Ok(());
-    }
+    planted!(AttemptsAfterTheReap => return Ok(()));
     let started = write.operation.started;
     let is_expired = env.node.node_time() > started.plus(OPERATION_LIFETIME);
     let is_reaped = started < env.node.slots.reap_epochs.newest(Slot::of_key(&write.key)).forgotten;

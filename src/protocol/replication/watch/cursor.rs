@@ -7,8 +7,6 @@ use std::collections::BTreeMap;
 
 use starling_core::causality::OPERATION_LIFETIME;
 use starling_core::id::{Incarnation, Lsn, NodeId};
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::owner_sets::RingQuorum;
 use starling_core::ring::view::RingView;
 use starling_core::time::WallTime;
@@ -47,10 +45,8 @@ pub(super) fn advance(
     let log = |member| {
         let log = of_member(old, member);
         let Some((directory, page)) = pages.get(&member) else { return log };
-        let has_gap = page.has_gap;
-        #[cfg(feature = "planted-bugs")]
-        let has_gap = has_gap && !planted::is(Planted::WatchIgnoresGaps);
-        let gap_at = if has_gap { Some(now) } else { log.gap_at };
+        let gap_at = if page.has_gap { Some(now) } else { log.gap_at };
+        planted!(WatchIgnoresGaps => let gap_at = log.gap_at);
         LogCursor { directory: Some(*directory), position: Some(page.through), gap_at }
     };
     let logs: BTreeMap<NodeId, LogCursor> = view.members().map(|member| (member, log(member))).collect();

@@ -10,8 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use starling_core::causality::{OPERATION_LIFETIME, Record};
 use starling_core::consensus::Ballot;
 use starling_core::id::NodeId;
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::time::{Timestamp, WallTime};
 
 /// The records that the members returned for one key.
@@ -134,8 +132,7 @@ impl KeyVersions {
             let votes = owners.iter().filter(|owner| self.has_voted(**owner, ballot)).count();
             let is_discarded = self.of_owners(owners).any(|(_, held)| discards(held, state));
             let is_chosen = votes >= majority && !is_discarded;
-            #[cfg(feature = "planted-bugs")]
-            let is_chosen = is_chosen || planted::is(Planted::WatchShowsProposals);
+            planted!(WatchShowsProposals => let is_chosen = true);
             if is_chosen || chosen.last().is_some_and(|later| descends_from(later, state)) {
                 chosen.push(state);
             } else if chosen.is_empty() {

@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use starling_core::causality::RecordHash;
 use starling_core::id::Lsn;
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 
 use super::super::key_filter::fingerprint;
@@ -59,10 +57,7 @@ impl<S: Store> Engine<S> {
         if !self.verified.insert(slot) {
             return Ok(Verification::default());
         }
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Planted::LostAsAbsent) {
-            return Ok(Verification::default());
-        }
+        planted!(LostAsAbsent => return Ok(Verification::default()));
         let Contents { sum, fingerprints, damaged, stored_bytes } = self.contents(slot)?;
         let damage = if damaged.is_empty() && sum == self.sums.get(slot) {
             self.key_filter.set_slot(slot, fingerprints);

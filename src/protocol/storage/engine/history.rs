@@ -3,8 +3,6 @@
 use bytes::Bytes;
 use starling_core::causality::Record;
 use starling_core::id::Lsn;
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::StoredValue;
 use starling_core::wire::history::{HistoryQuery, HistoryReply};
@@ -38,8 +36,7 @@ impl<S: Store> Engine<S> {
     }
 
     fn snapshot(&self, at: Lsn, keys: Vec<Bytes>) -> Result<Vec<(Bytes, StoredValue)>, StoreError> {
-        #[cfg(feature = "planted-bugs")]
-        let at = if planted::is(Planted::WatchComparesWithPresent) { self.last } else { at };
+        planted!(WatchComparesWithPresent => let at = self.last);
         let (mut found, mut bytes) = (Vec::new(), 0);
         let Some(mut replaced) = self.history.replaced_since(at, &keys) else { return Ok(found) };
         for key in keys {

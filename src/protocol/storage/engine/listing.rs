@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use starling_core::causality::{KeyState, RecordHash};
 use starling_core::id::Lsn;
-#[cfg(feature = "planted-bugs")]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::wire::keys::{KeyPage, KeyRange};
 
@@ -74,30 +72,9 @@ impl<S: Store> Engine<S> {
             (key, *state)
         });
         let (keys, through) = lay_over((found, until), waiting, keys_max);
-        #[cfg(feature = "planted-bugs")]
-        let keys = keys
-            .into_iter()
-            .map(|(key, state)| (key.clone(), self.planted_state(&key).unwrap_or(state)))
-            .collect();
+        planted!(ExpiredKeysListed => let keys = self.misreport(keys));
+        planted!(CountersUnlisted | DeletedRegistersListed => let keys = self.misreport(keys));
         Ok((newest, KeyPage { keys, through }))
-    }
-
-    /// The wrong state that a planted bug reports for this key.
-    #[cfg(feature = "planted-bugs")]
-    fn planted_state(&self, key: &Bytes) -> Option<KeyState> {
-        use starling_core::causality::Record;
-        let applies = |bug, to: fn(&Record) -> bool| {
-            planted::is(bug)
-                && self.current(Slot::of_key(key), key).is_ok_and(
-                    |current| matches!(&current.stored, super::super::op::Stored::Present(record) if to(record)),
-                )
-        };
-        if applies(Planted::CountersUnlisted, Record::is_counter) {
-            return Some(KeyState::Deleted);
-        }
-        let exists = applies(Planted::ExpiredKeysListed, Record::has_expiry)
-            || applies(Planted::DeletedRegistersListed, Record::is_register);
-        exists.then_some(KeyState::Values)
     }
 }
 

@@ -3,6 +3,7 @@
 use super::*;
 use crate::causality::Compact;
 use crate::id::ReapEpoch;
+use crate::planted::{self, Planted};
 
 /// A put that increments the key by `number`.
 fn addition(dot: Dot, number: i64) -> Put {

@@ -5,6 +5,8 @@ use std::panic::catch_unwind;
 
 use starling_core::wire::keys::KeyRange;
 
+use starling_core::planted::{self, Planted};
+
 use super::*;
 
 /// Enough for all records of a run. Each restart gets a random fraction of it.

@@ -1,0 +1,37 @@
+//! Deliberately wrong record operations, for [planted bugs](crate::planted).
+
+use std::sync::Arc;
+
+use super::{Dot, Expiry, Parts, Record};
+use crate::planted::{self, Planted};
+
+/// The wrong merge of whichever bug is active.
+pub(super) fn merge(record: &mut Record, other: &Record) -> bool {
+    let mut other = other.clone();
+    let held = record.parts.siblings.len();
+    if planted::is(Planted::EqualDotsDropped) {
+        let theirs = &other.parts.siblings;
+        let siblings = &mut Arc::make_mut(&mut record.parts).siblings;
+        siblings.retain(|s| other.find(s.dot).map_or(true, |at| theirs[at].value == s.value));
+    }
+    if planted::is(Planted::ExpiriesNotMerged) {
+        Arc::make_mut(&mut other.parts).expiries.clear();
+    }
+    let has_dropped = record.parts.siblings.len() < held;
+    let changed = record.join(&other);
+    if planted::is(Planted::LaterClockWins) {
+        let siblings = &mut Arc::make_mut(&mut record.parts).siblings;
+        let newest = siblings.iter().map(|s| s.dot.at).max();
+        siblings.retain(|s| Some(s.dot.at) == newest);
+    }
+    changed || has_dropped
+}
+
+/// Gives a new value the expiry of one of its siblings.
+pub(super) fn inherit_expiry(parts: &Parts, dot: Dot) -> Option<Expiry> {
+    parts.expiries.first().map(|other| Expiry { dot, at: other.at })
+}
+
+pub(super) fn has_negative_sum(record: &Record) -> bool {
+    record.parts.subtotals.iter().any(|dot| record.subtotal(*dot) < Some(0))
+}

@@ -1,0 +1,11 @@
+//! Deliberately wrong routing, for [planted bugs](starling_core::planted).
+
+use starling_core::id::NodeId;
+use starling_core::wire::client::Health;
+
+use crate::membership::Membership;
+
+/// Trusts what other members report, although this node's own link may be down.
+pub(super) fn is_alive_by_gossip(membership: &Membership, node: NodeId) -> bool {
+    membership.health(node) == Some(Health::Alive)
+}
