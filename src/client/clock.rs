@@ -11,16 +11,35 @@ pub(super) fn now() -> Instant {
     Instant::now()
 }
 
-/// How long the machine has been suspended since the first call, or zero if the system does not report it.
-/// Derived from the uptime, which keeps running during a suspend while the monotonic clock stops.
+/// The time since boot, including time spent suspended. All processes on the machine share this clock.
+#[cfg(target_os = "linux")]
+#[must_use]
+pub fn uptime() -> Option<Duration> {
+    rustix::time::clock_gettime(rustix::time::ClockId::Boottime).try_into().ok()
+}
+
+/// The time since boot, including time spent suspended. All processes on the machine share this clock.
+#[cfg(target_os = "macos")]
+#[must_use]
+pub fn uptime() -> Option<Duration> {
+    // `Instant` uses `CLOCK_UPTIME_RAW`, which has the same rate but stops during sleep.
+    nix::time::ClockId::from_raw(nix::libc::CLOCK_MONOTONIC_RAW).now().ok().map(Duration::from)
+}
+
+/// Not needed on Windows, where `Instant` keeps running during a suspend.
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
+#[must_use]
+pub fn uptime() -> Option<Duration> {
+    None
+}
+
+/// How much time the monotonic clock has missed since the first call, because the machine was suspended.
 pub(super) fn asleep() -> Duration {
     static FIRST: OnceLock<(Instant, Duration)> = OnceLock::new();
-    let text = std::fs::read_to_string("/proc/uptime").unwrap_or_default();
-    let seconds = text.split_whitespace().next().and_then(|seconds| seconds.parse().ok());
-    let uptime = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()).unwrap_or_default();
+    let uptime = uptime().unwrap_or_default();
     let (at, first) = FIRST.get_or_init(|| (now(), uptime));
     let asleep = uptime.saturating_sub(*first).saturating_sub(now().saturating_duration_since(*at));
-    // `/proc/uptime` has only two decimal places.
+    // The two clocks are not read at the same instant.
     if asleep < Duration::from_millis(50) { Duration::ZERO } else { asleep }
 }
 
@@ -74,6 +93,14 @@ mod tests {
         assert_eq!(time.at(asked + Duration::from_millis(20)), WallTime(1_000));
         assert_eq!(time.at(asked + Duration::from_millis(50)), WallTime(1_030));
         assert_eq!(time.at(asked), WallTime(1_000), "must not be earlier than the reported time");
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn uptime_advances_with_the_monotonic_clock() {
+        let before = uptime().unwrap();
+        std::thread::sleep(Duration::from_millis(20));
+        assert!(uptime().unwrap() - before >= Duration::from_millis(19));
     }
 
     #[test]

@@ -35,7 +35,8 @@
 
 mod batch;
 mod bootstrap;
-mod clock;
+#[doc(hidden)]
+pub mod clock;
 mod cluster;
 mod cluster_view;
 mod conditional_put;

@@ -17,7 +17,6 @@ use hyper::body::{Body as _, Frame, Incoming};
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use smol_hyper::rt::{FuturesIo, SmolTimer};
-use socket2::SockRef;
 use starling_transport::admission::{Admission, Slot};
 use starling_transport::certificate::PeerCertificate;
 use starling_transport::tls;
@@ -106,7 +105,10 @@ impl Connection {
     async fn open(&self, stream: Async<TcpStream>, has_tls: bool) -> Option<()> {
         stream.get_ref().set_nodelay(true).ok()?;
         // This also drops a connection whose client has stopped reading; see tcp(7).
-        let _ = SockRef::from(stream.get_ref()).set_tcp_user_timeout(Some(BODY_TIMEOUT));
+        #[cfg(target_os = "linux")]
+        let _ = socket2::SockRef::from(stream.get_ref()).set_tcp_user_timeout(Some(BODY_TIMEOUT));
+        #[cfg(not(target_os = "linux"))]
+        let stream = super::write_timeout::WriteTimeout::new(stream, BODY_TIMEOUT);
         if !has_tls {
             return self.serve(stream, Carrier::Tcp, None).await;
         }

@@ -25,6 +25,8 @@ mod routes;
 pub mod text;
 pub mod tokens;
 mod watch;
+#[cfg(any(test, not(target_os = "linux")))]
+mod write_timeout;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -6,6 +6,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::os::fd::AsRawFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -56,29 +57,56 @@ pub struct ControlReply {
 /// The address of a lab's socket.
 ///
 /// Unix socket paths are limited in length, here to [`PATH_BYTES_MAX`]. A longer path is reached through a
-/// file descriptor for the directory, which must stay open.
-struct Address {
-    path: PathBuf,
-    _dir: Option<fs::File>,
+/// short alias for the directory, which exists until the address is dropped.
+enum Address {
+    Direct(PathBuf),
+    /// Through `/proc/self/fd`, on Linux.
+    Descriptor(fs::File),
+    /// Through this symbolic link.
+    Link(PathBuf),
 }
 
-fn address(dir: &Path) -> std::io::Result<Address> {
-    use std::os::fd::AsRawFd;
-    let path = dir.join(SOCKET);
-    if path.as_os_str().len() <= PATH_BYTES_MAX || !cfg!(target_os = "linux") {
-        return Ok(Address { path, _dir: None });
+impl Address {
+    fn of(dir: &Path) -> std::io::Result<Address> {
+        if dir.join(SOCKET).as_os_str().len() <= PATH_BYTES_MAX {
+            Ok(Address::Direct(dir.to_owned()))
+        } else if cfg!(target_os = "linux") {
+            fs::File::open(dir).map(Address::Descriptor)
+        } else {
+            Address::link_to(dir)
+        }
     }
-    let dir = fs::File::open(dir)?;
-    let path = PathBuf::from(format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd()));
-    Ok(Address { path, _dir: Some(dir) })
+
+    fn link_to(dir: &Path) -> std::io::Result<Address> {
+        // `$TMPDIR` may itself be too long.
+        let number = getrandom::u64().map_err(|error| std::io::Error::other(error.to_string()))?;
+        let link = PathBuf::from(format!("/tmp/starling-{number:016x}"));
+        std::os::unix::fs::symlink(dir.canonicalize()?, &link)?;
+        Ok(Address::Link(link))
+    }
+
+    fn path(&self) -> PathBuf {
+        match self {
+            Address::Direct(dir) | Address::Link(dir) => dir.join(SOCKET),
+            Address::Descriptor(dir) => format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd()).into(),
+        }
+    }
+}
+
+impl Drop for Address {
+    fn drop(&mut self) {
+        if let Address::Link(link) = self {
+            let _ = fs::remove_file(link);
+        }
+    }
 }
 
 /// Listens in a lab's directory, replacing any stale socket. The caller must hold the lab's lock.
 pub fn listen(dir: &Path) -> Result<UnixListener, LabError> {
     let failed = |error| LabError::File { path: dir.join(SOCKET), error };
     let _ = fs::remove_file(dir.join(SOCKET));
-    let address = address(dir).map_err(failed)?;
-    UnixListener::bind(&address.path).map_err(failed)
+    let address = Address::of(dir).map_err(failed)?;
+    UnixListener::bind(address.path()).map_err(failed)
 }
 
 /// Removes the socket.
@@ -100,8 +128,9 @@ fn ask_within(silence_max: Duration, dir: &Path, request: &ControlRequest) -> Re
             dir = dir.display()
         ))
     };
-    let address = address(dir).map_err(|_| not_running())?;
-    let mut stream = UnixStream::connect(&address.path).map_err(|_| not_running())?;
+    let address = Address::of(dir).map_err(|_| not_running())?;
+    let mut stream = UnixStream::connect(address.path()).map_err(|_| not_running())?;
+    drop(address);
     let broken = |error: std::io::Error| {
         LabError::Process(match error.kind() {
             // The error kind for a timeout depends on the platform.
@@ -177,6 +206,18 @@ mod tests {
             write_reply(&mut stream, &reply).unwrap();
             request
         })
+    }
+
+    #[test]
+    fn temporary_link_reaches_a_socket_under_a_very_long_path() {
+        let root = tempfile::tempdir().unwrap();
+        let deep = root.path().join("d".repeat(120));
+        fs::create_dir(&deep).unwrap();
+        let address = Address::link_to(&deep).unwrap();
+        let (_listener, path) = (UnixListener::bind(address.path()).unwrap(), address.path());
+        drop(address);
+        assert!(deep.join(SOCKET).exists() && !path.exists());
+        UnixStream::connect(Address::link_to(&deep).unwrap().path()).unwrap();
     }
 
     #[test]

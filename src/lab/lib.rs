@@ -17,6 +17,7 @@ pub mod control;
 pub mod load;
 pub mod monitor;
 pub mod process;
+pub mod process_table;
 pub mod program;
 pub mod record;
 pub mod scenario;

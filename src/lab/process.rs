@@ -206,8 +206,7 @@ impl NodeProcess {
             .spawn()
             .map_err(failed)?;
         let mut running = Running { identity: Identity { pid: child.id(), started: 0 }, child };
-        // A child that has already exited remains a zombie until it is waited for, so it still has an
-        // identity.
+        // On Linux, a child that has already exited still has an identity, as a zombie.
         match Identity::of(running.child.id()) {
             Some(identity) => running.identity = identity,
             None => {

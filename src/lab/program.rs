@@ -1,5 +1,5 @@
-//! Spawns more instances of the running binary. They run the same version even if a build has replaced the
-//! file.
+//! Spawns more instances of the running binary. On Linux, they run the same version even if a build has
+//! replaced the file. macOS can only run a file by its path.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;

@@ -16,6 +16,7 @@ use std::process::{Child, ChildStdin, Stdio};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use super::process_table::Process;
 use super::program;
 use super::record::LabError;
 
@@ -27,7 +28,7 @@ pub const COMMAND: &str = "lab-guardian";
 pub struct Identity {
     /// The process ID.
     pub pid: u32,
-    /// The start time in clock ticks since boot, or 0 on platforms that do not report it.
+    /// See [`Process::started`].
     pub started: u64,
 }
 
@@ -35,10 +36,10 @@ impl Identity {
     /// The identity of the process that currently has this PID.
     #[must_use]
     pub fn of(pid: u32) -> Option<Identity> {
-        Some(Identity { pid, started: start_time(pid)? })
+        Some(Identity { pid, started: Process::find(Pid::from_raw(pid.try_into().ok()?))?.started })
     }
 
-    /// Whether the process still exists, even if only as a zombie.
+    /// Whether the process still exists. On Linux, a zombie counts.
     #[must_use]
     pub fn exists(&self) -> bool {
         Identity::of(self.pid) == Some(*self)
@@ -49,18 +50,6 @@ impl Identity {
         let Ok(pid) = i32::try_from(self.pid) else { return false };
         self.exists() && kill(Pid::from_raw(pid), signal).is_ok()
     }
-}
-
-/// Reads field 22 of `/proc/PID/stat`. Field 2, the command name, may contain spaces and parentheses, so
-/// fields are counted from its closing parenthesis.
-fn start_time(pid: u32) -> Option<u64> {
-    if !cfg!(target_os = "linux") {
-        let pid = i32::try_from(pid).ok()?;
-        return kill(Pid::from_raw(pid), None).is_ok().then_some(0);
-    }
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let (_, behind) = stat.rsplit_once(')')?;
-    behind.split_whitespace().nth(19)?.parse().ok()
 }
 
 /// The lab's handle to its supervisor process.

@@ -37,7 +37,18 @@ pub(super) fn why_unready(node: &Node, disk: Option<&Disk>) -> Option<String> {
     node.why_unready().or(is_verifying.then(|| "the node is verifying its store against its log".to_owned()))
 }
 
-/// The resident set size in bytes; `None` on systems without `/proc`.
+/// The resident set size in bytes.
+#[cfg(target_os = "macos")]
+fn resident_bytes() -> Option<u64> {
+    use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
+    let (mut system, pid) = (System::new().ok()?, sysinfo::get_current_pid().ok()?);
+    let memory = ProcessRefreshKind::nothing().with_memory();
+    system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), false, memory);
+    system.process(pid).map(sysinfo::Process::memory)
+}
+
+/// The resident set size in bytes; `None` if `/proc` is not mounted.
+#[cfg(target_os = "linux")]
 fn resident_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;

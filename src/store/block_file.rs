@@ -25,12 +25,12 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use nix::fcntl::{FallocateFlags, fallocate};
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::free_list::FreeList;
 use super::blocks::{ADDRESS_TAG, DamagedBlock};
 use super::log::sync_folder;
+use super::os;
 
 /// The data directory format that introduced the block file.
 pub(super) const FORMAT: u32 = 8;
@@ -199,14 +199,11 @@ impl BlockFile {
     pub(super) fn release_free_space(&self) -> io::Result<()> {
         let (Some(file), space) = (self.file.get(), self.space()) else { return Ok(()) };
         let metadata = file.metadata()?;
-        let (unit, mode) = (
-            metadata.blksize().max(1),
-            FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE,
-        );
+        let unit = metadata.blksize().max(1);
         for gap in space.free.gaps().chain(std::iter::once(space.free.end()..metadata.len())) {
             let (start, end) = (gap.start.next_multiple_of(unit), gap.end / unit * unit);
             if start < end {
-                fallocate(file, mode, start.cast_signed(), (end - start).cast_signed())?;
+                os::punch_hole(file, start..end)?;
             }
         }
         Ok(())

@@ -17,7 +17,6 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use nix::errno::Errno;
 use starling_protocol::storage::engine::RecoverError;
 use starling_protocol::storage::log::{LogId, Untrusted};
 use starling_protocol::storage::store::StoreError;
@@ -149,9 +148,7 @@ impl OpenError {
 
 /// Whether the error indicates a failing disk or a corrupt file system.
 fn is_medium_error(error: &io::Error) -> bool {
-    [Errno::EIO, Errno::EUCLEAN, Errno::EBADMSG]
-        .iter()
-        .any(|errno| error.raw_os_error() == Some(*errno as i32))
+    super::os::MEDIUM_ERRORS.iter().any(|errno| error.raw_os_error() == Some(*errno as i32))
 }
 
 impl From<RecoverError> for OpenError {

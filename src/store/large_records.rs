@@ -16,7 +16,6 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use starling_core::causality::RecordHash;
 use starling_core::ring::slot::{SLOTS, Slot};
 use starling_core::ring::slot_set::SlotSet;
@@ -24,6 +23,7 @@ use starling_core::stored_value::StoredValue;
 use starling_protocol::storage::store::Replacement;
 
 use super::log::sync_folder;
+use super::os;
 use super::sled::files_in;
 use super::space::free_inodes;
 
@@ -138,8 +138,7 @@ impl LargeRecords {
             self.remove_file(&path)?;
             let mut file = File::create(path)?;
             file.write_all(value.as_bytes())?;
-            // This makes Linux start writeback, so that the syncs can share one journal commit.
-            let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+            os::start_writeback(&file);
             self.disk_bytes += stub.length;
             *value = stub.encode().into();
             unsynced.push(file);

@@ -33,6 +33,7 @@ mod large_records;
 mod log;
 mod opening;
 mod options;
+mod os;
 mod scrub;
 mod segment_file;
 mod sled;

@@ -4,7 +4,6 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use nix::sys::statvfs::statvfs;
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
@@ -17,6 +16,7 @@ use super::block_file::{Address, BlockFile};
 use super::directory::{Failure, OpenError};
 use super::large_records;
 use super::log::rewrite_file;
+use super::os;
 use super::sled::{APPLIED_LSN_KEY, SEGMENT_BYTES, SledStore, disk_usage, files_in};
 use super::sled_files::{self, Inspection, Unreadable};
 use super::stores::{StoreNumber, Stores};
@@ -183,8 +183,7 @@ fn copy(damaged: &Path, store: &mut SledStore, expected: &Expected) -> Result<u6
 fn check_free_space(folder: &Path) -> Result<(), OpenError> {
     let failed = |source| OpenError::io("get the size of", folder, source);
     let needed = disk_usage(folder).map_err(failed)?;
-    let space = statvfs(folder).map_err(|error| failed(error.into()))?;
-    let free = space.blocks_available() * space.fragment_size();
+    let free = os::available(folder).map_err(failed)?.bytes;
     if free < needed {
         return Err(OpenError::NoRoomToRepair { path: folder.to_owned(), needed, free });
     }

@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::LazyLock;
 
-use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use super::os;
 
 /// The alignment of the offset, length and memory address of every write.
 const BLOCK_BYTES: usize = 4 << 10;
@@ -40,7 +40,7 @@ impl SegmentFile {
     pub(super) fn new(file: File, capacity: u64) -> io::Result<SegmentFile> {
         let length = file.metadata()?.len();
         let filled = length - length % BLOCK_BYTES as u64;
-        let is_direct = fcntl(&file, FcntlArg::F_SETFL(OFlag::O_DIRECT)).is_ok();
+        let is_direct = os::set_direct(&file, true).is_ok();
         // A recycled file may be longer than needed. All of it is used, which saves writing zeros.
         let capacity = capacity.next_multiple_of(BLOCK_BYTES as u64).max(filled);
         Ok(SegmentFile {
@@ -117,7 +117,7 @@ fn write(file: &File, is_direct: &mut bool, blocks: &[u8], offset: u64) -> io::R
         // alignment.
         Err(error) if *is_direct && error.kind() == io::ErrorKind::InvalidInput => {
             *is_direct = false;
-            fcntl(file, FcntlArg::F_SETFL(OFlag::empty()))?;
+            os::set_direct(file, false)?;
             file.write_all_at(blocks, offset)
         }
         written => written,

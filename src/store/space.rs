@@ -3,10 +3,9 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use nix::sys::statvfs::{Statvfs, statvfs};
 use starling_core::causality::Refusal;
 
-use super::DiskOptions;
+use super::{DiskOptions, os};
 
 /// Minimum interval between two queries of the free space.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -33,12 +32,7 @@ pub(super) struct FreeSpace {
 
 /// The number of files that can still be created next to `path`; `u64::MAX` if the file system has no limit.
 pub(super) fn free_inodes(path: &Path) -> u64 {
-    statvfs(path).map_or(u64::MAX, |space| inodes_of(&space))
-}
-
-fn inodes_of(space: &Statvfs) -> u64 {
-    // Btrfs and others allocate inodes on demand, and report a total of zero.
-    if space.files() == 0 { u64::MAX } else { space.files_available() }
+    os::available(path).map_or(u64::MAX, |space| space.inodes)
 }
 
 impl FreeSpace {
@@ -55,13 +49,13 @@ impl FreeSpace {
     /// Queries the free space. Logs when the node starts refusing writes and when it accepts them again.
     pub(super) fn check(&mut self, data: &Path, options: &DiskOptions) {
         self.checked_at = Instant::now();
-        let space = match statvfs(data) {
+        let space = match os::available(data) {
             Ok(space) => space,
             // In this case, only a failed write will reveal a full disk.
             Err(error) => return tracing::warn!(%error, "cannot check free disk space"),
         };
-        self.free_bytes = space.blocks_available() * space.fragment_size();
-        self.free_inodes = inodes_of(&space);
+        self.free_bytes = space.bytes;
+        self.free_inodes = space.inodes;
         let (free_bytes, floor_bytes) = (self.free_bytes, options.free_space_floor);
         let refusal = if free_bytes < floor_bytes {
             Some(Refusal::DiskFull { free_bytes, floor_bytes })

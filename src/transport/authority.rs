@@ -6,8 +6,9 @@
 //! configuration directory and is created by the first process that needs it.
 
 use std::fmt;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
+#[cfg(unix)]
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -185,9 +186,8 @@ impl Authority {
     /// empty, so a CA is never overwritten.
     pub fn save(&self, dir: &Path) -> Result<(), AuthorityError> {
         let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        fs::DirBuilder::new()
+        private_dir()
             .recursive(true)
-            .mode(0o700)
             .create(parent)
             .map_err(|source| io_error("creating", parent, source))?;
         let name = dir.file_name().unwrap_or_default().to_string_lossy();
@@ -206,7 +206,7 @@ impl Authority {
     }
 
     fn write_draft(&self, dir: &Path) -> Result<(), AuthorityError> {
-        fs::DirBuilder::new().mode(0o700).create(dir).map_err(|source| io_error("creating", dir, source))?;
+        private_dir().create(dir).map_err(|source| io_error("creating", dir, source))?;
         write_new(&dir.join(CERTIFICATE_FILE), &self.certificate, 0o644)?;
         write_new(&dir.join(KEY_FILE), &self.key, 0o600)?;
         sync_dir(dir)
@@ -312,14 +312,10 @@ impl Issued {
         Credentials::from_pem(&self.ca, &self.chain, &self.key)
     }
 
-    /// Writes `ca.pem`, `NAME.pem` and `NAME.key` (mode 0600) to `dir`, creating the directory if necessary.
+    /// Writes `ca.pem`, `NAME.pem` and `NAME.key` (mode 0600 on Unix) to `dir`, creating the directory if necessary.
     /// Never overwrites a file; an existing `ca.pem` is accepted if it holds the same certificate.
     pub fn save(&self, dir: &Path, name: &str) -> Result<CredentialPaths, AuthorityError> {
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(dir)
-            .map_err(|source| io_error("creating", dir, source))?;
+        private_dir().recursive(true).create(dir).map_err(|source| io_error("creating", dir, source))?;
         let paths = CredentialPaths {
             ca: dir.join(CERTIFICATE_FILE),
             certificate: dir.join(format!("{name}.pem")),
@@ -341,7 +337,7 @@ pub fn development_directory() -> Result<PathBuf, AuthorityError> {
 }
 
 /// The current user's configuration directory: `$STARLING_CONFIG_DIR`, or else `starling` in
-/// `$XDG_CONFIG_HOME` or `~/.config`.
+/// `$XDG_CONFIG_HOME` or `~/.config` (on Windows, in `%APPDATA%`).
 pub fn config_directory() -> Result<PathBuf, AuthorityError> {
     match std::env::var_os(CONFIG_DIR_VARIABLE) {
         Some(dir) if !dir.is_empty() => Ok(PathBuf::from(dir)),
@@ -376,9 +372,22 @@ fn is_absent_or_empty(dir: &Path) -> bool {
     }
 }
 
+/// Creates directories that only their owner can enter. On Windows they inherit the parent's ACL.
+#[cfg_attr(not(unix), expect(unused_mut))]
+fn private_dir() -> DirBuilder {
+    let mut builder = DirBuilder::new();
+    #[cfg(unix)]
+    builder.mode(0o700);
+    builder
+}
+
+#[cfg_attr(not(unix), expect(unused_variables, reason = "the file inherits its directory's ACL"))]
 fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), AuthorityError> {
     let write = || {
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
+        let mut options = OpenOptions::new();
+        #[cfg(unix)]
+        options.mode(mode);
+        let mut file = options.write(true).create_new(true).open(path)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()
     };
@@ -386,6 +395,10 @@ fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), AuthorityError> {
 }
 
 fn sync_dir(dir: &Path) -> Result<(), AuthorityError> {
+    // On Windows, `File::open` fails on a directory.
+    if cfg!(windows) {
+        return Ok(());
+    }
     File::open(dir).and_then(|file| file.sync_all()).map_err(|source| io_error("syncing", dir, source))
 }
 

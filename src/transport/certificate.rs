@@ -17,9 +17,9 @@ use thiserror::Error;
 
 use super::identity::{Identity, IdentityError, NODE_SERVER_NAME};
 use super::pem::{self, Pem};
+use super::tls;
 use super::trust::{Authorities, Untrusted};
 use super::validity::{self, Lifetime};
-use super::{key_file, tls};
 
 /// A certificate and private key to present in TLS handshakes, and the CAs to trust.
 ///
@@ -161,7 +161,8 @@ impl Credentials {
             &Source::read(FileRole::Certificate, certificate)?,
             &Source::read(FileRole::Key, key)?,
         )?;
-        if key_file::is_exposed(key) {
+        #[cfg(unix)]
+        if super::key_file::is_exposed(key) {
             tracing::warn!(key = %key.display(), "other users can read the private key: chmod 600 it");
         }
         Ok(credentials)
@@ -202,10 +203,6 @@ impl Credentials {
 
     /// Verifies the certificate the way a peer or client that dials this node would. Loading only verifies it as a TLS
     /// client certificate.
-    #[cfg_attr(
-        not(feature = "http3"),
-        expect(dead_code, reason = "only `starling node` loads server certificates")
-    )]
     pub fn verify_as_server(&self) -> Result<(), String> {
         let name = ServerName::try_from(NODE_SERVER_NAME).map_err(|error| error.to_string())?;
         self.authorities

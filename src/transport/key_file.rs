@@ -36,7 +36,8 @@ mod tests {
 
     #[test]
     fn key_is_exposed_when_file_and_all_parent_directories_are_accessible() {
-        let place = tempfile::tempdir().unwrap();
+        // On macOS, other users cannot enter the default temporary directory.
+        let place = tempfile::tempdir_in("/tmp").unwrap();
         let dir = place.path().join("keys");
         let key = dir.join("n1.key");
         fs::create_dir(&dir).unwrap();

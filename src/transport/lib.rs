@@ -26,6 +26,7 @@ pub mod error;
 pub mod faults;
 pub mod http3;
 pub mod identity;
+#[cfg(unix)]
 mod key_file;
 pub mod latch;
 pub mod link;

@@ -41,6 +41,10 @@ const SEGMENTS_MAX: usize = 10;
 /// would size each of its 32 buffers for 64 maximum-length datagrams: 13 MB per endpoint.
 const GRO_BYTES_MAX: usize = 64 << 10;
 
+/// The sysctl that limits the size of a socket's receive buffer. Windows has no such limit.
+const BUFFER_SYSCTL: &str =
+    if cfg!(target_os = "macos") { "kern.ipc.maxsockbuf" } else { "net.core.rmem_max" };
+
 /// After this many consecutive receive errors the socket counts as dead.
 const RECEIVE_ERRORS_MAX: usize = 100;
 
@@ -67,7 +71,7 @@ pub(super) fn open(listen: SocketAddr) -> io::Result<UdpSocket> {
         tracing::warn!(
             granted,
             wanted = BUFFER_BYTES,
-            "small receive buffer: packets will be lost under load; raise net.core.rmem_max"
+            "small receive buffer: packets will be lost under load; raise {BUFFER_SYSCTL}"
         );
     }
     socket.bind(&listen.into())?;
@@ -196,6 +200,8 @@ impl AsyncUdpSocket for Socket {
                     return Poll::Ready(Ok(received));
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                // Windows reports this once for each datagram that was sent to a closed port.
+                Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.is_drained.store(true, Ordering::Relaxed);
                 }

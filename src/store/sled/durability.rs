@@ -11,8 +11,12 @@
 //! The sync uses its own file descriptor, opened before sled's. Linux reports a write-back error once to each
 //! descriptor that was open when it happened. On sled's descriptor the report may go to sled's flusher
 //! thread, which only logs it.
+//!
+//! On macOS, sled does a real sync after each write and nothing is replaced. Blob files are then synced only by
+//! our own calls to [`DatabaseSync::sync`]. With the default `large_record_bytes`, pages stay below the blob size.
 
 use std::collections::BTreeSet;
+#[cfg(target_os = "linux")]
 use std::ffi::{c_int, c_uint};
 use std::fs::File;
 use std::io;
@@ -35,6 +39,7 @@ static OPEN_DATABASES: Mutex<Vec<Weak<DatabaseSync>>> = Mutex::new(Vec::new());
 pub(super) struct DatabaseSync {
     /// sled's main file, `db`.
     file: File,
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only `sync_file_range` reads it"))]
     file_id: (dev_t, ino_t),
     /// sled writes a page that exceeds a quarter of a segment to a *blob* file in this directory, and never syncs it.
     blob_folder: PathBuf,
@@ -110,6 +115,7 @@ fn file_id(file: BorrowedFd<'_>) -> Result<(dev_t, ino_t), Errno> {
 /// Replaces the C library's function in the whole executable. For a file that is not one of our databases it calls
 /// `fdatasync`, which guarantees everything that the original does.
 // SAFETY: the signature is that of the C function (`BorrowedFd` has the layout of an `int`), and no memory is passed.
+#[cfg(target_os = "linux")]
 #[allow(unsafe_code, reason = "exports a symbol; there is no unsafe block")]
 #[unsafe(no_mangle)]
 extern "C" fn sync_file_range(file: BorrowedFd<'_>, _offset: i64, _length: i64, _flags: c_uint) -> c_int {
