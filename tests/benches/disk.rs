@@ -162,7 +162,7 @@ fn cpu_time() -> Duration {
 }
 
 fn resident_mib() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-    line.split_whitespace().next().unwrap().parse::<u64>().unwrap() / 1_024
+    let ps =
+        std::process::Command::new("ps").args(["-o", "rss=", "-p", &std::process::id().to_string()]).output();
+    String::from_utf8_lossy(&ps.unwrap().stdout).trim().parse::<u64>().unwrap() / 1_024
 }

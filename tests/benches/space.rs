@@ -261,7 +261,7 @@ fn disk_usage(folder: &Path) -> u64 {
 }
 
 fn resident_mib() -> u64 {
-    let status = fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-    line.split_whitespace().next().unwrap().parse::<u64>().unwrap() / 1_024
+    let ps =
+        std::process::Command::new("ps").args(["-o", "rss=", "-p", &std::process::id().to_string()]).output();
+    String::from_utf8_lossy(&ps.unwrap().stdout).trim().parse::<u64>().unwrap() / 1_024
 }

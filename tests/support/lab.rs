@@ -11,7 +11,7 @@ use starling::lab::record::LabRecord;
 use starling::protocol::ring::entry::Name;
 use starling::protocol::wire::client::ReplicaView;
 
-use crate::program::{Place, Ran, eventually, runs};
+use crate::program::{Place, Ran, children, eventually, processes_with};
 
 /// Calls `look` until it returns a value.
 #[track_caller]
@@ -57,17 +57,6 @@ pub(crate) fn unequal(client: &Client, keys: impl IntoIterator<Item = String>) -
     workers.into_iter().map(block_on).sum()
 }
 
-/// All processes whose command line contains `words`.
-fn processes_with(words: &str) -> Vec<u64> {
-    let pids = std::fs::read_dir("/proc").unwrap().flatten();
-    let pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse::<u64>().ok());
-    let holds = |pid: &u64| {
-        let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        String::from_utf8_lossy(&line).replace('\0', " ").contains(words)
-    };
-    pids.filter(holds).filter(|pid| runs(*pid)).collect()
-}
-
 /// A lab in a temporary directory. It reads commands from a pipe held by this process, so it exits however
 /// the test ends.
 pub(crate) struct TestLab {
@@ -108,13 +97,10 @@ impl TestLab {
 
     /// All of the lab's processes: the lab itself, its guardian and its nodes.
     pub(crate) fn processes(&self) -> Vec<u64> {
-        let lab = u64::from(self.child.id());
-        let children =
-            std::fs::read_to_string(format!("/proc/{lab}/task/{lab}/children")).unwrap_or_default();
         let dir = self.dir().canonicalize().unwrap();
         let mut all = processes_with(&format!("--data {}/", dir.display()));
-        all.extend(children.split_whitespace().filter_map(|pid| pid.parse::<u64>().ok()));
-        all.push(lab);
+        all.extend(children(self.child.id()));
+        all.push(self.child.id().into());
         all.sort_unstable();
         all.dedup();
         all
@@ -125,7 +111,7 @@ impl TestLab {
         self.command_line_of(node).start(data, further)
     }
 
-    /// How a node's process was started.
+    /// How a node's process was started. Linux only.
     pub(crate) fn command_line_of(&self, node: &str) -> CommandLine {
         let pid = self.pid_of(node).unwrap();
         let read = |name| std::fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap();

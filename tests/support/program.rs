@@ -22,6 +22,11 @@ impl Place {
         Place { dir: tempfile::tempdir().unwrap() }
     }
 
+    /// A place whose parent directories anyone can enter, unlike the default temporary directory on macOS.
+    pub(crate) fn public() -> Place {
+        Place { dir: tempfile::tempdir_in("/tmp").unwrap() }
+    }
+
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
@@ -193,8 +198,31 @@ pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 
 /// Whether a process is running. Zombies do not count.
 pub(crate) fn runs(pid: u64) -> bool {
+    if !cfg!(target_os = "linux") {
+        return printed_by("ps", &["-o", "stat=", "-p", &pid.to_string()])
+            .trim()
+            .chars()
+            .next()
+            .is_some_and(|state| state != 'Z');
+    }
     let stat = std::fs::read_to_string(Path::new("/proc").join(pid.to_string()).join("stat"));
     stat.is_ok_and(|stat| !stat.rsplit(')').next().unwrap_or_default().trim_start().starts_with('Z'))
+}
+
+/// The ids of the child processes of a process.
+pub(crate) fn children(pid: u32) -> Vec<u64> {
+    printed_by("pgrep", &["-P", &pid.to_string()]).lines().map(|pid| pid.parse().unwrap()).collect()
+}
+
+/// All running processes whose command line contains `words`.
+pub(crate) fn processes_with(words: &str) -> Vec<u64> {
+    let table = printed_by("ps", &["-A", "-ww", "-o", "pid=", "-o", "args="]);
+    let found = table.lines().filter(|line| line.contains(words));
+    found.filter_map(|line| line.split_whitespace().next()?.parse().ok()).filter(|pid| runs(*pid)).collect()
+}
+
+fn printed_by(program: &str, arguments: &[&str]) -> String {
+    String::from_utf8_lossy(&Command::new(program).args(arguments).output().unwrap().stdout).into_owned()
 }
 
 pub(crate) fn signal(pid: u64, signal: &str) {

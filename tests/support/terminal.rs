@@ -1,21 +1,25 @@
 //! Runs the real binary on a pseudo-terminal, as a user would.
 
 use std::io::{ErrorKind, Read, Write};
+use std::os::fd::{AsFd, OwnedFd};
 use std::process::Child;
 use std::time::{Duration, Instant};
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::termios::{LocalFlags, Termios, tcgetattr};
-use pty_process::blocking::{Command, Pts, Pty};
+use pty_process::blocking::{Command, Pty};
 
 use super::program::{PATIENCE, Place, eventually};
+
+/// macOS revokes a terminal when its session leader exits, so its settings cannot be checked afterwards.
+const IS_REVOKED_ON_EXIT: bool = cfg!(target_os = "macos");
 
 /// A process on a terminal. Dropping this hangs up the terminal, which ends the process.
 pub(crate) struct AtTerminal {
     pub(crate) child: Child,
     pty: Pty,
     /// Keeps the terminal open after the process exits, as a shell would.
-    _pts: Pts,
+    _pts: OwnedFd,
     before: Termios,
     shown: Vec<u8>,
     /// How much of `shown` has been consumed by `see`.
@@ -35,13 +39,14 @@ impl AtTerminal {
         let before = tcgetattr(&pty).unwrap();
         let temporary = place.path("tmp");
         std::fs::create_dir_all(&temporary).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_starling"))
+        let command = Command::new(env!("CARGO_BIN_EXE_starling"))
             .args(arguments)
             .env("STARLING_CONFIG_DIR", place.path("config"))
             .env("TMPDIR", temporary)
             .env("TERM", kind);
-        let child = command.spawn_borrowed(&pts).unwrap();
-        AtTerminal { child, pty, _pts: pts, before, shown: Vec::new(), seen: 0 }
+        let _pts = pts.as_fd().try_clone_to_owned().unwrap();
+        let child = command.spawn(pts).unwrap();
+        AtTerminal { child, pty, _pts, before, shown: Vec::new(), seen: 0 }
     }
 
     /// Types `keys` all at once.
@@ -56,6 +61,7 @@ impl AtTerminal {
                 Ok(0) => return,
                 Ok(count) => self.shown.extend_from_slice(&chunk[..count]),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
+                Err(_) if IS_REVOKED_ON_EXIT => return,
                 Err(error) => panic!("{error}"),
             }
         }
@@ -102,9 +108,11 @@ impl AtTerminal {
             status = self.child.try_wait().unwrap();
             status.is_some()
         });
-        let after = tcgetattr(&self.pty).unwrap();
-        assert!(after.local_flags.contains(LocalFlags::ECHO | LocalFlags::ICANON | LocalFlags::ISIG));
-        assert!(after == self.before, "terminal settings are {after:?}, expected {:?}", self.before);
+        if !IS_REVOKED_ON_EXIT {
+            let after = tcgetattr(&self.pty).unwrap();
+            assert!(after.local_flags.contains(LocalFlags::ECHO | LocalFlags::ICANON | LocalFlags::ISIG));
+            assert!(after == self.before, "terminal settings are {after:?}, expected {:?}", self.before);
+        }
         let shown = self.all();
         let (on, off) = (shown.matches("\x1b[?2004h").count(), shown.rfind("\x1b[?2004l"));
         assert!(on == 0 || off > shown.rfind("\x1b[?2004h"), "bracketed paste is still on: {shown:?}");

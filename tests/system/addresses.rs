@@ -83,6 +83,7 @@ fn waiting_for(place: &Place, at: &str) -> String {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs loopback addresses other than 127.0.0.1")]
 fn node_is_reached_at_another_address_when_the_first_is_lost() {
     let place = Place::new();
     let port = free_address().port();

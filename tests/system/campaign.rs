@@ -38,7 +38,8 @@ fn run_all(seeds: Range<u64>, options: impl Fn(u64) -> Options + Sync) -> (Total
     let totals = Mutex::new((Totals::default(), Vec::new()));
     let worker = || {
         // Give priority to the real-node tests that run at the same time. On Linux, this affects only the
-        // calling thread.
+        // calling thread; elsewhere it would slow those tests too.
+        #[cfg(target_os = "linux")]
         rustix::process::nice(19).expect("a priority can always be lowered");
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);

@@ -321,6 +321,7 @@ fn shell_answers_every_line_in_order_and_survives_invalid_ones() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn node_named_in_another_case_uses_one_connection() {
     let place = Place::new();
     let (_node, address) = place.lone_node();

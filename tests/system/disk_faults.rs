@@ -63,6 +63,7 @@ impl FaultyNode {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 fn sync_failure_that_sled_only_logs_stops_the_node() {
     let mut target = FaultyNode::new("");
     target.run(&["put", "before", "1"]).ok();
@@ -83,6 +84,7 @@ fn sync_failure_that_sled_only_logs_stops_the_node() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 fn node_keeps_an_inode_reserve_and_recovers_when_inodes_are_freed() {
     let mut target = FaultyNode::new("");
     let value = target.place.write("value", &[b'v'; 40_000]);
@@ -102,6 +104,7 @@ fn node_keeps_an_inode_reserve_and_recovers_when_inodes_are_freed() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 fn full_node_accepts_deletes_of_every_kind_of_key() {
     let target = FaultyNode::new("");
     let writes =
@@ -122,6 +125,7 @@ fn full_node_accepts_deletes_of_every_kind_of_key() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 fn corrupt_block_does_not_stop_the_node_and_the_loss_can_be_accepted_later() {
     let mut target = FaultyNode::new("blocks_from_records = 1\nwarm_up_max_ms = 0");
     let value = |number: usize| format!("value-{number:03}-").repeat(100);

@@ -229,6 +229,7 @@ fn taken_port_is_replaced() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc/self/exe")]
 fn lab_restarts_nodes_after_its_binary_was_replaced() {
     let place = Place::new();
     let (program, dir) = (place.path("starling"), place.text("lab"));
@@ -271,6 +272,7 @@ fn prompt_accepts_any_case_and_spacing() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
 fn fails_if_output_cannot_be_written() {
     let place = Place::new();
     let dir = place.text("lab");

@@ -1,6 +1,6 @@
 //! Tests the prompts on a pseudo-terminal: editing, Ctrl-C, and that the terminal's mode is restored.
 
-use crate::program::{Place, eventually, runs, signal};
+use crate::program::{Place, children, eventually, runs, signal};
 use crate::terminal::AtTerminal;
 
 const CTRL_C: &str = "\x03";
@@ -11,12 +11,6 @@ fn lab(place: &Place) -> AtTerminal {
     let mut lab = AtTerminal::run(place, &["lab", "--nodes", "1"]);
     lab.see("1 nodes are running");
     lab
-}
-
-/// The ids of all child processes of a lab.
-fn children(of: u32) -> Vec<u64> {
-    let children = std::fs::read_to_string(format!("/proc/{of}/task/{of}/children")).unwrap();
-    children.split_whitespace().map(|pid| pid.parse().unwrap()).collect()
 }
 
 fn leaves_nothing(place: &Place, children: &[u64]) {

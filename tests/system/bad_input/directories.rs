@@ -64,6 +64,7 @@ fn start_fails_on_a_corrupt_directory_without_changing_it() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 fn unreadable_sector_fails_one_start_and_loses_nothing() {
     let mut target = TestNode::start();
     let keys: String = (0..500).map(|number| format!("put key-{number} {number:0500}\n")).collect();

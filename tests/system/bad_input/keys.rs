@@ -54,7 +54,7 @@ fn credential_files_without_line_breaks_are_accepted() {
 
 #[test]
 fn node_warns_only_of_keys_that_others_can_read() {
-    let place = Place::new();
+    let place = Place::public();
     let issued = Authority::create("prod").unwrap().issue_node("prod", "n1").unwrap();
     let paths = issued.save(&place.path("certs"), "n1").unwrap();
     let set = |path: &std::path::Path, mode| {
@@ -75,7 +75,7 @@ fn node_warns_only_of_keys_that_others_can_read() {
     assert!(!warns(0o700, 0o644));
     // The modes that systemd's LoadCredential uses: the group bits are the mask of an ACL that grants access
     // to the unit's user.
-    assert!(!warns(0o550, 0o440));
+    assert!(!cfg!(target_os = "linux") || !warns(0o550, 0o440));
 }
 
 #[test]

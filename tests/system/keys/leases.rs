@@ -74,6 +74,7 @@ fn exit_code(mut lease: Child) -> Option<i32> {
 const ESCAPING: &str = "echo $PPID > parent; (setsid sh worker a &); timeout 100 sh worker b; true";
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs subreapers")]
 fn no_descendant_outlives_the_lease() {
     let jobs = Jobs::new();
     for (options, name, code) in [
@@ -113,6 +114,21 @@ fn no_descendant_outlives_the_lease() {
     signal(daemon, "-TERM");
     assert_eq!(exit_code(lease), Some(7));
     assert!(!jobs.is_held("daemon"));
+}
+
+/// The orphans that can be found without a subreaper too: those that stay in the command's process group.
+#[test]
+fn orphan_in_the_process_group_keeps_the_lease_and_is_stopped_with_it() {
+    let jobs = Jobs::new();
+    for (name, code) in [("-TERM", Some(7)), ("-KILL", None)] {
+        let lease = jobs.start(&name[1..], "(sh worker a &); exit 7");
+        let orphan = jobs.pid("a");
+        jobs.see("errors", &format!("(pid {orphan})"));
+        assert!(jobs.is_held(&name[1..]));
+        signal(lease.id().into(), name);
+        assert_eq!(exit_code(lease), code);
+        eventually("the orphan is stopped", || !runs(orphan));
+    }
 }
 
 #[test]

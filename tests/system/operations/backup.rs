@@ -207,6 +207,7 @@ fn bulk_commands_neither_create_nor_release_leases() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn memory_of_bulk_commands_does_not_grow_with_large_values() {
     const MIB: usize = 160;
     let cluster = Cluster::start(1, "");

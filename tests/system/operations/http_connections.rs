@@ -188,6 +188,7 @@ fn event_source_survives_an_overloaded_node_and_a_restart() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs network namespaces")]
 fn dual_stack_node_serves_http_without_an_ipv6_loopback_address() {
     let tools = ["unshare", "--map-root-user", "--net", "sh", "-c", "ip link && curl --version"];
     if !is_installed(&tools, "apt install iproute2 curl, and allow user namespaces") {

@@ -148,6 +148,7 @@ fn pick_weighted(mut weights: impl Iterator<Item = u64> + Clone, rng: &mut Rng) 
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 fn power_cut_loses_no_acknowledged_write() {
     let (seed, long_run) =
         (environment_number("STARLING_SEED", 1), environment_number("STARLING_POWER_CUTS", 0));

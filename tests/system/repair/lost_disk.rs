@@ -116,6 +116,7 @@ fn client_pinned_to_a_node_reconnects_after_its_disk_was_lost() {
 
 /// A paused node is presumed lost and recovered on another disk. Then the old process resumes.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn outdated_process_of_a_recovered_node_stops_when_it_resumes() {
     let lab = TestLab::start(3);
     let client = lab.client_via("n1");
@@ -141,6 +142,7 @@ fn outdated_process_of_a_recovered_node_stops_when_it_resumes() {
 
 /// n3's volume is not mounted, so its process finds an empty directory.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn node_without_its_disk_cannot_join_as_a_new_member() {
     let lab = TestLab::start(3);
     let client = lab.client_via("n1");

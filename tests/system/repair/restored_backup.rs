@@ -131,6 +131,7 @@ fn restored_backup_without_recover_flag_fails_and_changes_nothing() {
 /// to know of a write that the copy is missing. n3 may accept the clone, but must not then mistake the
 /// original for the older process.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn cloned_process_is_denied_and_the_original_continues() {
     let lab = TestLab::start(3);
     let client = lab.client_via("n1");

@@ -23,8 +23,12 @@ impl WebLab {
     fn start(nodes: &str) -> WebLab {
         let place = Place::new();
         // This lab keeps running when its standard input closes, so `timeout` cleans it up if the test is
-        // killed.
-        let mut command = place.command_of("timeout".as_ref(), &["15m", env!("CARGO_BIN_EXE_starling")]);
+        // killed. macOS has no such command.
+        let mut command = if cfg!(target_os = "linux") {
+            place.command_of("timeout".as_ref(), &["15m", env!("CARGO_BIN_EXE_starling")])
+        } else {
+            place.command(&[])
+        };
         command.args(["lab", "--web", "--nodes", nodes, "--dir", &place.text("lab")]);
         let mut child = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(child.stderr.take().unwrap())
