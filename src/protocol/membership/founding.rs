@@ -74,8 +74,8 @@ pub(super) enum FoundingAction {
     SendToAddress(SocketAddr, Body),
     /// Make the vote durable, then call [`Founding::on_vote_durable`].
     SaveVote(FoundingVote),
-    /// All proposed members have confirmed: make the cluster durable and join it.
-    CreateCluster(Cluster),
+    /// The cluster exists, or all proposed members have confirmed it: make it durable and join it.
+    SaveCluster(Cluster),
     Warn(String),
 }
 
@@ -539,7 +539,7 @@ impl Founding {
     fn create_cluster(&mut self, rng: &mut Rng, actions: &mut Vec<FoundingAction>) {
         let Some(promise) = &self.vote.bound else { return };
         self.is_creating_cluster = true;
-        actions.push(FoundingAction::CreateCluster(Cluster {
+        actions.push(FoundingAction::SaveCluster(Cluster {
             id: ClusterId(rng.bits()),
             secret: ClusterSecret::draw(rng),
             replicas: promise.replicas,

@@ -25,8 +25,8 @@
 //!                              └──────────────────────────────────────────────┘
 //! ```
 
-mod addresses;
 mod boot_records;
+mod bootstrap;
 mod clock_offsets;
 mod detector;
 mod dissemination;
@@ -37,22 +37,24 @@ mod member_table;
 mod name_check;
 mod packing;
 mod persistence;
+mod prober;
 mod reachability;
-mod receive;
 mod recovered;
+mod ring_entries;
+mod seeds;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
-mod timers;
+mod warnings;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::config::{MembershipConfig, NodeConfig};
-use starling_core::id::{Lsn, NodeId};
-use starling_core::ring::entry::{Entry, Name, Stage};
+use starling_core::config::NodeConfig;
+use starling_core::id::{Incarnation, Lsn, NodeId};
+use starling_core::ring::entry::{Entry, Name, Phase, Stage};
 use starling_core::rng::Rng;
 use starling_core::time::{Moment, Now};
 use starling_core::wire::boot::{BootClaim, BootRecord, LogProgress};
@@ -62,18 +64,35 @@ pub use starling_core::wire::gossip::{Cluster, Founders};
 
 use self::boot_records::BootRecords;
 pub use self::boot_records::OwnBootRecord;
+use self::bootstrap::Bootstrap;
 use self::clock_offsets::ClockOffsets;
-use self::detector::Detector;
+use self::detector::DetectorAction;
 use self::dissemination::Dissemination;
-use self::founding::Founding;
+use self::founding::{Founding, FoundingAction};
 pub use self::founding::{FoundingPromise, FoundingVote};
+use self::founding_messages as messages;
 use self::member_table::MemberTable;
-use self::name_check::NameCheck;
-use self::persistence::{PendingWrites, WritePurpose};
-use self::reachability::Links;
+use self::persistence::{MetadataWriter, WritePurpose};
+use self::prober::Prober;
 pub use self::recovered::{RecoverError, Recovered};
+use self::ring_entries::RingEntries;
+use self::seeds::Seeds;
+use self::warnings::Warnings;
 use crate::output::{Destination, Notice};
 use crate::storage::op::MetaKey;
+
+/// How many members a node notifies directly when it shuts down. The others find out by gossip.
+const STOP_RECIPIENTS_MAX: usize = 64;
+
+/// How many members are asked to ping an unresponsive one.
+const INDIRECT_HELPERS: usize = 3;
+
+/// The chance, per mille, that a round also sends a digest to a down or stopped member. This reunites two
+/// sides of a partition that have declared each other down.
+const GONE_DIGEST_PER_MILLE: u32 = 200;
+
+/// The chance, per mille, that a round also sends a digest to a seed.
+const SEED_DIGEST_PER_MILLE: u32 = 100;
 
 /// Identifies one [`Effect::Persist`] until it is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -98,8 +117,8 @@ pub enum Effect {
     },
     /// Report an event to operators.
     Notice(Notice),
-    /// The entries that decide the ring changed, and the change is durable: rebuild the ring from
-    /// [`Membership::ring_members`]. Only emitted after `Founded`.
+    /// The entries that decide the ring changed, and the change is durable: recompute the ring view.
+    /// Only emitted after `Founded`.
     Changed,
     /// Another process is running under this identity with a higher amnesia generation (given here). This
     /// process must exit.
@@ -120,7 +139,7 @@ pub enum Effect {
     /// [`Membership::grant_vote`].
     VoteDurable,
     /// The cluster and the entries of all its initial members are durable: build the ring from
-    /// [`Membership::ring_members`] and start serving. Emitted once per run.
+    /// [`Membership::founders`] and start serving. Emitted once per run.
     Founded,
 }
 
@@ -137,47 +156,33 @@ pub enum Effect {
 /// * Call [`persisted`](Membership::persisted) in request order.
 #[derive(Debug)]
 pub struct Membership {
-    config: MembershipConfig,
     id: NodeId,
-    seeds: Vec<SocketAddr>,
-    /// Seeds that are on disk and no longer configured; the next write removes them.
-    stale_seeds: Vec<SocketAddr>,
-    rng: Rng,
+    /// The gossip period.
+    period: Duration,
+    run_state: RunState,
+    /// Present until the node belongs to a cluster.
+    bootstrap: Option<Bootstrap>,
+    cluster: Option<Cluster>,
+    seeds: Seeds,
     table: MemberTable,
-    links: Links,
-    detector: Detector,
+    ring_entries: RingEntries,
+    boot_records: BootRecords,
+    writer: MetadataWriter,
+    prober: Prober,
     dissemination: Dissemination,
     clocks: ClockOffsets,
-    boot_records: BootRecords,
-    /// Present until the node belongs to a cluster.
-    founding: Option<Founding>,
-    /// Present while a joining node checks that its name is not taken.
-    name_check: Option<NameCheck>,
-    cluster: Option<Cluster>,
-    /// The durable entries of all ring members, and of some other members. The ring is built from these.
-    ring_entries: BTreeMap<NodeId, Entry>,
-    /// Members whose ring-relevant fields changed and whose write has not been requested yet.
-    ring_entries_unsaved: BTreeSet<NodeId>,
-    writes: PendingWrites,
-    /// Members that this node's failure detector watches, computed from the member table at `watched_at_version`.
-    watched: BTreeSet<NodeId>,
-    watched_at_version: u64,
-    /// The highest amnesia generation submitted for writing.
-    amnesia: u32,
-    /// Pings sent on behalf of other members: ping number, requesting member, target.
-    indirect_pings: Vec<(u64, NodeId, NodeId)>,
-    /// Recent warnings, and when each was last logged.
-    warned_at: BTreeMap<String, Moment>,
-    /// When this node received entries for its own id and incarnation that it did not write.
-    identity_conflicts: Vec<Moment>,
-    has_started: bool,
-    is_leaving: bool,
-    is_serving: bool,
-    /// How many more pings to unwatched members are allowed in this period.
-    extra_pings_left: usize,
+    warnings: Warnings,
+    rng: Rng,
     now: Now,
     next_round: Moment,
     deadline: Moment,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RunState {
+    Starting,
+    Running,
+    Stopped,
 }
 
 impl Membership {
@@ -207,68 +212,45 @@ impl Membership {
                 own.version = stored.version.saturating_add(1);
             }
         }
-        let (seeds, stale_seeds) = if config.seeds.is_empty() {
-            (seeds, Vec::new())
-        } else {
-            (config.seeds.clone(), seeds.into_iter().filter(|seed| !config.seeds.contains(seed)).collect())
-        };
-        let settings = config.membership.clone();
+        let seeds = Seeds::new(seeds, config.seeds.clone());
+        let settings = &config.membership;
         // With neither seeds nor an initial cluster size, the node bootstraps a single-node cluster. A
         // promise from an earlier run still binds it.
-        let founds_alone = seeds.is_empty() && !config.awaits_seeds;
+        let founds_alone = seeds.current().is_empty() && !config.awaits_seeds;
         let founding_size = config.found.or(founds_alone.then_some(1));
-        let founding = cluster.is_none().then(|| {
-            Founding::new(
-                own.clone(),
-                founding_size,
-                config.replicas,
-                seeds.clone(),
-                settings.period,
-                founding_vote,
-            )
+        let bootstrap = cluster.is_none().then(|| {
+            let (seeds, period) = (seeds.current().to_vec(), settings.period);
+            let founding =
+                Founding::new(own.clone(), founding_size, config.replicas, seeds, period, founding_vote);
+            Bootstrap::new(founding, period)
         });
         let founders = cluster.as_ref().map(|cluster| cluster.founders.clone());
-        let amnesia = own.amnesia;
         let table = MemberTable::new(own.clone(), founders, members, settings.book_max);
-        let ring_entries =
-            table.iter().map(|update| &update.entry).map(|entry| (entry.id, entry.clone())).collect();
         Membership {
             id: own.id,
+            period: settings.period,
+            run_state: RunState::Starting,
+            bootstrap,
+            cluster,
             seeds,
-            stale_seeds,
+            ring_entries: RingEntries::new(table.iter().map(|update| &update.entry)),
             table,
-            links: Links::new(settings.period, settings.silence_max, rng.bits()),
-            detector: Detector::new(&settings),
+            boot_records: BootRecords::new(own_boot_record, boot_records),
+            writer: MetadataWriter::new(&own, settings.period),
+            prober: Prober::new(settings, rng.bits()),
             dissemination: Dissemination::default(),
             clocks: ClockOffsets::default(),
-            boot_records: BootRecords::new(own_boot_record, boot_records),
-            founding,
-            name_check: None,
-            cluster,
-            ring_entries,
-            ring_entries_unsaved: BTreeSet::new(),
-            writes: PendingWrites::default(),
-            watched: BTreeSet::new(),
-            watched_at_version: 0,
-            amnesia,
-            indirect_pings: Vec::new(),
-            warned_at: BTreeMap::new(),
-            identity_conflicts: Vec::new(),
-            has_started: false,
-            is_leaving: false,
-            is_serving: false,
-            extra_pings_left: 0,
+            warnings: Warnings::default(),
+            rng,
             now: Now::default(),
             next_round: Moment::default(),
             deadline: Moment::NEVER,
-            config: settings,
-            rng,
         }
     }
 
     /// Starts sending and receiving. Call it once this node's incarnation is durable.
     pub fn start(&mut self, now: Now, out: &mut Vec<Effect>) {
-        self.has_started = true;
+        self.run_state = RunState::Running;
         self.now = now;
         self.next_round = now.monotonic;
         self.save_seeds(out);
@@ -303,8 +285,8 @@ impl Membership {
     /// Records that a message other than gossip came directly from a member, which shows that it is alive.
     pub fn on_message(&mut self, now: Now, from: NodeId) {
         if self.advance_to(now) && from != self.id && self.table.get(from).is_some() {
-            self.links.on_message(now.monotonic, from);
-            self.deadline = self.deadline.min(self.links.next_ping(from));
+            self.prober.links.on_message(now.monotonic, from);
+            self.deadline = self.deadline.min(self.prober.links.next_ping(from));
         }
     }
 
@@ -312,8 +294,8 @@ impl Membership {
     /// out.
     pub fn probe_soon(&mut self, now: Now, member: NodeId) {
         if self.advance_to(now) && member != self.id && self.table.get(member).is_some() {
-            self.links.probe_soon(now.monotonic, member);
-            self.deadline = self.deadline.min(self.links.next_ping(member));
+            self.prober.links.probe_soon(now.monotonic, member);
+            self.deadline = self.deadline.min(self.prober.links.next_ping(member));
         }
     }
 
@@ -378,9 +360,9 @@ impl Membership {
     /// This takes effect when it is durable, which [`Effect::VoteDurable`] reports. From then on, other
     /// members rely on this run and remember it.
     pub fn grant_vote(&mut self, out: &mut Vec<Effect>) {
-        if !self.claim().votes && !self.writes.is_pending(|purpose| matches!(purpose, WritePurpose::Vote)) {
+        if !self.claim().votes && !self.writer.is_pending(|purpose| matches!(purpose, WritePurpose::Vote)) {
             let entry = self.boot_records.entry_with_vote();
-            self.persist(WritePurpose::Vote, vec![entry], out);
+            self.writer.persist(WritePurpose::Vote, vec![entry], out);
         }
     }
 
@@ -389,7 +371,7 @@ impl Membership {
         if !self.advance_to(now) {
             return;
         }
-        self.is_leaving = true;
+        self.run_state = RunState::Stopped;
         self.deadline = Moment::NEVER;
         if self.cluster.is_none() {
             return;
@@ -401,12 +383,12 @@ impl Membership {
         self.table.mark_own_stopped();
         let mut to = self.live_members();
         self.rng.shuffle(&mut to);
-        to.truncate(timers::STOP_RECIPIENTS_MAX);
+        to.truncate(STOP_RECIPIENTS_MAX);
         let update: Vec<_> = self.table.get(self.id).cloned().into_iter().collect();
         for id in to {
             self.send(id, Body::Items { updates: update.clone() }, out);
         }
-        self.write_table(out);
+        self.writer.save_table(self.now.monotonic, &mut self.table, &mut self.boot_records, out);
     }
 
     /// Merges the entries that another node attached when it refused a request.
@@ -420,43 +402,95 @@ impl Membership {
         }
     }
 
+    /// Replaces this node's addresses and seeds. New addresses are gossiped under a higher entry version.
+    pub fn relocate(
+        &mut self,
+        now: Now,
+        mut own: Vec<SocketAddr>,
+        seeds: Vec<SocketAddr>,
+        out: &mut Vec<Effect>,
+    ) {
+        if !self.advance_to(now) {
+            return;
+        }
+        own.truncate(ADDRESSES_MAX);
+        // An empty list means that the host names do not resolve right now, so keep the old addresses.
+        if !own.is_empty() && own != self.table.own().addresses {
+            let mut entry = self.table.own().clone();
+            entry.addresses = own;
+            entry.version = entry.version.saturating_add(1);
+            self.table.write_own(entry);
+            if self.cluster.is_some() {
+                self.spread(self.id);
+            }
+        }
+        if self.seeds.replace(seeds) {
+            self.save_seeds(out);
+        }
+        if let Some(bootstrap) = &mut self.bootstrap {
+            bootstrap.founding.relocate(self.table.own().clone(), self.seeds.current().to_vec());
+        }
+        self.run_due(out);
+    }
+
+    /// Raises this node's amnesia generation after data loss, and returns it. The generation takes effect and
+    /// is gossiped once it is durable, at which point [`Effect::Changed`] is emitted.
+    pub fn raise_amnesia_generation(&mut self, now: Now, out: &mut Vec<Effect>) -> u32 {
+        self.advance_to(now);
+        let generation = self.writer.raise_amnesia(&self.table, out);
+        self.run_due(out);
+        generation
+    }
+
+    /// Marks this node as storing slots. Clients look for replicas among the nodes marked this way.
+    pub fn activate(&mut self, now: Now, out: &mut Vec<Effect>) {
+        if !self.advance_to(now) || self.table.own().phase.stage == Stage::Active {
+            return;
+        }
+        let mut own = self.table.own().clone();
+        own.phase = Phase { generation: own.phase.generation.max(1), stage: Stage::Active };
+        own.version = own.version.saturating_add(1);
+        self.table.write_own(own);
+        self.ring_entries.mark_unsaved(self.id);
+        self.spread(self.id);
+        self.run_due(out);
+    }
+
+    /// Marks nodes as having left the ring permanently.
+    pub fn retire(&mut self, now: Now, nodes: impl Iterator<Item = NodeId>, out: &mut Vec<Effect>) {
+        if !self.advance_to(now) {
+            return;
+        }
+        for id in nodes {
+            self.clocks.forget(id);
+            let known = self.table.get(id).filter(|update| update.entry.phase < Phase::RETIRED);
+            let Some(mut update) = known.cloned() else { continue };
+            update.entry.phase = Phase::RETIRED;
+            if id == self.id {
+                self.table.write_own(update.entry);
+            } else {
+                self.table.merge(update);
+            }
+            self.ring_entries.mark_unsaved(id);
+            self.spread(id);
+        }
+        self.run_due(out);
+    }
+
     /// Advances the clocks to `now`. Returns false before startup and after shutdown, in which case the
     /// caller should do nothing.
     fn advance_to(&mut self, now: Now) -> bool {
-        if !self.has_started || self.is_leaving {
+        if self.run_state != RunState::Running {
             return false;
         }
-        // A late call means that this process was paused. Silence during the pause says nothing about the
-        // other members, and the detector becomes more cautious for a while.
+        // A late call means that this process was paused.
         let late = now.monotonic.since(self.deadline.max(self.now.monotonic));
-        if late > self.config.period / 2 {
-            self.links.exclude_pause(late);
-            self.detector.on_late_wakeup(late);
+        if late > self.period / 2 {
+            self.prober.on_pause(late);
         }
         self.now = now;
         self.clocks.observe(now);
         true
-    }
-
-    /// Runs everything that is due and computes the next deadline.
-    fn run_due(&mut self, out: &mut Vec<Effect>) {
-        if self.is_leaving {
-            return;
-        }
-        self.update_watched();
-        self.save_ring_entries(out);
-        self.run_timers(out);
-        self.update_watched();
-        self.deadline = self.compute_deadline();
-    }
-
-    fn update_watched(&mut self) {
-        if self.watched_at_version != self.table.version() {
-            self.watched_at_version = self.table.version();
-            self.watched = self.detector.watched(self.id, &self.table);
-            let others = self.table.iter().map(|update| update.entry.id).filter(|&id| id != self.id);
-            self.links.set_members(&others.collect());
-        }
     }
 
     fn send(&self, to: NodeId, body: Body, out: &mut Vec<Effect>) {
@@ -468,12 +502,14 @@ impl Membership {
         out.push(Effect::Send { to, message: Gossip { cluster, body } });
     }
 
-    /// Warns operators, with the same text at most once a minute.
+    /// Schedules a member's state to be gossiped shortly, batched with other changes.
+    fn spread(&mut self, id: NodeId) {
+        let due: Moment = self.now.monotonic + self.period / 20;
+        self.dissemination.spread(id, due);
+    }
+
     fn warn(&mut self, text: String, out: &mut Vec<Effect>) {
-        let now = self.now.monotonic;
-        self.warned_at.retain(|_, said| now.since(*said) < timers::WARN_AGAIN_AFTER);
-        if self.warned_at.len() < timers::WARNINGS_MAX && !self.warned_at.contains_key(&text) {
-            self.warned_at.insert(text.clone(), now);
+        if self.warnings.admit(self.now.monotonic, &text) {
             out.push(Effect::Notice(Notice::Trouble(text)));
         }
     }
@@ -487,7 +523,10 @@ impl Membership {
             .map(|update| update.entry.id)
             .collect()
     }
+}
 
+/// Queries.
+impl Membership {
     /// This node's own entry.
     #[must_use]
     pub fn own(&self) -> &Entry {
@@ -522,18 +561,31 @@ impl Membership {
         self.entry(id).map(|entry| &entry.name)
     }
 
+    /// The addresses that a member or bootstrap candidate advertises, in order of preference.
+    #[must_use]
+    pub fn addresses(&self, id: NodeId) -> &[SocketAddr] {
+        let candidate = || self.bootstrap.as_ref()?.founding.entry(id);
+        self.entry(id).or_else(candidate).map_or(&[], |entry| &entry.addresses)
+    }
+
+    /// The first of a member's [`addresses`](Membership::addresses).
+    #[must_use]
+    pub fn address(&self, id: NodeId) -> Option<SocketAddr> {
+        self.addresses(id).first().copied()
+    }
+
     /// Whether this node can reach the member, judging by its own pings. The only gossip that counts is the
     /// member's announcement of a clean shutdown.
     #[must_use]
     pub fn is_reachable(&self, id: NodeId) -> bool {
-        id == self.id || (self.links.is_reachable(id) && self.health(id) != Some(Health::Stopped))
+        id == self.id || (self.prober.links.is_reachable(id) && self.health(id) != Some(Health::Stopped))
     }
 
     /// Whether gossip says that the member is down or stopped, and this node cannot reach it either.
     #[must_use]
     pub fn is_gone(&self, id: NodeId) -> bool {
         let is_gone = matches!(self.health(id), None | Some(Health::Down | Health::Stopped));
-        is_gone && !self.links.is_reachable(id)
+        is_gone && !self.prober.links.is_reachable(id)
     }
 
     /// A member's gossiped health.
@@ -548,17 +600,29 @@ impl Membership {
         self.cluster.as_ref()
     }
 
-    /// The durable entries of the ring members, sorted by id; empty before [`Effect::Founded`]. Rings are
-    /// built from these rather than from [`entries`](Membership::entries), which may include changes that a
-    /// crash would undo.
+    /// The durable entries of the initial members, with their phases as of bootstrap. The current phases
+    /// would not do, because nodes may have joined or left before this node learns of the matching ring
+    /// version. Empty before [`Effect::Founded`].
+    #[must_use]
+    pub fn founders(&self) -> Vec<Entry> {
+        self.cluster.as_ref().map_or_else(Vec::new, |cluster| self.ring_entries.initial(&cluster.founders))
+    }
+
+    /// The durable entries of the members that store slots, sorted by id; empty before [`Effect::Founded`].
     pub fn ring_members(&self) -> impl Iterator<Item = &Entry> {
-        self.ring_entries.values().filter(|entry| self.is_serving && entry.phase.stage == Stage::Active)
+        self.ring_entries.active()
+    }
+
+    /// The incarnation in which this node's data directory was created.
+    #[must_use]
+    pub fn directory(&self) -> Incarnation {
+        self.boot_records.claim().now.directory
     }
 
     /// This node's durable amnesia generation.
     #[must_use]
     pub fn durable_amnesia(&self) -> u32 {
-        self.ring_entries.get(&self.id).unwrap_or(self.table.own()).amnesia
+        self.ring_entries.get(self.id).unwrap_or(self.table.own()).amnesia
     }
 
     /// A member's amnesia generation as stored durably on this node.
@@ -567,7 +631,20 @@ impl Membership {
         if id == self.id {
             return self.durable_amnesia();
         }
-        self.ring_entries.get(&id).map_or(0, |entry| entry.amnesia)
+        self.ring_entries.get(id).map_or(0, |entry| entry.amnesia)
+    }
+
+    /// Builds a message that makes a superseded process of a member exit. It contains the member's current
+    /// entry, and is returned only if the member was recovered onto another disk after `incarnation` started.
+    ///
+    /// The caller must send it on the old process's connection, since all other messages go to the recovered
+    /// process.
+    #[must_use]
+    pub fn later_process(&self, member: NodeId, incarnation: Incarnation) -> Option<Gossip> {
+        self.boot_records.last_recovery(member).filter(|recovery| *recovery > incarnation)?;
+        let update = self.table.get(member)?.clone();
+        let cluster = self.cluster.as_ref()?.id;
+        Some(Gossip { cluster: Some(cluster), body: Body::Correction { updates: vec![update] } })
     }
 
     /// This node's wall clock minus the median of all the clocks that it has sampled, in milliseconds:
@@ -580,22 +657,552 @@ impl Membership {
     /// Changes whenever [`members`](Membership::members) does.
     #[must_use]
     pub fn version(&self) -> u64 {
-        self.table.version() + self.links.version()
+        self.table.version() + self.prober.links.version()
     }
 
     /// Why this node is not serving yet, as text for operators; `None` once it is.
     #[must_use]
     pub fn waiting_for(&self) -> Option<String> {
-        if self.is_serving {
+        if self.ring_entries.is_complete() {
             return None;
         }
-        match (&self.founding, &self.cluster) {
-            (Some(founding), _) => Some(founding.waiting_for(self.now.monotonic)),
+        match (&self.bootstrap, &self.cluster) {
+            (Some(bootstrap), _) => Some(bootstrap.founding.waiting_for(self.now.monotonic)),
             (None, Some(cluster)) => {
-                let known = cluster.founders.ids().filter(|id| self.ring_entries.contains_key(id)).count();
-                Some(founding_messages::missing_entries(known, cluster.founders.len()))
+                let known = self.ring_entries.count_known(&cluster.founders);
+                Some(messages::missing_entries(known, cluster.founders.len()))
             }
             (None, None) => None,
+        }
+    }
+}
+
+/// Incoming gossip.
+impl Membership {
+    fn receive(&mut self, from: NodeId, message: Gossip, out: &mut Vec<Effect>) {
+        match (&self.cluster, message.cluster) {
+            (Some(mine), Some(theirs)) if mine.id != theirs => {
+                let who = self.name(from).map_or_else(|| format!("node {from}"), ToString::to_string);
+                self.warn(messages::other_cluster(&who, theirs, mine.id), out);
+            }
+            (Some(_), Some(_)) => self.receive_from_member(from, message.body, out),
+            // The sender has no cluster, so tell it about this one. If it meant to bootstrap another, it
+            // warns its operator.
+            (Some(cluster), None) => self.send(from, Body::Founded(cluster.clone()), out),
+            (None, _) => {
+                let Some(bootstrap) = &mut self.bootstrap else { return };
+                let (now, own) = (self.now.monotonic, self.table.own());
+                let actions = bootstrap.receive(now, from, message, own, &mut self.rng, out);
+                self.run_founding_actions(actions, out);
+            }
+        }
+    }
+
+    fn receive_from_member(&mut self, from: NodeId, body: Body, out: &mut Vec<Effect>) {
+        let now = self.now.monotonic;
+        if self.table.get(from).is_some() {
+            self.prober.links.on_message(now, from);
+        } else if !matches!(body, Body::Items { .. } | Body::Correction { .. } | Body::Digest { .. }) {
+            // The sender is not in the table yet. A digest prompts it to send its entry.
+            self.send(from, dissemination::digest(&self.table), out);
+        }
+        let answers = match body {
+            Body::Ping { number, incarnation, version, health } => {
+                let progress = self.boot_records.claim().now.progress();
+                self.send(from, Body::Ack { number, wall: self.now.wall, progress }, out);
+                self.on_ping(from, (incarnation, version), health, out);
+                return;
+            }
+            Body::Ack { number, wall, progress } => {
+                if !self.boot_records.on_progress(from, progress) {
+                    self.send(from, Body::Unknown { nonce: progress.nonce }, out);
+                }
+                let has_left = self.entry(from).is_some_and(|entry| entry.phase >= Phase::RETIRED);
+                if let Some(answer) = self.prober.links.on_ack(now, from, number).filter(|_| !has_left) {
+                    self.clocks.sample(self.now, answer.sent, from, wall);
+                }
+                if let Some(requester) = self.prober.take_requester(from, number) {
+                    self.send(requester, Body::IndirectAck { target: from }, out);
+                }
+                return;
+            }
+            Body::PingRequest { target } => {
+                if target != self.id && self.table.get(target).is_some() {
+                    let ping = self.prober.ping_for(now, from, target, &self.table);
+                    self.send(target, ping, out);
+                }
+                return;
+            }
+            Body::IndirectAck { target } => return self.prober.on_indirect_ack(now, target),
+            // A boot record cannot be stored without the sender's entry. The sender will retry.
+            Body::BootClaim(_) if self.table.get(from).is_none() => return,
+            Body::BootClaim(claim) => {
+                let boot_record = self.boot_records.on_claim(from, &claim);
+                vec![Body::Known { nonce: claim.now.nonce, boot_record }]
+            }
+            Body::Known { nonce, boot_record } => return self.on_known(from, nonce, boot_record, out),
+            Body::Unknown { nonce } => {
+                let claim = self.boot_records.claim().clone();
+                if nonce != claim.now.nonce {
+                    return;
+                }
+                vec![Body::BootClaim(claim)]
+            }
+            Body::Digest { hash } => dissemination::on_digest(&self.table, hash, &mut self.rng),
+            Body::Buckets { hashes } => dissemination::on_buckets(&self.table, &hashes, &mut self.rng),
+            Body::Listing { low, high, members } => {
+                dissemination::on_listing(&self.table, low, high, &members, &mut self.rng)
+            }
+            Body::Request { members } => dissemination::on_request(&self.table, &members, &mut self.rng),
+            Body::Items { updates } => {
+                let newer: Vec<MemberUpdate> = updates
+                    .into_iter()
+                    .filter_map(|update| {
+                        let id = update.entry.id;
+                        self.merge_update(update, out).then(|| self.table.get(id).cloned()).flatten()
+                    })
+                    .collect();
+                dissemination::corrections(newer)
+            }
+            Body::Correction { updates } => {
+                for update in updates {
+                    self.merge_update(update, out);
+                }
+                return;
+            }
+            // Both sides have a cluster, so bootstrap messages are obsolete.
+            Body::Candidate { .. }
+            | Body::Propose { .. }
+            | Body::Confirm { .. }
+            | Body::Bound { .. }
+            | Body::Released { .. }
+            | Body::Founded(_) => return,
+        };
+        for answer in answers {
+            self.send(from, answer, out);
+        }
+    }
+
+    /// Handles a member's reply to this node's boot claim.
+    fn on_known(&mut self, from: NodeId, nonce: u64, boot_record: Option<BootRecord>, out: &mut Vec<Effect>) {
+        let claim = self.boot_records.claim();
+        if nonce != claim.now.nonce {
+            return;
+        }
+        match boot_record {
+            Some(remembers) if !claim.comes_after(&remembers) => {
+                out.push(Effect::Denied { by: from, remembers });
+            }
+            // Ignore a confirmation from a stale copy, which has forgotten what it knew about this node. The
+            // claim is repeated until the original replies.
+            Some(_) | None if self.boot_records.is_rejected(from) => {}
+            Some(_) | None => out.push(Effect::ClaimConfirmed(from)),
+        }
+    }
+
+    /// Handles what a ping says about this node: refutes a suspicion, and sends the current entry if the sender's
+    /// is out of date.
+    fn on_ping(&mut self, from: NodeId, known: (Incarnation, u32), health: Health, out: &mut Vec<Effect>) {
+        let own = self.table.own().age();
+        // If the sender's entry is newer, it replies with a correction. This node then decides whether to
+        // supersede that entry or to exit.
+        if known == own && health != Health::Alive {
+            self.refute();
+        }
+        if known != own || health != Health::Alive {
+            let updates = self.table.get(self.id).cloned().into_iter().collect();
+            self.send(from, Body::Items { updates }, out);
+        }
+    }
+
+    /// Merges an update from another node. Returns whether this node holds something newer.
+    fn merge_update(&mut self, update: MemberUpdate, out: &mut Vec<Effect>) -> bool {
+        let id = update.entry.id;
+        if id == self.id {
+            return self.merge_own_update(update, out);
+        }
+        let before = self.table.health(id);
+        let Entry { incarnation, amnesia, .. } = update.entry;
+        let is_recovery = |known: &Entry| incarnation > known.incarnation && amnesia > known.amnesia;
+        if self.entry(id).is_some_and(is_recovery) {
+            self.boot_records.on_recovery_announced(id, incarnation);
+        }
+        let result = self.table.merge(update);
+        if result.changed {
+            self.spread(id);
+        }
+        if result.ring_changed {
+            self.ring_entries.mark_unsaved(id);
+        }
+        if result.health_changed {
+            self.on_health_changed(id, before, out);
+        }
+        if result.has_conflict {
+            let text = format!(
+                "two processes are running as {}; stop one of them, and check whether its data directory is \
+                 a copy of the other's",
+                self.name(id).map_or_else(|| id.to_string(), ToString::to_string)
+            );
+            self.warn(text, out);
+        }
+        if result.is_new {
+            self.warn_of_duplicate_name(id, out);
+        }
+        result.was_newer_here
+    }
+
+    /// Reports a change in a member's health or entry version, and pings the member if its reachability may
+    /// have changed too.
+    fn on_health_changed(&mut self, id: NodeId, before: Option<Health>, out: &mut Vec<Effect>) {
+        let Some(health) = self.table.health(id) else { return };
+        if before != Some(health) {
+            out.push(Effect::Notice(Notice::Health { member: id, health }));
+        }
+        self.prober.on_health_changed(self.now.monotonic, id, health);
+    }
+
+    fn warn_of_duplicate_name(&mut self, id: NodeId, out: &mut Vec<Effect>) {
+        let is_there = |update: &&MemberUpdate| !matches!(update.health, Health::Down | Health::Stopped);
+        let Some(name) = self.table.get(id).filter(is_there).map(|update| update.entry.name.clone()) else {
+            return;
+        };
+        let namesakes = self.table.iter().filter(|update| update.entry.name == name).filter(is_there);
+        if let Some(trouble) = messages::duplicate_name(namesakes.map(|update| &update.entry)) {
+            self.warn(trouble, out);
+        }
+    }
+
+    /// Merges an update about this node. Only this node may write its entry, so it supersedes a newer entry
+    /// from elsewhere, and refutes a wrong health.
+    fn merge_own_update(&mut self, update: MemberUpdate, out: &mut Vec<Effect>) -> bool {
+        let own = self.table.own().clone();
+        let mut theirs = update.entry;
+        if theirs.phase > own.phase {
+            // The phase is the only field of an entry that other nodes may write.
+            self.table.write_own(Entry { phase: theirs.phase, ..own.clone() });
+            self.ring_entries.mark_unsaved(self.id);
+            self.spread(self.id);
+        }
+        if theirs.amnesia > own.amnesia && theirs.age() > own.age() {
+            // This node makes its amnesia generation durable before sending it. A higher one must therefore
+            // come from a later process that has replaced this one without its data, so nothing this process
+            // says is valid any more.
+            out.push(Effect::Fenced(theirs.amnesia));
+            return false;
+        }
+        theirs.phase = own.phase;
+        if let Some(cluster) = &self.cluster {
+            cluster.founders.pin(&mut theirs);
+        }
+        if theirs.age() > own.age() || (theirs.age() == own.age() && theirs != own) {
+            self.outbid(theirs.age(), out);
+        } else if theirs.age() == own.age() && update.health != Health::Alive {
+            self.refute();
+        }
+        // Do not reply while a higher incarnation is being written, or both sides would repeat themselves at
+        // network speed.
+        self.table.own().age() > theirs.age()
+    }
+
+    /// Refutes a suspicion by raising this node's entry version. A new version is alive, whatever was said
+    /// about the old one.
+    fn refute(&mut self) {
+        let mut own = self.table.own().clone();
+        own.version = own.version.saturating_add(1);
+        self.table.write_own(own);
+        self.spread(self.id);
+    }
+
+    /// Supersedes a newer entry for this node that this process did not write. It is either left over from a
+    /// run that the disk has forgotten, or comes from another process running on a copy of the data.
+    fn outbid(&mut self, (incarnation, version): (Incarnation, u32), out: &mut Vec<Effect>) {
+        let now = self.now.monotonic;
+        let mut own = self.table.own().clone();
+        own.version = version.saturating_add(1);
+        if incarnation > own.incarnation {
+            own.incarnation = incarnation;
+            self.writer.save_incarnation(own, out);
+        } else {
+            self.table.write_own(own);
+            self.spread(self.id);
+            self.warnings.on_identity_conflict(now);
+        }
+        if self.warnings.has_second_process(now) {
+            let text = format!(
+                "another process is running as {} ({}); stop one of the two, and check whether its data \
+                 directory is a copy of the other's",
+                self.table.own().name,
+                self.id
+            );
+            self.warn(text, out);
+        }
+    }
+}
+
+/// Timers.
+impl Membership {
+    /// Runs everything that is due and computes the next deadline.
+    fn run_due(&mut self, out: &mut Vec<Effect>) {
+        if self.run_state == RunState::Stopped {
+            return;
+        }
+        self.prober.update_watched(&self.table);
+        self.writer.save_ring_entries(&self.ring_entries.take_unsaved(), &mut self.table, out);
+        self.run_timers(out);
+        self.prober.update_watched(&self.table);
+        self.deadline = self.compute_deadline();
+    }
+
+    /// Runs the timers that are due.
+    fn run_timers(&mut self, out: &mut Vec<Effect>) {
+        let now = self.now.monotonic;
+        if self.bootstrap.is_some() {
+            if self.next_round <= now {
+                self.next_round = self.next_period();
+                self.with_founding(out, |founding, rng, actions| founding.tick(now, rng, actions));
+            }
+            return;
+        }
+        self.prober.links.mark_unreachable(now);
+        if self.next_round <= now {
+            self.next_round = self.next_period();
+            self.gossip_round(out);
+        }
+        for id in self.prober.take_due(now, &self.table) {
+            self.ping(id, out);
+        }
+        for action in self.prober.evaluate(now, &self.table) {
+            match action {
+                DetectorAction::PingIndirectly(id) => self.ping_indirectly(id, out),
+                DetectorAction::Declare(id, health) => {
+                    let before = self.table.health(id);
+                    if self.table.worsen_health(id, health) {
+                        self.spread(id);
+                        self.on_health_changed(id, before, out);
+                    }
+                }
+            }
+        }
+        if self.dissemination.due().is_some_and(|due| due <= now) {
+            let live = self.live_members();
+            for (to, body) in self.dissemination.take_rumours(&self.table, &live, &mut self.rng) {
+                self.send(to, body, out);
+            }
+        }
+        if self.table_write_due() <= now {
+            self.writer.save_table(self.now.monotonic, &mut self.table, &mut self.boot_records, out);
+        }
+    }
+
+    /// One period from now, with up to 10 % jitter so that the rounds of different nodes do not coincide.
+    fn next_period(&mut self) -> Moment {
+        let micros = u64::try_from(self.period.as_micros()).unwrap_or(u64::MAX);
+        self.now.monotonic
+            + Duration::from_micros(self.rng.between(micros - micros / 10, micros + micros / 10))
+    }
+
+    /// Runs one gossip round: updates the local health, sends digests, and pings one unwatched member.
+    fn gossip_round(&mut self, out: &mut Vec<Effect>) {
+        let now = self.now.monotonic;
+        self.clocks.expire(now);
+        self.prober.begin_period(now, &self.table);
+        let live = self.live_members();
+        let reachable: Vec<NodeId> =
+            live.iter().copied().filter(|&id| self.prober.links.is_reachable(id)).collect();
+        let digest = dissemination::digest(&self.table);
+        if let Some(&partner) = self.rng.pick(if reachable.is_empty() { &live } else { &reachable }) {
+            self.send(partner, digest.clone(), out);
+        }
+        if self.rng.chance(GONE_DIGEST_PER_MILLE) {
+            let is_gone = |health| matches!(health, Health::Down | Health::Stopped);
+            let gone: Vec<NodeId> = self
+                .table
+                .iter()
+                .filter(|update| update.entry.id != self.id && is_gone(update.health))
+                .map(|update| update.entry.id)
+                .collect();
+            if let Some(&id) = self.rng.pick(&gone) {
+                self.send(id, digest.clone(), out);
+            }
+        }
+        if reachable.is_empty() || self.rng.chance(SEED_DIGEST_PER_MILLE) {
+            let others =
+                self.seeds.current().iter().filter(|seed| !self.table.own().addresses.contains(seed));
+            let seeds: Vec<_> = others.copied().collect();
+            if let Some(&seed) = self.rng.pick(&seeds) {
+                self.send_to(Destination::Address(seed), digest, out);
+            }
+        }
+        // Ping a random unwatched member, so that a broken link is found even if no request uses it.
+        let unwatched: Vec<NodeId> = live.into_iter().filter(|id| !self.prober.is_watched(*id)).collect();
+        if let Some(&id) = self.rng.pick(&unwatched) {
+            self.ping(id, out);
+        }
+    }
+
+    fn ping(&mut self, id: NodeId, out: &mut Vec<Effect>) {
+        let ping = self.prober.ping(self.now.monotonic, id, &self.table);
+        self.send(id, ping, out);
+    }
+
+    fn ping_indirectly(&mut self, target: NodeId, out: &mut Vec<Effect>) {
+        let mut helpers: Vec<NodeId> = self
+            .live_members()
+            .into_iter()
+            .filter(|&id| id != target && self.prober.links.is_reachable(id))
+            .collect();
+        self.rng.shuffle(&mut helpers);
+        for &helper in helpers.iter().take(INDIRECT_HELPERS) {
+            self.send(helper, Body::PingRequest { target }, out);
+        }
+    }
+
+    /// When the next background write of the member table is due.
+    fn table_write_due(&self) -> Moment {
+        let has_any = self.cluster.is_some() && (self.table.has_unsaved() || self.boot_records.has_unsaved());
+        if has_any { self.writer.next_table_write() } else { Moment::NEVER }
+    }
+
+    /// The earliest time at which a timer is due.
+    fn compute_deadline(&self) -> Moment {
+        if self.bootstrap.is_some() {
+            return self.next_round;
+        }
+        self.next_round
+            .min(self.prober.next_deadline(self.now.monotonic, &self.table))
+            .min(self.dissemination.due().unwrap_or(Moment::NEVER))
+            .min(self.table_write_due())
+    }
+}
+
+/// Bootstrap, and the steps that wait for a write to become durable.
+impl Membership {
+    /// Resumes whatever was waiting for a write that is now durable.
+    fn on_durable(&mut self, token: PersistToken, out: &mut Vec<Effect>) {
+        match self.writer.on_durable(token) {
+            Some(WritePurpose::FoundingVote) => {
+                let now = self.now.monotonic;
+                self.with_founding(out, |founding, rng, actions| founding.on_vote_durable(now, rng, actions));
+            }
+            Some(WritePurpose::Cluster(cluster, lines)) => self.join_cluster(cluster, lines, out),
+            Some(WritePurpose::RingEntries(entries)) => {
+                let own = self.table.own().amnesia;
+                for mut entry in entries {
+                    if entry.id == self.id {
+                        // Keep a durable amnesia generation that was raised after this write was requested.
+                        entry.amnesia = entry.amnesia.max(own);
+                    }
+                    self.ring_entries.insert(entry);
+                }
+                if self.ring_entries.is_complete() {
+                    out.push(Effect::Changed);
+                }
+                self.serve_if_ready(out);
+            }
+            Some(WritePurpose::Incarnation(incarnation, version)) => {
+                if (incarnation, version) > self.table.own().age() {
+                    self.table.write_own(Entry { incarnation, version, ..self.table.own().clone() });
+                    self.spread(self.id);
+                }
+            }
+            Some(WritePurpose::Amnesia(generation)) => {
+                let mut own = self.table.own().clone();
+                own.amnesia = own.amnesia.max(generation);
+                own.version = own.version.saturating_add(1);
+                self.table.write_own(own);
+                self.ring_entries.raise_amnesia(self.id, generation);
+                self.spread(self.id);
+                if self.ring_entries.is_complete() {
+                    out.push(Effect::Changed);
+                }
+            }
+            Some(WritePurpose::Vote) => {
+                self.boot_records.grant_vote();
+                self.send_boot_claim(
+                    self.table.iter().map(|update| update.entry.id).filter(|id| *id != self.id),
+                    out,
+                );
+                out.push(Effect::VoteDurable);
+            }
+            Some(WritePurpose::MemberTable | WritePurpose::Seeds) | None => {}
+        }
+    }
+
+    /// Calls into the protocol that creates a cluster, unless this node has one, and carries out its actions.
+    fn with_founding(
+        &mut self,
+        out: &mut Vec<Effect>,
+        call: impl FnOnce(&mut Founding, &mut Rng, &mut Vec<FoundingAction>),
+    ) {
+        let Some(bootstrap) = &mut self.bootstrap else { return };
+        let mut actions = Vec::new();
+        call(&mut bootstrap.founding, &mut self.rng, &mut actions);
+        self.run_founding_actions(actions, out);
+    }
+
+    fn run_founding_actions(&mut self, actions: Vec<FoundingAction>, out: &mut Vec<Effect>) {
+        for step in actions {
+            match step {
+                FoundingAction::Send(to, body) => self.send(to, body, out),
+                FoundingAction::SendToAddress(address, body) => {
+                    self.send_to(Destination::Address(address), body, out);
+                }
+                FoundingAction::SaveVote(founding_vote) => {
+                    self.writer.save_founding_vote(&founding_vote, out)
+                }
+                FoundingAction::SaveCluster(cluster) => {
+                    let candidates = self.bootstrap.iter().flat_map(|bootstrap| bootstrap.founding.entries());
+                    self.writer.save_cluster(cluster, self.table.own(), candidates, out);
+                }
+                FoundingAction::Warn(text) => self.warn(text, out),
+            }
+        }
+    }
+
+    /// Joins the cluster once it is durable, and announces it to the other initial members.
+    fn join_cluster(&mut self, cluster: Cluster, lines: Vec<MemberUpdate>, out: &mut Vec<Effect>) {
+        self.bootstrap = None;
+        self.table.pin_founders(cluster.founders.clone());
+        let founders: Vec<_> = cluster.founders.ids().filter(|id| *id != self.id).collect();
+        let is_founder = cluster.founders.contains(self.id);
+        self.cluster = Some(cluster.clone());
+        for update in lines {
+            let entry = update.entry.clone();
+            if entry.id == self.id {
+                let mut own = self.table.own().clone();
+                own.phase = own.phase.max(entry.phase);
+                self.table.write_own(own);
+            } else {
+                self.table.merge(update);
+            }
+            self.table.mark_saved(entry.id);
+            if entry.phase.stage == Stage::Active || entry.amnesia > 0 || cluster.founders.contains(entry.id)
+            {
+                self.ring_entries.insert(entry);
+            }
+        }
+        if is_founder {
+            // Every initial member tells all the others, so that none has to wait for the proposer.
+            for id in founders {
+                self.send(id, Body::Founded(cluster.clone()), out);
+            }
+        }
+        self.next_round = self.now.monotonic;
+        self.spread(self.id);
+        self.serve_if_ready(out);
+    }
+
+    /// Starts serving once the entries of all initial members are durable.
+    fn serve_if_ready(&mut self, out: &mut Vec<Effect>) {
+        if self.cluster.as_ref().is_some_and(|cluster| self.ring_entries.try_complete(&cluster.founders)) {
+            out.push(Effect::Founded);
+        }
+    }
+
+    fn save_seeds(&mut self, out: &mut Vec<Effect>) {
+        let entries = self.seeds.take_entries();
+        if !entries.is_empty() {
+            self.writer.persist(WritePurpose::Seeds, entries, out);
         }
     }
 }

@@ -1,0 +1,106 @@
+//! The life of a node before it belongs to a cluster: it either creates one with other new nodes, or joins
+//! one that already exists.
+
+use std::time::Duration;
+
+use starling_core::id::NodeId;
+use starling_core::ring::entry::Entry;
+use starling_core::rng::Rng;
+use starling_core::time::Moment;
+use starling_core::wire::gossip::{Body, Cluster, Gossip};
+
+use super::Effect;
+use super::founding::{Founding, FoundingAction, FoundingPromise};
+use super::name_check::{NameCheck, NameStatus};
+use crate::output::Destination;
+
+/// The state of a node that has no cluster yet.
+#[derive(Debug)]
+pub(super) struct Bootstrap {
+    /// The protocol that creates a new cluster.
+    pub(super) founding: Founding,
+    /// Present once the node has heard of an existing cluster, and checks that its name is not taken there.
+    name_check: Option<NameCheck>,
+    period: Duration,
+}
+
+impl Bootstrap {
+    pub(super) fn new(founding: Founding, period: Duration) -> Bootstrap {
+        Bootstrap { founding, name_check: None, period }
+    }
+
+    /// Handles a message, and returns the bootstrap protocol's next steps. `own` is this node's entry.
+    pub(super) fn receive(
+        &mut self,
+        now: Moment,
+        from: NodeId,
+        message: Gossip,
+        own: &Entry,
+        rng: &mut Rng,
+        out: &mut Vec<Effect>,
+    ) -> Vec<FoundingAction> {
+        let (founding, mut actions) = (&mut self.founding, Vec::new());
+        match message.body {
+            Body::Founded(cluster) if cluster.founders.contains(own.id) => return self.join(from, cluster),
+            Body::Founded(cluster) => {
+                if self.name_check.as_ref().is_none_or(|check| check.cluster().id != cluster.id) {
+                    self.name_check = Some(NameCheck::new(cluster));
+                }
+                return self.check_name(now, from, own, out);
+            }
+            Body::Items { updates } if let Some(check) = &mut self.name_check => {
+                check.on_items(message.cluster, updates);
+                return self.check_name(now, from, own, out);
+            }
+            // The sender is a member and mistakes this node for one, so correct it.
+            _ if message.cluster.is_some() => actions.push(founding.introduction(from, now, rng)),
+            Body::Candidate { found, replicas, entries } => {
+                founding.on_candidate(now, from, (found, replicas), entries, rng, &mut actions);
+            }
+            Body::Propose { ballot, replicas, founders } => {
+                let promise = FoundingPromise { proposer: from, ballot, replicas, founders };
+                founding.on_propose(now, from, promise, &mut actions);
+            }
+            Body::Confirm { ballot, rival } => {
+                founding.on_confirm(now, from, ballot, rival, rng, &mut actions);
+            }
+            Body::Bound { ballot, proposer } => founding.on_bound(now, ballot, proposer, &mut actions),
+            Body::Released { ballot } => founding.on_released(from, ballot, &mut actions),
+            _ => {}
+        }
+        actions
+    }
+
+    /// Handles a member's announcement of its cluster.
+    fn join(&mut self, from: NodeId, cluster: Cluster) -> Vec<FoundingAction> {
+        let mut actions = Vec::new();
+        if self.founding.on_founded(from, &cluster, &mut actions) {
+            actions.push(FoundingAction::SaveCluster(cluster));
+        }
+        actions
+    }
+
+    /// Advances the name check, and joins the cluster once the name is known to be free.
+    fn check_name(
+        &mut self,
+        now: Moment,
+        from: NodeId,
+        own: &Entry,
+        out: &mut Vec<Effect>,
+    ) -> Vec<FoundingAction> {
+        let Some(check) = &mut self.name_check else { return Vec::new() };
+        let cluster = check.cluster().clone();
+        match check.status(own, now, self.period) {
+            // Address the message to their cluster but send no entry, so that the members do not learn of
+            // this node.
+            NameStatus::Ask(bodies) => out.extend(bodies.map(|body| Effect::Send {
+                to: Destination::Node { id: from, address: None },
+                message: Gossip { cluster: Some(cluster.id), body },
+            })),
+            NameStatus::Wait => {}
+            NameStatus::Taken(member) => out.push(Effect::NameTaken(member)),
+            NameStatus::Free => return self.join(from, cluster),
+        }
+        Vec::new()
+    }
+}

@@ -1,0 +1,173 @@
+//! Decides whom to ping and when, and feeds the results to the failure detector.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use starling_core::config::MembershipConfig;
+use starling_core::id::NodeId;
+use starling_core::time::Moment;
+use starling_core::wire::client::Health;
+use starling_core::wire::gossip::Body;
+
+use super::detector::{Detector, DetectorAction};
+use super::member_table::MemberTable;
+use super::reachability::Links;
+
+/// The maximum number of pings per period to unwatched members whose reachability is uncertain.
+const EXTRA_PINGS_PER_PERIOD: usize = 32;
+
+/// The maximum number of outstanding pings sent on behalf of other members.
+const INDIRECT_PINGS_MAX: usize = 256;
+
+/// A ping sent on behalf of another member.
+#[derive(Debug)]
+struct IndirectPing {
+    number: u64,
+    requester: NodeId,
+    target: NodeId,
+}
+
+/// Failure detection. A node pings the few members that it *watches* regularly, and the others only when
+/// their reachability is in doubt.
+#[derive(Debug)]
+pub(super) struct Prober {
+    /// Which members this node's pings reach.
+    pub(super) links: Links,
+    detector: Detector,
+    period: Duration,
+    /// The watched members, computed from the member table at `watched_at_version`.
+    watched: BTreeSet<NodeId>,
+    watched_at_version: u64,
+    /// Newest first.
+    indirect_pings: Vec<IndirectPing>,
+    /// How many more pings to unwatched members are allowed in this period.
+    extra_pings_left: usize,
+}
+
+impl Prober {
+    /// Creates a prober whose pings are numbered from `first_number`.
+    pub(super) fn new(config: &MembershipConfig, first_number: u64) -> Prober {
+        Prober {
+            links: Links::new(config.period, config.silence_max, first_number),
+            detector: Detector::new(config),
+            period: config.period,
+            watched: BTreeSet::new(),
+            watched_at_version: 0,
+            indirect_pings: Vec::new(),
+            extra_pings_left: 0,
+        }
+    }
+
+    /// Recomputes the watched members if the table has changed.
+    pub(super) fn update_watched(&mut self, table: &MemberTable) {
+        if self.watched_at_version != table.version() {
+            let own = table.own().id;
+            self.watched_at_version = table.version();
+            self.watched = self.detector.watched(own, table);
+            let others = table.iter().map(|update| update.entry.id).filter(|&id| id != own);
+            self.links.set_members(&others.collect());
+        }
+    }
+
+    pub(super) fn is_watched(&self, id: NodeId) -> bool {
+        self.watched.contains(&id)
+    }
+
+    /// Reports that this process was paused. Silence during the pause says nothing about the other members,
+    /// and the detector becomes more cautious for a while.
+    pub(super) fn on_pause(&mut self, pause: Duration) {
+        self.links.exclude_pause(pause);
+        self.detector.on_late_wakeup(pause);
+    }
+
+    /// Starts a gossip period: renews the budget of extra pings, and updates the local health.
+    pub(super) fn begin_period(&mut self, now: Moment, table: &MemberTable) {
+        self.extra_pings_left = EXTRA_PINGS_PER_PERIOD;
+        self.detector.update_local_health(now, &self.watched, table, &self.links);
+    }
+
+    /// Records a ping to a member, and returns the message to send.
+    pub(super) fn ping(&mut self, now: Moment, id: NodeId, table: &MemberTable) -> Body {
+        let health = table.health(id).unwrap_or(Health::Alive);
+        let backs_off = health == Health::Down && !self.is_watched(id);
+        let number = self.links.record_ping(now, id, backs_off);
+        let (incarnation, version) = table.get(id).map_or_else(Default::default, |update| update.entry.age());
+        Body::Ping { number, incarnation, version, health }
+    }
+
+    /// Like [`ping`](Prober::ping), on behalf of `requester`.
+    pub(super) fn ping_for(
+        &mut self,
+        now: Moment,
+        requester: NodeId,
+        target: NodeId,
+        table: &MemberTable,
+    ) -> Body {
+        let ping = self.ping(now, target, table);
+        if let Body::Ping { number, .. } = ping {
+            self.indirect_pings.truncate(INDIRECT_PINGS_MAX - 1);
+            self.indirect_pings.insert(0, IndirectPing { number, requester, target });
+        }
+        ping
+    }
+
+    /// The member on whose behalf the acknowledged ping was sent, if any.
+    pub(super) fn take_requester(&mut self, from: NodeId, number: u64) -> Option<NodeId> {
+        let at = self.indirect_pings.iter().position(|ping| ping.number == number)?;
+        let ping = self.indirect_pings.swap_remove(at);
+        (ping.target == from).then_some(ping.requester)
+    }
+
+    /// Reports that another member has reached `target` on this node's behalf.
+    pub(super) fn on_indirect_ack(&mut self, now: Moment, target: NodeId) {
+        self.detector.on_indirect_ack(now, target);
+    }
+
+    /// Pings a member soon if its new health suggests that its reachability has changed too.
+    pub(super) fn on_health_changed(&mut self, now: Moment, id: NodeId, health: Health) {
+        let should_probe = match health {
+            Health::Alive => !self.links.is_reachable(id),
+            // A suspect's observers ping it so that it can refute. Other nodes need not add to its load.
+            Health::Suspect => self.is_watched(id),
+            Health::Down => self.links.is_reachable(id),
+            Health::Stopped => false,
+        };
+        if should_probe {
+            self.links.probe_soon(now, id);
+        }
+    }
+
+    /// The members to ping now: the watched ones that are due, and as many unwatched ones as this period
+    /// still allows.
+    pub(super) fn take_due(&mut self, now: Moment, table: &MemberTable) -> Vec<NodeId> {
+        let is_due = |id: &NodeId| self.links.next_ping(*id) <= now;
+        let mut due: Vec<NodeId> = self.watched.iter().copied().filter(is_due).collect();
+        let mut extras: Vec<NodeId> = self.unwatched_unconfirmed(table).filter(is_due).collect();
+        extras.sort_unstable_by_key(|id| (self.links.next_ping(*id), *id));
+        extras.truncate(self.extra_pings_left);
+        self.extra_pings_left -= extras.len();
+        due.extend(extras);
+        due
+    }
+
+    /// Runs the failure detector on the watched members.
+    pub(super) fn evaluate(&mut self, now: Moment, table: &MemberTable) -> Vec<DetectorAction> {
+        self.detector.evaluate(now, &self.watched, table, &self.links)
+    }
+
+    /// When the next ping, ping timeout or evaluation is due.
+    pub(super) fn next_deadline(&self, now: Moment, table: &MemberTable) -> Moment {
+        let extras = self.unwatched_unconfirmed(table).filter(|_| self.extra_pings_left > 0);
+        let pings = self.watched.iter().copied().chain(extras).map(|id| self.links.next_ping(id));
+        let timeouts = self.links.unconfirmed().map(|id| self.links.unreachable_at(id));
+        let evaluation = self.detector.has_open_probes().then(|| now + self.period / 10);
+        pings.chain(timeouts).chain(evaluation).min().unwrap_or(Moment::NEVER)
+    }
+
+    /// Unwatched members whose reachability is uncertain.
+    fn unwatched_unconfirmed(&self, table: &MemberTable) -> impl Iterator<Item = NodeId> {
+        self.links.unconfirmed().filter(|id| {
+            !self.is_watched(*id) && table.health(*id).is_some_and(|health| health != Health::Stopped)
+        })
+    }
+}

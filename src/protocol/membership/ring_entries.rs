@@ -1,0 +1,78 @@
+//! The durable copies of the member entries that decide placement.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use starling_core::id::NodeId;
+use starling_core::ring::entry::{Entry, Phase, Stage};
+use starling_core::wire::gossip::Founders;
+
+/// The durable entries of all ring members, and of some other members. Rings are built from these rather than
+/// from the member table, which may include changes that a crash would undo.
+#[derive(Debug)]
+pub(super) struct RingEntries {
+    durable: BTreeMap<NodeId, Entry>,
+    /// Members whose ring-relevant fields changed and whose write has not been requested yet.
+    unsaved: BTreeSet<NodeId>,
+    is_complete: bool,
+}
+
+impl RingEntries {
+    pub(super) fn new<'a>(stored: impl Iterator<Item = &'a Entry>) -> RingEntries {
+        let durable = stored.map(|entry| (entry.id, entry.clone())).collect();
+        RingEntries { durable, unsaved: BTreeSet::new(), is_complete: false }
+    }
+
+    pub(super) fn get(&self, id: NodeId) -> Option<&Entry> {
+        self.durable.get(&id)
+    }
+
+    pub(super) fn mark_unsaved(&mut self, id: NodeId) {
+        self.unsaved.insert(id);
+    }
+
+    pub(super) fn take_unsaved(&mut self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut self.unsaved)
+    }
+
+    /// Records an entry that has become durable.
+    pub(super) fn insert(&mut self, entry: Entry) {
+        self.durable.insert(entry.id, entry);
+    }
+
+    /// Records an amnesia generation that has become durable.
+    pub(super) fn raise_amnesia(&mut self, id: NodeId, generation: u32) {
+        if let Some(entry) = self.durable.get_mut(&id) {
+            entry.amnesia = entry.amnesia.max(generation);
+        }
+    }
+
+    /// How many of the initial members have a durable entry.
+    pub(super) fn count_known(&self, founders: &Founders) -> usize {
+        founders.ids().filter(|id| self.durable.contains_key(id)).count()
+    }
+
+    /// Whether [`try_complete`](RingEntries::try_complete) has succeeded.
+    pub(super) fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    /// Returns true the first time that all initial members have a durable entry. A ring built from only some
+    /// of them would place keys differently, and a node that knew no other member would be a majority by
+    /// itself.
+    pub(super) fn try_complete(&mut self, founders: &Founders) -> bool {
+        let completes = !self.is_complete && self.count_known(founders) == founders.len();
+        self.is_complete |= completes;
+        completes
+    }
+
+    /// The entries of the members that store slots, sorted by id; empty until complete.
+    pub(super) fn active(&self) -> impl Iterator<Item = &Entry> {
+        self.durable.values().filter(|entry| self.is_complete && entry.phase.stage == Stage::Active)
+    }
+
+    /// The entries of the initial members, with their phases as of bootstrap; empty until complete.
+    pub(super) fn initial(&self, founders: &Founders) -> Vec<Entry> {
+        let initial = self.durable.values().filter(|entry| self.is_complete && founders.contains(entry.id));
+        initial.map(|entry| Entry { phase: Phase::FOUNDED, ..entry.clone() }).collect()
+    }
+}
