@@ -3,7 +3,6 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use bytes::Bytes;
 use starling_core::causality::ClusterSecret;
 use starling_core::config::NodeConfig;
 use starling_core::id::NodeId;
@@ -14,7 +13,6 @@ use starling_protocol::node::Node;
 
 use super::clock::Clock;
 use super::disk::Disk;
-use super::world::{CopyState, DiskCopy};
 
 /// The maximum slowdown of a disk, in thousandths of the usual time. Equal to the most severe single fault.
 const SLOWNESS_MAX: u64 = 100_000;
@@ -36,40 +34,50 @@ pub(super) struct Host {
     pub(super) paused_until: Moment,
     /// The extra time of disk operations, in thousandths of the usual time.
     pub(super) slowness: u64,
-    /// The last millisecond in which the node was woken, and the number of wake-ups in it.
-    pub(super) wakes_this_milli: (u64, u32),
+    /// Counts wake-ups, to detect a busy loop.
+    pub(super) wakes: PerMillisecond,
     /// Whether a node on this host has ever served requests.
     pub(super) has_served: bool,
     /// Whether the host keeps its current state, running or not, until everything heals.
     pub(super) is_frozen: bool,
-    /// Whether the host lost its disk and the node has not finished rebuilding ("refill").
-    pub(super) needs_refill: bool,
+    /// Whether the host lost its disk and the node has not finished rebuilding.
+    pub(super) needs_rebuild: bool,
     /// Whether the host runs from a copy of its disk, and whether that is detectable.
     pub(super) copied: CopyState,
-    /// An earlier copy of the disk, or, once the copy has been restored, the disk that it replaced.
-    pub(super) copy: Option<Box<DiskCopy>>,
-    /// The processes, as (host, boot), that rely on writes missing from the restored copy.
-    pub(super) dependents: Vec<(usize, u64)>,
-    /// The nonce of the last process that reported its start.
-    pub(super) nonce: u64,
     /// When the latest process started.
     pub(super) started_at: Moment,
-    /// Whether the log is corrupt, in which case the node may refuse to start.
-    pub(super) log_is_damaged: bool,
-    /// The record that will be missing when the store is next opened.
-    pub(super) loses: Loss,
     /// Whether the next sync fails.
     pub(super) sync_fails: bool,
 }
 
-/// Which record a store silently loses when it is next opened.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Loss {
-    Nothing,
-    /// A random record.
-    Some,
-    /// The record of this key.
-    Of(Bytes),
+/// Whether a machine runs from a stale copy, and how that can be detected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CopyState {
+    /// Its own disk.
+    Original,
+    /// A copy that no running node can detect.
+    Undetectable,
+    /// A copy that is missing writes which a running node relies on.
+    LacksAcknowledged,
+    /// A copy for which all other nodes have a newer durable boot record.
+    KnownOutdated,
+}
+
+/// Counts the events in the current virtual millisecond.
+#[derive(Default)]
+pub(super) struct PerMillisecond {
+    millisecond: u64,
+    count: usize,
+}
+
+impl PerMillisecond {
+    /// Counts an event, and returns how many came before it in the same millisecond.
+    pub(super) fn count(&mut self, now: Moment) -> usize {
+        let millisecond = now.0 / 1_000;
+        self.count = if self.millisecond == millisecond { self.count + 1 } else { 0 };
+        self.millisecond = millisecond;
+        self.count
+    }
 }
 
 /// A running process.
@@ -86,9 +94,8 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// The secret that the node signs contexts with. `None` before bootstrap.
-    pub(super) fn secret(&self) -> Option<&ClusterSecret> {
-        self.node.membership().cluster().map(|cluster| &cluster.secret)
+    pub(super) fn new(node: Node) -> Process {
+        Process { node, has_started: false, wakes_at: Moment::NEVER, disk_is_busy: false, is_stopping: false }
     }
 }
 
@@ -104,19 +111,34 @@ impl Host {
             id: None,
             paused_until: Moment::default(),
             slowness: 0,
-            wakes_this_milli: (0, 0),
+            wakes: PerMillisecond::default(),
             has_served: false,
             is_frozen: false,
-            needs_refill: false,
+            needs_rebuild: false,
             copied: CopyState::Original,
-            copy: None,
-            nonce: 0,
             started_at: Moment::default(),
-            dependents: Vec::new(),
-            log_is_damaged: false,
-            loses: Loss::Nothing,
             sync_fails: false,
         }
+    }
+
+    /// The running node, if any.
+    pub(super) fn node(&self) -> Option<&Node> {
+        self.process.as_ref().map(|process| &process.node)
+    }
+
+    /// Whether the process with this boot number is still running.
+    pub(super) fn runs(&self, boot: u64) -> bool {
+        self.boot == boot && self.process.is_some()
+    }
+
+    /// Whether a node has started and accepts connections.
+    pub(super) fn is_listening(&self) -> bool {
+        self.process.as_ref().is_some_and(|process| process.has_started)
+    }
+
+    /// The secret that the node signs contexts with. `None` before bootstrap.
+    pub(super) fn secret(&self) -> Option<&ClusterSecret> {
+        self.node()?.membership().cluster().map(|cluster| &cluster.secret)
     }
 
     /// The node time, which clients use for their operation ids. Falls back to the wall clock if no process

@@ -27,13 +27,14 @@
 pub mod campaign;
 pub mod check_counts;
 mod clock;
-mod cluster;
 mod disk;
 pub mod failure_trace;
 pub mod fault_filter;
 pub mod faults;
 mod host;
+mod hosts;
 pub mod invariants;
+mod layout;
 mod network;
 mod observer;
 pub mod options;
@@ -56,7 +57,6 @@ use starling_core::time::Moment;
 use failure_trace::FailureTrace;
 pub use options::{Options, Recording};
 pub use report::Report;
-use world::World;
 
 /// Runs one seed and checks it.
 ///
@@ -84,9 +84,9 @@ pub fn run_scenario(
 
 /// Runs a seed and checks it, without building a failure trace.
 fn run_checked(options: &Options) -> Report {
-    let mut report = World::new(options).run();
+    let mut report = world::run(options);
     if options.twice {
-        let again = World::new(options).run();
+        let again = world::run(options);
         report.violations.extend(invariants::determinism::check(report.trace_hash, again.trace_hash));
         report.checked.insert(Invariant::Determinism, 1);
     }
@@ -102,7 +102,7 @@ fn with_failure_trace(mut report: Report) -> Report {
     let violation = of_key.min_by_key(|other| other.span.map_or(Moment::NEVER, |(_, until)| until));
     let violation = violation.unwrap_or(first).clone();
     let recording = key.map_or(Recording::Faults, Recording::Key);
-    let again = World::new(&Options { recording, ..report.options.clone() }).run();
+    let again = world::run(&Options { recording, ..report.options.clone() });
     report.failure = Some(FailureTrace::of(&violation, &again));
     report
 }

@@ -21,14 +21,14 @@ use bytes::Bytes;
 use starling_check::invariants::{Invariant, Violation};
 use starling_core::causality::{Applied, Change, Dot, OperationId, Put, Record};
 use starling_core::codec;
-use starling_core::config::{CLOCK_SKEW_MAX, Limits, NodeConfig};
+use starling_core::config::{CLOCK_SKEW_MAX, NodeConfig};
 use starling_core::id::{Incarnation, Lsn, NodeId, ReapEpoch, RequestId};
 pub(super) use starling_core::planted::Planted;
 use starling_core::planted::{self, PlantedGuard};
 use starling_core::ring::member::Zone;
 use starling_core::ring::slot::Slot;
 use starling_core::rng::Rng;
-use starling_core::time::{Timestamp, WallTime};
+use starling_core::time::{Moment, Timestamp, WallTime};
 use starling_core::wire::boot::{BootClaim, LogProgress};
 use starling_core::wire::client::{Answer, Health, Outcome, Request};
 use starling_core::wire::digest_read::Equal;
@@ -44,6 +44,9 @@ use self::catalog::Entry;
 use self::profiles::ExtraFault;
 use super::disk::Disk;
 use super::faults::Swarm;
+use super::host::Host;
+use super::hosts::Hosts;
+use super::trace::key_of;
 use super::workload::Profile as Clients;
 
 /// Which bug a run plants, and under which profile.
@@ -79,16 +82,6 @@ pub(super) struct BugInjector {
     /// All nodes that have sent a message.
     nodes: BTreeSet<NodeId>,
     _guard: PlantedGuard,
-}
-
-/// What happens to a message when it arrives.
-pub(super) enum DeliveryFate {
-    /// It is delivered as this message from this sender.
-    As(NodeId, PeerMessage),
-    /// It is dropped.
-    Nowhere,
-    /// The receiver never sees it, and the sender gets this reply.
-    Answered(PeerMessage),
 }
 
 impl BugInjector {
@@ -151,10 +144,11 @@ impl BugInjector {
     }
 
     /// Applies the fault settings of the bug's profile.
-    pub(super) fn tune_faults(&self, swarm: &mut Swarm) {
+    pub(super) fn tune_faults(&self, mut swarm: Swarm) -> Swarm {
         if let Some(entry) = self.entry {
-            (entry.profile.faults)(swarm);
+            (entry.profile.faults)(&mut swarm);
         }
+        swarm
     }
 
     /// Applies the client settings of the bug's profile.
@@ -176,12 +170,17 @@ impl BugInjector {
     }
 
     /// Called before a node starts.
-    pub(super) fn alter_start(&mut self, host: usize, meta: &mut BTreeMap<MetaKey, Bytes>, rng: &mut Rng) {
+    pub(super) fn alter_start(
+        &mut self,
+        host: usize,
+        mut meta: BTreeMap<MetaKey, Bytes>,
+        mut rng: Rng,
+    ) -> (BTreeMap<MetaKey, Bytes>, Rng) {
         let has_run = meta.contains_key(&MetaKey::Identity);
         match self.bug {
             // Every restart draws the same random numbers, and therefore the same actor.
             Some(Planted::ActorSurvives | Planted::ActorInTheBackup) if has_run => {
-                *rng = self.rngs.entry(host).or_insert_with(|| rng.clone()).clone();
+                rng = self.rngs.entry(host).or_insert_with(|| rng.clone()).clone();
             }
             Some(Planted::IncarnationStays) if has_run => {
                 if let Some(start) = meta.get(&MetaKey::Start).cloned() {
@@ -200,6 +199,7 @@ impl BugInjector {
             self.incarnation = start.incarnation.next();
             meta.insert(MetaKey::Start, codec::encode(&start).into());
         }
+        (meta, rng)
     }
 
     /// Called after a crash.
@@ -264,8 +264,12 @@ impl BugInjector {
         }
     }
 
-    /// Called before a node receives a disk reply.
-    pub(super) fn alter_disk_reply(&self, mut reply: DiskReply) -> DiskReply {
+    /// Called before a node receives a disk reply. Returns `None` to drop it.
+    pub(super) fn alter_disk_reply(&mut self, mut reply: DiskReply) -> Option<DiskReply> {
+        if self.is(Planted::RepliesDropped) && matches!(reply, DiskReply::Read { .. }) && self.rng.chance(10)
+        {
+            return None;
+        }
         assert!(
             !(self.is(Planted::Panics) && matches!(reply, DiskReply::Applied { .. })),
             "planted for a test"
@@ -276,12 +280,13 @@ impl BugInjector {
         {
             *lsn = Lsn(0);
         }
-        reply
+        Some(reply)
     }
 
-    /// Whether to drop a disk reply.
-    pub(super) fn drops_reply(&mut self, reply: &DiskReply) -> bool {
-        self.is(Planted::RepliesDropped) && matches!(reply, DiskReply::Read { .. }) && self.rng.chance(10)
+    /// Called after a host may have written its log up to `through`. Returns replies that precede the sync.
+    pub(super) fn replies_before_sync(&self, host: &Host, through: Option<Lsn>) -> Vec<DiskReply> {
+        let through = through.filter(|_| self.is(Planted::DurableBeforeTheSync) && host.is_listening());
+        Vec::from_iter(through.map(|through| DiskReply::Durable { through }))
     }
 
     /// Called before a node sends a message. Returns `None` to drop it.
@@ -344,37 +349,51 @@ impl BugInjector {
     /// attributed to that replica.
     pub(super) fn substitute(
         &mut self,
+        hosts: &Hosts,
         from: usize,
-        owner: NodeId,
+        to: usize,
         message: &PeerMessage,
-        strangers: &[NodeId],
-    ) -> Option<NodeId> {
+    ) -> Option<usize> {
+        if !self.is(Planted::StrangersAnswer) || hosts[to].is_listening() {
+            return None;
+        }
         let request = match message {
             PeerMessage::Replicate { request, .. } | PeerMessage::Fetch { request, .. } => *request,
             _ => return None,
         };
+        let replicas = hosts[from].node()?.ring_view()?.slot(Slot::of_key(key_of(message)?)).read_set();
+        let mut listening = hosts.iter().filter(|host| host.is_listening()).filter_map(|host| host.id);
         // Read repair expects no acknowledgement.
-        let stranger = *strangers.first().filter(|_| request != RequestId::default())?;
-        self.substitutes.insert((from, request, stranger), owner);
-        Some(stranger)
+        let stranger =
+            listening.find(|id| !replicas.contains(id)).filter(|_| request != RequestId::default())?;
+        self.substitutes.insert((from, request, stranger), hosts[to].id?);
+        hosts.index_of(stranger)
     }
 
-    /// Called when a message arrives at a host whose wall clock shows `wall`.
+    /// Called when a message arrives. Returns an acknowledgement to send instead of delivering the message.
+    pub(super) fn false_ack(&mut self, message: &PeerMessage, in_safety_phase: bool) -> Option<PeerMessage> {
+        let PeerMessage::Replicate { request, .. } = message else { return None };
+        let (entry, progress) = Default::default();
+        (self.has(ExtraFault::UnmergedAcks) && in_safety_phase && self.rng.chance(100))
+            .then_some(PeerMessage::Stored { request: *request, entry, progress })
+    }
+
+    /// Called when a message arrives at host `to`. Returns the sender and message to deliver, if any.
     pub(super) fn alter_arrival(
         &mut self,
+        hosts: &Hosts,
         to: usize,
+        now: Moment,
         from: NodeId,
         message: PeerMessage,
-        wall: WallTime,
-        limits: &Limits,
-        in_safety_phase: bool,
-    ) -> DeliveryFate {
+    ) -> Option<(NodeId, PeerMessage)> {
+        let (wall, limits) = (hosts[to].clock.now(now).wall, &hosts[to].config.limits);
         match &message {
             PeerMessage::Gossip(Gossip { cluster, body: Body::Known { nonce, boot_record: Some(_) } })
                 if self.drops_boot_records() =>
             {
                 let body = Body::Known { nonce: *nonce, boot_record: None };
-                DeliveryFate::As(from, PeerMessage::Gossip(Gossip { cluster: *cluster, body }))
+                Some((from, PeerMessage::Gossip(Gossip { cluster: *cluster, body })))
             }
             // Make every peer appear to report the mean of all clocks, so that the median equals the mean.
             PeerMessage::Gossip(Gossip { cluster, body: Body::Ack { number, wall: theirs, progress } })
@@ -385,25 +404,25 @@ impl BugInjector {
                 let mean = clocks.values().sum::<i64>() / (clocks.len() as i64 + 1);
                 let wall = WallTime(wall.0.saturating_add_signed(mean));
                 let body = Body::Ack { number: *number, wall, progress: *progress };
-                DeliveryFate::As(from, PeerMessage::Gossip(Gossip { cluster: *cluster, body }))
+                Some((from, PeerMessage::Gossip(Gossip { cluster: *cluster, body })))
             }
             // Make the sender appear readable, so that its claim is remembered.
             PeerMessage::Gossip(Gossip { cluster, body: Body::BootClaim(claim) })
                 if self.is(Planted::AskersRemembered) =>
             {
                 let body = Body::BootClaim(BootClaim { votes: true, ..claim.clone() });
-                DeliveryFate::As(from, PeerMessage::Gossip(Gossip { cluster: *cluster, body }))
+                Some((from, PeerMessage::Gossip(Gossip { cluster: *cluster, body })))
             }
             PeerMessage::Replicate { record, .. }
                 if self.is(Planted::LimitOnRepairs) && record.siblings().len() > limits.siblings_max =>
             {
-                DeliveryFate::Nowhere
+                None
             }
             PeerMessage::Replicate { record, .. } if self.is(Planted::FutureRefused) => {
                 let latest = Timestamp::at(wall.plus(CLOCK_SKEW_MAX));
                 match record.siblings().iter().any(|sibling| sibling.dot.at > latest) {
-                    true => DeliveryFate::Nowhere,
-                    false => DeliveryFate::As(from, message),
+                    true => None,
+                    false => Some((from, message)),
                 }
             }
             PeerMessage::Exchange(Exchange::Records { digest, items }) => {
@@ -414,22 +433,24 @@ impl BugInjector {
                             && record.siblings().iter().any(|sibling| sibling.dot.at > latest)
                 };
                 let items = items.iter().filter(|item| !is_refused(&item.record)).cloned().collect();
-                DeliveryFate::As(from, PeerMessage::Exchange(Exchange::Records { digest: *digest, items }))
-            }
-            PeerMessage::Replicate { request, .. }
-                if self.has(ExtraFault::UnmergedAcks) && in_safety_phase && self.rng.chance(100) =>
-            {
-                let (entry, progress) = Default::default();
-                DeliveryFate::Answered(PeerMessage::Stored { request: *request, entry, progress })
+                Some((from, PeerMessage::Exchange(Exchange::Records { digest: *digest, items })))
             }
             PeerMessage::Stored { request, .. }
             | PeerMessage::Fetched { request, .. }
             | PeerMessage::Equal(Equal { request, .. }) => {
                 let meant = self.substitutes.get(&(to, *request, from)).copied();
-                DeliveryFate::As(meant.unwrap_or(from), message)
+                Some((meant.unwrap_or(from), message))
             }
-            _ => DeliveryFate::As(from, message),
+            _ => Some((from, message)),
         }
+    }
+}
+
+/// Called when a client's attempt has failed. Unless the client retries or is in doubt, the bug makes it
+/// ignore earlier attempts that are still in flight.
+pub(super) fn forget_attempts(in_flight: &mut BTreeSet<u64>, retries_or_doubts: bool) {
+    if planted::is(Planted::LastAttemptDecides) && !retries_or_doubts {
+        in_flight.clear();
     }
 }
 

@@ -14,7 +14,7 @@ use starling_core::time::Moment;
 
 use super::options::{Options, Recording};
 use super::world::recorder::Recorder;
-use super::world::{World, scenario};
+use super::world::{self, scenario};
 
 /// Lets another thread monitor and cancel a run.
 #[derive(Debug, Default)]
@@ -84,8 +84,8 @@ impl Replay {
 
     /// Runs a seed and tracks one key.
     pub fn of_seed(options: &Options, key: Bytes, progress: Arc<Progress>) -> Result<Replay, String> {
-        let world = World::new(&Options { recording: Recording::Faults, ..options.clone() });
-        let (report, recorder) = world.record(key, Recorder::new(progress));
+        let options = Options { recording: Recording::Faults, ..options.clone() };
+        let (report, recorder) = world::record(&options, key, Recorder::new(progress));
         let events = report.timeline.iter().map(|line| Event {
             at_ms: millis(line.at.since(Moment::default())),
             text: format!("{} {}", line.who, line.text).trim_start().to_owned(),
@@ -130,9 +130,9 @@ mod tests {
     fn recording_does_not_change_a_run() {
         for seed in 1..=6 {
             let options = Options { duration: Duration::from_secs(10), ..Options::new(seed) };
-            let (recorded, recorder) = World::new(&options).record("k0".into(), Recorder::default());
+            let (recorded, recorder) = world::record(&options, "k0".into(), Recorder::default());
             assert!(recorder.frames.len() > 2);
-            assert_eq!(recorded.trace_hash, World::new(&options).run().trace_hash, "seed {seed}");
+            assert_eq!(recorded.trace_hash, world::run(&options).trace_hash, "seed {seed}");
         }
     }
 

@@ -68,9 +68,6 @@ pub(super) struct Workload {
     is_over: bool,
     /// Clients start no unscripted operations until this time.
     idle_until: Moment,
-    /// Planted bug: the outcome of an operation is that of its last attempt.
-    #[cfg(test)]
-    pub(super) forgets_attempts: bool,
 }
 
 struct Client {
@@ -143,8 +140,6 @@ impl Workload {
             writes: 0,
             is_over: false,
             idle_until: Moment::default(),
-            #[cfg(test)]
-            forgets_attempts: false,
         }
     }
 
@@ -415,9 +410,7 @@ impl Workload {
         let tries_again =
             active.attempts < attempts_max && (actor.must_succeed_by.is_some() || actor.rng.chance(600));
         #[cfg(test)]
-        if self.forgets_attempts && !tries_again && !active.in_doubt {
-            active.awaited.clear();
-        }
+        super::planted::forget_attempts(&mut active.awaited, tries_again || active.in_doubt);
         if tries_again {
             // Pause before retrying, and for longer when waiting for the replicas to converge.
             let longer = if active.step == Step::Compare { 5 } else { 1 };

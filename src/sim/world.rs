@@ -1,548 +1,531 @@
-//! The simulation of one run: machines, network, clients, and one event heap that orders everything.
+//! The event loop of a simulation. [`World`] routes each event, and each output of a node, to the part that
+//! handles it.
+//!
+//! ```text
+//!  drivers   run (a seed), scenario (a script)     advance the World, and check the state that it reaches
+//!  World     the event loop                        passes inputs to the nodes, and routes their outputs
+//!  parts     Clients, Connections, Nemesis, ...    own their state, and act on the Cluster
+//!  Cluster   Hosts, Network, EventQueue, Checkers  the simulated hardware, virtual time and the trace
+//! ```
+//!
+//! Each layer calls only the layers below it.
 
 mod backups;
+mod checkers;
 mod clients;
+mod cluster;
 mod core_phase;
-mod departures;
 mod dependencies;
-mod disks;
+mod disk_faults;
+mod disk_io;
 mod duplicates;
-mod faults;
+mod event_queue;
 mod final_checks;
-mod lost_disks;
+mod liveness;
 mod messages;
-mod node_checks;
+mod nemesis;
 mod processes;
-mod queued_event;
 pub(super) mod recorder;
+mod run;
 pub(super) mod scenario;
-mod schedule_run;
-mod service;
+mod schedule_runner;
+mod setup;
 #[cfg(test)]
 mod tests;
 mod zombies;
 
 use std::any::Any;
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use starling_check::history::{Action, Ending, History};
-use starling_check::invariants::{self, Invariant, Violation};
+use starling_check::invariants::Invariant;
 use starling_core::id::{NodeId, SessionId};
-use starling_core::ring::replicas::Replicas;
-use starling_core::rng::Rng;
+use starling_core::ring::version::VersionedRing;
 use starling_core::time::Moment;
-use starling_core::wire::client::Answer;
+use starling_core::wire::peer::PeerMessage;
 use starling_protocol::input::Input;
-use starling_protocol::output::Output;
+use starling_protocol::output::{Destination, Output};
+use starling_protocol::storage::op::DiskReply;
 
-use super::check_counts;
-use super::clock::Clock;
-use super::cluster::Cluster;
-use super::disk::Disk;
-use super::fault_filter::FaultFilter;
-use super::faults::{FaultKind, Swarm};
-use super::host::{self, Host};
-use super::invariants::forward_loops::ForwardCounts;
-use super::invariants::incarnations::Starts;
-use super::invariants::issued_dots::Dots;
-use super::network::Network;
-use super::observer::Observer;
-use super::options::Options;
-use super::report::{Counts, Report};
-use super::trace::{About, Trace};
-use super::workload::{ClientAction, Profile, Workload};
-pub(super) use backups::{CopyState, DiskCopy};
-use duplicates::DuplicateProcess;
-use queued_event::{Event, FaultEnd, QueuedEvent};
+use crate::faults::Fault;
+use crate::host::{self, PerMillisecond};
+use crate::options::Options;
+use crate::schedules::Step;
+use backups::Backups;
+use clients::Clients;
+use cluster::Cluster;
+use dependencies::Cause;
+use disk_faults::DiskFaults;
+use duplicates::Duplicates;
+use event_queue::Event;
+use messages::Connections;
+use nemesis::Nemesis;
+use recorder::Recorder;
+pub(super) use run::{record, run};
+use schedule_runner::{FAULT_SPAN_MAX, ScheduleRunner};
 
 /// The time limit for a fault-free cluster to bootstrap and serve on all nodes.
-const FOUNDING_MAX: Duration = Duration::from_secs(30);
+const BOOTSTRAP_MAX: Duration = Duration::from_secs(30);
 
 /// The time limit for a healed node to start serving.
 const RECOVERY_MAX: Duration = Duration::from_secs(60);
 
-/// The time between healing and the final phase, which lets operations in flight finish.
-const SETTLING: Duration = Duration::from_secs(10);
-
-/// The time limit for the final phase, by which every operation must succeed and every key must converge.
-const FINAL_PHASE_MAX: Duration = Duration::from_secs(60);
-
 /// A node that is woken more often than this in one virtual millisecond is in a busy loop, which is a
 /// violation.
-const WAKES_PER_MILLI_MAX: u32 = 2_000;
+const WAKES_PER_MILLI_MAX: usize = 2_000;
 
 /// More events than this per node in one virtual millisecond are also a violation.
 const EVENTS_PER_MILLI_MAX: usize = 10_000;
 
-/// The state of one run.
-pub(super) struct World {
-    options: Options,
-    replicas: Replicas,
-    swarm: Swarm,
-    now: Moment,
-    heap: BinaryHeap<Reverse<QueuedEvent>>,
-    sequence: u64,
-    hosts: Vec<Host>,
-    /// The zone of each host.
-    zones: Vec<usize>,
-    duplicate: Option<DuplicateProcess>,
-    duplicates: u64,
-    /// Events of paused hosts, which are handled when the host resumes.
-    held_events: Vec<Vec<Event>>,
-    /// The host of each node.
-    ids: BTreeMap<NodeId, usize>,
-    network: Network,
-    workload: Workload,
-    actions: Vec<ClientAction>,
-    outputs: Vec<Output>,
-    rng: Rng,
-    /// Draws the individual faults, independently of all other random choices.
-    fault_rng: Rng,
-    zombie_rng: Rng,
-    fault_filter: FaultFilter,
-    clients: u32,
-    keys: u32,
-    /// When the clients started.
-    begun: Moment,
-    trace: Trace,
-    dots: Dots,
-    starts: Starts,
-    observer: Observer,
-    forward_counts: ForwardCounts,
-    counts: Counts,
-    violations: Vec<Violation>,
-    in_safety_phase: bool,
-    schedule_run: Option<schedule_run::ScheduleRun>,
-    schedules: u64,
-    /// The scenario's requests, if a scenario is running.
-    scenario_calls: Option<scenario::Calls>,
+/// The parts of one simulation.
+struct World {
+    cluster: Cluster,
+    clients: Clients,
+    connections: Connections,
+    nemesis: Nemesis,
+    schedule: ScheduleRunner,
+    disk_faults: DiskFaults,
+    backups: Backups,
+    duplicates: Duplicates,
     /// Takes snapshots, if the run is to be replayed.
-    recorder: Option<recorder::Recorder>,
-    events_this_milli: (u64, u32),
-    #[cfg(test)]
-    planted: super::planted::BugInjector,
+    recorder: Option<Recorder>,
+    events: PerMillisecond,
+    /// An empty buffer for a node's outputs, kept to avoid allocations.
+    outputs: Vec<Output>,
 }
 
 impl World {
     /// The initial state for a seed.
-    pub(super) fn new(options: &Options) -> World {
-        let mut rng = Rng::from_number(options.seed);
-        let cluster = Cluster::draw(&mut rng.fork(), options);
-        let mut swarm_rng = rng.fork();
-        #[cfg_attr(not(test), expect(unused_mut, reason = "bugs are planted in tests only"))]
-        let mut swarm = Swarm::draw(&mut swarm_rng, options.faults.as_ref());
-        #[cfg(test)]
-        let planted = super::planted::BugInjector::new(options.planted, options.seed);
-        #[cfg(test)]
-        planted.tune_faults(&mut swarm);
-        let cluster = if swarm.changes_ring() { cluster.with_newcomers(options.seed) } else { cluster };
-        let history = History {
-            owners: cluster.owners(),
-            owners_change: swarm.changes_ring(),
-            retries_are_exact: swarm.clocks_agree_within(40_000),
-            ..History::default()
-        };
-        let fault_rng = rng.fork();
-        let mut client_rng = rng.fork();
-        let most = [3, 10, 10, 40][client_rng.index(4)];
-        let drawn = client_rng.between(1, most) as u32;
-        let clients = options.clients.unwrap_or(drawn);
-        let mut profile = Profile::draw(&mut client_rng, options.keys, options.rate, clients);
-        if clients == 0 {
-            // A scenario must give the same results on real nodes.
-            profile = profile.with_default_bounds();
-        } else {
-            profile = profile.with_own_draws(options.seed);
-        }
-        #[cfg(test)]
-        planted.tune_clients(&mut profile);
-        if profile.sharers.is_some() && options.rate.is_none() {
-            // The shared-key clients replace some ordinary operations, so that the run takes no longer.
-            profile.think_max *= 2;
-        }
-        profile.clocks_agree = swarm.clocks_agree_within(1_000);
-        let keys = profile.keys;
-        let hosts = (0..cluster.nodes()).filter_map(|index| {
-            let mut config = host::config(index, cluster.nodes()).ok()?;
-            cluster.configure(index, &mut config);
-            #[cfg(test)]
-            planted.alter_config(&mut config);
-            profile.bound(&mut config);
-            let drift = rng.between(0, 2 * u64::from(swarm.drift_ppm)) as i32 - swarm.drift_ppm as i32;
-            let skew = rng.between(0, 2 * swarm.skew_ms) as i64 - swarm.skew_ms as i64;
-            let mut disk = Disk::new(swarm.feed_per_mille, &mut rng);
-            disk.page_keys = profile.page_keys;
-            Some(Host::new(config, Clock::new(0, drift, skew), disk))
-        });
-        let hosts: Vec<Host> = hosts.collect();
-        let observer = Observer::new(&hosts, history.owners, swarm.changes_ring());
-        #[cfg_attr(not(test), expect(unused_mut, reason = "bugs are planted in tests only"))]
-        let mut workload = Workload::new(profile, clients, history, &mut client_rng);
-        #[cfg(test)]
-        {
-            workload.forgets_attempts = planted.is(super::planted::Planted::LastAttemptDecides);
-        }
+    fn new(options: &Options) -> World {
+        let (cluster, clients, nemesis) = setup::draw(options);
         World {
-            network: Network::new(hosts.len(), swarm.conditions.clone()),
-            trace: Trace::new(options.recording.clone()),
-            #[cfg(test)]
-            planted,
-            options: options.clone(),
-            replicas: cluster.replicas,
-            swarm,
-            now: Moment::default(),
-            heap: BinaryHeap::new(),
-            sequence: 0,
-            held_events: hosts.iter().map(|_| Vec::new()).collect(),
-            hosts,
-            zones: cluster.zones(),
-            duplicate: None,
-            duplicates: 0,
-            ids: BTreeMap::new(),
-            workload,
-            actions: Vec::new(),
-            outputs: Vec::new(),
-            rng,
-            fault_rng,
-            zombie_rng: zombies::stream(options.seed),
-            fault_filter: FaultFilter::new(options.only_faults.clone()),
+            cluster,
             clients,
-            keys,
-            begun: Moment::default(),
-            dots: Dots::default(),
-            starts: Starts::default(),
-            observer,
-            forward_counts: ForwardCounts::default(),
-            counts: Counts::default(),
-            violations: Vec::new(),
-            in_safety_phase: true,
-            schedule_run: None,
-            schedules: 0,
-            scenario_calls: None,
+            connections: Connections::default(),
+            nemesis,
+            schedule: ScheduleRunner::default(),
+            disk_faults: DiskFaults::default(),
+            backups: Backups::default(),
+            duplicates: Duplicates::new(options.seed),
             recorder: None,
-            events_this_milli: (0, 0),
+            events: PerMillisecond::default(),
+            outputs: Vec::new(),
         }
     }
 
-    /// Runs both phases and the final checks.
-    pub(super) fn run(mut self) -> Report {
-        self.run_phases();
-        self.report()
+    fn run_for(&mut self, span: Duration) {
+        self.run_until(span, |_| false);
     }
 
-    fn run_phases(&mut self) {
-        for host in 0..self.hosts.len() {
-            let at = self.now + Duration::from_millis(self.rng.between(0, 300));
-            self.enqueue(at, Event::Start { host });
-        }
-        if !self.swarm.from_the_start {
-            self.run_until(self.now + FOUNDING_MAX, World::all_serve);
-            self.check_service("in a fault-free bootstrap", FOUNDING_MAX);
-        }
-        self.begun = self.now;
-        self.workload.begin(self.now, &mut self.actions);
-        self.run_client_actions();
-        if !self.swarm.single_kinds.is_empty() {
-            self.enqueue(self.now, Event::NextFault);
-        }
-        self.enqueue_zombie();
-        self.run_until(self.now + self.options.duration, |_| false);
-
-        self.run_core_phase();
-        self.heal();
-        self.run_until(self.now + RECOVERY_MAX, World::all_serve);
-        self.check_service("after healing", RECOVERY_MAX);
-        self.check_ring_changes_end();
-        if self.swarm.changes_ring() && self.has_lost_votes_for_ever() {
-            // The ring is stuck, possibly in the middle of a change, and some slots stay unreadable.
-            return;
-        }
-        self.run_until(self.now + SETTLING, |_| false);
-        self.await_hints();
-        let (now, deadline) = (self.now, self.now + FINAL_PHASE_MAX);
-        let mut rng = self.rng.fork();
-        let checks_anti_entropy = rng.chance(500);
-        self.workload.begin_final_phase(now, deadline, checks_anti_entropy, &mut rng, &mut self.actions);
-        self.run_client_actions();
-        self.run_until(deadline + Duration::from_secs(1), |world| world.workload.is_idle());
-        if checks_anti_entropy {
-            self.check_exchanges_idle();
-        }
-        self.check_slots_refilled();
-        self.check_views_converge();
-        self.await_hints();
-        // A violation stops the run before the hints can be delivered.
-        if self.violations.is_empty() {
-            self.workload.history.hints = self.hints().collect();
-        }
-        if self.violations.is_empty() && self.workload.is_idle() {
-            self.workload.after_last_write();
-            self.run_until(self.now + FINAL_PHASE_MAX, |world| world.workload.is_idle());
-        }
-        self.run_final_checks();
+    /// Runs until all clients have finished, for at most `limit`.
+    fn run_until_idle(&mut self, limit: Duration) {
+        self.run_until(limit, |world| world.clients.workload.is_idle());
     }
 
-    fn report(mut self) -> Report {
-        self.workload.history.reaped = Some(self.observer.reaped());
-        let was_broken_off = self.violations.iter().any(|v| v.invariant == Invariant::NoMalfunction);
-        let found = invariants::check(&self.workload.history).into_iter();
-        // A malfunction aborts the run, so unfinished operations do not count as liveness violations.
-        self.violations.extend(found.filter(|v| !was_broken_off || v.invariant != Invariant::Liveness));
-        #[cfg(test)]
-        self.planted.keep_counted(&mut self.violations);
-        self.counts.lost = self.network.lost;
-        self.counts.duplicated = self.network.duplicated;
-        for operation in &self.workload.history.operations {
-            self.counts.operations += 1;
-            let count = match (&operation.action, &operation.ending) {
-                (_, Ending::Committed(_)) => &mut self.counts.committed,
-                (Action::Write { .. }, Ending::NotApplied) => &mut self.counts.not_applied,
-                (Action::Write { .. }, _) => &mut self.counts.unknown,
-                (_, Ending::Answered(_) | Ending::Equal) => &mut self.counts.answered,
-                _ => &mut self.counts.unavailable,
-            };
-            *count += 1;
-        }
-        let rings = self.hosts.iter().filter_map(|host| host.process.as_ref()?.node.ring());
-        self.counts.ring_versions = rings.map(|ring| ring.version().0 - 1).max().unwrap_or(0);
-        let seen = check_counts::ObserverCounts {
-            starts: self.counts.starts,
-            hint_removals: self.observer.hint_removals(),
-            named_nodes: self.observer.acks_checked(),
-            zombies: self.fault_filter.injected.iter().filter(|fault| fault.kind == FaultKind::Zombie).count()
-                as u64,
-            has_awaited_reaps: self.awaits_reaps(),
-        };
-        let checked = check_counts::count(&self.workload.history, &seen);
-        Report {
-            checked,
-            failure: None,
-            options: self.options,
-            nodes: self.hosts.len(),
-            replicas: self.replicas,
-            clients: self.clients,
-            keys: self.keys,
-            begun: self.begun,
-            swarm: self.swarm,
-            trace_hash: self.trace.hash(),
-            violations: self.violations,
-            counts: self.counts,
-            injected: self.fault_filter.injected,
-            simulated: self.now.since(Moment::default()),
-            disk_contents: self.trace.disk_contents(),
-            timeline: self.trace.lines,
-            history: self.workload.history,
-        }
-    }
-
-    fn enqueue(&mut self, at: Moment, event: Event) {
-        self.sequence += 1;
-        self.heap.push(Reverse(QueuedEvent { at: at.max(self.now), sequence: self.sequence, event }));
+    /// Runs until `is_done` returns true, for at most `limit`.
+    fn run_until(&mut self, limit: Duration, is_done: fn(&World) -> bool) {
+        self.run_to(self.cluster.now() + limit, is_done);
     }
 
     /// Handles events until `deadline`, until `is_done` returns true, or until the first violation. Later
     /// violations might only be consequences of the first.
-    fn run_until(&mut self, deadline: Moment, is_done: fn(&World) -> bool) {
-        while self.violations.is_empty() && !is_done(self) {
-            if self.heap.peek().is_none_or(|Reverse(next)| next.at > deadline) {
-                self.now = deadline;
-                return;
+    fn run_to(&mut self, deadline: Moment, is_done: fn(&World) -> bool) {
+        while self.cluster.is_ok()
+            && !is_done(self)
+            && let Some(event) = self.cluster.queue.pop(deadline)
+        {
+            if let Some(recorder) = &mut self.recorder {
+                recorder.record_if_due(&mut self.cluster);
             }
-            let Some(Reverse(QueuedEvent { at, event, .. })) = self.heap.pop() else { return };
-            self.now = at;
-            self.record_if_due();
-            self.counts.events += 1;
-            let millisecond = at.0 / 1_000;
-            let (last, count) = self.events_this_milli;
-            self.events_this_milli = (millisecond, if last == millisecond { count + 1 } else { 0 });
-            if count as usize > EVENTS_PER_MILLI_MAX * self.hosts.len() {
-                let what = "virtual time is not advancing: too many events in one millisecond";
-                self.violations.push(Violation::general(Invariant::NoMalfunction, what));
+            self.cluster.counts.events += 1;
+            if self.events.count(self.cluster.now()) > EVENTS_PER_MILLI_MAX * self.cluster.hosts.len() {
+                let evidence = "virtual time is not advancing: too many events in one millisecond";
+                self.cluster.fail(Invariant::NoMalfunction, evidence);
             }
             let host = event.host();
             // A panic fails this seed but must not abort the campaign. Only the history is used afterwards.
             if let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.handle_event(event))) {
-                self.panicked(host, panic.as_ref());
+                report_panic(&mut self.cluster, host, panic.as_ref());
             }
             #[cfg(test)]
-            self.planted.keep_counted(&mut self.violations);
+            self.cluster.planted.keep_counted(&mut self.cluster.checkers.violations);
         }
     }
 
-    fn panicked(&mut self, host: Option<usize>, panic: &(dyn Any + Send)) {
-        let message = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-        let message = message.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
-        let whose =
-            host.map_or("the simulator".to_owned(), |host| format!("the node on {}", host::name(host)));
-        self.note(About::All, || format!("{whose} panics: {message}"));
-        self.violations
-            .push(Violation::general(Invariant::NoMalfunction, format!("{whose} panicked: {message}")));
+    fn start_clients(&mut self) {
+        self.clients.workload.begin(self.cluster.now(), &mut self.clients.actions);
+        self.flush_clients();
+    }
+
+    fn flush_clients(&mut self) {
+        self.clients.flush(&mut self.cluster, &self.duplicates);
+    }
+
+    /// Stops the clients, and injects no new faults from here on.
+    fn end_safety_phase(&mut self) {
+        self.cluster.in_safety_phase = false;
+        self.schedule.abandon();
+        self.duplicates.stop(&mut self.cluster);
+        self.clients.workload.stop();
+    }
+
+    /// Ends all faults, except that clocks stay wrong.
+    fn heal(&mut self) {
+        self.cluster.note(|| "everything heals".to_owned());
+        self.end_safety_phase();
+        self.cluster.heal(&Vec::from_iter(0..self.cluster.hosts.len()));
+    }
+
+    /// Takes the last frame, and returns the recorder.
+    fn end_recording(&mut self) -> Recorder {
+        let mut recorder = self.recorder.take().unwrap_or_default();
+        recorder.take_frame(&self.cluster, true);
+        recorder
     }
 
     fn handle_event(&mut self, event: Event) {
-        if let Some(host) = event.host()
-            && self.hosts[host].paused_until > self.now
-        {
-            return self.held_events[host].push(event);
+        let World { cluster, clients, backups, duplicates, .. } = self;
+        if let Some(host) = event.host().filter(|host| cluster.is_paused(*host)) {
+            return cluster.queue.hold(host, event);
         }
         // The last event may have set a fault number without recording a line.
-        self.trace.fault(None);
+        cluster.trace.fault(None);
         match event {
-            Event::Answered { client, id, answer } if self.scenario_calls.is_some() => {
-                self.call_answered(client, id, *answer);
+            // The process that the event was meant for has exited.
+            Event::Deliver { to: host, boot, .. }
+            | Event::Wake { host, boot }
+            | Event::DiskExecute { host, boot }
+            | Event::DiskSynced { host, boot }
+            | Event::PowerLoss { host, boot, .. }
+            | Event::StopTimeout { host, boot, .. }
+                if !cluster.hosts[host].runs(boot) => {}
+            // All faults end at once when the safety phase ends.
+            Event::NextFault | Event::EndFault(_) | Event::PowerLoss { .. } | Event::ZombieStart
+                if !cluster.in_safety_phase => {}
+
+            Event::Start { host } => self.start(host),
+            Event::Wake { host, .. } => self.wake(host),
+            Event::Deliver { to, from, message, .. } => self.deliver(to, from, *message),
+            Event::LateCopy { to, from, message } => {
+                if messages::admit_late_copy(cluster, to, &message) {
+                    self.deliver(to, from, *message);
+                }
             }
-            Event::ClientWake { client } if self.scenario_calls.is_some() => self.call_wakes(client),
-            Event::Deliver { to, boot, from, message } => self.deliver(to, boot, from, *message),
-            Event::LateCopy { to, from, message } => self.deliver_late_copy(to, from, *message),
-            Event::Wake { host, boot } => self.wake(host, boot),
-            Event::DiskExecute { host, boot } => self.disk_works(host, boot),
-            Event::DiskSynced { host, boot } => self.disk_synced(host, boot),
-            Event::Scrub { host } => self.disk_scrubs(host),
+            Event::DiskExecute { host, .. } => self.execute_disk_requests(host),
+            Event::DiskSynced { host, .. } => self.sync_disk(host),
+            Event::Scrub { host } => {
+                let replies = disk_faults::scrub(cluster, host);
+                self.deliver_disk_replies(host, replies);
+                disk_faults::repeat_scrub(&mut self.cluster, host);
+            }
+
             Event::Asked { host, boot, client, id, deadline_ms, request } => {
-                if self.hosts[host].boot == boot {
-                    self.trace.event(self.now, b'q', host, id);
+                if cluster.hosts[host].boot == boot {
+                    cluster.hash_event(b'q', host, id);
                     let session = SessionId(client as u64);
                     self.input(host, Input::Client { session, id, deadline_ms, request: *request });
                 }
             }
             Event::Answered { client, id, answer } => {
-                self.trace.event(self.now, b'a', client, id);
-                match &*answer {
-                    Answer::Keys(listed) => self.trace.named_content(listed),
-                    Answer::Inserted(inserted) => self.trace.named_content(inserted),
-                    Answer::Changes(page) => self.trace.named_content(page),
-                    Answer::Direct(reply) => {
-                        self.trace.content(reply);
-                    }
-                    answer => {
-                        self.trace.content(answer);
-                    }
-                }
-                self.with_workload(|workload, cluster, actions| {
-                    workload.answer(client, id, *answer, cluster, actions)
-                });
-                self.trigger_client(client);
+                clients.receive(cluster, client, id, *answer);
+                self.client_acted(client);
             }
             Event::ClientWake { client } => {
-                self.with_workload(|workload, cluster, actions| workload.wake(client, cluster, actions));
-                self.trigger_client(client);
+                clients.wake(cluster, client);
+                self.client_acted(client);
             }
+
             Event::NextFault => {
-                if self.in_safety_phase {
-                    self.next_fault();
-                    let wait = self.swarm.wait(&mut self.fault_rng);
-                    self.enqueue(self.now + wait, Event::NextFault);
+                if let Some(fault) = self.nemesis.draw(cluster) {
+                    backups.maybe_copy_any(cluster);
+                    self.apply_fault(fault);
+                }
+                self.nemesis.schedule_next(&mut self.cluster);
+            }
+            Event::EndFault(end) => nemesis::end_fault(cluster, end),
+            Event::Resume { host } if cluster.is_paused(host) => {}
+            Event::Resume { host } => cluster.queue.release_held(host),
+            Event::PowerLoss { host, down, .. } => cluster.crash(host, down, "crashes"),
+            Event::StopTimeout { host, down, .. } => {
+                cluster.crash(host, down, "is killed after a shutdown timeout")
+            }
+            Event::ScheduleStep { schedule, step } => {
+                if self.schedule.resume(schedule, step) {
+                    self.run_schedule();
                 }
             }
-            // All faults end at once when the safety phase ends.
-            Event::EndFault(_) if !self.in_safety_phase => {}
-            Event::EndFault(ending) => self.end_fault(ending),
-            Event::Start { host } if self.hosts[host].is_frozen => {}
-            Event::Start { host } => self.start(host),
-            Event::Resume { host } => self.resume(host),
-            Event::PowerLoss { host, boot, down } => {
-                if self.in_safety_phase && self.hosts[host].boot == boot {
-                    self.crash(host, down, "crashes");
-                }
+            Event::ZombieStart => duplicates.maybe_declare_lost(cluster, backups, clients),
+            Event::DuplicateProcess { number, event } => {
+                duplicates.handle(cluster, backups, clients, number, event);
+                self.flush_clients();
             }
-            Event::ScheduleStep { schedule, step } => self.resume_schedule(schedule, step),
-            Event::ZombieStart => self.maybe_declare_lost(),
-            Event::DuplicateProcess { number, event } => self.handle_duplicate_event(number, event),
-            Event::StopTimeout { host, boot, down } => {
-                if self.hosts[host].boot == boot && self.hosts[host].process.is_some() {
-                    self.crash(host, down, "is killed after a shutdown timeout");
+        }
+    }
+
+    fn client_acted(&mut self, client: usize) {
+        self.flush_clients();
+        self.schedule
+            .fire(&mut self.cluster, self.schedule.trigger_of_client(&self.clients.workload, client));
+    }
+
+    fn apply_fault(&mut self, fault: Fault) {
+        let cluster = &mut self.cluster;
+        match fault {
+            Fault::Crash { host, down } => self.backups.maybe_copy_then_crash(cluster, host, down),
+            Fault::Stop { host, down } => self.stop(host, down),
+            Fault::Pause { host, span } => cluster.pause(host, span),
+            Fault::Cut { shape, links, span } => nemesis::partition(cluster, &shape, links, span),
+            Fault::Clog { link, delay, span } => nemesis::clog(cluster, link, delay, span),
+            Fault::Jump { host, by_ms } => nemesis::jump_clock(cluster, host, by_ms),
+            Fault::SlowDisk { host, slowness, span } => nemesis::slow_disk(cluster, host, slowness, span),
+            Fault::SyncError { host } => nemesis::fail_next_sync(cluster, host),
+            Fault::FullDisk { host, span } => nemesis::fill_disk(cluster, host, span),
+            Fault::Rot { host } => self.disk_faults.corrupt_random_record(cluster, host),
+            Fault::Clone { host } => {
+                self.duplicates.clone_node(cluster, &mut self.backups, &self.clients, host)
+            }
+            Fault::Ring { host } => {
+                let ring = self.nemesis.draw_ring(cluster, host);
+                self.propose(host, ring);
+            }
+            Fault::Idle { span } => {
+                cluster.note(|| format!("the clients pause for {span:?}"));
+                self.clients.workload.pause_clients(cluster.now() + span);
+            }
+            Fault::Schedule => {
+                if self.schedule.begin(cluster, &mut self.clients.workload) {
+                    self.run_schedule();
                 }
             }
         }
     }
 
-    fn input(&mut self, index: usize, input: Input) {
-        let host = &mut self.hosts[index];
-        let Some(process) = &mut host.process else { return };
-        if let Some(view) = process.node.ring_view() {
-            self.observer.set_owners(view.fewest_owners());
+    /// Executes the schedule's steps until one has to wait.
+    fn run_schedule(&mut self) {
+        while let Some(step) = self.schedule.next_step(&mut self.cluster) {
+            let World { cluster, schedule, clients, backups, .. } = self;
+            match step {
+                Step::Wait(span) => return schedule.wait(cluster, span),
+                Step::Await(trigger) if schedule.has_happened(&cluster.hosts, &clients.workload, trigger) => {
+                }
+                Step::Await(trigger) => return schedule.wait_for(cluster, trigger),
+                Step::Request(by, task, route) => {
+                    if let Some((client, key)) = schedule.client(by) {
+                        clients.run_task(cluster, client, key, task, route);
+                        self.flush_clients();
+                    }
+                }
+                Step::Crash(host) => cluster.crash(host, FAULT_SPAN_MAX, "crashes"),
+                Step::Stop(host) => self.stop(host, Duration::from_millis(1)),
+                Step::Start(host) => cluster.queue.push_after(Duration::ZERO, Event::Start { host }),
+                Step::Pause(host) => cluster.pause(host, FAULT_SPAN_MAX),
+                Step::Resume(host) => schedule_runner::resume_host(cluster, host),
+                Step::Cut(links) => schedule.cut(&mut cluster.network, links),
+                Step::Clog(links) => schedule.clog(&mut cluster.network, links),
+                Step::Lose(content, hosts) => schedule.lose(content, hosts),
+                Step::Heal => schedule.heal(&mut cluster.network),
+                Step::SlowDisk(host) => schedule.slow_disk(&mut cluster.hosts, host),
+                Step::LoseDisk(host) => {
+                    if cluster.is_expendable(host) {
+                        cluster.lose_disk(host);
+                    }
+                }
+                Step::CopyDisk(host) => backups.copy(cluster, host),
+                Step::RestoreCopy(host) => {
+                    if backups.may_restore(cluster, host) {
+                        backups.restore(cluster, host);
+                    }
+                }
+                Step::Leave(host) => self.propose(host, nemesis::ring_without(&self.cluster, host)),
+            }
         }
-        self.observer.input(index, self.now, &input, &mut self.dots);
-        let asked =
-            node_checks::asked(&input).map(|request| (request, process.node.resource_usage().requests));
-        let (passed_on_to, ring_vote) = (dependencies::passed_on_to(&input), dependencies::ring_vote(&input));
+    }
+
+    /// Starts a host's node, unless it is running or the host is frozen.
+    fn start(&mut self, index: usize) {
+        if self.cluster.hosts[index].process.is_some() || self.cluster.hosts[index].is_frozen {
+            return;
+        }
+        match processes::start(&mut self.cluster, &mut self.backups, &mut self.disk_faults, index) {
+            Ok(outputs) => self.execute_outputs(index, outputs),
+            Err(what) => self.cluster.report_malfunction(index, &what),
+        }
+    }
+
+    /// Shuts a node down cleanly. If that takes too long, the node is killed and stays down for `down`.
+    fn stop(&mut self, index: usize, down: Duration) {
+        if self.cluster.begin_shutdown(index, down) {
+            self.input(index, Input::Stop);
+        }
+    }
+
+    fn propose(&mut self, index: usize, ring: Option<VersionedRing>) {
+        if let Some(ring) = ring {
+            self.input(index, Input::ProposeRing(ring));
+        }
+    }
+
+    fn wake(&mut self, index: usize) {
+        let now = self.cluster.now();
+        let host = &mut self.cluster.hosts[index];
+        let Some(process) = host.process.as_mut().filter(|process| process.wakes_at <= now) else { return };
+        process.wakes_at = Moment::NEVER;
+        if host.wakes.count(now) > WAKES_PER_MILLI_MAX {
+            self.cluster.report_malfunction(index, "keeps requesting immediate wake-ups");
+        } else if process.node.next_deadline() <= host.clock.now(now).monotonic {
+            self.cluster.hash_event(b'w', index, 0);
+            self.input(index, Input::Deadline);
+        } else {
+            self.cluster.schedule_wake(index);
+        }
+    }
+
+    fn deliver(&mut self, to: usize, from: NodeId, message: PeerMessage) {
+        let cluster = &mut self.cluster;
+        let now = cluster.now();
+        #[cfg(test)]
+        if let Some(ack) = cluster.planted.false_ack(&message, cluster.in_safety_phase) {
+            return self.send(to, &Destination::Node { id: from, address: None }, ack);
+        }
+        #[cfg(test)]
+        let Some((from, message)) = cluster.planted.alter_arrival(&cluster.hosts, to, now, from, message)
+        else {
+            return;
+        };
+        cluster.hash_event(b'>', to, from.0);
+        cluster.trace.received(now, to, cluster.hosts.index_of(from), &message);
+        let trigger = self.schedule.trigger_of_message(to, &message);
+        self.input(to, Input::Peer { from, message });
+        self.schedule.fire(&mut self.cluster, trigger);
+    }
+
+    fn execute_disk_requests(&mut self, index: usize) {
+        let host = &mut self.cluster.hosts[index];
+        host.process.iter_mut().for_each(|process| process.disk_is_busy = false);
+        match host.disk.execute() {
+            Ok(replies) => {
+                let has_applied = replies.iter().any(|reply| matches!(reply, DiskReply::Applied { .. }));
+                self.deliver_disk_replies(index, replies);
+                self.write_log(index);
+                if has_applied {
+                    self.nemesis.maybe_crash_before_sync(&mut self.cluster, index);
+                }
+            }
+            Err(error) => {
+                self.cluster.report_malfunction(index, &format!("cannot execute disk requests: {error}"))
+            }
+        }
+    }
+
+    fn sync_disk(&mut self, index: usize) {
+        let host = &mut self.cluster.hosts[index];
+        if host.sync_fails {
+            // After a failed sync the disk's contents are unknown, because some systems drop the pages that
+            // they could not write. The node must exit, and recover from whatever it finds at the next start.
+            return self.cluster.crash_for_a_while(index, "exits after a failed sync");
+        }
+        match host.disk.sync(&mut self.cluster.rng) {
+            Ok(replies) => {
+                self.deliver_disk_replies(index, replies);
+                self.write_log(index);
+                self.nemesis.maybe_crash_after_sync(&mut self.cluster, index);
+            }
+            Err(error) => self.cluster.report_malfunction(index, &format!("cannot sync its disk: {error}")),
+        }
+    }
+
+    fn write_log(&mut self, index: usize) {
+        let cluster = &mut self.cluster;
+        let _through = disk_io::write_log(cluster, index);
+        #[cfg(test)]
+        self.deliver_disk_replies(
+            index,
+            self.cluster.planted.replies_before_sync(&self.cluster.hosts[index], _through),
+        );
+    }
+
+    fn deliver_disk_replies(&mut self, index: usize, replies: Vec<DiskReply>) {
+        for reply in replies {
+            // The previous reply may have made the node exit.
+            if self.cluster.hosts[index].process.is_none() {
+                return;
+            }
+            #[cfg(test)]
+            let Some(reply) = self.cluster.planted.alter_disk_reply(reply) else { continue };
+            disk_io::observe_reply(&mut self.cluster, index, &reply);
+            let trigger = self.schedule.trigger_of_reply(index, &reply);
+            self.input(index, Input::Disk(reply));
+            self.schedule.fire(&mut self.cluster, trigger);
+        }
+    }
+
+    /// Passes an input to a host's node, if it is running, and executes the outputs.
+    fn input(&mut self, index: usize, input: Input) {
+        let Cluster { hosts, checkers, queue, .. } = &mut self.cluster;
+        let host = &mut hosts[index];
+        let Some(process) = &mut host.process else { return };
+        let admission = checkers.input(index, &process.node, queue.now(), &input);
+        let cause = Cause::of(&input);
         let mut outputs = std::mem::take(&mut self.outputs);
-        process.node.handle(host.clock.now(self.now), input, &mut outputs);
-        self.check_queues(index, asked, &outputs);
-        self.record_dependencies(index, passed_on_to, &outputs);
-        ring_vote.into_iter().for_each(|vote| self.record_ring_vote(index, vote));
+        process.node.handle(host.clock.now(queue.now()), input, &mut outputs);
+        checkers.check_bounds(index, &process.node, admission, &outputs);
+        self.backups.record_dependencies(hosts, index, cause, &outputs);
         self.execute_outputs(index, outputs);
-        self.check_old_copy_detected(index);
+        self.backups.check_detected(&mut self.cluster, index);
     }
 
     /// Executes the outputs of a node in order, and schedules its next wake-up.
     fn execute_outputs(&mut self, index: usize, mut outputs: Vec<Output>) {
         for output in outputs.drain(..) {
+            let cluster = &mut self.cluster;
             match output {
-                Output::Send { to, message } => self.send(index, to, message),
-                Output::Respond { session, id, answer } => self.respond(index, session, id, answer),
-                Output::Disk { ticket, request } => self.ask_disk(index, ticket, request),
-                Output::Notice(notice) => self.notice(index, notice),
+                Output::Send { to, message } => self.send(index, &to, message),
+                Output::Respond { session, id, answer } => {
+                    self.clients.respond(cluster, index, session, id, answer)
+                }
+                Output::Disk { ticket, request } => {
+                    self.schedule.saw_disk_request(index, ticket, &request);
+                    disk_io::submit(cluster, index, ticket, request);
+                }
+                Output::Notice(notice) => {
+                    let trigger = processes::handle_notice(cluster, &mut self.backups, index, &notice);
+                    self.schedule.fire(cluster, trigger);
+                }
             }
         }
         self.outputs = outputs;
-        self.violations.extend(self.observer.take_violations());
-        let host = &mut self.hosts[index];
-        let Some(process) = &mut host.process else { return };
-        let at = host.clock.when(process.node.next_deadline());
-        if at < process.wakes_at {
-            // Not at the current microsecond, which the node has just handled.
-            process.wakes_at = at.max(self.now + Duration::from_micros(1));
-            let (at, boot) = (process.wakes_at, host.boot);
-            self.enqueue(at, Event::Wake { host: index, boot });
-        }
+        self.cluster.checkers.collect();
+        self.cluster.schedule_wake(index);
     }
 
-    fn wake(&mut self, index: usize, boot: u64) {
-        let host = &mut self.hosts[index];
-        let Some(process) = &mut host.process else { return };
-        if host.boot != boot || process.wakes_at > self.now {
+    fn send(&mut self, from: usize, destination: &Destination, message: PeerMessage) {
+        let cluster = &mut self.cluster;
+        let Some(process) = &cluster.hosts[from].process else { return };
+        if !cluster.checkers.may_send(from, process.has_started) {
             return;
         }
-        process.wakes_at = Moment::NEVER;
-        let millisecond = self.now.0 / 1_000;
-        let (last, count) = host.wakes_this_milli;
-        host.wakes_this_milli = (millisecond, if last == millisecond { count + 1 } else { 0 });
-        if count > WAKES_PER_MILLI_MAX {
-            return self.report_malfunction(index, "keeps requesting immediate wake-ups");
+        let sender = process.node.id();
+        #[cfg(test)]
+        let Some(message) = cluster.planted.alter_message(&process.node, destination, message) else {
+            return;
+        };
+        let Some(to) = cluster.hosts.receiver(from, destination) else { return };
+        #[cfg(test)]
+        let to = cluster.planted.substitute(&cluster.hosts, from, to, &message).unwrap_or(to);
+        // A second process also replies, so the checkers must see the messages that it intercepts too.
+        cluster.checkers.sent(&cluster.hosts, from, to, cluster.queue.now(), &message);
+        if let Some(duplicate) = self.duplicates.intercepting(cluster, from, destination) {
+            return duplicate.tell(cluster, &self.backups, sender, message);
         }
-        if process.node.next_deadline() <= host.clock.now(self.now).monotonic {
-            self.trace.event(self.now, b'w', index, 0);
-            self.input(index, Input::Deadline);
-        } else {
-            self.execute_outputs(index, Vec::new());
-        }
-    }
-
-    fn note(&mut self, about: About<'_>, text: impl FnOnce() -> String) {
-        self.trace.line(self.now, about, text);
-    }
-
-    fn report_malfunction(&mut self, index: usize, what: &str) {
-        let evidence = format!("the node on {} {what}", host::name(index));
-        self.violations.push(Violation::general(Invariant::NoMalfunction, evidence));
+        let is_dropped = self.schedule.loses(to, &message);
+        self.connections.send(cluster, sender, (from, to), message, is_dropped);
     }
 }
 
-impl Event {
-    /// The host that handles the event, if the event must be held back while that host is paused.
-    fn host(&self) -> Option<usize> {
-        match self {
-            Event::Deliver { to: host, .. }
-            | Event::LateCopy { to: host, .. }
-            | Event::Wake { host, .. }
-            | Event::DiskExecute { host, .. }
-            | Event::DiskSynced { host, .. }
-            | Event::Asked { host, .. } => Some(*host),
-            _ => None,
-        }
-    }
+fn report_panic(cluster: &mut Cluster, host: Option<usize>, panic: &(dyn Any + Send)) {
+    let message = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
+    let message = message.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
+    let whose = host.map_or("the simulator".to_owned(), |host| format!("the node on {}", host::name(host)));
+    cluster.note(|| format!("{whose} panics: {message}"));
+    cluster.fail(Invariant::NoMalfunction, format!("{whose} panicked: {message}"));
 }

@@ -11,20 +11,25 @@
 //! unreachable when the node becomes readable, nothing is checked, and the simulated operator stops the node
 //! at that point.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use starling_check::invariants::{Invariant, Violation};
-use starling_core::id::{Incarnation, Lsn, NodeId};
+use starling_check::invariants::Invariant;
+use starling_core::id::{Incarnation, Lsn};
 use starling_core::wire::boot::BootRecord;
 use starling_protocol::membership::Recovered;
+use starling_protocol::node::Node;
+use starling_protocol::output::Output;
+use starling_protocol::ring_change::SavedRing;
 use starling_protocol::storage::op::MetaKey;
 
-use super::super::disk::Disk;
-use super::super::faults::FaultKind;
-use super::super::host;
-use super::super::trace::About;
-use super::dependencies::Dependency;
-use super::{Event, World};
+use super::cluster::Cluster;
+use super::dependencies::{Cause, Dependency};
+use super::event_queue::Event;
+use crate::disk::Disk;
+use crate::faults::FaultKind;
+use crate::host::{self, CopyState};
+use crate::hosts::Hosts;
 
 /// The probability that a disk is copied before a fault.
 const COPIES_PER_MILLE: u32 = 100;
@@ -41,87 +46,146 @@ const COPIED_BEFORE_MS: (u64, u64) = (5, 1_200);
 /// The probability that a node starts from its stale copy, if it has one.
 const RESTORES_PER_MILLE: u32 = 400;
 
+/// The copies of all hosts' disks.
+#[derive(Default)]
+pub(super) struct Backups {
+    /// An earlier copy of each host's disk or, once the copy has been restored, the disk that it replaced.
+    copies: BTreeMap<usize, DiskCopy>,
+    /// For each host that was restored, the processes that rely on data missing from its disk.
+    dependents: BTreeMap<usize, BTreeSet<Dependent>>,
+    /// The nonce of each host's last process that reported its start.
+    nonces: BTreeMap<usize, u64>,
+}
+
 /// A copy of a disk.
-pub(crate) struct DiskCopy {
-    pub(super) disk: Disk,
+struct DiskCopy {
+    disk: Disk,
     /// The directory, the incarnation and the highest log position of the copy.
     at: (Incarnation, Incarnation, Lsn),
     /// The dependencies on writes and votes that the node has acknowledged since the copy was made.
-    pub(super) dependencies: Vec<Dependency>,
+    dependencies: Vec<(Dependent, Dependency)>,
 }
 
-/// Whether a machine runs from a stale copy, and how that can be detected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CopyState {
-    /// Its own disk.
-    Original,
-    /// A copy that no running node can detect.
-    Undetectable,
-    /// A copy that is missing writes which a running node relies on.
-    LacksAcknowledged,
-    /// A copy for which all other nodes have a newer durable boot record.
-    KnownOutdated,
+/// A process that relies on data on another host's disk. Anything that it has not persisted is lost when it
+/// exits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Dependent {
+    pub(super) host: usize,
+    boot: u64,
 }
 
-impl World {
-    /// Occasionally copies the disk of a running node.
-    pub(super) fn maybe_copy_disk(&mut self) {
-        if !self.swarm.kinds.contains(&FaultKind::Backup) || !self.rng.chance(COPIES_PER_MILLE) {
-            return;
+impl Dependent {
+    /// Whether the process still runs and is not stopping.
+    pub(super) fn is_running(self, hosts: &Hosts) -> bool {
+        let host = &hosts[self.host];
+        host.boot == self.boot && host.process.as_ref().is_some_and(|process| !process.is_stopping)
+    }
+}
+
+impl Backups {
+    /// The copy of a host's disk, if there is one.
+    pub(super) fn disk(&self, index: usize) -> Option<&Disk> {
+        self.copies.get(&index).map(|copy| &copy.disk)
+    }
+
+    pub(super) fn discard(&mut self, index: usize) {
+        self.copies.remove(&index);
+    }
+
+    /// Copies a host's disk, if it is open.
+    pub(super) fn copy(&mut self, cluster: &mut Cluster, index: usize) {
+        let disk = &cluster.hosts[index].disk;
+        if let Some(at) = disk_progress(disk) {
+            let disk = disk.copy(&mut cluster.rng);
+            self.copies.insert(index, DiskCopy { disk, at, dependencies: Vec::new() });
+            cluster.note(|| format!("the disk of {} is copied", host::name(index)));
         }
-        let index = self.rng.index(self.hosts.len());
-        self.copy_disk(index);
+    }
+
+    /// Occasionally copies the disk of a running node.
+    pub(super) fn maybe_copy_any(&mut self, cluster: &mut Cluster) {
+        if cluster.swarm.kinds.contains(&FaultKind::Backup) && cluster.rng.chance(COPIES_PER_MILLE) {
+            let index = cluster.rng.index(cluster.hosts.len());
+            self.copy(cluster, index);
+        }
     }
 
     /// Occasionally copies the disk of a node that has shut down cleanly.
-    pub(super) fn maybe_copy_stopped_disk(&mut self, index: usize) {
-        if self.swarm.kinds.contains(&FaultKind::Backup) && self.rng.chance(COPIED_WHEN_STOPPED_PER_MILLE) {
-            self.copy_disk(index);
+    pub(super) fn maybe_copy_stopped(&mut self, cluster: &mut Cluster, index: usize) {
+        if cluster.swarm.kinds.contains(&FaultKind::Backup)
+            && cluster.rng.chance(COPIED_WHEN_STOPPED_PER_MILLE)
+        {
+            self.copy(cluster, index);
         }
     }
 
-    /// Copies the disk of a running node.
-    pub(super) fn copy_disk(&mut self, index: usize) {
-        let host = &mut self.hosts[index];
-        if let Some(at) = disk_progress(&host.disk) {
-            let disk = host.disk.copy(&mut self.rng);
-            host.copy = Some(Box::new(DiskCopy { disk, at, dependencies: Vec::new() }));
-            self.note(About::All, || format!("the disk of {} is copied", host::name(index)));
-        }
-    }
-
-    /// Crashes a machine, sometimes shortly after copying its disk.
-    pub(super) fn lose_power(&mut self, index: usize, down: Duration) {
-        let is_copied = self.swarm.kinds.contains(&FaultKind::Backup)
-            && self.hosts[index].process.is_some()
-            && self.rng.chance(COPIED_BEFORE_CRASHES_PER_MILLE);
+    /// Crashes a host, sometimes shortly after copying its disk.
+    pub(super) fn maybe_copy_then_crash(&mut self, cluster: &mut Cluster, index: usize, down: Duration) {
+        let is_copied = cluster.swarm.kinds.contains(&FaultKind::Backup)
+            && cluster.hosts[index].process.is_some()
+            && cluster.rng.chance(COPIED_BEFORE_CRASHES_PER_MILLE);
         if !is_copied {
-            return self.crash(index, down, "crashes");
+            return cluster.crash(index, down, "crashes");
         }
-        self.copy_disk(index);
-        let (least, most) = COPIED_BEFORE_MS;
-        let at = self.now + Duration::from_millis(self.rng.between(least, most));
-        let boot = self.hosts[index].boot;
-        self.enqueue(at, Event::PowerLoss { host: index, boot, down });
+        self.copy(cluster, index);
+        let (delay, boot) = (cluster.random_millis(COPIED_BEFORE_MS), cluster.hosts[index].boot);
+        cluster.queue.push_after(delay, Event::PowerLoss { host: index, boot, down });
     }
 
     /// Occasionally replaces the disk with a stale copy before a start.
-    pub(super) fn maybe_restore_copy(&mut self, index: usize) {
-        if self.in_safety_phase
-            && self.may_lose_disk(index)
-            && self.copy_state(index).0 != CopyState::Undetectable
-            && self.rng.chance(RESTORES_PER_MILLE)
-            && self.inject(FaultKind::Backup)
+    pub(super) fn maybe_restore(&mut self, cluster: &mut Cluster, index: usize) {
+        if cluster.in_safety_phase
+            && self.may_restore(cluster, index)
+            && cluster.rng.chance(RESTORES_PER_MILLE)
+            && cluster.inject(FaultKind::Backup)
         {
-            self.restore_copy(index);
+            self.restore(cluster, index);
         }
     }
 
-    /// The state that a machine would be in if its copy were restored, and the processes that rely on data
+    /// Whether a host is down, can safely lose its disk, and has a copy that other nodes would detect.
+    pub(super) fn may_restore(&self, cluster: &mut Cluster, index: usize) -> bool {
+        cluster.is_expendable(index) && self.state_if_restored(cluster, index).0 != CopyState::Undetectable
+    }
+
+    /// Replaces the disk of a stopped host with its copy.
+    pub(super) fn restore(&mut self, cluster: &mut Cluster, index: usize) {
+        let (state, dependents) = self.state_if_restored(cluster, index);
+        let Some(copy) = self.copies.get_mut(&index) else { return };
+        cluster.note(|| {
+            let mut text = format!("{} is restored from a stale backup", host::name(index));
+            if state == CopyState::LacksAcknowledged {
+                let names: Vec<String> = dependents.iter().map(|by| host::name(by.host)).collect();
+                text += &format!(", missing data relied on by {}", names.join(", "));
+            }
+            text
+        });
+        std::mem::swap(&mut cluster.hosts[index].disk, &mut copy.disk);
+        // The replaced disk may come back later, once the other nodes know of a newer directory. It is
+        // complete for its own directory. If it is empty, any newer directory makes it stale.
+        let own = directory_incarnation(copy.disk.copy(&mut cluster.rng));
+        let known = boot_records(&cluster.hosts, index).map(|boot_record| boot_record.directory);
+        copy.at = (known.fold(own, Ord::max), Incarnation(u64::MAX), Lsn(u64::MAX));
+        copy.dependencies.clear();
+        self.dependents.insert(index, dependents);
+        cluster.hosts[index].needs_rebuild |= state != CopyState::Undetectable;
+        cluster.hosts[index].copied = state;
+        cluster.checkers.observer.disk_lost(index);
+        cluster.checkers.starts.restored(index);
+        cluster.trace.disk_closed(index);
+        cluster.lost_disks.push((cluster.now(), index));
+    }
+
+    /// The state that a host would be in if its copy were restored, and the processes that rely on data
     /// missing from the copy.
-    pub(super) fn copy_state(&mut self, index: usize) -> (CopyState, Vec<(usize, u64)>) {
-        let dependents = if self.is_copy_ahead(index) { Vec::new() } else { self.dependents(index) };
-        match (self.is_copy_old(index), dependents.is_empty()) {
+    pub(super) fn state_if_restored(
+        &self,
+        cluster: &mut Cluster,
+        index: usize,
+    ) -> (CopyState, BTreeSet<Dependent>) {
+        let is_ahead = self.is_ahead(&cluster.hosts, index);
+        let dependents = if is_ahead { BTreeSet::new() } else { self.find_dependents(cluster, index) };
+        match (self.is_outdated(cluster, index), dependents.is_empty()) {
             (true, _) => (CopyState::KnownOutdated, dependents),
             (false, false) => (CopyState::LacksAcknowledged, dependents),
             (false, true) => (CopyState::Undetectable, dependents),
@@ -131,138 +195,110 @@ impl World {
     /// Whether the copy comes from an aborted recovery that no other node knows about, and is newer than the
     /// current directory. To the other nodes it looks like the node's next recovery, and nothing that they
     /// know contradicts that.
-    fn is_copy_ahead(&self, index: usize) -> bool {
-        let Some(copy) = &self.hosts[index].copy else { return false };
-        let known = self.remembered(index).map(|boot_record| boot_record.directory).max();
+    fn is_ahead(&self, hosts: &Hosts, index: usize) -> bool {
+        let Some(copy) = self.copies.get(&index) else { return false };
+        let known = boot_records(hosts, index).map(|boot_record| boot_record.directory).max();
         known.is_some_and(|known| known < copy.at.0)
     }
 
     /// Whether all other nodes have a durable boot record for this node that is newer than its copy.
-    pub(super) fn is_copy_old(&self, index: usize) -> bool {
-        let Some(copy) = &self.hosts[index].copy else { return false };
-        let is_beyond = |boot_record: &BootRecord| {
+    pub(super) fn is_outdated(&self, cluster: &Cluster, index: usize) -> bool {
+        let Some(copy) = self.copies.get(&index) else { return false };
+        let is_newer = |boot_record: &BootRecord| {
             (boot_record.directory, boot_record.incarnation, boot_record.position) > copy.at
         };
-        self.remembered(index).filter(is_beyond).count() == self.hosts.len() - 1
+        boot_records(&cluster.hosts, index).filter(is_newer).count() == cluster.hosts.len() - 1
     }
 
-    /// The durable boot records that the other nodes keep for this node.
-    fn remembered(&self, index: usize) -> impl Iterator<Item = BootRecord> + '_ {
-        let others = self.hosts.iter().enumerate().filter(move |(other, _)| *other != index);
-        let id = self.hosts[index].id;
-        others.filter_map(move |(_, other)| {
-            let boot_records = Recovered::parse(other.disk.durable_boot_records()).ok()?.boot_records;
-            boot_records.get(&id?).copied()
-        })
-    }
-
-    /// Replaces the disk of a stopped machine with its copy.
-    pub(super) fn restore_copy(&mut self, index: usize) {
-        let (copied, dependents) = self.copy_state(index);
-        let Some(mut copy) = self.hosts[index].copy.take() else { return };
-        self.note(About::All, || {
-            let name = host::name(index);
-            let known: Vec<String> = dependents.iter().map(|(by, _)| host::name(*by)).collect();
-            match copied {
-                CopyState::LacksAcknowledged => {
-                    format!(
-                        "{name} is restored from a stale backup, missing data relied on by {}",
-                        known.join(", ")
-                    )
-                }
-                _ => format!("{name} is restored from a stale backup"),
-            }
-        });
-        std::mem::swap(&mut self.hosts[index].disk, &mut copy.disk);
-        // The replaced disk may come back later, once the other nodes know of a newer directory. It is
-        // complete for its own directory. If it is empty, any newer directory makes it stale.
-        let begun = directory_incarnation(copy.disk.copy(&mut self.rng));
-        let directories = self.remembered(index).map(|boot_record| boot_record.directory);
-        let directory = directories.chain([begun]).max().unwrap_or_default();
-        copy.at = (directory, Incarnation(u64::MAX), Lsn(u64::MAX));
-        copy.dependencies.clear();
-        let host = &mut self.hosts[index];
-        host.copy = Some(copy);
-        host.needs_refill |= copied != CopyState::Undetectable;
-        host.copied = copied;
-        host.dependents = dependents;
-        self.observer.disk_lost(index);
-        self.starts.restored(index);
-        self.trace.disk_closed(index);
-        self.workload.history.lost_disks.push((self.now, index));
-    }
-
-    /// A node was told that its directory is a stale copy, and has exited.
-    pub(super) fn handle_denied(&mut self, index: usize) {
-        let is_a_copy = self.hosts[index].copied != CopyState::Original;
-        #[cfg(test)]
-        let is_a_copy = is_a_copy || self.planted.restores_backups();
-        if !is_a_copy {
-            return self
-                .report_malfunction(index, "was rejected as a stale copy, but runs from its own directory");
+    /// The running processes that rely on data missing from the copy of a host's disk.
+    pub(super) fn find_dependents(&self, cluster: &mut Cluster, index: usize) -> BTreeSet<Dependent> {
+        let Some(copy) = self.copies.get(&index) else { return BTreeSet::new() };
+        let mut live = copy.dependencies.iter().filter(|(by, _)| by.is_running(&cluster.hosts)).peekable();
+        if live.peek().is_none() {
+            return BTreeSet::new();
         }
-        let down = self.down_time();
-        self.crash(index, down, "exits because its directory is stale");
-        self.lose_disk(index);
+        let mut disk = copy.disk.copy(&mut cluster.rng);
+        // A copy that cannot be opened is refused anyway.
+        let Ok(meta) = disk.open() else { return BTreeSet::new() };
+        let ring = SavedRing::parse(&meta).unwrap_or_default();
+        let dots = &cluster.checkers.dots;
+        live.filter(|(_, on)| on.is_missing(&mut disk, &ring, dots)).map(|(by, _)| *by).collect()
+    }
+
+    /// A node reports that it has started.
+    pub(super) fn node_started(&mut self, index: usize, node: &Node) {
+        self.nonces.insert(index, node.membership().progress().nonce);
+    }
+
+    /// Records the dependencies that the node on `by` gained by handling an input.
+    pub(super) fn record_dependencies(&mut self, hosts: &Hosts, by: usize, cause: Cause, outputs: &[Output]) {
+        let Some(node) = hosts[by].node().filter(|_| !self.copies.is_empty()) else { return };
+        for (id, dependency) in cause.dependencies(outputs) {
+            let Some(on) = hosts.index_of(id).filter(|on| *on != by) else { continue };
+            // Until a node knows the other's current process, which takes one round trip, it cannot
+            // distinguish that process's acknowledgements from its predecessor's.
+            let boot_record = node.membership().boot_record_of(id);
+            if boot_record.is_some_and(|boot_record| self.nonces.get(&on) == Some(&boot_record.nonce))
+                && let Some(copy) = self.copies.get_mut(&on)
+            {
+                copy.dependencies.push((Dependent { host: by, boot: hosts[by].boot }, dependency));
+            }
+        }
     }
 
     /// A second process of the node on `original` has confirmed the directory of the node on `index`. If that
     /// directory is also a stale copy, the two look like nodes that restarted together, so only the remaining
     /// members can detect it.
-    pub(super) fn confirmed_by_duplicate(&mut self, index: usize, original: usize) {
-        let host = &mut self.hosts[index];
-        host.dependents.retain(|(by, _)| *by != original);
-        if host.copied == CopyState::KnownOutdated {
-            host.copied = CopyState::LacksAcknowledged;
+    pub(super) fn confirmed_by_duplicate(&mut self, hosts: &mut Hosts, index: usize, original: usize) {
+        self.dependents.entry(index).or_default().retain(|by| by.host != original);
+        if hosts[index].copied == CopyState::KnownOutdated {
+            hosts[index].copied = CopyState::LacksAcknowledged;
         }
     }
 
     /// Checks that a node on a stale copy neither becomes readable nor votes on the ring.
-    pub(super) fn check_old_copy_detected(&mut self, index: usize) {
-        let host = &self.hosts[index];
-        let is_old = matches!(host.copied, CopyState::LacksAcknowledged | CopyState::KnownOutdated);
-        let Some(process) = host.process.as_ref().filter(|_| is_old) else { return };
-        let node = &process.node;
-        let votes = node
+    pub(super) fn check_detected(&self, cluster: &mut Cluster, index: usize) {
+        let host = &cluster.hosts[index];
+        let is_stale = matches!(host.copied, CopyState::LacksAcknowledged | CopyState::KnownOutdated);
+        let Some(node) = host.node().filter(|_| is_stale) else { return };
+        let is_readable = node
             .ring_view()
             .is_some_and(|view| node.slots().unconfirmed().len() < view.ring().load(node.id()) as usize);
-        let votes = votes || (self.swarm.changes_ring() && node.is_ring_confirmed());
-        if !votes || !self.violations.is_empty() {
+        let votes = cluster.swarm.changes_ring() && node.is_ring_confirmed();
+        if !(is_readable || votes) || !cluster.is_ok() {
             return;
         }
-        let dependent = host.dependents.iter().find(|dependent| self.could_have_told(index, **dependent));
-        let why = match (host.copied, dependent) {
+        // A dependent counts if it could have reached the node ever since the node started. A member that
+        // joined after the copy was made does not count, because the node does not know to ask it.
+        let could_object = |by: &&Dependent| {
+            cluster.hosts[by.host].id.is_some_and(|id| node.membership().entry(id).is_some())
+                && by.is_running(&cluster.hosts)
+                && cluster.hosts[by.host].paused_until <= host.started_at
+                && cluster.network.is_prompt_since(by.host, index, host.started_at)
+        };
+        let why = match (host.copied, self.dependents.get(&index).into_iter().flatten().find(could_object)) {
             (CopyState::KnownOutdated, _) => "no node has noticed".to_owned(),
-            (_, Some((by, _))) => format!("{} relies on missing data but was ignored", host::name(*by)),
-            (_, None) if self.scenario_calls.is_some() => return,
+            (_, Some(by)) => format!("{} relies on missing data but was ignored", host::name(by.host)),
+            (_, None) if cluster.is_scenario => return,
             (_, None) => {
-                let down = self.down_time();
-                self.crash(
-                    index,
-                    down,
-                    "is stopped by the operator, because no node can detect its stale copy",
-                );
-                return self.lose_disk(index);
+                let how = "is stopped by the operator, because no node can detect its stale copy";
+                cluster.crash_for_a_while(index, how);
+                return cluster.lose_disk(index);
             }
         };
-        let evidence = format!("{} runs from a stale copy, and {why}", host::name(index));
-        self.violations.push(Violation::general(Invariant::NoMalfunction, evidence));
+        cluster.fail(
+            Invariant::NoMalfunction,
+            format!("{} runs from a stale copy, and {why}", host::name(index)),
+        );
     }
+}
 
-    /// Whether the dependent process `(by, boot)` is still running, and could have reached the node on
-    /// `index` ever since that node started. A member that joined after the copy was made does not count,
-    /// because the node does not know to ask it.
-    fn could_have_told(&self, index: usize, (by, boot): (usize, u64)) -> bool {
-        let since = self.hosts[index].started_at;
-        let is_known = |id: NodeId| {
-            let process = self.hosts[index].process.as_ref();
-            process.is_some_and(|process| process.node.membership().entry(id).is_some())
-        };
-        self.hosts[by].id.is_some_and(is_known)
-            && self.is_dependent_running(by, boot)
-            && self.hosts[by].paused_until <= since
-            && self.network.is_prompt_since(by, index, since)
-    }
+/// The durable boot records that the other nodes keep for the node on a host.
+fn boot_records(hosts: &Hosts, index: usize) -> impl Iterator<Item = BootRecord> {
+    let id = hosts[index].id;
+    hosts.others(index).filter_map(move |other| {
+        Recovered::parse(other.disk.durable_boot_records()).ok()?.boot_records.get(&id?).copied()
+    })
 }
 
 /// The incarnation that created a closed directory, as the next process will read it. This may be newer than

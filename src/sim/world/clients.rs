@@ -1,114 +1,160 @@
-//! Client requests and responses.
+//! The clients of a run, and the delivery of their requests and responses.
 
-use std::time::Duration;
-
-use starling_core::id::{NodeId, SessionId};
-use starling_core::ring::slot::Slot;
+use bytes::Bytes;
+use starling_check::history::History;
+use starling_core::id::SessionId;
+use starling_core::rng::Rng;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Problem, Request, Written};
+use starling_core::wire::client::{Answer, Code, Problem, Request};
 
-use super::super::host::Process;
-use super::super::invariants::honest_answers::Named;
-use super::super::observer::Origin;
-use super::super::trace::About;
-use super::super::workload::{ClientAction, ClusterView, Workload};
-use super::{Event, World};
+use super::cluster::Cluster;
+use super::duplicates::Duplicates;
+use super::event_queue::Event;
+use super::scenario::Calls;
+use crate::trace::{About, Trace};
+use crate::workload::{ClientAction, ClusterView, Profile, Task, Workload};
 
-impl World {
-    /// Lets the clients act on the current state of the cluster.
-    pub(super) fn with_workload(
-        &mut self,
-        act: impl FnOnce(&mut Workload, &ClusterView<'_>, &mut Vec<ClientAction>),
-    ) {
-        act(&mut self.workload, &ClusterView { now: self.now, hosts: &self.hosts }, &mut self.actions);
-        self.run_client_actions();
+/// The delay between a client and a node.
+const DELAY_MICROS: (u64, u64) = (50, 1_000);
+
+/// The clients. Their methods only queue actions, which [`flush`](Clients::flush) executes.
+pub(super) struct Clients {
+    pub(super) workload: Workload,
+    /// The requests of a scenario. If set, they replace the workload.
+    pub(super) calls: Option<Calls>,
+    pub(super) actions: Vec<ClientAction>,
+    /// The number of ordinary clients in the safety phase.
+    pub(super) count: u32,
+    /// The number of keys that they use.
+    pub(super) keys: u32,
+}
+
+impl Clients {
+    pub(super) fn new(profile: Profile, count: u32, history: History, rng: &mut Rng) -> Clients {
+        let keys = profile.keys;
+        let workload = Workload::new(profile, count, history, rng);
+        Clients { workload, calls: None, actions: Vec::new(), count, keys }
     }
 
-    pub(super) fn run_client_actions(&mut self) {
-        for action in std::mem::take(&mut self.actions) {
+    /// Makes a directed client execute a task, with one attempt on each host of `route`.
+    pub(super) fn run_task(
+        &mut self,
+        cluster: &Cluster,
+        client: usize,
+        key: &Bytes,
+        task: Task,
+        route: Vec<usize>,
+    ) {
+        self.workload.run_task(client, key, task, route, &view(cluster), &mut self.actions);
+    }
+
+    /// A client's timer fires.
+    pub(super) fn wake(&mut self, cluster: &mut Cluster, client: usize) {
+        match &mut self.calls {
+            Some(calls) => calls.wake(cluster, client, &mut self.actions),
+            None => self.workload.wake(client, &view(cluster), &mut self.actions),
+        }
+    }
+
+    /// A client receives a response.
+    pub(super) fn receive(&mut self, cluster: &mut Cluster, client: usize, id: u64, answer: Answer) {
+        if let Some(calls) = &mut self.calls {
+            return calls.receive(cluster.now(), client, id, answer, &mut self.actions);
+        }
+        cluster.hash_event(b'a', client, id);
+        hash_answer(&mut cluster.trace, &answer);
+        self.workload.answer(client, id, answer, &view(cluster), &mut self.actions);
+    }
+
+    /// Sends the requests and sets the timers that the clients have asked for.
+    pub(super) fn flush(&mut self, cluster: &mut Cluster, duplicates: &Duplicates) {
+        for action in self.actions.drain(..) {
             match action {
                 ClientAction::Wake { at: Moment::NEVER, .. } => {}
-                ClientAction::Wake { client, at } => self.enqueue(at, Event::ClientWake { client }),
+                ClientAction::Wake { client, at } => cluster.queue.push(at, Event::ClientWake { client }),
                 ClientAction::Ask { client, host, id, deadline_ms, request } => {
-                    self.asked(client, host, id, deadline_ms, request);
+                    #[cfg(test)]
+                    let request = cluster.planted.alter_request(request);
+                    cluster.hash_event(b'c', client, id);
+                    hash_request(&mut cluster.trace, &request);
+                    cluster.trace.asked(cluster.now(), client, host, &request);
+                    match duplicates.zombie_of_client(client) {
+                        Some(zombie) => zombie.ask(cluster, client, id, deadline_ms, request),
+                        None => send(cluster, client, host, id, deadline_ms, request),
+                    }
                 }
             }
         }
     }
 
-    pub(super) fn asked(&mut self, client: usize, host: usize, id: u64, deadline_ms: u32, request: Request) {
+    /// Sends a node's response to its client.
+    pub(super) fn respond(
+        &self,
+        cluster: &mut Cluster,
+        from: usize,
+        session: SessionId,
+        id: u64,
+        answer: Answer,
+    ) {
         #[cfg(test)]
-        let request = self.planted.alter_request(request);
-        self.trace.event(self.now, b'c', client, id);
-        match &request {
-            Request::PollChanges(ask) => self.trace.named_content(ask),
-            Request::Insert(ask) => self.trace.named_content(ask),
-            Request::ListKeys(ask) => self.trace.named_content(ask),
-            Request::DirectRead(read) => {
-                self.trace.content(read);
-            }
-            request => {
-                self.trace.content(request);
-            }
-        }
-        self.trace.asked(self.now, client, host, &request);
-        let Some(request) = self.divert_to_zombie(client, id, deadline_ms, request) else { return };
-        let delay = Duration::from_micros(self.rng.between(50, 1_000));
-        if self.hosts[host].process.is_none() {
-            let problem = Problem::new(Code::Connection, "nobody listens there");
-            let answer = Box::new(Answer::Refused(problem));
-            return self.enqueue(self.now + delay, Event::Answered { client, id, answer });
-        }
-        if self.in_safety_phase && self.rng.chance(self.swarm.client_loss_per_mille) {
-            return;
-        }
-        let boot = self.hosts[host].boot;
-        let event = Event::Asked { host, boot, client, id, deadline_ms, request: Box::new(request) };
-        self.enqueue(self.now + delay, event);
-    }
-
-    /// Checks that every node named in a response has the write on disk.
-    fn check_named_nodes(&mut self, from: usize, written: &Written) {
-        let Written { dot: Some(dot), acks, hinted, .. } = written else { return };
-        let Some(slot) = self.observer.key_of_write(*dot).map(|key| Slot::of_key(key)) else { return };
-        let Some(view) = self.hosts[from].process.as_ref().and_then(|process| process.node.ring_view())
-        else {
-            return;
-        };
-        let hosts = |nodes: &[NodeId]| -> Vec<usize> {
-            nodes.iter().filter_map(|node| self.ids.get(node).copied()).collect()
-        };
-        let owners = hosts(self.newest_view().unwrap_or(view).slot(slot).read_set());
-        // A node that has since given up the slot may have handed the write over and removed it.
-        let still_owns =
-            |node: &NodeId| self.newest_view().is_some_and(|newest| newest.slot(slot).is_owner(*node));
-        let acks: Vec<NodeId> = acks.iter().copied().filter(still_owns).collect();
-        let acks = hosts(&acks).into_iter().map(|host| (host, Named::Ack));
-        let hinted = hosts(hinted).into_iter().map(|host| (host, Named::Hinted));
-        self.observer.named(self.now, *dot, acks.chain(hinted), &owners);
-    }
-
-    pub(super) fn respond(&mut self, from: usize, session: SessionId, id: u64, answer: Answer) {
-        #[cfg(test)]
-        let answer = self.planted.alter_answer(answer);
-        let secret = self.hosts[from].process.as_ref().and_then(Process::secret);
-        self.observer.answered(from, Origin::Client(session, id), self.now, &answer, secret);
-        if let Answer::Written(written) = &answer {
-            self.check_named_nodes(from, written);
-        }
-        if let Answer::Inserted(inserted) = &answer {
-            self.observer.inserted(from, (session, id), self.now, inserted);
-        }
-        let client = session.0 as usize;
+        let answer = cluster.planted.alter_answer(answer);
+        let (now, client) = (cluster.now(), session.0 as usize);
+        cluster.checkers.responded(&cluster.hosts, from, (session, id), now, &answer);
         if let Answer::Explained(explanation) = &answer {
-            self.trace.line(self.now, About::Chatter, || format!("slot {}", explanation.slot));
+            cluster.trace.line(now, About::Chatter, || format!("slot {}", explanation.slot));
         }
-        let key = self.workload.key_of(client, id).cloned();
-        self.trace.answered(self.now, from, client, key.as_ref(), &answer);
-        if self.in_safety_phase && self.rng.chance(self.swarm.client_loss_per_mille) {
-            return;
+        cluster.trace.answered(now, from, client, self.workload.key_of(client, id), &answer);
+        if !is_lost(cluster) {
+            let delay = cluster.random_micros(DELAY_MICROS);
+            cluster.queue.push_after(delay, Event::Answered { client, id, answer: Box::new(answer) });
         }
-        let delay = Duration::from_micros(self.rng.between(50, 1_000));
-        self.enqueue(self.now + delay, Event::Answered { client, id, answer: Box::new(answer) });
+    }
+}
+
+fn view(cluster: &Cluster) -> ClusterView<'_> {
+    ClusterView { now: cluster.now(), hosts: &cluster.hosts }
+}
+
+fn send(cluster: &mut Cluster, client: usize, host: usize, id: u64, deadline_ms: u32, request: Request) {
+    let delay = cluster.random_micros(DELAY_MICROS);
+    if cluster.hosts[host].process.is_none() {
+        let answer = Box::new(Answer::Refused(Problem::new(Code::Connection, "nobody listens there")));
+        cluster.queue.push_after(delay, Event::Answered { client, id, answer });
+    } else if !is_lost(cluster) {
+        let (boot, request) = (cluster.hosts[host].boot, Box::new(request));
+        cluster.queue.push_after(delay, Event::Asked { host, boot, client, id, deadline_ms, request });
+    }
+}
+
+/// Decides whether a request or response is lost.
+fn is_lost(cluster: &mut Cluster) -> bool {
+    cluster.in_safety_phase && cluster.rng.chance(cluster.swarm.client_loss_per_mille)
+}
+
+fn hash_request(trace: &mut Trace, request: &Request) {
+    match request {
+        Request::PollChanges(ask) => trace.named_content(ask),
+        Request::Insert(ask) => trace.named_content(ask),
+        Request::ListKeys(ask) => trace.named_content(ask),
+        Request::DirectRead(read) => {
+            trace.content(read);
+        }
+        request => {
+            trace.content(request);
+        }
+    }
+}
+
+fn hash_answer(trace: &mut Trace, answer: &Answer) {
+    match answer {
+        Answer::Keys(listed) => trace.named_content(listed),
+        Answer::Inserted(inserted) => trace.named_content(inserted),
+        Answer::Changes(page) => trace.named_content(page),
+        Answer::Direct(reply) => {
+            trace.content(reply);
+        }
+        answer => {
+            trace.content(answer);
+        }
     }
 }

@@ -19,11 +19,11 @@ use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 
-use super::super::faults::FaultKind;
-use super::super::host;
-use super::super::trace::About;
-use super::super::workload::CoreWorkload;
-use super::{RECOVERY_MAX, World};
+use super::cluster::Cluster;
+use super::{RECOVERY_MAX, World, liveness};
+use crate::faults::FaultKind;
+use crate::host;
+use crate::workload::{CoreWorkload, Workload};
 
 /// The time that the core gets to detect unreachable nodes.
 const DETECTION: Duration = Duration::from_secs(10);
@@ -52,101 +52,96 @@ enum OutsideState {
     Odd,
 }
 
-impl World {
-    /// Ends the safety phase, heals a core, freezes the other nodes, and checks that the core serves
-    /// requests.
-    pub(super) fn run_core_phase(&mut self) {
-        // Until bootstrap completes, the cluster legitimately waits for all its nodes.
-        let is_founded = self.hosts.iter().all(|host| host.has_served);
-        let hosts = self.hosts.len();
-        // Node time follows the members' clocks. If the clocks are far apart, a membership change can move
-        // node time backwards, so that operations in flight appear to start in the future.
-        let may_time_jump = self.swarm.changes_ring() && !self.swarm.clocks_agree_within(STARTED_AHEAD_MS);
-        if hosts < 3 || !is_founded || may_time_jump || !self.violations.is_empty() {
-            return;
-        }
-        let mut order: Vec<usize> = (0..hosts).collect();
-        self.rng.shuffle(&mut order);
-        let outside = self.rng.between(1, (hosts as u64 - 1) / 2) as usize;
-        let (core, rest) = order.split_at(hosts - outside);
-        self.note(About::All, || {
-            let names: Vec<String> = core.iter().map(|&index| host::name(index)).collect();
-            format!("{} heal; the other nodes keep their faults", names.join(", "))
-        });
-        self.end_safety();
-        self.repair(core);
-        for &index in rest {
-            self.freeze(index, core);
-        }
-        self.run_until(self.now + RECOVERY_MAX, World::all_serve);
-        self.check_service("after the core healed", RECOVERY_MAX);
-        self.run_until(self.now + DETECTION, |_| false);
-        let keys = self.keys_of(core);
-        let mut rng = self.rng.fork();
-        let part = CoreWorkload { hosts: core.to_vec(), keys };
-        self.workload.begin_core_phase(part, self.now, &mut rng, &mut self.actions);
-        self.run_client_actions();
-        self.run_until(self.now + CORE_PHASE_MAX, |world| world.workload.is_idle());
+/// Ends the safety phase, heals a core, freezes the other nodes, and checks that the core serves requests.
+pub(super) fn run(world: &mut World) {
+    let cluster = &mut world.cluster;
+    let hosts = cluster.hosts.len();
+    // Node time follows the members' clocks. If the clocks are far apart, a membership change can move
+    // node time backwards, so that operations in flight appear to start in the future.
+    let may_time_jump = cluster.swarm.changes_ring() && !cluster.swarm.clocks_agree_within(STARTED_AHEAD_MS);
+    // Until bootstrap completes, the cluster legitimately waits for all its nodes.
+    if hosts < 3 || !cluster.hosts.are_bootstrapped() || may_time_jump || !cluster.is_ok() {
+        return;
     }
+    let mut order: Vec<usize> = (0..hosts).collect();
+    cluster.rng.shuffle(&mut order);
+    let outside = cluster.rng.between(1, (hosts as u64 - 1) / 2) as usize;
+    let (core, rest) = order.split_at(hosts - outside);
+    cluster.note(|| {
+        let names: Vec<String> = core.iter().map(|&index| host::name(index)).collect();
+        format!("{} heal; the other nodes keep their faults", names.join(", "))
+    });
+    world.end_safety_phase();
+    world.cluster.heal(core);
+    for &index in rest {
+        freeze(&mut world.cluster, index, core);
+    }
+    liveness::await_service(world, RECOVERY_MAX, "after the core healed");
+    world.run_for(DETECTION);
+    let World { cluster, clients, .. } = world;
+    let part = CoreWorkload { hosts: core.to_vec(), keys: keys_to_serve(cluster, &clients.workload, core) };
+    clients.workload.begin_core_phase(part, cluster.now(), &mut cluster.rng.fork(), &mut clients.actions);
+    world.flush_clients();
+    world.run_until_idle(CORE_PHASE_MAX);
+}
 
-    fn freeze(&mut self, index: usize, core: &[usize]) {
-        let has = |kind: FaultKind| self.swarm.kinds.contains(&kind);
-        let mut states = vec![OutsideState::AsItIs];
-        let drawn = [
-            (OutsideState::Down, has(FaultKind::Crash) || has(FaultKind::Stop)),
-            (OutsideState::Paused, has(FaultKind::Pause)),
-            (OutsideState::Apart, has(FaultKind::Partition)),
-            (OutsideState::Deaf, has(FaultKind::OneWay)),
-            (OutsideState::Mute, has(FaultKind::OneWay)),
-            (OutsideState::Odd, has(FaultKind::Odd)),
-        ];
-        states.extend(drawn.into_iter().filter(|(_, is_on)| *is_on).map(|(state, _)| state));
-        let state = states[self.rng.index(states.len())];
-        self.note(About::All, || format!("{} stays outside the core: {state:?}", host::name(index)));
-        let from_core = core.iter().map(|&other| (other, index));
-        let to_core = core.iter().map(|&other| (index, other));
-        match state {
-            OutsideState::AsItIs => {}
-            // The node restarts when everything heals.
-            OutsideState::Down => self.crash(index, Duration::ZERO, "crashes until everything heals"),
-            OutsideState::Paused => self.pause(index, CORE_PHASE_MAX * 10),
-            OutsideState::Apart => self.network.cut(&from_core.chain(to_core).collect::<Vec<_>>()),
-            OutsideState::Deaf => self.network.cut(&from_core.collect::<Vec<_>>()),
-            OutsideState::Mute => self.network.cut(&to_core.collect::<Vec<_>>()),
-            OutsideState::Odd => {
-                let all = from_core.chain(to_core);
-                let links: Vec<_> = all.filter(|_| self.rng.chance(500)).collect();
-                self.network.cut(&links);
-            }
+fn freeze(cluster: &mut Cluster, index: usize, core: &[usize]) {
+    let has = |kind: FaultKind| cluster.swarm.kinds.contains(&kind);
+    let mut states = vec![OutsideState::AsItIs];
+    let drawn = [
+        (OutsideState::Down, has(FaultKind::Crash) || has(FaultKind::Stop)),
+        (OutsideState::Paused, has(FaultKind::Pause)),
+        (OutsideState::Apart, has(FaultKind::Partition)),
+        (OutsideState::Deaf, has(FaultKind::OneWay)),
+        (OutsideState::Mute, has(FaultKind::OneWay)),
+        (OutsideState::Odd, has(FaultKind::Odd)),
+    ];
+    states.extend(drawn.into_iter().filter(|(_, is_on)| *is_on).map(|(state, _)| state));
+    let state = states[cluster.rng.index(states.len())];
+    cluster.note(|| format!("{} stays outside the core: {state:?}", host::name(index)));
+    let from_core = core.iter().map(|&other| (other, index));
+    let to_core = core.iter().map(|&other| (index, other));
+    match state {
+        OutsideState::AsItIs => {}
+        // The node restarts when everything heals.
+        OutsideState::Down => cluster.crash(index, Duration::ZERO, "crashes until everything heals"),
+        OutsideState::Paused => cluster.pause(index, CORE_PHASE_MAX * 10),
+        OutsideState::Apart => cluster.network.cut(&from_core.chain(to_core).collect::<Vec<_>>()),
+        OutsideState::Deaf => cluster.network.cut(&from_core.collect::<Vec<_>>()),
+        OutsideState::Mute => cluster.network.cut(&to_core.collect::<Vec<_>>()),
+        OutsideState::Odd => {
+            let all = from_core.chain(to_core);
+            let links: Vec<_> = all.filter(|_| cluster.rng.chance(500)).collect();
+            cluster.network.cut(&links);
         }
-        // Events of a paused host must be handled when everything heals.
-        if self.hosts[index].paused_until > self.now {
-            self.hosts[index].paused_until = Moment::NEVER;
-        }
-        self.hosts[index].is_frozen = true;
     }
+    // Events of a paused host must be handled when everything heals.
+    if cluster.is_paused(index) {
+        cluster.hosts[index].paused_until = Moment::NEVER;
+    }
+    cluster.hosts[index].is_frozen = true;
+}
 
-    /// The used keys that have a majority of their replicas in the core, or a sample if there are many.
-    pub(super) fn keys_of(&mut self, core: &[usize]) -> Vec<Bytes> {
-        let used = self.workload.keys();
-        let Some(process) = core.first().and_then(|&index| self.hosts[index].process.as_ref()) else {
-            return Vec::new();
+/// The used keys that have a majority of their replicas in the core, or a sample if there are many.
+pub(super) fn keys_to_serve(cluster: &mut Cluster, workload: &Workload, core: &[usize]) -> Vec<Bytes> {
+    let hosts = &cluster.hosts;
+    let Some(view) = core.first().and_then(|&index| hosts[index].node()?.ring_view()) else {
+        return Vec::new();
+    };
+    let has_majority = |key: &Bytes| {
+        let slot = Slot::of_key(key);
+        // A replica that lost this slot's data may need a node outside the core to rebuild it. The state
+        // of other slots does not matter.
+        let is_inside = |id: &&NodeId| {
+            hosts.index_of(**id).is_some_and(|at| core.contains(&at) && hosts.is_readable(at, slot))
         };
-        let Some(view) = process.node.ring_view() else { return Vec::new() };
-        let has_majority = |key: &Bytes| {
-            let slot = Slot::of_key(key);
-            // A replica that lost this slot's data may need a node outside the core to rebuild it. The state
-            // of other slots does not matter.
-            let is_inside =
-                |id: &&NodeId| self.ids.get(*id).is_some_and(|at| core.contains(at) && self.votes(*at, slot));
-            let mut sets = view.slot(slot).quorum_sets();
-            sets.all(|owners| owners.iter().filter(is_inside).count() > owners.len() / 2)
-        };
-        let mut keys: Vec<Bytes> = used.into_iter().filter(has_majority).collect();
-        self.rng.shuffle(&mut keys);
-        // Each key gets a client. Stay within a node's request limit, or it would legitimately report
-        // overload.
-        keys.truncate(KEYS_MAX.min(self.workload.requests_max()));
-        keys
-    }
+        let mut sets = view.slot(slot).quorum_sets();
+        sets.all(|owners| owners.iter().filter(is_inside).count() > owners.len() / 2)
+    };
+    let mut keys: Vec<Bytes> = workload.keys().into_iter().filter(has_majority).collect();
+    cluster.rng.shuffle(&mut keys);
+    // Each key gets a client. Stay within a node's request limit, or it would legitimately report
+    // overload.
+    keys.truncate(KEYS_MAX.min(workload.requests_max()));
+    keys
 }

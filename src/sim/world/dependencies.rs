@@ -20,53 +20,68 @@ use starling_protocol::input::Input;
 use starling_protocol::output::Output;
 use starling_protocol::ring_change::SavedRing;
 
-use super::super::disk::Disk;
-use super::World;
+use crate::disk::Disk;
+use crate::invariants::issued_dots::Dots;
 
-/// A process's dependency on data on another host's disk.
+/// Data on another node's disk that a process relies on.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Dependency {
-    by: usize,
-    /// The boot number of that process. Anything that it has not persisted is lost when it exits.
-    boot: u64,
-    on: Reliance,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Reliance {
+pub(super) enum Dependency {
     Write(Dot),
     /// A Paxos promise or acceptance.
-    Vote(RingVote),
+    Vote(RingVersion, Ballot),
 }
 
-/// A member's vote on a ring version.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct RingVote {
-    voter: NodeId,
-    version: RingVersion,
-    ballot: Ballot,
-}
-
-/// The vote that this input delivers to a proposer, if any.
-pub(super) fn ring_vote(input: &Input) -> Option<RingVote> {
-    let Input::Peer { from, message: PeerMessage::Ring(RingMessage::Response { version, response, .. }) } =
-        input
-    else {
-        return None;
-    };
-    match response {
-        Response::Promised { ballot, .. } | Response::Accepted { ballot } => {
-            Some(RingVote { voter: *from, version: *version, ballot: *ballot })
+impl Dependency {
+    /// Whether an open disk, whose saved ring is `ring`, is missing this data.
+    pub(super) fn is_missing(self, disk: &mut Disk, ring: &SavedRing, dots: &Dots) -> bool {
+        match self {
+            Dependency::Write(dot) => dots.key_of(dot).is_some_and(|key| {
+                disk.holds_durably(key).is_none_or(|record| !record.context().covers(dot))
+            }),
+            Dependency::Vote(version, ballot) => !ring.has_voted(version, ballot),
         }
-        Response::Rejected { .. } => None,
     }
 }
 
-/// The node that executed a forwarded request, if the input is its response.
-pub(super) fn passed_on_to(input: &Input) -> Option<NodeId> {
-    match input {
-        Input::Peer { from, message: PeerMessage::Forwarded { .. } } => Some(*from),
-        _ => None,
+/// The part of a node's input that determines its new dependencies.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Cause {
+    /// The response of the node that executed a forwarded request.
+    Forwarded(NodeId),
+    /// A member's vote on a ring version.
+    Vote(NodeId, Dependency),
+    Other,
+}
+
+impl Cause {
+    pub(super) fn of(input: &Input) -> Cause {
+        let Input::Peer { from, message } = input else { return Cause::Other };
+        match message {
+            PeerMessage::Forwarded { .. } => Cause::Forwarded(*from),
+            PeerMessage::Ring(RingMessage::Response {
+                version,
+                response: Response::Promised { ballot, .. } | Response::Accepted { ballot },
+                ..
+            }) => Cause::Vote(*from, Dependency::Vote(*version, *ballot)),
+            _ => Cause::Other,
+        }
+    }
+
+    /// The dependencies that a node gains by handling this input with these outputs, each with the node that
+    /// has the data.
+    pub(super) fn dependencies(self, outputs: &[Output]) -> Vec<(NodeId, Dependency)> {
+        let has_confirmed =
+            |node: &&NodeId| !matches!(self, Cause::Forwarded(executor) if executor != **node);
+        let mut dependencies = Vec::new();
+        for written in outputs.iter().filter_map(committed) {
+            let Some(dot) = written.dot else { continue };
+            let nodes = written.acks.iter().chain(&written.hinted).filter(has_confirmed);
+            dependencies.extend(nodes.map(|node| (*node, Dependency::Write(dot))));
+        }
+        if let Cause::Vote(voter, vote) = self {
+            dependencies.push((voter, vote));
+        }
+        dependencies
     }
 }
 
@@ -78,85 +93,5 @@ fn committed(output: &Output) -> Option<&Written> {
             Some(written).filter(|written| written.outcome == Outcome::Committed)
         }
         _ => None,
-    }
-}
-
-impl World {
-    /// Records that a node which reported a committed write relies on the nodes that acknowledged it.
-    pub(super) fn record_dependencies(&mut self, by: usize, executor: Option<NodeId>, outputs: &[Output]) {
-        if self.hosts.iter().all(|host| host.copy.is_none()) {
-            return;
-        }
-        for written in outputs.iter().filter_map(committed) {
-            let Some(dot) = written.dot else { continue };
-            let has_confirmed = |node: &&NodeId| executor.is_none_or(|executor| executor == **node);
-            for node in written.acks.iter().chain(&written.hinted).filter(has_confirmed) {
-                self.record_dependency(by, *node, Reliance::Write(dot));
-            }
-        }
-    }
-
-    /// Records that a proposer received a vote on a ring version.
-    pub(super) fn record_ring_vote(&mut self, by: usize, vote: RingVote) {
-        self.record_dependency(by, vote.voter, Reliance::Vote(vote));
-    }
-
-    fn record_dependency(&mut self, by: usize, node: NodeId, reliance: Reliance) {
-        let Some(&on) = self.ids.get(&node) else { return };
-        let (has_met, boot) = (self.has_met(by, on), self.hosts[by].boot);
-        if let Some(copy) = self.hosts[on].copy.as_mut().filter(|_| on != by && has_met) {
-            copy.dependencies.push(Dependency { by, boot, on: reliance });
-        }
-    }
-
-    /// Whether node `one` knows the current process of `other`. Until it does, which takes one round trip, it
-    /// cannot distinguish that process's acknowledgements from its predecessor's.
-    fn has_met(&self, one: usize, other: usize) -> bool {
-        let (Some(process), Some(id)) = (&self.hosts[one].process, self.hosts[other].id) else {
-            return false;
-        };
-        process
-            .node
-            .membership()
-            .boot_record_of(id)
-            .is_some_and(|boot_record| boot_record.nonce == self.hosts[other].nonce)
-    }
-
-    /// Whether a process still runs and is not stopping.
-    pub(super) fn is_dependent_running(&self, by: usize, boot: u64) -> bool {
-        let host = &self.hosts[by];
-        host.boot == boot && host.process.as_ref().is_some_and(|process| !process.is_stopping)
-    }
-
-    /// The processes that rely on data missing from the copy of a machine's disk.
-    pub(super) fn dependents(&mut self, index: usize) -> Vec<(usize, u64)> {
-        let Some(copy) = self.hosts[index].copy.take() else { return Vec::new() };
-        let counts = |dependency: &&Dependency| self.is_dependent_running(dependency.by, dependency.boot);
-        let dependencies: Vec<Dependency> = copy.dependencies.iter().filter(counts).copied().collect();
-        let mut dependents = Vec::new();
-        if !dependencies.is_empty() {
-            let mut disk = copy.disk.copy(&mut self.rng);
-            // A copy that cannot be opened is refused anyway.
-            if let Ok(meta) = disk.open() {
-                let ring = SavedRing::parse(&meta).unwrap_or_default();
-                let lacks = |dependency: &&Dependency| match dependency.on {
-                    Reliance::Write(dot) => self.lacks(&mut disk, dot),
-                    Reliance::Vote(vote) => !ring.has_voted(vote.version, vote.ballot),
-                };
-                dependents.extend(
-                    dependencies.iter().filter(lacks).map(|dependency| (dependency.by, dependency.boot)),
-                );
-            }
-            dependents.sort_unstable();
-            dependents.dedup();
-        }
-        self.hosts[index].copy = Some(copy);
-        dependents
-    }
-
-    fn lacks(&self, disk: &mut Disk, dot: Dot) -> bool {
-        let Some(key) = self.dots.key_of(dot) else { return false };
-        let record = disk.holds_durably(key);
-        record.is_none_or(|record| !record.context().covers(dot))
     }
 }

@@ -1,4 +1,6 @@
-//! Clones: a second process with the identity of a running node, started from a copy of its directory.
+//! A second process with the identity of a running node: a clone or a [zombie](super::zombies).
+//!
+//! A *clone* is started from a copy of the node's directory.
 //!
 //! ```text
 //!  n2  ◀─────▶ n1, n3      the original must keep running
@@ -16,9 +18,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use starling_check::invariants::{Invariant, Violation};
-use starling_core::id::NodeId;
+use starling_check::invariants::Invariant;
+use starling_core::id::{NodeId, SessionId};
+use starling_core::rng::Rng;
 use starling_core::time::Moment;
+use starling_core::wire::client::{Level, Read, Request};
 use starling_core::wire::gossip::{Body, Gossip};
 use starling_core::wire::peer::PeerMessage;
 use starling_protocol::input::Input;
@@ -26,303 +30,459 @@ use starling_protocol::node::Node;
 use starling_protocol::output::{Destination, Notice, Output};
 use starling_protocol::storage::op::MetaKey;
 
-use super::super::clock::Clock;
-use super::super::host::{self, Host, Process};
-use super::super::trace::About;
-use super::zombies::Zombie;
-use super::{CopyState, Event, World};
+use super::backups::{Backups, Dependent};
+use super::clients::Clients;
+use super::cluster::Cluster;
+use super::event_queue::Event;
+use super::zombies::{self, Zombie};
+use crate::clock::Clock;
+use crate::disk::Disk;
+use crate::faults::FaultKind;
+use crate::host::{self, CopyState, Process};
 
 /// The delay of messages to and from the second process.
 const DELAY_MICROS: (u64, u64) = (100, 2_000);
 
-/// A clone or zombie: a second process of a node, on its own machine.
-pub(super) struct DuplicateProcess {
-    /// Distinguishes this process from earlier clones and zombies.
-    pub(super) number: u64,
-    /// The host whose directory was copied, or whose node was recovered.
-    pub(super) original: usize,
-    pub(super) id: NodeId,
-    pub(super) machine: Host,
-    /// The hosts that send the node's messages to this process.
-    met: BTreeSet<usize>,
-    /// Set if this is a zombie rather than a clone.
-    pub(super) zombie: Option<Zombie>,
+/// Selects the independent random stream for zombies.
+const ZOMBIE_STREAM: u64 = 0x7a6f_6d62;
+
+/// The time between two opportunities for a zombie.
+const ZOMBIE_EVERY_MS: (u64, u64) = (2_000, 30_000);
+
+/// The duration of a zombie's partition. It is extended until the node has been recovered.
+const PARTITION_MS: (u64, u64) = (500, 30_000);
+
+/// Starts clones and zombies. At most one runs at a time.
+pub(super) struct Duplicates {
+    pub(super) running: Option<DuplicateProcess>,
+    /// The number of processes started so far.
+    started: u64,
+    /// Decides when a node becomes a zombie.
+    zombie_rng: Rng,
 }
 
-impl DuplicateProcess {
-    pub(super) fn new(number: u64, original: usize, id: NodeId, machine: Host) -> DuplicateProcess {
-        DuplicateProcess { number, original, id, machine, met: BTreeSet::new(), zombie: None }
-    }
+/// A clone or zombie, on its own machine.
+pub(super) struct DuplicateProcess {
+    /// Distinguishes this process from earlier clones and zombies.
+    number: u64,
+    /// The host whose directory was copied, or whose node was recovered.
+    original: usize,
+    id: NodeId,
+    clock: Clock,
+    disk: Disk,
+    process: Process,
+    /// The hosts that send the node's messages to this process.
+    met: BTreeSet<usize>,
+    kind: Kind,
+    has_exited: bool,
+}
+
+enum Kind {
+    Clone {
+        /// How other nodes can detect the copy that it runs from.
+        state: CopyState,
+        dependents: BTreeSet<Dependent>,
+        started_at: Moment,
+    },
+    Zombie(Zombie),
 }
 
 /// An event for the second process.
 pub(super) enum DuplicateEvent {
-    Hears {
-        from: NodeId,
-        message: Box<PeerMessage>,
-    },
-    Wakes,
+    /// A message or a client request. Only zombies have a client.
+    Input(Box<Input>),
+    Wake,
     DiskExecute,
     DiskSynced,
-    /// A client request. Only zombies have a client.
-    Asked(Box<Input>),
-    ClientActs,
+    ClientWake,
 }
 
-impl World {
+impl Duplicates {
+    pub(super) fn new(seed: u64) -> Duplicates {
+        Duplicates { running: None, started: 0, zombie_rng: Rng::from_number(seed ^ ZOMBIE_STREAM) }
+    }
+
     /// Starts a clone from a copy of a running node's directory. If there is no detectably stale copy yet,
     /// makes a copy for next time.
-    pub(super) fn clone_node(&mut self, index: usize) {
+    pub(super) fn clone_node(
+        &mut self,
+        cluster: &mut Cluster,
+        backups: &mut Backups,
+        clients: &Clients,
+        index: usize,
+    ) {
         // With a single replica, no peer could detect the clone.
-        let has_peers = self.hosts.len() >= 3 && self.replicas.get() > 1;
-        let is_founded = has_peers && self.hosts.iter().all(|host| host.has_served);
-        if self.duplicate.is_some() || self.hosts[index].process.is_none() || !is_founded {
+        let has_peers = cluster.hosts.len() >= 3 && cluster.replicas.get() > 1;
+        let is_running = cluster.hosts[index].process.is_some();
+        if self.running.is_some() || !is_running || !has_peers || !cluster.hosts.are_bootstrapped() {
             return;
         }
-        let (copied, dependents) = self.copy_state(index);
-        let Some(copy) = self.hosts[index].copy.as_ref().filter(|_| copied != CopyState::Undetectable) else {
-            return self.copy_disk(index);
+        let (state, dependents) = backups.state_if_restored(cluster, index);
+        let Some(copy) = backups.disk(index).filter(|_| state != CopyState::Undetectable) else {
+            return backups.copy(cluster, index);
         };
-        let mut disk = copy.disk.copy(&mut self.rng);
+        let mut disk = copy.copy(&mut cluster.rng);
         // Skip a copy that cannot be opened or has no identity yet.
         let Ok(meta) = disk.open() else { return };
-        let Some(id) = self.hosts[index].id.filter(|_| meta.contains_key(&MetaKey::Identity)) else { return };
-        self.note(About::All, || {
-            format!("a second process starts from a copy of the disk of {}", host::name(index))
-        });
-        let mut config = self.hosts[index].config.clone();
-        config.addresses = vec![host::address(self.hosts.len())];
-        let clock = Clock::new(self.rng.below(1 << 40), 0, 0);
-        let (now, end, rng) = (clock.now(self.now), disk.end().unwrap_or_default(), self.rng.fork());
+        let Some(id) = cluster.hosts[index].id.filter(|_| meta.contains_key(&MetaKey::Identity)) else {
+            return;
+        };
+        cluster.note(|| format!("a second process starts from a copy of the disk of {}", host::name(index)));
+        let mut config = cluster.hosts[index].config.clone();
+        config.addresses = vec![host::address(cluster.hosts.len())];
+        let clock = Clock::new(cluster.rng.below(1 << 40), 0, 0);
+        let (now, end) = (clock.now(cluster.now()), disk.end().unwrap_or_default());
         let mut outputs = Vec::new();
-        let node = match Node::start(config.clone(), &meta, end, now, rng, &mut outputs) {
-            Ok(node) => node,
+        let process = match Node::start(config, &meta, end, now, cluster.rng.fork(), &mut outputs) {
+            Ok(node) => Process::new(node),
             Err(error) => {
-                return self.report_malfunction(index, &format!("failed to start from a copy: {error}"));
+                return cluster.report_malfunction(index, &format!("failed to start from a copy: {error}"));
             }
         };
-        let mut machine = Host::new(config, clock, disk);
-        (machine.copied, machine.dependents, machine.started_at) = (copied, dependents, self.now);
-        machine.process = Some(Process {
-            node,
-            has_started: false,
-            wakes_at: Moment::NEVER,
-            disk_is_busy: false,
-            is_stopping: false,
-        });
-        let number = self.next_duplicate(index);
-        self.execute_outputs_of_duplicate(DuplicateProcess::new(number, index, id, machine), outputs);
+        let kind = Kind::Clone { state, dependents, started_at: cluster.now() };
+        let clone = self.add(cluster, index, id, (clock, disk, process), kind);
+        clone.execute(cluster, backups, clients, outputs);
+        self.running.take_if(|clone| clone.has_exited);
     }
 
-    pub(super) fn next_duplicate(&mut self, index: usize) -> u64 {
-        self.duplicates += 1;
-        self.trace.event(self.now, b'T', index, self.duplicates);
-        self.duplicates
+    /// Schedules the next opportunity to declare a running host lost, if this fault is enabled.
+    pub(super) fn schedule_zombie(&mut self, cluster: &mut Cluster) {
+        if cluster.swarm.kinds.contains(&FaultKind::Zombie) {
+            let delay = self.zombie_rng.between(ZOMBIE_EVERY_MS.0, ZOMBIE_EVERY_MS.1);
+            cluster.queue.push_after(Duration::from_millis(delay), Event::ZombieStart);
+        }
     }
 
-    /// Diverts a message to the second process if the sender has received a message from that process.
-    /// Otherwise returns the message.
-    pub(super) fn divert_to_duplicate(
+    /// Declares a random host lost, if that is safe, and schedules the next opportunity.
+    pub(super) fn maybe_declare_lost(
         &mut self,
-        from: usize,
+        cluster: &mut Cluster,
+        backups: &mut Backups,
+        clients: &mut Clients,
+    ) {
+        let index = self.zombie_rng.index(cluster.hosts.len());
+        let partition = Duration::from_millis(self.zombie_rng.between(PARTITION_MS.0, PARTITION_MS.1));
+        if self.running.is_none()
+            && zombies::is_candidate(cluster, index)
+            && cluster.inject(FaultKind::Zombie)
+        {
+            let down = cluster.down_time();
+            self.declare_lost(cluster, backups, clients, index, partition, down);
+        }
+        self.schedule_zombie(cluster);
+    }
+
+    /// Partitions a running host from all other nodes, and from all clients but one. The operator assumes
+    /// that it is lost, and recovers its node on another machine after `down`.
+    pub(super) fn declare_lost(
+        &mut self,
+        cluster: &mut Cluster,
+        backups: &mut Backups,
+        clients: &mut Clients,
+        index: usize,
+        partition: Duration,
+        down: Duration,
+    ) {
+        let host = &mut cluster.hosts[index];
+        let (Some(id), Some(process)) = (host.id, host.process.take()) else { return };
+        let disk =
+            std::mem::replace(&mut host.disk, Disk::new(cluster.swarm.feed_per_mille, &mut cluster.rng));
+        let machine =
+            (host.clock.clone(), disk, Process { wakes_at: Moment::NEVER, disk_is_busy: true, ..process });
+        backups.discard(index);
+        cluster.queue.discard_held(index);
+        cluster.note(|| {
+            format!(
+                "{} is partitioned for {partition:?} and declared lost, but keeps running",
+                host::name(index)
+            )
+        });
+        cluster.checkers.observer.became_zombie(index);
+        cluster.lose_disk(index);
+        cluster.queue.push_after(down, Event::Start { host: index });
+        let client = clients.workload.add_directed_client(&mut cluster.rng);
+        let kind = Kind::Zombie(Zombie::new(index, client, cluster.now() + partition));
+        let zombie = self.add(cluster, index, id, machine, kind);
+        // Its pending disk requests continue.
+        for event in [DuplicateEvent::DiskExecute, DuplicateEvent::DiskSynced, DuplicateEvent::ClientWake] {
+            zombie.enqueue(cluster, event);
+        }
+        zombie.schedule_wake(cluster);
+    }
+
+    fn add(
+        &mut self,
+        cluster: &mut Cluster,
+        original: usize,
         id: NodeId,
+        (clock, disk, process): (Clock, Disk, Process),
+        kind: Kind,
+    ) -> &mut DuplicateProcess {
+        self.started += 1;
+        let (number, met) = (self.started, BTreeSet::new());
+        cluster.hash_event(b'T', original, number);
+        self.running.insert(DuplicateProcess {
+            number,
+            original,
+            id,
+            clock,
+            disk,
+            process,
+            met,
+            kind,
+            has_exited: false,
+        })
+    }
+
+    /// Handles an event for the process with this number, if it still runs.
+    pub(super) fn handle(
+        &mut self,
+        cluster: &mut Cluster,
+        backups: &mut Backups,
+        clients: &mut Clients,
+        number: u64,
+        event: DuplicateEvent,
+    ) {
+        if let Some(duplicate) = self.running.as_mut().filter(|duplicate| duplicate.number == number) {
+            duplicate.handle(cluster, backups, clients, event);
+            self.running.take_if(|duplicate| duplicate.has_exited);
+        }
+    }
+
+    /// The second process, if the node on `from` sends it the messages for this destination.
+    pub(super) fn intercepting(
+        &mut self,
+        cluster: &Cluster,
+        from: usize,
         to: &Destination,
+    ) -> Option<&mut DuplicateProcess> {
+        self.running.as_mut().filter(|duplicate| {
+            matches!(to, Destination::Node { id, .. } if *id == duplicate.id)
+                && duplicate.met.contains(&from)
+                // A zombie has the lower incarnation, so it gets messages only while the recovered process is
+                // down.
+                && (matches!(duplicate.kind, Kind::Clone { .. }) || !cluster.hosts[duplicate.original].is_listening())
+        })
+    }
+
+    /// The zombie, if this client can reach nothing else.
+    pub(super) fn zombie_of_client(&self, client: usize) -> Option<&DuplicateProcess> {
+        let duplicate = self.running.as_ref()?;
+        matches!(&duplicate.kind, Kind::Zombie(zombie) if zombie.client == client).then_some(duplicate)
+    }
+
+    /// The operator stops the second process, if there is one.
+    pub(super) fn stop(&mut self, cluster: &mut Cluster) {
+        if let Some(mut duplicate) = self.running.take() {
+            duplicate.exit(cluster, "is stopped by the operator");
+        }
+    }
+}
+
+impl DuplicateProcess {
+    /// Sends a message to this process.
+    pub(super) fn tell(
+        &mut self,
+        cluster: &mut Cluster,
+        backups: &Backups,
+        from: NodeId,
         message: PeerMessage,
-    ) -> Option<PeerMessage> {
-        // A zombie has the lower incarnation, so it gets messages only while the recovered process is down.
-        let is_used = |duplicate: &DuplicateProcess| {
-            let other = self.hosts[duplicate.original].process.as_ref();
-            duplicate.zombie.is_none() || other.is_none_or(|process| !process.has_started)
-        };
-        let meets = |duplicate: &&DuplicateProcess| {
-            let is_meant = matches!(to, Destination::Node { id, .. } if *id == duplicate.id);
-            is_meant && duplicate.met.contains(&from) && is_used(duplicate)
-        };
-        let Some(number) = self.duplicate.as_ref().filter(meets).map(|duplicate| duplicate.number) else {
-            return Some(message);
-        };
-        if let PeerMessage::Gossip(Gossip { body: Body::Known { nonce, boot_record: None }, .. }) = &message {
-            self.clone_confirmed(*nonce);
+    ) {
+        // If a member confirms the clone's boot claim, and a member has lost its newer boot record since the
+        // clone started, only nodes that rely on missing data must detect the clone. That holds even if the
+        // member learns the record again later.
+        if let PeerMessage::Gossip(Gossip { body: Body::Known { nonce, boot_record: None }, .. }) = &message
+            && let Kind::Clone { state: state @ CopyState::KnownOutdated, .. } = &mut self.kind
+            && *nonce == self.process.node.membership().claim().now.nonce
+            && !backups.is_outdated(cluster, self.original)
+        {
+            *state = CopyState::LacksAcknowledged;
         }
-        let event = DuplicateEvent::Hears { from: id, message: Box::new(message) };
-        self.enqueue_for_duplicate(number, event);
-        None
+        self.enqueue(cluster, DuplicateEvent::Input(Box::new(Input::Peer { from, message })));
     }
 
-    /// A member has confirmed the boot claim with this nonce. If it is the clone's claim, and a member has
-    /// lost its newer boot record since the clone started, only nodes that rely on missing data must detect
-    /// the clone. That holds even if the member learns the record again later.
-    fn clone_confirmed(&mut self, nonce: u64) {
-        let Some(original) = self.duplicate.as_ref().map(|duplicate| duplicate.original) else { return };
-        if self.is_copy_old(original) {
-            return;
-        }
-        let Some(duplicate) = &mut self.duplicate else { return };
-        let machine = &mut duplicate.machine;
-        let claimed = machine.process.as_ref().map(|process| process.node.membership().claim().now.nonce);
-        if claimed == Some(nonce) && machine.copied == CopyState::KnownOutdated {
-            machine.copied = CopyState::LacksAcknowledged;
+    /// Sends a client request to this process.
+    pub(super) fn ask(
+        &self,
+        cluster: &mut Cluster,
+        client: usize,
+        id: u64,
+        deadline_ms: u32,
+        request: Request,
+    ) {
+        // A read at level one would return values from before the partition, even if all replicas have since
+        // acknowledged newer ones.
+        if !matches!(&request, Request::Read(Read { r: Level::One, .. })) {
+            let input = Input::Client { session: SessionId(client as u64), id, deadline_ms, request };
+            self.enqueue(cluster, DuplicateEvent::Input(Box::new(input)));
         }
     }
 
-    pub(super) fn enqueue_for_duplicate(&mut self, number: u64, event: DuplicateEvent) {
-        let delay = Duration::from_micros(self.rng.between(DELAY_MICROS.0, DELAY_MICROS.1));
-        self.enqueue(self.now + delay, Event::DuplicateProcess { number, event });
+    fn enqueue(&self, cluster: &mut Cluster, event: DuplicateEvent) {
+        let delay = cluster.random_micros(DELAY_MICROS);
+        cluster.queue.push_after(delay, Event::DuplicateProcess { number: self.number, event });
     }
 
-    pub(super) fn handle_duplicate_event(&mut self, number: u64, event: DuplicateEvent) {
-        let Some(mut duplicate) = self.duplicate.take_if(|duplicate| duplicate.number == number) else {
-            return;
-        };
-        let Some(process) = &mut duplicate.machine.process else { return };
+    fn handle(
+        &mut self,
+        cluster: &mut Cluster,
+        backups: &mut Backups,
+        clients: &mut Clients,
+        event: DuplicateEvent,
+    ) {
         let replies = match event {
-            DuplicateEvent::Hears { from, message } => {
-                return self.input_to_duplicate(duplicate, Input::Peer { from, message: *message });
+            DuplicateEvent::Input(input) => return self.input(cluster, backups, clients, *input),
+            DuplicateEvent::Wake if self.process.wakes_at > cluster.now() => return,
+            DuplicateEvent::Wake => {
+                self.process.wakes_at = Moment::NEVER;
+                return self.input(cluster, backups, clients, Input::Deadline);
             }
-            DuplicateEvent::Wakes if process.wakes_at > self.now => {
-                self.duplicate = Some(duplicate);
+            DuplicateEvent::ClientWake => {
+                if let Kind::Zombie(zombie) = &self.kind {
+                    let pause = cluster.random_millis(zombies::THINK_MS);
+                    cluster.queue.push_after(pause, Event::DuplicateProcess { number: self.number, event });
+                    zombie.start_operation(cluster, clients);
+                }
                 return;
             }
-            DuplicateEvent::Wakes => {
-                process.wakes_at = Moment::NEVER;
-                return self.input_to_duplicate(duplicate, Input::Deadline);
-            }
             DuplicateEvent::DiskExecute => {
-                process.disk_is_busy = false;
-                duplicate.machine.disk.execute()
+                self.process.disk_is_busy = false;
+                self.disk.execute()
             }
-            DuplicateEvent::DiskSynced => duplicate.machine.disk.sync(&mut self.rng),
-            DuplicateEvent::Asked(input) => return self.input_to_duplicate(duplicate, *input),
-            DuplicateEvent::ClientActs => {
-                self.duplicate = Some(duplicate);
-                return self.zombie_client_acts();
-            }
+            DuplicateEvent::DiskSynced => self.disk.sync(&mut cluster.rng),
         };
         let replies = match replies {
             Ok(replies) => replies,
             Err(error) => {
-                return self.report_malfunction(
-                    duplicate.original,
-                    &format!("cannot use a copy of its disk: {error}"),
-                );
+                self.has_exited = true;
+                return cluster
+                    .report_malfunction(self.original, &format!("cannot use a copy of its disk: {error}"));
             }
         };
-        if duplicate.machine.disk.write().is_some() {
-            self.enqueue_for_duplicate(number, DuplicateEvent::DiskSynced);
+        if self.disk.write().is_some() {
+            self.enqueue(cluster, DuplicateEvent::DiskSynced);
         }
-        self.duplicate = Some(duplicate);
         for reply in replies {
-            self.observer.duplicate_disk_replied(&reply);
-            let Some(duplicate) = self.duplicate.take() else { return };
-            self.input_to_duplicate(duplicate, Input::Disk(reply));
+            cluster.checkers.observer.duplicate_disk_replied(&reply);
+            if self.has_exited {
+                return;
+            }
+            self.input(cluster, backups, clients, Input::Disk(reply));
         }
     }
 
-    fn input_to_duplicate(&mut self, mut duplicate: DuplicateProcess, input: Input) {
-        let Some(process) = &mut duplicate.machine.process else { return };
+    fn input(&mut self, cluster: &mut Cluster, backups: &mut Backups, clients: &Clients, input: Input) {
         let mut outputs = Vec::new();
-        process.node.handle(duplicate.machine.clock.now(self.now), input, &mut outputs);
-        if duplicate.zombie.is_none() && process.node.membership().claim().votes {
-            return self.check_duplicate_vote(&duplicate);
+        self.process.node.handle(self.clock.now(cluster.now()), input, &mut outputs);
+        self.check_clone_unreadable(cluster, backups);
+        if !self.has_exited {
+            self.execute(cluster, backups, clients, outputs);
         }
-        self.execute_outputs_of_duplicate(duplicate, outputs);
     }
 
-    pub(super) fn execute_outputs_of_duplicate(
+    fn execute(
         &mut self,
-        mut duplicate: DuplicateProcess,
+        cluster: &mut Cluster,
+        backups: &mut Backups,
+        clients: &Clients,
         outputs: Vec<Output>,
     ) {
-        let number = duplicate.number;
         for output in outputs {
             match output {
-                Output::Send { to, message } => self.send_for_duplicate(&mut duplicate, to, message),
+                Output::Send { to, message } => self.send(cluster, backups, &to, message),
                 Output::Disk { ticket, request } => {
-                    self.observer.duplicate_disk_requested(ticket, &request);
-                    duplicate.machine.disk.submit(ticket, request);
-                    let is_busy = duplicate.machine.process.as_mut().map(|process| &mut process.disk_is_busy);
-                    if is_busy.is_some_and(|is_busy| !std::mem::replace(is_busy, true)) {
-                        self.enqueue_for_duplicate(number, DuplicateEvent::DiskExecute);
+                    cluster.checkers.observer.duplicate_disk_requested(ticket, &request);
+                    self.disk.submit(ticket, request);
+                    if !std::mem::replace(&mut self.process.disk_is_busy, true) {
+                        self.enqueue(cluster, DuplicateEvent::DiskExecute);
                     }
                 }
-                Output::Notice(Notice::Denied { .. } | Notice::Fenced { .. } | Notice::Stopped) => {
-                    self.duplicate = Some(duplicate);
-                    return self.end_duplicate("learns of the other process and exits");
-                }
                 Output::Respond { session, id, answer } => {
-                    self.zombie_responds(duplicate.original, session, id, answer);
+                    let client = session.0 as usize;
+                    let key = clients.workload.key_of(client, id);
+                    cluster.trace.answered(cluster.now(), self.original, client, key, &answer);
+                    let event = Event::Answered { client, id, answer: Box::new(answer) };
+                    cluster.queue.push_after(Duration::from_micros(500), event);
+                }
+                Output::Notice(Notice::Denied { .. } | Notice::Fenced { .. } | Notice::Stopped) => {
+                    return self.exit(cluster, "learns of the other process and exits");
                 }
                 Output::Notice(Notice::Issued(dot)) => {
-                    self.violations.extend(self.dots.issued(duplicate.original, dot));
+                    let violation = cluster.checkers.dots.issued(self.original, dot);
+                    cluster.checkers.report(violation);
                 }
                 Output::Notice(_) => {}
             }
         }
-        self.check_zombie_ends(&mut duplicate);
-        let Host { clock, process, .. } = &mut duplicate.machine;
-        if let Some(process) = process {
-            let at = clock.when(process.node.next_deadline()).max(self.now + Duration::from_micros(1));
-            if at < process.wakes_at {
-                process.wakes_at = at;
-                self.enqueue(at, Event::DuplicateProcess { number, event: DuplicateEvent::Wakes });
-            }
+        if let Kind::Zombie(zombie) = &mut self.kind {
+            zombie.check_exits_in_time(cluster);
         }
-        self.duplicate = Some(duplicate);
+        self.schedule_wake(cluster);
     }
 
-    fn send_for_duplicate(
-        &mut self,
-        duplicate: &mut DuplicateProcess,
-        to: Destination,
-        message: PeerMessage,
-    ) {
-        let to = match to {
-            Destination::Node { id, .. } => self.ids.get(&id).copied(),
-            Destination::Address(address) => host::at_address(address),
-        };
-        let Some(to) = to.filter(|to| *to < self.hosts.len() && *to != duplicate.original) else { return };
-        let listens = self.hosts[to].process.as_ref().is_some_and(|process| process.has_started);
-        if listens && self.zombie_reaches(duplicate, to) {
-            duplicate.met.insert(to);
-            if let PeerMessage::Gossip(Gossip { body: Body::Known { boot_record: None, .. }, .. }) = message {
-                self.confirmed_by_duplicate(to, duplicate.original);
-            }
-            let delay = Duration::from_micros(self.rng.between(DELAY_MICROS.0, DELAY_MICROS.1));
-            let boot = self.hosts[to].boot;
-            let event = Event::Deliver { to, boot, from: duplicate.id, message: Box::new(message) };
-            self.enqueue(self.now + delay, event);
+    fn schedule_wake(&mut self, cluster: &mut Cluster) {
+        let at =
+            self.clock.when(self.process.node.next_deadline()).max(cluster.now() + Duration::from_micros(1));
+        if at < self.process.wakes_at {
+            self.process.wakes_at = at;
+            cluster
+                .queue
+                .push(at, Event::DuplicateProcess { number: self.number, event: DuplicateEvent::Wake });
         }
     }
 
-    /// Checks a clone that is about to become readable. Its further messages are dropped.
-    fn check_duplicate_vote(&mut self, duplicate: &DuplicateProcess) {
-        let Host { copied, dependents, started_at, .. } = &duplicate.machine;
-        let could_tell = |(by, boot): &&(usize, u64)| {
-            self.is_dependent_running(*by, *boot) && self.hosts[*by].paused_until <= *started_at
+    fn send(&mut self, cluster: &mut Cluster, backups: &mut Backups, to: &Destination, message: PeerMessage) {
+        let to = cluster.hosts.receiver(self.original, to);
+        let Some(to) = to.filter(|to| cluster.hosts[*to].is_listening()) else { return };
+        if let Kind::Zombie(zombie) = &mut self.kind {
+            if zombie.is_partitioned(cluster) {
+                return;
+            }
+            if let Some(reply) = zombie.reach(cluster, &self.process.node, to) {
+                self.enqueue(cluster, DuplicateEvent::Input(Box::new(reply)));
+            }
+        }
+        self.met.insert(to);
+        if let PeerMessage::Gossip(Gossip { body: Body::Known { boot_record: None, .. }, .. }) = message {
+            backups.confirmed_by_duplicate(&mut cluster.hosts, to, self.original);
+        }
+        let (delay, boot) = (cluster.random_micros(DELAY_MICROS), cluster.hosts[to].boot);
+        cluster
+            .queue
+            .push_after(delay, Event::Deliver { to, boot, from: self.id, message: Box::new(message) });
+    }
+
+    /// Stops a clone that is about to become readable, which is a violation if any node could detect it.
+    fn check_clone_unreadable(&mut self, cluster: &mut Cluster, backups: &Backups) {
+        let Kind::Clone { state, dependents, started_at } = &self.kind else { return };
+        if !self.process.node.membership().claim().votes {
+            return;
+        }
+        self.has_exited = true;
+        let name = host::name(self.original);
+        let could_object = |by: &&Dependent| {
+            by.is_running(&cluster.hosts) && cluster.hosts[by.host].paused_until <= *started_at
         };
-        let why = match (copied, dependents.iter().find(could_tell)) {
-            (CopyState::KnownOutdated, _) if self.is_copy_old(duplicate.original) => {
+        let why = match (state, dependents.iter().find(could_object)) {
+            (CopyState::KnownOutdated, _) if backups.is_outdated(cluster, self.original) => {
                 "no node has noticed".to_owned()
             }
-            (_, Some((by, _))) => format!("{} relies on missing data but was ignored", host::name(*by)),
+            (_, Some(by)) => format!("{} relies on missing data but was ignored", host::name(by.host)),
             (_, None) => {
-                let name = host::name(duplicate.original);
-                return self.note(About::All, || {
+                return cluster.note(|| {
                     format!("the operator stops the second process of {name}, which no node can detect")
                 });
             }
         };
-        let name = host::name(duplicate.original);
         let evidence = format!("a clone of {name} became readable on a stale copy of its disk, and {why}");
-        self.violations.push(Violation::general(Invariant::NoMalfunction, evidence));
+        cluster.fail(Invariant::NoMalfunction, evidence);
     }
 
-    pub(super) fn end_duplicate(&mut self, how: &str) {
-        if let Some(duplicate) = self.duplicate.take() {
-            self.record_zombie_disk_loss(&duplicate);
-            self.note(About::All, || {
-                format!("the second process of {} {how}", host::name(duplicate.original))
-            });
+    fn exit(&mut self, cluster: &mut Cluster, how: &str) {
+        self.has_exited = true;
+        if let Kind::Zombie(_) = self.kind {
+            cluster.lost_disks.push((cluster.now(), self.original));
         }
+        cluster.note(|| format!("the second process of {} {how}", host::name(self.original)));
     }
 }

@@ -1,181 +1,195 @@
-//! Starts and stops node processes, and handles their notices.
+//! The simulated operator: starts node processes, and reacts to their notices.
+//!
+//! The operator follows the documentation. A node that has lost its disk is recovered under its own name,
+//! from what a majority of the other nodes knows about it. When a node leaves the ring, its host gets an
+//! empty disk and rejoins as a new node with the same name. Every host is therefore a member again by the
+//! end of a seeded run.
 
 use std::time::Duration;
 
-use starling_core::time::Moment;
 use starling_protocol::node::Node;
-use starling_protocol::output::Notice;
+use starling_protocol::output::{Notice, Output};
 use starling_protocol::storage::op::MetaKey;
 
-use super::super::host::{self, Process};
-use super::super::invariants::incarnations::NodeAction;
-use super::super::schedules::Trigger;
-use super::super::trace::About;
-use super::{CopyState, Event, World};
+use super::backups::Backups;
+use super::cluster::Cluster;
+use super::disk_faults::DiskFaults;
+use super::event_queue::Event;
+use super::scenario::FOR_GOOD;
+use crate::host::{self, CopyState, Process};
+use crate::schedules::Trigger;
+use crate::trace::About;
 
-impl World {
-    pub(super) fn start(&mut self, index: usize) {
-        if self.hosts[index].process.is_some() {
-            return;
-        }
-        self.maybe_lose_disk(index);
-        self.maybe_restore_copy(index);
-        self.maybe_damage_log(index);
-        let origin = self.rng.below(1 << 40);
-        #[cfg_attr(not(test), expect(unused_mut, reason = "bugs are planted in tests only"))]
-        let mut rng = self.rng.fork();
-        let host = &mut self.hosts[index];
-        host.boot += 1;
-        host.started_at = self.now;
-        host.clock.restart(origin);
-        #[cfg_attr(not(test), expect(unused_mut, reason = "bugs are planted in tests only"))]
-        let mut meta = match host.disk.open() {
-            Ok(meta) => meta,
-            Err(error) => match self.replace_damaged_disk(index, &error) {
-                Some(meta) => meta,
-                None => return self.report_malfunction(index, &format!("cannot open its disk: {error}")),
-            },
-        };
-        self.hosts[index].log_is_damaged = false;
-        if let Err(error) = self.maybe_lose_record(index) {
-            return self.report_malfunction(index, &format!("cannot flush its memtable: {error}"));
-        }
-        // A member with an empty disk has lost its data.
-        let known = match self.hosts[index].id.filter(|_| !meta.contains_key(&MetaKey::Identity)) {
-            None => None,
-            Some(id) => match self.known_to_others(index, id) {
-                Some(known) => {
-                    // A copy made before anything was durable is empty, like a lost disk.
-                    self.hosts[index].copied = CopyState::Original;
-                    Some(known)
-                }
-                None if self.was_never_known(index, id) => {
-                    self.forget_node(index);
-                    None
-                }
-                None => return self.retry_start_later(index),
-            },
-        };
-        #[cfg(test)]
-        self.planted.alter_start(index, &mut meta, &mut rng);
-        let host = &mut self.hosts[index];
-        let mut outputs = std::mem::take(&mut self.outputs);
-        let (config, now, end) =
-            (host.config.clone(), host.clock.now(self.now), host.disk.end().unwrap_or_default());
-        let started = match &known {
-            Some(known) => Node::recover(config, known, now, rng, &mut outputs),
-            None => Node::start(config, &meta, end, now, rng, &mut outputs),
-        };
-        match started {
-            Ok(node) => {
-                self.observer.started(index, node.id());
-                host.process = Some(Process {
-                    node,
-                    has_started: false,
-                    wakes_at: Moment::NEVER,
-                    disk_is_busy: false,
-                    is_stopping: false,
-                });
-                self.counts.starts += 1;
-                self.trace.event(self.now, b's', index, self.hosts[index].boot);
-                self.note(About::All, || format!("{} starts", host::name(index)));
-                self.execute_outputs(index, outputs);
-            }
-            Err(error) => {
-                self.outputs = outputs;
-                self.report_malfunction(index, &format!("failed to start: {error}"));
-            }
+/// How long a recovery waits before it asks the other nodes again.
+const RETRY_RECOVERY_AFTER: Duration = Duration::from_millis(500);
+
+/// Starts or recovers the node of a stopped host, and returns its first outputs. Returns none if the recovery
+/// has to wait for other nodes.
+pub(super) fn start(
+    cluster: &mut Cluster,
+    backups: &mut Backups,
+    disk_faults: &mut DiskFaults,
+    index: usize,
+) -> Result<Vec<Output>, String> {
+    disk_faults.maybe_lose_disk(cluster, index);
+    backups.maybe_restore(cluster, index);
+    disk_faults.maybe_corrupt_log(cluster, index);
+    let host = &mut cluster.hosts[index];
+    host.boot += 1;
+    host.started_at = cluster.queue.now();
+    host.clock.restart(cluster.rng.below(1 << 40));
+    let rng = cluster.rng.fork();
+    let meta = disk_faults.open_disk(cluster, index)?;
+    let mut known = None;
+    // A member with an empty disk has lost its data.
+    if let Some(id) = cluster.hosts[index].id.filter(|_| !meta.contains_key(&MetaKey::Identity)) {
+        known = cluster.hosts.known_to_others(index, id);
+        if known.is_some() {
+            // A copy made before anything was durable is empty, like a lost disk.
+            cluster.hosts[index].copied = CopyState::Original;
+        } else if cluster.hosts.was_never_known(index, id) {
+            forget_node(cluster, backups, index);
+        } else {
+            cluster.close_disk(index);
+            cluster.queue.push_after(RETRY_RECOVERY_AFTER, Event::Start { host: index });
+            return Ok(Vec::new());
         }
     }
+    #[cfg(test)]
+    let (meta, rng) = cluster.planted.alter_start(index, meta, rng);
+    let host = &mut cluster.hosts[index];
+    let (config, now) = (host.config.clone(), host.clock.now(cluster.queue.now()));
+    let mut outputs = Vec::new();
+    let node = match &known {
+        Some(known) => Node::recover(config, known, now, rng, &mut outputs),
+        None => Node::start(config, &meta, host.disk.end().unwrap_or_default(), now, rng, &mut outputs),
+    };
+    let node = node.map_err(|error| format!("failed to start: {error}"))?;
+    cluster.checkers.observer.started(index, node.id());
+    host.process = Some(Process::new(node));
+    cluster.counts.starts += 1;
+    cluster.hash_event(b's', index, cluster.hosts[index].boot);
+    cluster.note(|| format!("{} starts", host::name(index)));
+    Ok(outputs)
+}
 
-    pub(super) fn notice(&mut self, index: usize, notice: Notice) {
-        let is_durable = self.hosts[index].disk.start_is_durable();
-        match &notice {
-            Notice::Started => {
-                let host = &mut self.hosts[index];
-                let Some(process) = &mut host.process else { return };
-                process.has_started = true;
-                let (id, incarnation) = (process.node.id(), process.node.incarnation());
-                host.nonce = process.node.membership().progress().nonce;
-                host.id = Some(id);
-                self.ids.insert(id, index);
-                self.violations.extend(self.starts.started(index, id, incarnation));
-                self.violations.extend(self.starts.check_action(index, NodeAction::Start, is_durable));
-            }
-            Notice::Issued(dot) => {
-                self.violations.extend(self.dots.issued(index, *dot));
-                self.observer.issued(index, *dot);
-                self.violations.extend(self.starts.check_action(index, NodeAction::Issue, is_durable));
-            }
-            Notice::Amnesia => self.counts.amnesia += 1,
-            Notice::Stopped => return self.stopped(index),
-            Notice::Serving => {
-                self.hosts[index].has_served = true;
-                self.trigger(Trigger::Serves(index));
-                self.compare_views();
-            }
-            Notice::Whole { .. } => {
-                // The operator may now replace another disk, and too many lost votes cannot be restored.
-                let process = self.hosts[index].process.as_ref();
-                if process.is_some_and(|process| process.node.has_forgotten_votes()) {
-                    return self
-                        .report_malfunction(index, "reported its recovery before it could vote on the ring");
-                }
-                self.hosts[index].needs_refill = false;
-                self.trigger(Trigger::Refilled(index));
-            }
-            Notice::Fenced { .. } => {
-                let down = self.down_time();
-                self.note(About::All, || format!("{} reports {notice:?}", host::name(index)));
-                self.crash(index, down, "exits because its node was recovered elsewhere");
-                // The operator follows the error message: moves the directory aside and recovers the node.
-                return self.lose_disk(index);
-            }
-            // Some members do not know yet that the previous node with this name has left. The operator
-            // retries.
-            Notice::NameTaken { .. } if self.swarm.changes_ring() => {
-                let down = self.down_time();
-                return self.crash(index, down, "exits because its name is taken");
-            }
-            Notice::NameTaken { .. } => {
-                let text = format!("was told that its own name, {}, is taken", host::name(index));
-                return self.report_malfunction(index, &text);
-            }
-            Notice::Denied { .. } => {
-                self.note(About::All, || format!("{} reports {notice:?}", host::name(index)));
-                return self.handle_denied(index);
-            }
-            Notice::Retired { has_handed_over } => return self.retired(index, *has_handed_over),
+/// Handles a node's notice. Returns the trigger that it fires, if any.
+pub(super) fn handle_notice(
+    cluster: &mut Cluster,
+    backups: &mut Backups,
+    index: usize,
+    notice: &Notice,
+) -> Option<Trigger> {
+    trace_notice(cluster, index, notice);
+    let host = &mut cluster.hosts[index];
+    match notice {
+        Notice::Started => {
+            let process = host.process.as_mut()?;
+            process.has_started = true;
+            let id = process.node.id();
+            backups.node_started(index, &process.node);
+            cluster.checkers.started(index, &process.node, host.disk.start_is_durable());
+            cluster.hosts.set_id(index, id);
+        }
+        Notice::Issued(dot) => cluster.checkers.issued(index, *dot, host.disk.start_is_durable()),
+        Notice::Amnesia => cluster.counts.amnesia += 1,
+        Notice::Stopped => stopped(cluster, backups, index),
+        Notice::Serving => {
+            host.has_served = true;
+            cluster.checkers.compare_views(&cluster.hosts);
+            return Some(Trigger::Serves(index));
+        }
+        // The operator may now replace another disk, and too many lost votes cannot be restored.
+        Notice::Whole { .. } if host.node().is_some_and(Node::has_forgotten_votes) => {
+            cluster.report_malfunction(index, "reported its recovery before it could vote on the ring");
+        }
+        Notice::Whole { .. } => {
+            host.needs_rebuild = false;
+            return Some(Trigger::Refilled(index));
+        }
+        Notice::Fenced { .. } => {
+            cluster.crash_for_a_while(index, "exits because its node was recovered elsewhere");
+            // The operator follows the error message: moves the directory aside and recovers the node.
+            cluster.lose_disk(index);
+        }
+        // Some members do not know yet that the previous node with this name has left. The operator retries.
+        Notice::NameTaken { .. } if cluster.swarm.changes_ring() => {
+            cluster.crash_for_a_while(index, "exits because its name is taken");
+        }
+        Notice::NameTaken { .. } => {
+            let what = format!("was told that its own name, {}, is taken", host::name(index));
+            cluster.report_malfunction(index, &what);
+        }
+        Notice::Denied { .. } => denied(cluster, index),
+        Notice::Retired { has_handed_over } => retired(cluster, backups, index, *has_handed_over),
+        Notice::Ring(ring) => return Some(Trigger::of_stage(index, ring.stage())),
+        Notice::Health { .. }
+        | Notice::Trouble(_)
+        | Notice::DamageFound { .. }
+        | Notice::Refilling { .. } => {}
+    }
+    None
+}
+
+fn trace_notice(cluster: &mut Cluster, index: usize, notice: &Notice) {
+    let about = match notice {
+        // The exit that follows gets its own line.
+        Notice::NameTaken { .. } | Notice::Retired { .. } => return,
+        Notice::Issued(_) | Notice::Health { .. } => About::Chatter,
+        _ => About::All,
+    };
+    cluster.trace.line(cluster.now(), about, || {
+        let name = host::name(index);
+        match notice {
+            Notice::Stopped => format!("{name} has shut down cleanly"),
             Notice::Ring(ring) => {
-                self.trigger(Trigger::of_stage(index, ring.stage()));
-                let (version, stage) = (ring.version().0, ring.stage().name());
-                return self.note(About::All, || {
-                    format!("{} has ring version {version} ({stage})", host::name(index))
-                });
+                format!("{name} has ring version {} ({})", ring.version().0, ring.stage().name())
             }
-            Notice::Health { .. }
-            | Notice::Trouble(_)
-            | Notice::DamageFound { .. }
-            | Notice::Refilling { .. } => {}
+            _ => format!("{name} reports {notice:?}"),
         }
-        let about = match notice {
-            Notice::Issued(_) | Notice::Health { .. } => About::Chatter,
-            _ => About::All,
-        };
-        self.note(about, || format!("{} reports {notice:?}", host::name(index)));
-    }
+    });
+}
 
-    pub(super) fn stopped(&mut self, index: usize) {
-        self.note(About::All, || format!("{} has shut down cleanly", host::name(index)));
-        self.maybe_copy_stopped_disk(index);
-        if let Err(error) = self.hosts[index].disk.shut(&mut self.rng) {
-            self.report_malfunction(index, &format!("cannot close its disk: {error}"));
-        }
-        #[cfg(test)]
-        self.planted.stopped(index, &mut self.hosts[index].disk);
-        self.hosts[index].process = None;
-        self.trace.disk_closed(index);
-        let down = Duration::from_millis(self.rng.between(1, 1_000));
-        self.enqueue(self.now + down, Event::Start { host: index });
+/// A node has shut down cleanly.
+fn stopped(cluster: &mut Cluster, backups: &mut Backups, index: usize) {
+    backups.maybe_copy_stopped(cluster, index);
+    cluster.close_disk(index);
+    #[cfg(test)]
+    cluster.planted.stopped(index, &mut cluster.hosts[index].disk);
+    cluster.hosts[index].process = None;
+    cluster.trace.disk_closed(index);
+    let down = cluster.random_millis((1, 1_000));
+    cluster.queue.push_after(down, Event::Start { host: index });
+}
+
+/// A node was told that its directory is a stale copy, and exits.
+fn denied(cluster: &mut Cluster, index: usize) {
+    let is_a_copy = cluster.hosts[index].copied != CopyState::Original;
+    #[cfg(test)]
+    let is_a_copy = is_a_copy || cluster.planted.restores_backups();
+    if !is_a_copy {
+        let what = "was rejected as a stale copy, but runs from its own directory";
+        return cluster.report_malfunction(index, what);
     }
+    cluster.crash_for_a_while(index, "exits because its directory is stale");
+    cluster.lose_disk(index);
+}
+
+/// A node has left the ring, and exits.
+fn retired(cluster: &mut Cluster, backups: &mut Backups, index: usize, has_handed_over: bool) {
+    let down = if cluster.is_scenario { FOR_GOOD } else { cluster.down_time() };
+    cluster.crash(index, down, "exits after leaving the ring");
+    if has_handed_over {
+        cluster.replace_disk(index);
+    } else {
+        cluster.lose_disk(index);
+    }
+    forget_node(cluster, backups, index);
+}
+
+/// Gives the host's next node a new identity.
+fn forget_node(cluster: &mut Cluster, backups: &mut Backups, index: usize) {
+    cluster.hosts.forget_node(index);
+    cluster.checkers.starts.replaced(index);
+    backups.discard(index);
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_check::history::WriteId;
-use starling_check::invariants::{Invariant, Violation};
+use starling_check::invariants::Invariant;
 use starling_check::snapshot::{
     self, ActorNames, FaultyLink, Held, KeySnapshot, NodeSnapshot, ProcessState, Rings, Snapshot,
 };
@@ -16,10 +16,9 @@ use starling_core::causality::Record;
 use starling_core::stored_value::StoredValue;
 use starling_core::time::Moment;
 
-use super::super::host::{self, Host};
-use super::super::replay::{Frame, Progress, millis};
-use super::super::report::Report;
-use super::World;
+use super::cluster::Cluster;
+use crate::host::{self, Host};
+use crate::replay::{Frame, Progress, millis};
 
 /// The virtual time between two snapshots.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -58,95 +57,72 @@ impl Recorder {
     pub(crate) fn new(progress: Arc<Progress>) -> Recorder {
         Recorder { progress, ..Recorder::default() }
     }
-}
 
-impl World {
-    /// Like [`run`](World::run), but tracks one key and also returns the recorder with its frames.
-    pub(crate) fn record(mut self, key: Bytes, recorder: Recorder) -> (Report, Recorder) {
-        let keys = vec![(String::from_utf8_lossy(&key).into_owned(), key)];
-        self.recorder = Some(Recorder { keys, origin: Some(self.now), ..recorder });
-        self.run_phases();
-        let recorder = self.end_recording();
-        (self.report(), recorder)
+    /// Sets time zero for the frames, and the keys that they show.
+    pub(super) fn track(&mut self, origin: Moment, mut keys: Vec<(String, Bytes)>) {
+        keys.truncate(KEYS_MAX);
+        (self.origin, self.keys) = (Some(origin), keys);
     }
 
-    /// Takes the last frame before a scenario step. `origin` is the scenario's start time.
-    pub(super) fn record_step(&mut self, number: usize, origin: Moment, mut keys: Vec<(String, Bytes)>) {
-        let Some(recorder) = &mut self.recorder else { return };
-        keys.truncate(KEYS_MAX);
-        (recorder.origin, recorder.keys) = (Some(origin), keys);
-        if let Some((_, span)) = recorder.pause.take_if(|(before, _)| *before == number) {
-            self.run_until(self.now + span, |_| false);
-        }
-        self.take_frame(true);
-        if let Some(recorder) = &mut self.recorder {
-            (recorder.step, recorder.due) = (number + 1, self.now);
-        }
+    /// Takes the last frame before a scenario step.
+    pub(super) fn begin_step(&mut self, cluster: &Cluster, number: usize) {
+        self.take_frame(cluster, true);
+        (self.step, self.due) = (number + 1, cluster.now());
     }
 
     /// Takes a frame if one is due, and aborts a run that is cancelled or too long.
-    pub(super) fn record_if_due(&mut self) {
-        let Some(recorder) = self.recorder.as_mut().filter(|recorder| recorder.due <= self.now) else {
+    pub(super) fn record_if_due(&mut self, cluster: &mut Cluster) {
+        if self.due > cluster.now() {
             return;
-        };
-        recorder.due = self.now + INTERVAL;
-        let span = self.now.since(Moment::default());
-        recorder.progress.simulated_ms.store(millis(span), Ordering::Relaxed);
-        let error = if recorder.progress.is_cancelled.load(Ordering::Relaxed) {
+        }
+        self.due = cluster.now() + INTERVAL;
+        let span = cluster.now().since(Moment::default());
+        self.progress.simulated_ms.store(millis(span), Ordering::Relaxed);
+        let error = if self.progress.is_cancelled.load(Ordering::Relaxed) {
             "the run was cancelled because another one started".to_owned()
-        } else if span > SPAN_MAX || recorder.frames.len() >= FRAMES_MAX {
+        } else if span > SPAN_MAX || self.frames.len() >= FRAMES_MAX {
             format!(
                 "the run is too long to show: the limit is one hour or {FRAMES_MAX} changes; use \
                  `starling sim`, which has no limit"
             )
         } else {
-            return self.take_frame(false);
+            return self.take_frame(cluster, false);
         };
         // A violation is the way to stop a run in any phase.
-        self.violations.push(Violation::general(Invariant::NoMalfunction, error.clone()));
-        recorder.error = Some(error);
+        cluster.fail(Invariant::NoMalfunction, error.clone());
+        self.error = Some(error);
     }
 
-    /// Takes the last frame.
-    pub(super) fn end_recording(&mut self) -> Recorder {
-        self.take_frame(true);
-        self.recorder.take().unwrap_or_default()
-    }
-
-    fn take_frame(&mut self, even_if_unchanged: bool) {
-        let Some(mut recorder) = self.recorder.take() else { return };
-        if let Some(origin) = recorder.origin {
-            let (step, snapshot) = (recorder.step, self.snapshot(&mut recorder));
-            let is_new =
-                recorder.frames.last().is_none_or(|last| last.step != step || last.snapshot != snapshot);
-            if is_new || even_if_unchanged {
-                recorder.frames.push(Frame { at_ms: millis(self.now.since(origin)), step, snapshot });
-            }
+    pub(super) fn take_frame(&mut self, cluster: &Cluster, even_if_unchanged: bool) {
+        let Some(origin) = self.origin else { return };
+        let (step, snapshot) = (self.step, self.snapshot(cluster));
+        let is_new = self.frames.last().is_none_or(|last| last.step != step || last.snapshot != snapshot);
+        if is_new || even_if_unchanged {
+            self.frames.push(Frame { at_ms: millis(cluster.now().since(origin)), step, snapshot });
         }
-        self.recorder = Some(recorder);
     }
 
-    fn snapshot(&self, recorder: &mut Recorder) -> Snapshot {
-        let names: Vec<String> = (0..self.hosts.len()).map(host::name).collect();
-        self.ids.iter().for_each(|(id, host)| recorder.rings.name(*id, &names[*host]));
-        let hosts = || self.hosts.iter().zip(&names).filter(|(host, _)| host.boot > 0);
+    fn snapshot(&mut self, cluster: &Cluster) -> Snapshot {
+        let names: Vec<String> = (0..cluster.hosts.len()).map(host::name).collect();
+        cluster.hosts.ids().for_each(|(id, host)| self.rings.name(id, &names[host]));
+        let hosts = || cluster.hosts.iter().zip(&names).filter(|(host, _)| host.boot > 0);
         for (host, name) in hosts() {
             let Some(process) = &host.process else { continue };
-            recorder.actors.learn(process.node.actor(), name);
-            process.node.ring().into_iter().for_each(|ring| recorder.rings.update(ring, self.replicas));
+            self.actors.learn(process.node.actor(), name);
+            process.node.ring().into_iter().for_each(|ring| self.rings.update(ring, cluster.replicas));
         }
         let mut held = |host: &Host, name: &String, key: &Bytes| {
             let Some(value) = host.disk.peek(key)? else { return Some(Held::default()) };
             let decode = || (value.clone(), value.open(key).ok());
-            let decoded = recorder.decoded.entry((name.clone(), key.clone())).or_insert_with(decode);
+            let decoded = self.decoded.entry((name.clone(), key.clone())).or_insert_with(decode);
             if decoded.0 != value {
                 *decoded = decode();
             }
             Some(match &decoded.1 {
                 None => Held::unknown("its record is corrupt".to_owned()),
                 Some(record) => Held::of(
-                    &record.shown_at(host.client_time(self.now)),
-                    &recorder.actors,
+                    &record.shown_at(host.client_time(cluster.now())),
+                    &self.actors,
                     WriteId::label_of,
                 ),
             })
@@ -156,35 +132,35 @@ impl World {
             KeySnapshot::new(name, key, held.collect())
         };
         Snapshot {
-            nodes: hosts().map(|(host, name)| self.node_snapshot(host, name.clone())).collect(),
-            faults: FaultyLink::between(&names, |from, to| self.network.fault(from, to)),
-            ring: recorder.rings.newest(),
-            keys: recorder.keys.iter().map(key).collect(),
+            nodes: hosts().map(|(host, name)| node_snapshot(cluster, host, name.clone())).collect(),
+            faults: FaultyLink::between(&names, |from, to| cluster.network.fault(from, to)),
+            ring: self.rings.newest(),
+            keys: self.keys.iter().map(key).collect(),
         }
     }
+}
 
-    fn node_snapshot(&self, host: &Host, name: String) -> NodeSnapshot {
-        let Some(node) = host.process.as_ref().map(|process| &process.node) else {
-            let mut rings = self.hosts.iter().filter_map(|host| host.process.as_ref()?.node.ring());
-            // A host forgets its node's id when the node exits after leaving the ring.
-            let has_left = host.id.is_none_or(|id| rings.any(|ring| ring.is_retired(id)));
-            let process = if has_left { ProcessState::Left } else { ProcessState::Down };
-            return NodeSnapshot { name, process, ..NodeSnapshot::default() };
-        };
-        let is_paused = host.paused_until > self.now;
-        let mut members = node.membership().members();
-        members.retain(|member| !node.ring().is_some_and(|ring| ring.is_released(member.entry.id)));
-        let slow_disk = || (host.slowness > 0).then(|| "its disk is slow".to_owned());
-        NodeSnapshot {
-            name,
-            process: if is_paused { ProcessState::Paused } else { ProcessState::Running },
-            note: node.membership().waiting_for().or_else(slow_disk),
-            beliefs: (!is_paused).then(|| snapshot::beliefs(&members)),
-            ring_version: node.ring().map_or(0, |ring| ring.version().0),
-            keys: None,
-            hints: node.hints().len() as u64,
-            slots_refilling: node.slots_to_rebuild() as u64,
-            clock_offset_s: (node.membership().clock_offset() + 500).div_euclid(1_000),
-        }
+fn node_snapshot(cluster: &Cluster, host: &Host, name: String) -> NodeSnapshot {
+    let Some(node) = host.node() else {
+        let mut rings = cluster.hosts.nodes().filter_map(|node| node.ring());
+        // A host forgets its node's id when the node exits after leaving the ring.
+        let has_left = host.id.is_none_or(|id| rings.any(|ring| ring.is_retired(id)));
+        let process = if has_left { ProcessState::Left } else { ProcessState::Down };
+        return NodeSnapshot { name, process, ..NodeSnapshot::default() };
+    };
+    let is_paused = host.paused_until > cluster.now();
+    let mut members = node.membership().members();
+    members.retain(|member| !node.ring().is_some_and(|ring| ring.is_released(member.entry.id)));
+    let slow_disk = || (host.slowness > 0).then(|| "its disk is slow".to_owned());
+    NodeSnapshot {
+        name,
+        process: if is_paused { ProcessState::Paused } else { ProcessState::Running },
+        note: node.membership().waiting_for().or_else(slow_disk),
+        beliefs: (!is_paused).then(|| snapshot::beliefs(&members)),
+        ring_version: node.ring().map_or(0, |ring| ring.version().0),
+        keys: None,
+        hints: node.hints().len() as u64,
+        slots_refilling: node.slots_to_rebuild() as u64,
+        clock_offset_s: (node.membership().clock_offset() + 500).div_euclid(1_000),
     }
 }

@@ -25,12 +25,12 @@ use starling_core::wire::client::{Insert, ListKeys, Read, Request, RingRequest, 
 use starling_core::wire::keys::{KEYS_MAX, KeyRange};
 use starling_protocol::storage::op::Stored;
 
-use super::super::faults::FaultKind;
-use super::super::host::{self, Loss};
-use super::super::options::{Options, Recording};
-use super::super::trace::About;
+use super::clients::Clients;
 use super::recorder::Recorder;
-use super::{Event, FOUNDING_MAX, RECOVERY_MAX, World};
+use super::{BOOTSTRAP_MAX, Event, RECOVERY_MAX, World, disk_faults};
+use crate::faults::FaultKind;
+use crate::host;
+use crate::options::{Options, Recording};
 pub(super) use calls::Calls;
 
 /// The extra latency of a slow disk, in thousandths of its normal latency.
@@ -84,11 +84,12 @@ struct SimTarget {
 impl SimTarget {
     fn new(scenario: &Scenario, options: &Options) -> SimTarget {
         let mut world = World::new(options);
-        world.scenario_calls = Some(Calls::default());
+        world.clients.calls = Some(Calls::default());
+        world.cluster.is_scenario = true;
         // A node whose directory is moved aside should come back quickly, whatever the seed.
-        world.swarm.span_max = Duration::from_secs(1);
+        world.cluster.swarm.span_max = Duration::from_secs(1);
         let founders = usize::from(scenario.nodes);
-        for (index, host) in world.hosts.iter_mut().enumerate() {
+        for (index, host) in world.cluster.hosts.iter_mut().enumerate() {
             host.config.found = (index < founders).then_some(scenario.nodes);
         }
         SimTarget {
@@ -101,29 +102,29 @@ impl SimTarget {
     }
 
     fn run(&mut self, scenario: &Scenario, say: &mut dyn FnMut(&str)) -> Outcome {
-        if let Err(why) = self.found() {
+        if let Err(why) = self.bootstrap() {
             say(&why);
             return Outcome::not_begun(why);
         }
         let mut outcome = run_on(scenario, self, say);
-        for violation in std::mem::take(&mut self.world.violations) {
+        for violation in std::mem::take(&mut self.world.cluster.checkers.violations) {
             say(&violation.to_string());
             outcome.lines.push(violation.to_string());
             outcome.violations.push(violation);
         }
-        outcome.timeline = self.world.trace.lines.iter().map(ToString::to_string).collect();
+        outcome.timeline = self.world.cluster.trace.lines.iter().map(ToString::to_string).collect();
         outcome
     }
 
-    fn found(&mut self) -> Result<(), String> {
-        for host in 0..self.world.hosts.len() {
-            if self.world.hosts[host].config.found.is_some() {
-                self.world.enqueue(Moment::default(), Event::Start { host });
+    fn bootstrap(&mut self) -> Result<(), String> {
+        for host in 0..self.world.cluster.hosts.len() {
+            if self.world.cluster.hosts[host].config.found.is_some() {
+                self.world.cluster.queue.push(Moment::default(), Event::Start { host });
             }
         }
-        self.world.run_until(self.world.now + FOUNDING_MAX, World::founders_serve);
-        self.wait(FOUNDING_MAX)?;
-        self.began = self.world.now;
+        self.world.run_until(BOOTSTRAP_MAX, |world| members::initial_members_serve(&world.cluster.hosts));
+        self.wait(BOOTSTRAP_MAX)?;
+        self.began = self.world.cluster.now();
         Ok(())
     }
 
@@ -134,14 +135,14 @@ impl SimTarget {
     fn apply_faults(&mut self) {
         for (from, sender) in self.names.iter().enumerate() {
             for (to, receiver) in self.names.iter().enumerate() {
-                self.world.network.set_fault((from, to), self.faults.of(sender, receiver));
+                self.world.cluster.network.set_fault((from, to), self.faults.of(sender, receiver));
             }
         }
     }
 
     fn disk_is_well(&mut self, host: usize) -> Result<(), String> {
-        let feed_per_mille = self.world.swarm.feed_per_mille;
-        let host = &mut self.world.hosts[host];
+        let feed_per_mille = self.world.cluster.swarm.feed_per_mille;
+        let host = &mut self.world.cluster.hosts[host];
         host.slowness = 0;
         if host.disk.feed_per_mille != feed_per_mille {
             host.disk.feed_per_mille = feed_per_mille;
@@ -151,43 +152,43 @@ impl SimTarget {
     }
 
     fn pause(&mut self, host: usize) -> Result<(), String> {
-        let is_running = self.world.hosts[host].process.is_some();
-        if !is_running || self.world.hosts[host].paused_until > self.world.now {
+        let is_running = self.world.cluster.hosts[host].process.is_some();
+        if !is_running || self.world.cluster.is_paused(host) {
             return Err(format!("{} is not running", host::name(host)));
         }
-        self.world.pause(host, FOR_GOOD);
+        self.world.cluster.pause(host, FOR_GOOD);
         Ok(())
     }
 
     fn resume(&mut self, host: usize) {
-        self.world.resume_by(host, self.world.now);
+        self.world.cluster.resume_within(host, Duration::ZERO);
     }
 
     fn restart(&mut self, host: usize) {
-        if self.world.hosts[host].process.is_some() {
+        if self.world.cluster.hosts[host].process.is_some() {
             self.resume(host);
             self.world.stop(host, Duration::from_millis(100));
         } else {
-            self.world.enqueue(self.world.now, Event::Start { host });
+            self.world.cluster.queue.push_after(Duration::ZERO, Event::Start { host });
         }
     }
 
     /// Waits for these hosts to restart, as a lab does.
     fn await_service(&mut self, hosts: &[usize]) -> Result<(), String> {
-        let boots: Vec<u64> = hosts.iter().map(|host| self.world.hosts[*host].boot).collect();
-        let deadline = self.world.now + RECOVERY_MAX;
+        let boots: Vec<u64> = hosts.iter().map(|host| self.world.cluster.hosts[*host].boot).collect();
+        let deadline = self.world.cluster.now() + RECOVERY_MAX;
         loop {
             let is_there = |(host, boot): (&usize, &u64)| {
-                let host = &self.world.hosts[*host];
-                host.boot > *boot && host.process.as_ref().is_some_and(|process| process.has_started)
+                let host = &self.world.cluster.hosts[*host];
+                host.boot > *boot && host.is_listening()
             };
             if hosts.iter().zip(&boots).all(is_there) {
                 return Ok(());
             }
-            if self.world.now >= deadline || !self.world.violations.is_empty() {
+            if self.world.cluster.now() >= deadline || !self.world.cluster.is_ok() {
                 return Err("a node failed to start".to_owned());
             }
-            self.world.run_until(self.world.now + Duration::from_millis(1), |_| false);
+            self.world.run_for(Duration::from_millis(1));
         }
     }
 }
@@ -198,56 +199,53 @@ impl ScenarioTarget for SimTarget {
     }
 
     fn now(&mut self) -> Duration {
-        self.world.now.since(self.began)
+        self.world.cluster.now().since(self.began)
     }
 
     fn owners(&mut self, key: &[u8]) -> Vec<NodeId> {
-        let mut processes = self.world.hosts.iter().filter_map(|host| host.process.as_ref());
-        let view = processes.find_map(|process| process.node.ring_view());
+        let view = self.world.cluster.hosts.first_view();
         view.map(|view| view.slot(Slot::of_key(key)).read_set().to_vec()).unwrap_or_default()
     }
 
     fn name(&mut self, node: NodeId) -> String {
-        self.world.ids.get(&node).map_or_else(|| node.to_string(), |index| host::name(*index))
+        self.world.cluster.hosts.index_of(node).map_or_else(|| node.to_string(), host::name)
     }
 
     fn command(&mut self, command: &Command) -> Result<(), String> {
-        self.world.note(About::All, || format!("scenario: {command:?}"));
+        self.world.cluster.note(|| format!("scenario: {command:?}"));
         match command {
             Command::Partition(groups) => self.faults.partition(groups),
             Command::Fault(links, change) => self.faults.change(links, *change, &self.names),
             Command::Heal => {
                 self.faults.heal();
-                self.world.scenario_calls.iter_mut().for_each(|calls| calls.echoes.clear());
+                self.world.connections.echoes.clear();
             }
             Command::Kill(names) => {
                 for host in self.hosts(names) {
-                    if self.world.hosts[host].process.is_none() {
+                    if self.world.cluster.hosts[host].process.is_none() {
                         return Err(format!("{} is not running", host::name(host)));
                     }
-                    self.world.crash(host, FOR_GOOD, "is killed");
+                    self.world.cluster.crash(host, FOR_GOOD, "is killed");
                 }
             }
             Command::Wipe(names) => {
                 for host in self.hosts(names) {
-                    if self.world.hosts[host].process.is_some() {
-                        self.world.crash(host, FOR_GOOD, "is killed");
-                    }
-                    self.world.lose_disk(host);
+                    self.world.cluster.crash(host, FOR_GOOD, "is killed");
+                    self.world.cluster.lose_disk(host);
                 }
             }
             Command::Backup(names) => {
-                self.hosts(names).into_iter().for_each(|host| self.world.copy_disk(host));
+                for host in self.hosts(names) {
+                    self.world.backups.copy(&mut self.world.cluster, host);
+                }
             }
             Command::Restore(names) => {
                 for host in self.hosts(names) {
-                    if self.world.hosts[host].copy.is_none() {
+                    if self.world.backups.disk(host).is_none() {
                         return Err(format!("there is no backup of {}", host::name(host)));
                     }
-                    if self.world.hosts[host].process.is_some() {
-                        self.world.crash(host, FOR_GOOD, "is killed");
-                    }
-                    self.world.restore_copy(host);
+                    self.world.cluster.crash(host, FOR_GOOD, "is killed");
+                    self.world.backups.restore(&mut self.world.cluster, host);
                 }
             }
             Command::Restart(names) => {
@@ -279,25 +277,26 @@ impl ScenarioTarget for SimTarget {
         match sim_fault {
             SimFault::Clock(names, by_ms) => {
                 for host in self.hosts(names) {
-                    self.world.hosts[host].clock.jump(*by_ms);
+                    self.world.cluster.hosts[host].clock.jump(*by_ms);
                 }
             }
             SimFault::Disk(names, state) => {
                 for host in self.hosts(names) {
                     match state {
-                        DiskState::Slow => self.world.hosts[host].slowness = SLOWNESS,
+                        DiskState::Slow => self.world.cluster.hosts[host].slowness = SLOWNESS,
                         DiskState::Lagging => {
-                            let disk = &mut self.world.hosts[host].disk;
+                            let disk = &mut self.world.cluster.hosts[host].disk;
                             disk.catch_up()?;
                             disk.feed_per_mille = 0;
                         }
                         DiskState::Well => self.disk_is_well(host)?,
-                        DiskState::Damaged if self.world.damage_log(host) => {}
                         DiskState::Damaged => {
-                            let name = host::name(host);
-                            return Err(format!(
-                                "cannot corrupt the log: {name} is running, or its log is too short"
-                            ));
+                            if !self.world.disk_faults.corrupt_log(&mut self.world.cluster, host) {
+                                let name = host::name(host);
+                                return Err(format!(
+                                    "cannot corrupt the log: {name} is running, or its log is too short"
+                                ));
+                            }
                         }
                     }
                 }
@@ -305,24 +304,22 @@ impl ScenarioTarget for SimTarget {
             SimFault::Rot(names, _) => {
                 let key = Bytes::copy_from_slice(key);
                 for host in self.hosts(names) {
-                    self.world.damage(host, &key)?;
+                    disk_faults::corrupt_record(&mut self.world.cluster, host, &key)?;
                 }
             }
             SimFault::Lose(names, _) => {
                 let key = Bytes::copy_from_slice(key);
                 for host in self.hosts(names) {
-                    if self.world.hosts[host].disk.holds_durably(&key).is_none() {
+                    if self.world.cluster.hosts[host].disk.holds_durably(&key).is_none() {
                         return Err(format!("the disk of {} has no record of this key", host::name(host)));
                     }
-                    self.world.hosts[host].loses = Loss::Of(key.clone());
+                    self.world.disk_faults.lose_at_next_start(host, key.clone());
                 }
             }
             SimFault::Echo(after, from, to) => {
                 for from in self.hosts(from) {
                     for to in self.hosts(to) {
-                        if let Some(calls) = &mut self.world.scenario_calls {
-                            calls.echoes.insert((from, to), *after);
-                        }
+                        self.world.connections.echoes.insert((from, to), *after);
                     }
                 }
             }
@@ -356,7 +353,11 @@ impl ScenarioTarget for SimTarget {
             TargetOperation::Read { key, r, atomic } => (key.clone(), Request::Read(Read { key, r, atomic })),
             TargetOperation::DirectRead { key, from } => {
                 let hosts = self.hosts(&from);
-                return self.world.call_directly(number, &hosts, target_request.deadline, &key);
+                let until = self.world.cluster.now() + target_request.deadline;
+                if let Clients { calls: Some(calls), actions, .. } = &mut self.world.clients {
+                    calls.call_directly(number, &hosts, until, &key, actions);
+                }
+                return self.world.flush_clients();
             }
             TargetOperation::Explain { key } => (key.clone(), Request::Explain { key }),
             TargetOperation::Members => (Bytes::new(), Request::Topology),
@@ -370,28 +371,30 @@ impl ScenarioTarget for SimTarget {
             Some(name) => self.hosts(std::slice::from_ref(name)),
             None => {
                 let owners = self.owners(&key);
-                owners.iter().filter_map(|owner| self.world.ids.get(owner).copied()).collect()
+                self.world.cluster.hosts.indexes_of(&owners)
             }
         };
         if hosts.is_empty() {
             hosts.push(0);
         }
-        self.world.call(number, hosts, target_request.deadline, request);
+        if let Clients { calls: Some(calls), actions, .. } = &mut self.world.clients {
+            calls.call(&mut self.world.cluster, number, hosts, target_request.deadline, request, actions);
+        }
+        self.world.flush_clients();
     }
 
     fn next_reply(&mut self, until: Option<Duration>) -> Option<(usize, Reply)> {
         // Every request ends by its deadline, so this cannot wait for ever.
         let deadline = until.map_or(Moment::NEVER, |until| self.began + until);
-        self.world.run_until(deadline, World::has_reply);
-        let (number, answer, at, attempts) = self.world.scenario_calls.as_mut()?.done.pop_front()?;
+        self.world.run_to(deadline, |world| world.clients.calls.iter().any(|calls| !calls.done.is_empty()));
+        let (number, answer, at, attempts) = self.world.clients.calls.as_mut()?.done.pop_front()?;
         Some((number, Reply { answer, at: at.since(self.began), attempts }))
     }
 
     fn contents(&mut self, key: &[u8], owners: &[NodeId]) -> Option<Vec<ReplicaContent>> {
         let (slot, key) = (Slot::of_key(key), Bytes::copy_from_slice(key));
-        let hosts: Vec<usize> =
-            owners.iter().filter_map(|owner| self.world.ids.get(owner).copied()).collect();
-        let held = |host: usize| match self.world.hosts[host].disk.look(slot, &key) {
+        let hosts = self.world.cluster.hosts.indexes_of(owners);
+        let held = |host: usize| match self.world.cluster.hosts[host].disk.look(slot, &key) {
             Some(Stored::Present(record)) => clients::content_of(Some(&record)),
             Some(_) => ReplicaContent::Nothing,
             None => ReplicaContent::Down,
@@ -400,7 +403,14 @@ impl ScenarioTarget for SimTarget {
     }
 
     fn before_step(&mut self, number: usize, keys: Vec<(String, Bytes)>) {
-        self.world.record_step(number, self.began, keys);
+        let Some(recorder) = &mut self.world.recorder else { return };
+        recorder.track(self.began, keys);
+        if let Some((_, span)) = recorder.pause.take_if(|(before, _)| *before == number) {
+            self.world.run_for(span);
+        }
+        if let Some(recorder) = &mut self.world.recorder {
+            recorder.begin_step(&self.world.cluster, number);
+        }
     }
 
     fn recover(&mut self) -> Result<(), String> {
@@ -409,7 +419,8 @@ impl ScenarioTarget for SimTarget {
         for host in 0..self.names.len() {
             self.resume(host);
         }
-        let is_down = |host: &usize| self.world.hosts[*host].process.is_none() && self.is_member(*host);
+        let is_down =
+            |host: &usize| self.world.cluster.hosts[*host].process.is_none() && self.is_member(*host);
         let down: Vec<usize> = (0..self.names.len()).filter(is_down).collect();
         down.iter().for_each(|host| self.restart(*host));
         self.await_service(&down)?;

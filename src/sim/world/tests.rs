@@ -4,16 +4,19 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_check::history::{Action, Ending, Operation};
-use starling_check::invariants::Invariant;
+use starling_check::invariants::{Invariant, Violation};
+use starling_core::ring::replicas::Replicas;
 use starling_core::ring::slot::Slot;
 use starling_protocol::storage::op::{DamageKind, DiskReply};
 
-use super::super::faults::{FaultKind, Swarm};
-use super::super::network::NetworkConditions;
-use super::super::options::Options;
-use super::super::planted::{PlantMode, Planted};
-use super::super::report::Report;
+use super::event_queue::FaultEnd;
 use super::*;
+use crate::faults::{FaultKind, Swarm};
+use crate::host::CopyState;
+use crate::network::{Network, NetworkConditions};
+use crate::options::Options;
+use crate::planted::{PlantMode, Planted};
+use crate::report::Report;
 
 /// A fault-free cluster whose clients have not started.
 fn bootstrapped(seed: u64, nodes: u16) -> World {
@@ -25,78 +28,90 @@ fn bootstrapped(seed: u64, nodes: u16) -> World {
         ..Options::new(seed)
     };
     let mut world = World::new(&options);
-    world.swarm = Swarm::calm();
+    world.cluster.swarm = Swarm::calm();
     for host in 0..usize::from(nodes) {
-        world.enqueue(world.now, Event::Start { host });
+        world.cluster.queue.push_after(Duration::ZERO, Event::Start { host });
     }
-    world.run_until(world.now + FOUNDING_MAX, World::all_serve);
+    world.run_until(BOOTSTRAP_MAX, all_serve);
     world
 }
 
 /// A fault-free cluster that is serving active clients.
 fn at_work(seed: u64, nodes: u16) -> World {
     let mut world = bootstrapped(seed, nodes);
-    world.workload.begin(world.now, &mut world.actions);
-    world.run_client_actions();
-    world.go_on(Duration::from_secs(2));
-    assert!(world.all_serve() && world.violations.is_empty(), "{:?}", world.violations);
+    world.start_clients();
+    world.run_for(Duration::from_secs(2));
+    assert!(
+        world.cluster.hosts.all_serve() && world.cluster.is_ok(),
+        "{:?}",
+        world.cluster.checkers.violations
+    );
     world
 }
 
-impl World {
-    fn go_on(&mut self, span: Duration) {
-        self.run_until(self.now + span, |_| false);
-    }
+/// The operations that began and ended in the last `span`.
+fn within(world: &World, span: Duration) -> impl Iterator<Item = &Operation> {
+    let now = world.cluster.now();
+    let since = Moment(now.0 - u64::try_from(span.as_micros()).unwrap());
+    world.clients.workload.history.operations.iter().filter(move |operation| {
+        operation.invoked > since && operation.ended <= now && operation.ending != Ending::Open
+    })
+}
 
-    /// The operations that began and ended in the last `span`.
-    fn within(&self, span: Duration) -> impl Iterator<Item = &Operation> {
-        let since = Moment(self.now.0 - u64::try_from(span.as_micros()).unwrap());
-        self.workload.history.operations.iter().filter(move |operation| {
-            operation.invoked > since && operation.ended <= self.now && operation.ending != Ending::Open
-        })
-    }
+fn all_serve(world: &World) -> bool {
+    world.cluster.hosts.all_serve()
+}
+
+fn violations_at_the_end(world: World) -> Vec<Violation> {
+    run::report(world, &Options::new(0)).violations
 }
 
 #[test]
 fn corruption_in_an_unowned_slot_is_harmless() {
     let mut world = at_work(7, 5);
-    let node = &world.hosts[0].process.as_ref().unwrap().node;
+    let node = &world.cluster.hosts[0].process.as_ref().unwrap().node;
     let view = node.ring_view().unwrap();
     let slot = Slot::all().find(|slot| !view.slot(*slot).is_owner(node.id())).unwrap();
     world.input(0, Input::Disk(DiskReply::DamageFound { slots: vec![slot], why: DamageKind::Damaged }));
-    assert!(!world.votes(0, slot));
-    world.go_on(Duration::from_secs(10));
-    let is_whole = world.hosts[0].process.as_ref().unwrap().node.slots().incomplete().is_empty();
-    assert!(is_whole && world.votes(0, slot) && world.violations.is_empty(), "{:?}", world.violations);
+    assert!(!world.cluster.hosts.is_readable(0, slot));
+    world.run_for(Duration::from_secs(10));
+    let is_whole = world.cluster.hosts[0].node().unwrap().slots().incomplete().is_empty();
+    assert!(
+        is_whole && world.cluster.hosts.is_readable(0, slot) && world.cluster.is_ok(),
+        "{:?}",
+        world.cluster.checkers.violations
+    );
 }
 
 #[test]
 fn replica_that_lost_one_slot_must_still_serve_the_others() {
     let mut world = at_work(1, 3);
     let core = [0, 1];
-    let used = world.workload.keys();
+    let used = world.clients.workload.keys();
     let slots: BTreeSet<Slot> = used.iter().map(|key| Slot::of_key(key)).collect();
     let lost = *slots.first().unwrap();
     world.input(0, Input::Disk(DiskReply::DamageFound { slots: vec![lost], why: DamageKind::Damaged }));
-    let owed = world.keys_of(&core);
+    let owed = core_phase::keys_to_serve(&mut world.cluster, &world.clients.workload, &core);
     assert!(!owed.is_empty() && owed.iter().all(|key| Slot::of_key(key) != lost), "{owed:?}");
     let expected = used.iter().filter(|key| Slot::of_key(key) != lost).count();
-    assert_eq!(owed.len(), expected.min(12).min(world.workload.requests_max()));
+    assert_eq!(owed.len(), expected.min(12).min(world.clients.workload.requests_max()));
 }
 
 #[test]
 fn record_is_not_corrupted_while_only_hints_could_restore_it() {
     let mut world = at_work(1, 5);
-    world.crash(0, Duration::from_secs(3_600), "crashes");
-    world.go_on(Duration::from_secs(15));
-    world.hosts[1].disk.catch_up().unwrap();
-    let picked: BTreeSet<_> = (0..200).filter_map(|_| world.pick_damageable_record(1)).collect();
+    world.cluster.crash(0, Duration::from_secs(3_600), "crashes");
+    world.run_for(Duration::from_secs(15));
+    world.cluster.hosts[1].disk.catch_up().unwrap();
+    let picked: BTreeSet<_> =
+        (0..200).filter_map(|_| disk_faults::pick_record(&mut world.cluster, 1)).collect();
     assert!(!picked.is_empty());
     for (slot, key) in picked {
-        let owners = world.newest_view().unwrap().slot(slot).read_set().to_vec();
-        let record = world.hosts[1].disk.holds_durably(&key);
+        let owners = world.cluster.hosts.newest_view().unwrap().slot(slot).read_set().to_vec();
+        let record = world.cluster.hosts[1].disk.holds_durably(&key);
         for owner in owners {
-            assert_eq!(world.hosts[world.ids[&owner]].disk.holds_durably(&key), record, "{key:?}");
+            let host = world.cluster.hosts.index_of(owner).unwrap();
+            assert_eq!(world.cluster.hosts[host].disk.holds_durably(&key), record, "{key:?}");
         }
     }
 }
@@ -112,7 +127,7 @@ fn is_committed(operation: &Operation) -> bool {
 /// A stopped machine that has acknowledged a write after its disk was copied.
 fn copied_a_moment_ago(seed: u64) -> World {
     let mut world = relied_on_a_moment_ago(seed);
-    world.crash(0, Duration::from_secs(3_600), "crashes");
+    world.cluster.crash(0, Duration::from_secs(3_600), "crashes");
     world
 }
 
@@ -120,14 +135,14 @@ fn copied_a_moment_ago(seed: u64) -> World {
 fn relied_on_a_moment_ago(seed: u64) -> World {
     let mut world = at_work(seed, 3);
     // Other nodes must be able to respond in time, and a random network may delay messages by four seconds.
-    world.network = Network::new(3, NetworkConditions::good());
+    world.cluster.network = Network::new(3, NetworkConditions::good());
     // The write rate is random, and writes from before the copy may be acknowledged after it.
     for _ in 0..30 {
-        world.copy_disk(0);
+        world.backups.copy(&mut world.cluster, 0);
         // Shorter than the heartbeat interval.
         for _ in 0..18 {
-            world.go_on(Duration::from_millis(50));
-            if !world.dependents(0).is_empty() {
+            world.run_for(Duration::from_millis(50));
+            if !world.backups.find_dependents(&mut world.cluster, 0).is_empty() {
                 return world;
             }
         }
@@ -139,17 +154,17 @@ fn relied_on_a_moment_ago(seed: u64) -> World {
 fn recent_copy_is_detected_by_nodes_that_rely_on_missing_writes() {
     for seed in 1..=5 {
         let mut world = copied_a_moment_ago(seed);
-        world.restore_copy(0);
+        world.backups.restore(&mut world.cluster, 0);
         assert_eq!(
-            world.hosts[0].copied,
+            world.cluster.hosts[0].copied,
             CopyState::LacksAcknowledged,
             "seed {seed}: not every node has a newer boot record"
         );
         world.start(0);
-        world.run_until(world.now + Duration::from_secs(1), |world| world.counts.disks_lost > 0);
-        assert_eq!(world.violations, [], "seed {seed}");
+        world.run_until(Duration::from_secs(1), |world| world.cluster.counts.disks_lost > 0);
+        assert_eq!(world.cluster.checkers.violations, [], "seed {seed}");
         assert_eq!(
-            (world.hosts[0].copied, world.counts.disks_lost),
+            (world.cluster.hosts[0].copied, world.cluster.counts.disks_lost),
             (CopyState::Original, 1),
             "seed {seed}: the stale copy was not detected"
         );
@@ -160,13 +175,16 @@ fn recent_copy_is_detected_by_nodes_that_rely_on_missing_writes() {
 fn recent_clone_exits_and_the_original_keeps_running() {
     for seed in 1..=5 {
         let mut world = relied_on_a_moment_ago(seed);
-        let boot = world.hosts[0].boot;
-        world.clone_node(0);
-        assert!(world.duplicate.is_some(), "seed {seed}");
-        world.run_until(world.now + Duration::from_secs(10), |_| false);
-        assert_eq!(world.violations, [], "seed {seed}");
-        assert!(world.duplicate.is_none(), "seed {seed}");
-        assert!(world.hosts[0].boot == boot && world.serves(0), "seed {seed}: the original was stopped");
+        let boot = world.cluster.hosts[0].boot;
+        world.duplicates.clone_node(&mut world.cluster, &mut world.backups, &world.clients, 0);
+        assert!(world.duplicates.running.is_some(), "seed {seed}");
+        world.run_for(Duration::from_secs(10));
+        assert_eq!(world.cluster.checkers.violations, [], "seed {seed}");
+        assert!(world.duplicates.running.is_none(), "seed {seed}");
+        assert!(
+            world.cluster.hosts[0].boot == boot && world.cluster.hosts.serves(0),
+            "seed {seed}: the original was stopped"
+        );
     }
 }
 
@@ -175,65 +193,67 @@ fn zombie_exits_and_the_recovered_node_keeps_running() {
     for seed in 1..=5 {
         let mut world = at_work(seed, 3);
         let is_of_zombie = |operation: &Operation| operation.client > 8 && is_committed(operation);
-        world.declare_lost(0, Duration::from_secs(5), Duration::from_secs(1));
-        world.go_on(Duration::from_secs(4));
+        let (partition, down) = (Duration::from_secs(5), Duration::from_secs(1));
+        let World { duplicates, cluster, backups, clients, .. } = &mut world;
+        duplicates.declare_lost(cluster, backups, clients, 0, partition, down);
+        world.run_for(Duration::from_secs(4));
         assert!(
-            world.duplicate.is_some() && world.serves(0),
+            world.duplicates.running.is_some() && world.cluster.hosts.serves(0),
             "seed {seed}: both processes should be running"
         );
-        let written = world.workload.history.operations.iter().filter(|op| is_of_zombie(op)).count();
+        let written = world.clients.workload.history.operations.iter().filter(|op| is_of_zombie(op)).count();
         assert!(written > 0, "seed {seed}: the old process has acknowledged nothing");
-        world.go_on(Duration::from_secs(4));
-        assert!(world.duplicate.is_none(), "seed {seed}: the zombie is still running");
-        world.run_until(world.now + Duration::from_secs(20), |world| !world.hosts[0].needs_refill);
+        world.run_for(Duration::from_secs(4));
+        assert!(world.duplicates.running.is_none(), "seed {seed}: the zombie is still running");
+        world.run_until(Duration::from_secs(20), |world| !world.cluster.hosts[0].needs_rebuild);
         assert!(
-            world.serves(0) && !world.hosts[0].needs_refill,
+            world.cluster.hosts.serves(0) && !world.cluster.hosts[0].needs_rebuild,
             "seed {seed}: the recovered process was stopped"
         );
-        assert_eq!(world.violations, [], "seed {seed}");
+        assert_eq!(world.cluster.checkers.violations, [], "seed {seed}");
     }
 }
 
 #[test]
 fn node_that_cannot_restore_its_ring_vote_finishes_rebuilding_but_stays_unready() {
     let mut world = bootstrapped(1, 5);
-    world.go_on(Duration::from_secs(2));
+    world.run_for(Duration::from_secs(2));
     // With n3 paused, n1 and n2 get only two of the three promises that they need. Then n3 loses its disk.
-    world.pause(2, Duration::from_secs(60));
+    world.cluster.pause(2, Duration::from_secs(60));
     for hosts in [&[0, 1][..], &[2]] {
         for &host in hosts {
-            world.crash(host, Duration::from_secs(1), "crashes");
-            world.lose_disk(host);
+            world.cluster.crash(host, Duration::from_secs(1), "crashes");
+            world.cluster.lose_disk(host);
         }
-        world.go_on(Duration::from_secs(20));
+        world.run_for(Duration::from_secs(20));
     }
-    assert_eq!(world.violations, []);
-    for host in &world.hosts[..3] {
+    assert_eq!(world.cluster.checkers.violations, []);
+    for host in &world.cluster.hosts[..3] {
         let node = &host.process.as_ref().unwrap().node;
-        let counts = node.status(host.clock.now(world.now)).counts;
+        let counts = node.status(host.clock.now(world.cluster.now())).counts;
         let count = |name: &str| counts.iter().find(|(known, _)| known == name).unwrap().1;
         assert_eq!((count("slots_refilling"), count("ring_vote_lost")), (0, 1));
         assert!(node.why_unready().unwrap().contains("cannot vote on ring changes"));
-        assert!(host.needs_refill, "the node reported its recovery");
+        assert!(host.needs_rebuild, "the node reported its recovery");
     }
 }
 
 #[test]
 fn crashed_processes_have_no_dependencies() {
     let mut world = copied_a_moment_ago(1);
-    let dependents = world.dependents(0);
+    let dependents = world.backups.find_dependents(&mut world.cluster, 0);
     assert!(!dependents.is_empty());
-    dependents.iter().for_each(|(by, _)| world.crash(*by, Duration::from_secs(3_600), "crashes"));
-    assert_eq!(world.dependents(0), []);
-    world.restore_copy(0);
-    assert_eq!(world.hosts[0].copied, CopyState::Undetectable);
+    dependents.iter().for_each(|by| world.cluster.crash(by.host, Duration::from_secs(3_600), "crashes"));
+    assert!(world.backups.find_dependents(&mut world.cluster, 0).is_empty());
+    world.backups.restore(&mut world.cluster, 0);
+    assert_eq!(world.cluster.hosts[0].copied, CopyState::Undetectable);
 }
 
 #[test]
 fn panic_is_a_violation_and_other_seeds_still_run() {
     let run = |seed| {
         let planted = Some(PlantMode::Alone(Planted::Panics));
-        super::super::run(&Options { planted, duration: Duration::from_secs(1), ..Options::new(seed) })
+        crate::run(&Options { planted, duration: Duration::from_secs(1), ..Options::new(seed) })
     };
     // Some one-second runs write nothing.
     let reports: Vec<Report> = (1..=9).map(run).filter(|report| !report.is_ok()).take(3).collect();
@@ -257,23 +277,24 @@ fn healed_core_serves_while_other_nodes_keep_their_faults() {
     let (mut owed, mut down, mut unreached) = (0, 0, 0);
     for seed in 1..=12 {
         let mut world = at_work(seed, 5);
-        world.swarm.kinds =
+        world.cluster.swarm.kinds =
             [FaultKind::Crash, FaultKind::Pause, FaultKind::Partition, FaultKind::OneWay, FaultKind::Odd]
                 .into();
         // Inject some faults before the core phase.
-        world.crash(0, Duration::from_secs(3_600), "crashes");
-        world.network.cut(&[(1, 2), (2, 1), (3, 4)]);
-        world.go_on(Duration::from_secs(1));
-        world.run_core_phase();
-        assert_eq!(world.violations, [], "seed {seed}");
-        let (rest, core): (Vec<usize>, Vec<usize>) = (0..5).partition(|&host| world.hosts[host].is_frozen);
+        world.cluster.crash(0, Duration::from_secs(3_600), "crashes");
+        world.cluster.network.cut(&[(1, 2), (2, 1), (3, 4)]);
+        world.run_for(Duration::from_secs(1));
+        core_phase::run(&mut world);
+        assert_eq!(world.cluster.checkers.violations, [], "seed {seed}");
+        let (rest, core): (Vec<usize>, Vec<usize>) =
+            (0..5).partition(|&host| world.cluster.hosts[host].is_frozen);
         assert!((1..=2).contains(&rest.len()), "seed {seed}: {rest:?}");
         for (&from, &to) in core.iter().flat_map(|from| core.iter().map(move |to| (from, to))) {
-            let process = world.hosts[from].process.as_ref().unwrap();
-            let other = world.hosts[to].id.unwrap();
+            let process = world.cluster.hosts[from].process.as_ref().unwrap();
+            let other = world.cluster.hosts[to].id.unwrap();
             assert!(from == to || process.node.membership().is_reachable(other), "seed {seed}");
         }
-        let operations = &world.workload.history.operations;
+        let operations = &world.clients.workload.history.operations;
         let promised: Vec<&Operation> = operations.iter().filter(|op| op.must_succeed_by.is_some()).collect();
         for operation in &promised {
             let went_well = matches!(operation.ending, Ending::Committed(_) | Ending::Answered(_));
@@ -283,14 +304,17 @@ fn healed_core_serves_while_other_nodes_keep_their_faults() {
             );
         }
         owed += promised.len();
-        down += rest.iter().filter(|&&host| world.hosts[host].process.is_none()).count();
-        let observer = world.hosts[core[0]].process.as_ref().unwrap().node.membership();
-        let ids = rest.iter().filter_map(|&host| world.hosts[host].id);
+        down += rest.iter().filter(|&&host| world.cluster.hosts[host].process.is_none()).count();
+        let observer = world.cluster.hosts[core[0]].node().unwrap().membership();
+        let ids = rest.iter().filter_map(|&host| world.cluster.hosts[host].id);
         unreached += ids.filter(|id| !observer.is_reachable(*id)).count();
 
         world.heal();
-        world.run_until(world.now + RECOVERY_MAX, World::all_serve);
-        assert!(world.all_serve() && world.hosts.iter().all(|host| !host.is_frozen), "seed {seed}");
+        world.run_until(RECOVERY_MAX, all_serve);
+        assert!(
+            world.cluster.hosts.all_serve() && world.cluster.hosts.iter().all(|host| !host.is_frozen),
+            "seed {seed}"
+        );
     }
     assert!(owed > 100 && down > 0 && unreached > down, "{owed} {down} {unreached}");
 }
@@ -299,17 +323,18 @@ fn healed_core_serves_while_other_nodes_keep_their_faults() {
 fn core_serves_only_keys_with_a_majority_of_replicas() {
     let mut world = at_work(1, 5);
     let core = [0, 1, 2];
-    let inside: BTreeSet<NodeId> = core.iter().map(|&host| world.hosts[host].id.unwrap()).collect();
-    let owed = world.keys_of(&core);
-    let view = world.hosts[0].process.as_ref().unwrap().node.ring_view().unwrap();
+    let inside: BTreeSet<NodeId> = core.iter().map(|&host| world.cluster.hosts[host].id.unwrap()).collect();
+    let owed = core_phase::keys_to_serve(&mut world.cluster, &world.clients.workload, &core);
+    let view = world.cluster.hosts[0].node().unwrap().ring_view().unwrap();
     let has_majority = |key: &bytes::Bytes| {
         view.slot(Slot::of_key(key)).read_set().iter().filter(|owner| inside.contains(owner)).count() >= 2
     };
-    let used = world.workload.keys();
+    let used = world.clients.workload.keys();
     let (kept, lost): (Vec<_>, Vec<_>) = used.iter().partition(|key| has_majority(key));
     assert!(!lost.is_empty() && !kept.is_empty());
     assert!(
-        owed.iter().all(has_majority) && owed.len() == kept.len().min(12).min(world.workload.requests_max()),
+        owed.iter().all(has_majority)
+            && owed.len() == kept.len().min(12).min(world.clients.workload.requests_max()),
         "{owed:?}"
     );
 }
@@ -317,51 +342,51 @@ fn core_serves_only_keys_with_a_majority_of_replicas() {
 #[test]
 fn no_core_phase_with_too_few_nodes_or_before_bootstrap() {
     let mut world = at_work(1, 1);
-    world.run_core_phase();
-    assert!(world.in_safety_phase && world.hosts.iter().all(|host| !host.is_frozen));
-    let mut unfounded = World::new(&Options { nodes: Some(5), ..Options::new(1) });
-    unfounded.run_core_phase();
-    assert!(unfounded.in_safety_phase && unfounded.hosts.iter().all(|host| !host.is_frozen));
+    core_phase::run(&mut world);
+    assert!(world.cluster.in_safety_phase && world.cluster.hosts.iter().all(|host| !host.is_frozen));
+    let mut unstarted = World::new(&Options { nodes: Some(5), ..Options::new(1) });
+    core_phase::run(&mut unstarted);
+    assert!(unstarted.cluster.in_safety_phase && unstarted.cluster.hosts.iter().all(|host| !host.is_frozen));
 }
 
 #[test]
 fn full_disks_refuse_writes_but_serve_reads() {
     let mut world = at_work(1, 3);
     for host in 0..3 {
-        world.hosts[host].disk.is_full = true;
+        world.cluster.hosts[host].disk.is_full = true;
     }
     // Let operations that started earlier finish.
-    world.go_on(Duration::from_secs(3));
+    world.run_for(Duration::from_secs(3));
     let span = Duration::from_secs(5);
-    world.go_on(span);
-    let writes: Vec<&Operation> = world.within(span).filter(is_write).collect();
+    world.run_for(span);
+    let writes: Vec<&Operation> = within(&world, span).filter(is_write).collect();
     assert!(writes.len() > 5 && !writes.iter().any(|write| is_committed(write)), "{writes:?}");
     assert!(writes.iter().any(|write| write.ending == Ending::NotApplied));
-    assert!(world.within(span).any(|operation| matches!(operation.ending, Ending::Answered(_))));
+    assert!(within(&world, span).any(|operation| matches!(operation.ending, Ending::Answered(_))));
     for host in 0..3 {
-        world.enqueue(world.now, Event::EndFault(FaultEnd::FullDisk { host }));
+        world.cluster.queue.push_after(Duration::ZERO, Event::EndFault(FaultEnd::FullDisk { host }));
     }
-    world.go_on(span);
-    assert!(world.within(span).filter(is_write).any(is_committed));
-    assert!(world.hosts.iter().all(|host| host.boot == 1), "a full disk must not stop a node");
-    assert_eq!(world.report().violations, []);
+    world.run_for(span);
+    assert!(within(&world, span).filter(is_write).any(is_committed));
+    assert!(world.cluster.hosts.iter().all(|host| host.boot == 1), "a full disk must not stop a node");
+    assert_eq!(violations_at_the_end(world), []);
 }
 
 #[test]
 fn node_exits_on_failed_sync_and_restarts_from_durable_state() {
     let mut world = at_work(1, 3);
-    let incarnation = world.hosts[0].process.as_ref().unwrap().node.incarnation();
-    world.hosts[0].sync_fails = true;
-    world.run_until(world.now + Duration::from_secs(5), |world| world.hosts[0].process.is_none());
-    assert!(world.hosts[0].process.is_none() && !world.hosts[0].sync_fails);
-    assert_eq!(world.counts.crashes, 1);
-    world.run_until(world.now + RECOVERY_MAX, World::all_serve);
-    let process = world.hosts[0].process.as_ref().unwrap();
-    assert!(process.node.incarnation() > incarnation && world.hosts[0].boot == 2);
-    world.go_on(Duration::from_secs(5));
+    let incarnation = world.cluster.hosts[0].node().unwrap().incarnation();
+    world.cluster.hosts[0].sync_fails = true;
+    world.run_until(Duration::from_secs(5), |world| world.cluster.hosts[0].process.is_none());
+    assert!(world.cluster.hosts[0].process.is_none() && !world.cluster.hosts[0].sync_fails);
+    assert_eq!(world.cluster.counts.crashes, 1);
+    world.run_until(RECOVERY_MAX, all_serve);
+    let process = world.cluster.hosts[0].process.as_ref().unwrap();
+    assert!(process.node.incarnation() > incarnation && world.cluster.hosts[0].boot == 2);
+    world.run_for(Duration::from_secs(5));
     // All checkers have run: no acknowledged write is lost.
-    assert!(world.workload.history.operations.len() > 50);
-    assert_eq!(world.report().violations, []);
+    assert!(world.clients.workload.history.operations.len() > 50);
+    assert_eq!(violations_at_the_end(world), []);
 }
 
 #[test]
@@ -372,14 +397,14 @@ fn gossip_does_not_grow_with_late_and_duplicated_messages() {
         tail_per_mille: 50,
         ..NetworkConditions::good()
     };
-    world.network = Network::new(7, NetworkConditions { duplicate_per_mille: 500, ..late });
+    world.cluster.network = Network::new(7, NetworkConditions { duplicate_per_mille: 500, ..late });
     // A one-way partition, so that there is always a suspicion to raise and refute.
-    world.network.cut(&[(0, 1)]);
+    world.cluster.network.cut(&[(0, 1)]);
     let mut said = Vec::new();
     for _ in 0..5 {
-        let before = world.counts.messages;
-        world.go_on(Duration::from_secs(10));
-        said.push(world.counts.messages - before);
+        let before = world.cluster.counts.messages;
+        world.run_for(Duration::from_secs(10));
+        said.push(world.cluster.counts.messages - before);
     }
     assert!(said[4] < 2 * said[1], "{said:?}");
 }
@@ -395,5 +420,5 @@ fn slow_clients_finish_the_final_phase_in_time() {
         duration: Duration::from_secs(30),
         ..Options::new(1)
     };
-    assert_eq!(World::new(&options).run().violations, []);
+    assert_eq!(run::run(&options).violations, []);
 }

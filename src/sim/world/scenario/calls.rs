@@ -6,13 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_check::scenario::target::direct_answer;
 use starling_core::causality::OperationId;
-use starling_core::time::{Moment, WallTime};
+use starling_core::time::Moment;
 use starling_core::wire::client::{
     Answer, Code, DirectRead, Outcome as Written, Problem, Request, Written as WriteAnswer,
 };
 use starling_core::wire::direct_read::agreed;
 
-use super::super::{Event, World};
+use super::super::cluster::Cluster;
+use crate::workload::ClientAction;
 
 /// An attempt with no response after this time is retried, although it may still succeed. The client library
 /// does the same.
@@ -27,19 +28,8 @@ pub(in super::super) struct Calls {
     open: BTreeMap<usize, Call>,
     /// For each direct read, the number of nodes asked and their replies so far.
     direct: BTreeMap<usize, (usize, Vec<Answer>)>,
-    /// The links that redeliver messages carrying records, with the delay.
-    pub(super) echoes: BTreeMap<(usize, usize), Duration>,
     pub(super) done: VecDeque<(usize, Answer, Moment, u32)>,
     numbers: u64,
-}
-
-impl Calls {
-    /// Ends direct read `number`, if it exists, with the replies received so far.
-    fn end_direct_read(&mut self, number: usize, now: Moment) {
-        if let Some((_, answers)) = self.direct.remove(&number) {
-            self.done.push_back((number, direct_answer(agreed(answers)), now, 1));
-        }
-    }
 }
 
 /// A request with all of its attempts.
@@ -60,17 +50,27 @@ struct Call {
     partial_answer: WriteAnswer,
 }
 
-impl World {
-    pub(super) fn call(&mut self, number: usize, hosts: Vec<usize>, deadline: Duration, request: Request) {
+impl Calls {
+    /// Sends the first attempt of a request.
+    pub(super) fn call(
+        &mut self,
+        cluster: &mut Cluster,
+        number: usize,
+        hosts: Vec<usize>,
+        deadline: Duration,
+        request: Request,
+        actions: &mut Vec<ClientAction>,
+    ) {
+        let now = cluster.now();
         let call = Call {
             hosts,
             request,
-            until: self.now + deadline,
+            until: now + deadline,
             attempts: 0,
             failures: 0,
             awaited: BTreeSet::new(),
             in_doubt: false,
-            next_at: self.now,
+            next_at: now,
             partial_answer: WriteAnswer {
                 outcome: Written::Unknown,
                 context: None,
@@ -82,32 +82,44 @@ impl World {
                 found: None,
             },
         };
-        if let Some(calls) = &mut self.scenario_calls {
-            calls.open.insert(number, call);
-        }
-        self.call_wakes(number);
+        self.open.insert(number, call);
+        self.wake(cluster, number, actions);
     }
 
     /// Sends a direct read to each host. Only the first is asked for the values.
-    pub(super) fn call_directly(&mut self, number: usize, hosts: &[usize], deadline: Duration, key: &Bytes) {
-        let Some(calls) = &mut self.scenario_calls else { return };
-        calls.direct.insert(number, (hosts.len(), Vec::new()));
+    pub(super) fn call_directly(
+        &mut self,
+        number: usize,
+        hosts: &[usize],
+        until: Moment,
+        key: &Bytes,
+        actions: &mut Vec<ClientAction>,
+    ) {
+        self.direct.insert(number, (hosts.len(), Vec::new()));
         for (host, id) in hosts.iter().zip(1..) {
             let request = Request::DirectRead(DirectRead { key: key.clone(), wants_values: id == 1 });
-            self.asked(number, *host, id, u32::MAX, request);
+            actions.push(ClientAction::Ask {
+                client: number,
+                host: *host,
+                id,
+                deadline_ms: u32::MAX,
+                request,
+            });
         }
-        self.enqueue(self.now + deadline, Event::ClientWake { client: number });
+        actions.push(ClientAction::Wake { client: number, at: until });
     }
 
     /// Handles a request's timer by making the next attempt or ending the request.
-    pub(in super::super) fn call_wakes(&mut self, number: usize) {
-        let (now, client_times): (Moment, Vec<WallTime>) =
-            (self.now, self.hosts.iter().map(|host| host.client_time(self.now)).collect());
-        let nonce = self.rng.bits();
-        let Some(calls) = &mut self.scenario_calls else { return };
-        let Some(call) = calls.open.get_mut(&number) else { return calls.end_direct_read(number, now) };
+    pub(in super::super) fn wake(
+        &mut self,
+        cluster: &mut Cluster,
+        number: usize,
+        actions: &mut Vec<ClientAction>,
+    ) {
+        let (now, nonce) = (cluster.now(), cluster.rng.bits());
+        let Some(call) = self.open.get_mut(&number) else { return self.end_direct_read(number, now) };
         if now >= call.until {
-            return self.call_ends(number);
+            return self.fail(number, now);
         }
         if now < call.next_at {
             return;
@@ -118,34 +130,39 @@ impl World {
         if let Request::Write(write) = &mut call.request {
             write.attempt = call.attempts;
             if call.attempts == 1 {
-                write.operation = OperationId { started: client_times[host], nonce };
+                write.operation = OperationId { started: cluster.hosts[host].client_time(now), nonce };
             }
         }
         if let Request::Insert(insert) = &mut call.request {
-            insert.operation = OperationId { started: client_times[host], nonce };
+            insert.operation = OperationId { started: cluster.hosts[host].client_time(now), nonce };
             call.next_at = Moment::NEVER;
         }
-        calls.numbers += 1;
-        let (id, request) = (calls.numbers, call.request.clone());
+        self.numbers += 1;
+        let (id, request) = (self.numbers, call.request.clone());
         call.awaited.insert(id);
         let wait = call.until.since(now).as_millis();
-        let (next_at, until) = (call.next_at, call.until);
-        self.asked(number, host, id, u32::try_from(wait).unwrap_or(u32::MAX).max(1), request);
-        self.enqueue(next_at.min(until), Event::ClientWake { client: number });
+        let deadline_ms = u32::try_from(wait).unwrap_or(u32::MAX).max(1);
+        actions.push(ClientAction::Ask { client: number, host, id, deadline_ms, request });
+        actions.push(ClientAction::Wake { client: number, at: call.next_at.min(call.until) });
     }
 
     /// Handles the response to an attempt.
-    pub(in super::super) fn call_answered(&mut self, number: usize, id: u64, answer: Answer) {
-        let now = self.now;
-        let Some(calls) = &mut self.scenario_calls else { return };
-        if let Some((asked, answers)) = calls.direct.get_mut(&number) {
+    pub(in super::super) fn receive(
+        &mut self,
+        now: Moment,
+        number: usize,
+        id: u64,
+        answer: Answer,
+        actions: &mut Vec<ClientAction>,
+    ) {
+        if let Some((asked, answers)) = self.direct.get_mut(&number) {
             answers.push(answer);
             if answers.len() == *asked {
-                calls.end_direct_read(number, now);
+                self.end_direct_read(number, now);
             }
             return;
         }
-        let Some(call) = calls.open.get_mut(&number) else { return };
+        let Some(call) = self.open.get_mut(&number) else { return };
         if !call.awaited.remove(&id) {
             return;
         }
@@ -162,8 +179,8 @@ impl World {
             Answer::Refused(problem) => Some(problem),
             answer => {
                 let attempts = call.attempts;
-                calls.open.remove(&number);
-                calls.done.push_back((number, answer, now, attempts));
+                self.open.remove(&number);
+                self.done.push_back((number, answer, now, attempts));
                 return;
             }
         };
@@ -175,16 +192,14 @@ impl World {
         call.next_at = if may_pass { now + pause } else { Moment::NEVER };
         let at = call.next_at.min(call.until);
         if !may_pass && call.awaited.is_empty() {
-            return self.call_ends(number);
+            return self.fail(number, now);
         }
-        self.enqueue(at, Event::ClientWake { client: number });
+        actions.push(ClientAction::Wake { client: number, at });
     }
 
     /// Ends a failed request, reporting what is known of its outcome.
-    fn call_ends(&mut self, number: usize) {
-        let now = self.now;
-        let Some(calls) = &mut self.scenario_calls else { return };
-        let Some(call) = calls.open.remove(&number) else { return };
+    fn fail(&mut self, number: usize, now: Moment) {
+        let Some(call) = self.open.remove(&number) else { return };
         let silent = || Problem::new(Code::Timeout, "timed out waiting for a response");
         let problem = call.partial_answer.problem.clone().unwrap_or_else(silent);
         let answer = match &call.request {
@@ -193,16 +208,14 @@ impl World {
             }
             _ => Answer::Refused(problem),
         };
-        calls.done.push_back((number, answer, now, call.attempts));
+        self.done.push_back((number, answer, now, call.attempts));
     }
 
-    /// The redelivery delay on this link, if the scenario has set one.
-    pub(in super::super) fn scenario_echo(&self, from: usize, to: usize) -> Option<Duration> {
-        self.scenario_calls.as_ref().and_then(|calls| calls.echoes.get(&(from, to)).copied())
-    }
-
-    pub(super) fn has_reply(&self) -> bool {
-        self.scenario_calls.as_ref().is_some_and(|calls| !calls.done.is_empty())
+    /// Ends direct read `number`, if it exists, with the replies received so far.
+    fn end_direct_read(&mut self, number: usize, now: Moment) {
+        if let Some((_, answers)) = self.direct.remove(&number) {
+            self.done.push_back((number, direct_answer(agreed(answers)), now, 1));
+        }
     }
 }
 

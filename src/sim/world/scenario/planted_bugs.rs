@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::super::super::planted::{PlantMode, Planted, number_of};
 use super::*;
+use crate::planted::{PlantMode, Planted, number_of};
 
 /// Scenarios in `tests/scenarios`, each with a planted bug that it must detect.
 const RULES: &[(&str, Planted)] = &[

@@ -16,16 +16,11 @@ const ENTRIES_MAX: usize = 64 + 11 + 10;
 fn target() -> SimTarget {
     let scenario = Scenario::parse("nodes 3\nat 1s get cart\n").unwrap();
     let mut target = SimTarget::new(&scenario, &options(&scenario, 1, Recording::Nothing));
-    target.found().unwrap();
+    target.bootstrap().unwrap();
     target
 }
 
 impl SimTarget {
-    fn go_on(&mut self, span: Duration) {
-        let until = self.world.now + span;
-        self.world.run_until(until, |_| false);
-    }
-
     fn answer(&mut self, number: usize, via: &str, request: TargetOperation) -> Answer {
         let target_request =
             TargetRequest { via: Some(via.to_owned()), deadline: Duration::from_secs(5), operation: request };
@@ -64,7 +59,7 @@ impl SimTarget {
     /// The number of actors in the longest context of the key.
     fn entries(&mut self) -> usize {
         let key = Bytes::from_static(b"cart");
-        let looks = self.world.hosts.iter_mut().map(|host| host.disk.look(Slot::of_key(&key), &key));
+        let looks = self.world.cluster.hosts.iter_mut().map(|host| host.disk.look(Slot::of_key(&key), &key));
         let entries = looks.map(|look| match look {
             Some(Stored::Present(record)) => record.context().len(),
             _ => 0,
@@ -86,11 +81,11 @@ fn context_stays_short_through_two_thousand_restarts() {
         }
         let entries = target.entries();
         assert!(entries <= ENTRIES_MAX, "{entries} entries after {number} restarts");
-        target.go_on(Duration::from_secs(1));
+        target.world.run_for(Duration::from_secs(1));
     }
     // Once the retry window has passed, the context shrinks.
     target.rewrite(RESTARTS, "n1");
-    target.go_on(Duration::from_secs(180));
+    target.world.run_for(Duration::from_secs(180));
     assert!(target.entries() <= 11, "{} entries at the end", target.entries());
-    assert_eq!(target.world.violations, []);
+    assert_eq!(target.world.cluster.checkers.violations, []);
 }

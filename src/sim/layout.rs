@@ -12,7 +12,7 @@ use super::options::Options;
 /// The maximum number of initial members.
 const FOUNDERS_MAX: usize = 30;
 
-/// Cluster sizes to choose from; each entry is equally likely.
+/// Layout sizes to choose from; each entry is equally likely.
 const NODES_DRAWN: [usize; 20] = [1, 3, 3, 3, 4, 4, 4, 5, 5, 5, 5, 5, 5, 5, 6, 6, 6, 7, 7, 9];
 
 /// Replication factors to choose from; each entry is equally likely.
@@ -24,9 +24,9 @@ const ZONES_DRAWN: [usize; 10] = [1, 1, 1, 1, 1, 1, 2, 3, 3, 4];
 /// The fraction of clusters whose nodes have different weights.
 const UNEVEN_PER_MILLE: u32 = 200;
 
-/// The cluster of one run.
+/// The layout of one run's cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Cluster {
+pub(super) struct Layout {
     pub(super) replicas: Replicas,
     /// Zone and weight of each node.
     places: Vec<(Zone, Weight)>,
@@ -37,10 +37,10 @@ pub(super) struct Cluster {
 /// Selects an independent random stream for the number of newcomers.
 const NEWCOMERS_STREAM: u64 = 0x006a_6f69_6e65_7273;
 
-impl Cluster {
-    /// Chooses the cluster for a seed. Options override the choices, but the same random numbers are consumed
+impl Layout {
+    /// Chooses the layout for a seed. Options override the choices, but the same random numbers are consumed
     /// either way.
-    pub(super) fn draw(rng: &mut Rng, options: &Options) -> Cluster {
+    pub(super) fn draw(rng: &mut Rng, options: &Options) -> Layout {
         let nodes = NODES_DRAWN[rng.index(NODES_DRAWN.len())];
         let replicas = Replicas::new(REPLICAS_DRAWN[rng.index(REPLICAS_DRAWN.len())]).unwrap_or_default();
         let zones = ZONES_DRAWN[rng.index(ZONES_DRAWN.len())];
@@ -54,17 +54,17 @@ impl Cluster {
             if is_script { Default::default() } else { (zone, weight) }
         };
         let places = (0..nodes).map(&mut place).collect();
-        Cluster { replicas: options.replicas.unwrap_or(replicas), places, newcomers: 0 }
+        Layout { replicas: options.replicas.unwrap_or(replicas), places, newcomers: 0 }
     }
 
     /// Makes some nodes join after bootstrap. There are enough initial members to give every key all its
     /// replicas from the start, but no more than fit into the bootstrap message.
-    pub(super) fn with_newcomers(self, seed: u64) -> Cluster {
+    pub(super) fn with_newcomers(self, seed: u64) -> Layout {
         let founders_min = self.replicas.get().max(3);
         let most = self.nodes().saturating_sub(founders_min).min(3) as u64;
         let drawn = Rng::from_number(seed ^ NEWCOMERS_STREAM).between(0, most) as usize;
         let newcomers = drawn.max(self.nodes().saturating_sub(FOUNDERS_MAX));
-        Cluster { newcomers, ..self }
+        Layout { newcomers, ..self }
     }
 
     pub(super) fn nodes(&self) -> usize {
@@ -98,10 +98,10 @@ mod tests {
     #[test]
     fn options_do_not_affect_other_random_choices() {
         for seed in 0..200 {
-            let draw = |options: Options| Cluster::draw(&mut Rng::from_number(seed), &options);
+            let draw = |options: Options| Layout::draw(&mut Rng::from_number(seed), &options);
             let drawn = draw(Options::new(seed));
             let named = Options { replicas: Some(Replicas::THREE), ..Options::new(seed) };
-            assert_eq!(draw(named), Cluster { replicas: Replicas::THREE, ..drawn.clone() });
+            assert_eq!(draw(named), Layout { replicas: Replicas::THREE, ..drawn.clone() });
             let nodes = Options { nodes: Some(drawn.nodes() as u16), ..Options::new(seed) };
             assert_eq!(draw(nodes), drawn);
         }
@@ -111,7 +111,7 @@ mod tests {
     fn scenario_nodes_have_default_placement() {
         let script = Options { clients: Some(0), ..Options::new(1) };
         for seed in 0..50 {
-            let drawn = Cluster::draw(&mut Rng::from_number(seed), &script);
+            let drawn = Layout::draw(&mut Rng::from_number(seed), &script);
             assert!(drawn.places.iter().all(|place| *place == Default::default()));
         }
     }

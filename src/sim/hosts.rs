@@ -1,0 +1,162 @@
+//! All simulated machines, and queries about the nodes that run on them.
+
+use std::collections::BTreeMap;
+use std::ops::{Deref, DerefMut};
+
+use starling_core::id::NodeId;
+use starling_core::ring::entry::Entry;
+use starling_core::ring::slot::Slot;
+use starling_core::ring::version::VersionedRing;
+use starling_core::ring::view::RingView;
+use starling_protocol::node::Node;
+use starling_protocol::output::Destination;
+use starling_protocol::slots::table::SlotStatus;
+
+use super::host::{self, Host};
+
+/// The hosts of a run. A host is identified by its index.
+pub(super) struct Hosts {
+    hosts: Vec<Host>,
+    /// The zone of each host.
+    zones: Vec<usize>,
+    /// The host of each node.
+    ids: BTreeMap<NodeId, usize>,
+}
+
+impl Deref for Hosts {
+    type Target = [Host];
+
+    fn deref(&self) -> &[Host] {
+        &self.hosts
+    }
+}
+
+impl DerefMut for Hosts {
+    fn deref_mut(&mut self) -> &mut [Host] {
+        &mut self.hosts
+    }
+}
+
+impl Hosts {
+    pub(super) fn new(hosts: Vec<Host>, zones: Vec<usize>) -> Hosts {
+        Hosts { hosts, zones, ids: BTreeMap::new() }
+    }
+
+    /// Records the id of the node on a host.
+    pub(super) fn set_id(&mut self, index: usize, id: NodeId) {
+        self.hosts[index].id = Some(id);
+        self.ids.insert(id, index);
+    }
+
+    /// Forgets a host's node, so that its next process starts as a new node.
+    pub(super) fn forget_node(&mut self, index: usize) {
+        let host = &mut self.hosts[index];
+        (host.needs_rebuild, host.has_served) = (false, false);
+        // Otherwise the new node would try to bootstrap a cluster.
+        host.config.found = None;
+        if let Some(id) = host.id.take() {
+            self.ids.remove(&id);
+        }
+    }
+
+    /// Every known node, with its host.
+    pub(super) fn ids(&self) -> impl Iterator<Item = (NodeId, usize)> {
+        self.ids.iter().map(|(id, index)| (*id, *index))
+    }
+
+    pub(super) fn index_of(&self, id: NodeId) -> Option<usize> {
+        self.ids.get(&id).copied()
+    }
+
+    /// The hosts of these nodes. Skips unknown nodes.
+    pub(super) fn indexes_of<'a>(&self, ids: impl IntoIterator<Item = &'a NodeId>) -> Vec<usize> {
+        ids.into_iter().filter_map(|id| self.index_of(*id)).collect()
+    }
+
+    pub(super) fn zone_of(&self, id: NodeId) -> Option<usize> {
+        Some(self.zones[self.index_of(id)?])
+    }
+
+    /// The host that a message goes to, unless there is none or it is the sender.
+    pub(super) fn receiver(&self, from: usize, to: &Destination) -> Option<usize> {
+        let to = match to {
+            Destination::Node { id, .. } => self.index_of(*id),
+            Destination::Address(address) => host::at_address(*address),
+        };
+        to.filter(|to| *to < self.len() && *to != from)
+    }
+
+    /// All hosts except one.
+    pub(super) fn others(&self, index: usize) -> impl Iterator<Item = &Host> {
+        self.iter().enumerate().filter(move |(other, _)| *other != index).map(|(_, host)| host)
+    }
+
+    /// The running nodes.
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &Node> {
+        self.iter().filter_map(Host::node)
+    }
+
+    /// The running nodes, with their names.
+    pub(super) fn named_nodes(&self) -> impl Iterator<Item = (String, &Node)> {
+        self.iter().enumerate().filter_map(|(index, host)| Some((host::name(index), host.node()?)))
+    }
+
+    /// The ring view of the first running node that has one.
+    pub(super) fn first_view(&self) -> Option<&RingView> {
+        self.nodes().find_map(Node::ring_view)
+    }
+
+    /// The ring view with the newest version among the running nodes.
+    pub(super) fn newest_view(&self) -> Option<&RingView> {
+        self.nodes().filter_map(Node::ring_view).max_by_key(|view| view.version())
+    }
+
+    /// The newest ring version among the running nodes.
+    pub(super) fn newest_ring(&self) -> Option<&VersionedRing> {
+        self.nodes().filter_map(Node::ring).max_by_key(|ring| ring.version())
+    }
+
+    /// Whether every host's node has served requests at some point.
+    pub(super) fn are_bootstrapped(&self) -> bool {
+        self.iter().all(|host| host.has_served)
+    }
+
+    pub(super) fn all_serve(&self) -> bool {
+        (0..self.len()).all(|index| self.serves(index))
+    }
+
+    /// Whether a node is serving, or is not required to. Frozen hosts are exempt.
+    pub(super) fn serves(&self, index: usize) -> bool {
+        let host = &self.hosts[index];
+        // A node that lost its disk legitimately waits for nodes that know its identity.
+        let waits = |id| host.needs_rebuild && self.known_to_others(index, id).is_none();
+        host.is_frozen || host.node().map_or_else(|| host.id.is_some_and(waits), Node::is_serving)
+    }
+
+    /// Whether a host's replica of a slot counts towards read quorums.
+    pub(super) fn is_readable(&self, index: usize, slot: Slot) -> bool {
+        let host = &self.hosts[index];
+        !host.needs_rebuild && host.node().is_some_and(|node| node.slots().status(slot) == SlotStatus::Votes)
+    }
+
+    /// A member's newest entry, if enough of the other nodes are available to report it.
+    pub(super) fn known_to_others(&self, index: usize, id: NodeId) -> Option<Entry> {
+        let running = self.others(index).filter_map(Host::node);
+        let known: Vec<&Entry> = running.filter_map(|node| node.membership().entry(id)).collect();
+        let majority = self.len() / 2 + 1;
+        if known.len() < majority.min(self.len() - 1) {
+            return None;
+        }
+        let mut newest = Entry::clone(known.iter().max_by_key(|entry| entry.age())?);
+        newest.amnesia = known.iter().map(|entry| entry.amnesia).max()?;
+        Some(newest)
+    }
+
+    /// Whether a node lost its disk before it had joined, so that no other node knows its identity.
+    pub(super) fn was_never_known(&self, index: usize, id: NodeId) -> bool {
+        let mut running = self.others(index).filter_map(Host::node).peekable();
+        self.hosts[index].config.found.is_none()
+            && running.peek().is_some()
+            && running.all(|node| node.membership().entry(id).is_none())
+    }
+}

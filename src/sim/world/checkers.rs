@@ -1,0 +1,228 @@
+//! Runs the checkers of [`crate::invariants`] that follow a run event by event, and collects all violations.
+
+use starling_check::invariants::{Invariant, Violation};
+use starling_core::causality::{Change, Dot};
+use starling_core::id::{NodeId, SessionId};
+use starling_core::ring::slot::Slot;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Request, Written};
+use starling_core::wire::exchange::Exchange;
+use starling_core::wire::insert::InsertMessage;
+use starling_core::wire::peer::PeerMessage;
+use starling_protocol::input::Input;
+use starling_protocol::node::Node;
+use starling_protocol::output::Output;
+use starling_protocol::storage::op::{DiskRequest, Ticket};
+
+use crate::host::{self, Host};
+use crate::hosts::Hosts;
+use crate::invariants::bounds;
+use crate::invariants::forward_loops::ForwardCounts;
+use crate::invariants::honest_answers::Named;
+use crate::invariants::incarnations::{NodeAction, Starts};
+use crate::invariants::issued_dots::Dots;
+use crate::invariants::views_agree::{self, View};
+use crate::observer::{Observer, Origin};
+
+/// The state of the checkers.
+pub(super) struct Checkers {
+    pub(super) observer: Observer,
+    pub(super) dots: Dots,
+    pub(super) starts: Starts,
+    forward_counts: ForwardCounts,
+    /// The run stops once this is not empty.
+    pub(super) violations: Vec<Violation>,
+}
+
+/// A single-key client request that a node is about to admit or refuse.
+pub(super) struct Admission {
+    request: (SessionId, u64),
+    /// The number of requests that were in flight before it.
+    in_flight: usize,
+}
+
+impl Checkers {
+    pub(super) fn new(observer: Observer) -> Checkers {
+        Checkers {
+            observer,
+            dots: Dots::default(),
+            starts: Starts::default(),
+            forward_counts: ForwardCounts::default(),
+            violations: Vec::new(),
+        }
+    }
+
+    pub(super) fn report(&mut self, violations: impl IntoIterator<Item = Violation>) {
+        self.violations.extend(violations);
+    }
+
+    /// Adds the observer's findings to the violations.
+    pub(super) fn collect(&mut self) {
+        self.violations.extend(self.observer.take_violations());
+    }
+
+    /// Called before a node handles an input. Pass the result to `check_bounds`.
+    pub(super) fn input(
+        &mut self,
+        index: usize,
+        node: &Node,
+        now: Moment,
+        input: &Input,
+    ) -> Option<Admission> {
+        if let Some(view) = node.ring_view() {
+            self.observer.set_owners(view.fewest_owners());
+        }
+        self.observer.input(index, now, input, &mut self.dots);
+        let Input::Client { session, id, request, .. } = input else { return None };
+        matches!(request, Request::Write(_) | Request::Read(_) | Request::Explain { .. })
+            .then(|| Admission { request: (*session, *id), in_flight: node.resource_usage().requests })
+    }
+
+    /// Checks a node's queues after an input.
+    pub(super) fn check_bounds(
+        &mut self,
+        index: usize,
+        node: &Node,
+        admission: Option<Admission>,
+        outputs: &[Output],
+    ) {
+        let caps = self.observer.caps(index);
+        let mut responses = outputs.iter().filter_map(|output| match output {
+            Output::Respond { session, id, answer } => Some(((*session, *id), answer)),
+            _ => None,
+        });
+        let evidence = caps.check(node.resource_usage(), outputs.len()).or_else(|| {
+            let Admission { request, in_flight } = admission?;
+            caps.check_admission(in_flight, responses.clone().any(|(answered, _)| answered == request))
+        });
+        if let Some(evidence) =
+            evidence.or_else(|| responses.find_map(|(_, answer)| bounds::check_answer(answer)))
+        {
+            self.report([Violation::general(
+                Invariant::Bounds,
+                format!("{}: {evidence}", host::name(index)),
+            )]);
+        }
+    }
+
+    /// A node reports that it has started.
+    pub(super) fn started(&mut self, index: usize, node: &Node, is_durable: bool) {
+        self.violations.extend(self.starts.started(index, node.id(), node.incarnation()));
+        self.report(self.starts.check_action(index, NodeAction::Start, is_durable));
+    }
+
+    /// A node issues a dot. `is_durable` is whether its start is durable.
+    pub(super) fn issued(&mut self, index: usize, dot: Dot, is_durable: bool) {
+        self.violations.extend(self.dots.issued(index, dot));
+        self.observer.issued(index, dot);
+        self.report(self.starts.check_action(index, NodeAction::Issue, is_durable));
+    }
+
+    /// Checks that a node which sends a message has reported its start, and returns whether it has. A node
+    /// that switches to a new actor keeps its incarnation, and may keep sending.
+    pub(super) fn may_send(&mut self, index: usize, has_started: bool) -> bool {
+        let violation = self.starts.check_action(index, NodeAction::Send, has_started);
+        violation.map(|violation| self.violations.push(violation)).is_none()
+    }
+
+    /// A node sends a message to another.
+    pub(super) fn sent(&mut self, hosts: &Hosts, from: usize, to: usize, now: Moment, message: &PeerMessage) {
+        let Checkers { dots, violations, forward_counts, observer, .. } = self;
+        match message {
+            PeerMessage::Replicate { key, record, .. } => violations.extend(dots.passed(key, record)),
+            PeerMessage::Exchange(Exchange::Records { items, .. }) => {
+                violations.extend(items.iter().filter_map(|item| dots.passed(&item.key, &item.record)));
+            }
+            PeerMessage::Insert(InsertMessage::Replicate { records, .. }) => {
+                violations.extend(records.iter().filter_map(|item| dots.passed(&item.key, &item.record)));
+            }
+            PeerMessage::Forward { ask: Request::Write(write), .. } => {
+                violations.extend(forward_counts.passed_on(write));
+            }
+            _ => {}
+        }
+        if let Some(receiver) = hosts[to].id {
+            observer.sent(from, receiver, now, message, hosts[from].secret());
+        }
+    }
+
+    /// A node responds to a client.
+    pub(super) fn responded(
+        &mut self,
+        hosts: &Hosts,
+        from: usize,
+        (session, id): (SessionId, u64),
+        now: Moment,
+        answer: &Answer,
+    ) {
+        self.observer.answered(from, Origin::Client(session, id), now, answer, hosts[from].secret());
+        match answer {
+            Answer::Written(written) => self.check_named_nodes(hosts, from, now, written),
+            Answer::Inserted(inserted) => self.observer.inserted(from, (session, id), now, inserted),
+            _ => {}
+        }
+    }
+
+    /// Checks that every node named in a response has the write on disk.
+    fn check_named_nodes(&mut self, hosts: &Hosts, from: usize, now: Moment, written: &Written) {
+        let Written { dot: Some(dot), acks, hinted, .. } = written else { return };
+        let Some(slot) = self.observer.key_of_write(*dot).map(|key| Slot::of_key(key)) else { return };
+        let Some(newest) = hosts[from].node().and_then(Node::ring_view).and(hosts.newest_view()) else {
+            return;
+        };
+        // A node that has since given up the slot may have handed the write over and removed it.
+        let acks = hosts.indexes_of(acks.iter().filter(|node| newest.slot(slot).is_owner(**node)));
+        let acks = acks.into_iter().map(|host| (host, Named::Ack));
+        let hinted = hosts.indexes_of(hinted).into_iter().map(|host| (host, Named::Hinted));
+        self.observer.named(now, *dot, acks.chain(hinted), &hosts.indexes_of(newest.slot(slot).read_set()));
+    }
+
+    /// A node submits a disk request.
+    pub(super) fn disk_requested(
+        &mut self,
+        hosts: &Hosts,
+        index: usize,
+        now: Moment,
+        ticket: Ticket,
+        request: &DiskRequest,
+    ) {
+        if let DiskRequest::Update { key, change: Change::Merge { record, .. }, .. } = request {
+            self.violations.extend(self.dots.passed(key, record));
+        }
+        let removal = match (request, hosts[index].node()) {
+            (DiskRequest::Remove { slot, .. }, Some(node)) => {
+                node.ring_view().map(|view| (*slot, view.slot(*slot), node.id()))
+            }
+            _ => None,
+        };
+        let is_replica = removal.as_ref().is_some_and(|(_, view, id)| view.is_owner(*id));
+        self.observer.disk_requested(index, now, ticket, request, is_replica);
+        if let Some((slot, view, _)) = removal.filter(|_| !is_replica)
+            && let Some(newest) = hosts.newest_view()
+        {
+            // The record is a hint. Former replicas are excluded: a node with an old ring may have an
+            // acknowledgement from one that has since handed its records over.
+            let is_current = |id: &&NodeId| newest.slot(slot).is_owner(**id);
+            let replicas = hosts.indexes_of(view.read_set().iter().filter(is_current));
+            self.observer.hint_removal_requested(index, ticket, replicas);
+        }
+    }
+
+    /// A disk has finished a comparison of records.
+    pub(super) fn compared(&mut self, index: usize, host: &mut Host, now: Moment, ticket: Ticket) {
+        for (key, lsn, record) in host.disk.take_found_equal(ticket) {
+            self.observer.found_equal(index, now, &key, lsn, &record, &mut self.dots);
+        }
+    }
+
+    /// Checks that equal views give equal rings. Rings are large, so this runs only occasionally, and when a
+    /// node starts serving.
+    pub(super) fn compare_views(&mut self, hosts: &Hosts) {
+        self.report(views_agree::check(&views(hosts)));
+    }
+}
+
+/// The membership views of the running nodes.
+pub(super) fn views(hosts: &Hosts) -> Vec<View> {
+    hosts.named_nodes().map(|(name, node)| View::of(name, node)).collect()
+}

@@ -1,0 +1,193 @@
+//! Virtual time, and the events of a run. Events are ordered by time, with ties broken by scheduling order.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::time::Duration;
+
+use starling_core::id::NodeId;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Request};
+use starling_core::wire::peer::PeerMessage;
+
+use super::duplicates::DuplicateEvent;
+
+/// The current time and all future events.
+#[derive(Default)]
+pub(super) struct EventQueue {
+    now: Moment,
+    heap: BinaryHeap<Reverse<QueuedEvent>>,
+    sequence: u64,
+    /// The events of each paused host.
+    held: BTreeMap<usize, Vec<Event>>,
+}
+
+impl EventQueue {
+    pub(super) fn now(&self) -> Moment {
+        self.now
+    }
+
+    /// Queues an event for `at`, or for now if that has passed.
+    pub(super) fn push(&mut self, at: Moment, event: Event) {
+        self.sequence += 1;
+        self.heap.push(Reverse(QueuedEvent { at: at.max(self.now), sequence: self.sequence, event }));
+    }
+
+    pub(super) fn push_after(&mut self, delay: Duration, event: Event) {
+        self.push(self.now + delay, event);
+    }
+
+    /// Advances the time to the next event and returns it. If none is due by `deadline`, advances to the
+    /// deadline instead.
+    pub(super) fn pop(&mut self, deadline: Moment) -> Option<Event> {
+        if self.heap.peek().is_none_or(|Reverse(next)| next.at > deadline) {
+            self.now = deadline;
+            return None;
+        }
+        let Reverse(QueuedEvent { at, event, .. }) = self.heap.pop()?;
+        self.now = at;
+        Some(event)
+    }
+
+    /// Holds back an event of a paused host.
+    pub(super) fn hold(&mut self, host: usize, event: Event) {
+        self.held.entry(host).or_default().push(event);
+    }
+
+    /// Queues a host's held events again, in their order and before any later event.
+    pub(super) fn release_held(&mut self, host: usize) {
+        for event in self.held.remove(&host).unwrap_or_default() {
+            self.push(self.now, event);
+        }
+    }
+
+    pub(super) fn discard_held(&mut self, host: usize) {
+        self.held.remove(&host);
+    }
+}
+
+pub(super) enum Event {
+    Deliver {
+        to: usize,
+        boot: u64,
+        from: NodeId,
+        message: Box<PeerMessage>,
+    },
+    /// A message is delivered a second time, much later.
+    LateCopy {
+        to: usize,
+        from: NodeId,
+        message: Box<PeerMessage>,
+    },
+    Wake {
+        host: usize,
+        boot: u64,
+    },
+    DiskExecute {
+        host: usize,
+        boot: u64,
+    },
+    DiskSynced {
+        host: usize,
+        boot: u64,
+    },
+    /// The disk scrubs its store for corruption.
+    Scrub {
+        host: usize,
+    },
+    Asked {
+        host: usize,
+        boot: u64,
+        client: usize,
+        id: u64,
+        deadline_ms: u32,
+        request: Box<Request>,
+    },
+    Answered {
+        client: usize,
+        id: u64,
+        answer: Box<Answer>,
+    },
+    ClientWake {
+        client: usize,
+    },
+    NextFault,
+    EndFault(FaultEnd),
+    Start {
+        host: usize,
+    },
+    Resume {
+        host: usize,
+    },
+    /// A crash that follows a copy of the disk.
+    PowerLoss {
+        host: usize,
+        boot: u64,
+        down: Duration,
+    },
+    ScheduleStep {
+        schedule: u64,
+        step: usize,
+    },
+    StopTimeout {
+        host: usize,
+        boot: u64,
+        down: Duration,
+    },
+    /// A running node may be recovered on another machine, so that its old process becomes a [zombie](super::zombies).
+    ZombieStart,
+    /// An event for the second process of a node.
+    DuplicateProcess {
+        number: u64,
+        event: DuplicateEvent,
+    },
+}
+
+impl Event {
+    /// The host that handles the event, if the event must be held back while that host is paused.
+    pub(super) fn host(&self) -> Option<usize> {
+        match self {
+            Event::Deliver { to: host, .. }
+            | Event::LateCopy { to: host, .. }
+            | Event::Wake { host, .. }
+            | Event::DiskExecute { host, .. }
+            | Event::DiskSynced { host, .. }
+            | Event::Asked { host, .. } => Some(*host),
+            _ => None,
+        }
+    }
+}
+
+/// The end of a fault.
+pub(super) enum FaultEnd {
+    Cut(Vec<(usize, usize)>),
+    Clog((usize, usize)),
+    SlowDisk { host: usize, slowness: u64 },
+    FullDisk { host: usize },
+}
+
+/// An event in the heap.
+struct QueuedEvent {
+    at: Moment,
+    sequence: u64,
+    event: Event,
+}
+
+impl PartialEq for QueuedEvent {
+    fn eq(&self, other: &QueuedEvent) -> bool {
+        (self.at, self.sequence) == (other.at, other.sequence)
+    }
+}
+
+impl Eq for QueuedEvent {}
+
+impl PartialOrd for QueuedEvent {
+    fn partial_cmp(&self, other: &QueuedEvent) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for QueuedEvent {
+    fn cmp(&self, other: &QueuedEvent) -> std::cmp::Ordering {
+        (self.at, self.sequence).cmp(&(other.at, other.sequence))
+    }
+}

@@ -1,0 +1,152 @@
+//! A seeded run: bootstrap, the safety phase, the liveness phase, and the report.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_check::history::{Action, Ending};
+use starling_check::invariants::{self, Invariant};
+use starling_core::time::Moment;
+
+use super::event_queue::Event;
+use super::recorder::Recorder;
+use super::{BOOTSTRAP_MAX, RECOVERY_MAX, World, core_phase, final_checks, liveness};
+use crate::check_counts::{self, ObserverCounts};
+use crate::faults::FaultKind;
+use crate::options::Options;
+use crate::report::Report;
+
+/// The time between healing and the final phase, which lets operations in flight finish.
+const SETTLING: Duration = Duration::from_secs(10);
+
+/// The time limit for the final phase, by which every operation must succeed and every key must converge.
+const FINAL_PHASE_MAX: Duration = Duration::from_secs(60);
+
+/// Runs both phases and the final checks.
+pub(crate) fn run(options: &Options) -> Report {
+    let mut world = World::new(options);
+    safety_phase(&mut world, options.duration);
+    liveness_phase(&mut world);
+    report(world, options)
+}
+
+/// Like [`run`], but tracks one key and also returns the recorder with its frames.
+pub(crate) fn record(options: &Options, key: Bytes, mut recorder: Recorder) -> (Report, Recorder) {
+    let mut world = World::new(options);
+    recorder.track(Moment::default(), vec![(String::from_utf8_lossy(&key).into_owned(), key)]);
+    world.recorder = Some(recorder);
+    safety_phase(&mut world, options.duration);
+    liveness_phase(&mut world);
+    let recorder = world.end_recording();
+    (report(world, options), recorder)
+}
+
+fn safety_phase(world: &mut World, duration: Duration) {
+    for host in 0..world.cluster.hosts.len() {
+        let delay = world.cluster.random_millis((0, 300));
+        world.cluster.queue.push_after(delay, Event::Start { host });
+    }
+    if !world.cluster.swarm.from_the_start {
+        liveness::await_service(world, BOOTSTRAP_MAX, "in a fault-free bootstrap");
+    }
+    world.start_clients();
+    world.nemesis.begin(&mut world.cluster);
+    world.duplicates.schedule_zombie(&mut world.cluster);
+    world.run_for(duration);
+}
+
+fn liveness_phase(world: &mut World) {
+    core_phase::run(world);
+    world.heal();
+    liveness::await_service(world, RECOVERY_MAX, "after healing");
+    liveness::await_ring_changes(world);
+    if world.cluster.swarm.changes_ring() && liveness::is_ring_stuck(&world.cluster.hosts) {
+        // Possibly in the middle of a change, so some slots stay unreadable.
+        return;
+    }
+    world.run_for(SETTLING);
+    liveness::await_hints(world);
+
+    let now = world.cluster.now();
+    let mut rng = world.cluster.rng.fork();
+    let checks_anti_entropy = rng.chance(500);
+    let (workload, actions) = (&mut world.clients.workload, &mut world.clients.actions);
+    workload.begin_final_phase(now, now + FINAL_PHASE_MAX, checks_anti_entropy, &mut rng, actions);
+    world.flush_clients();
+    world.run_until_idle(FINAL_PHASE_MAX + Duration::from_secs(1));
+    if checks_anti_entropy {
+        liveness::await_idle_anti_entropy(world);
+    }
+    liveness::check_slots_rebuilt(&mut world.cluster);
+    liveness::await_equal_views(world);
+    liveness::await_hints(world);
+    // A violation stops the run before the hints can be delivered.
+    if world.cluster.is_ok() {
+        world.clients.workload.history.hints = liveness::hints(&world.cluster.hosts).collect();
+    }
+    if world.cluster.is_ok() && world.clients.workload.is_idle() {
+        world.clients.workload.after_last_write();
+        world.run_until_idle(FINAL_PHASE_MAX);
+    }
+    final_checks::run(world);
+}
+
+/// Checks the clients' history, and summarises the run.
+pub(super) fn report(world: World, options: &Options) -> Report {
+    let has_awaited_reaps = final_checks::awaits_gc(&world);
+    let World { cluster, clients, nemesis, .. } = world;
+    let observer = &cluster.checkers.observer;
+    let mut history = clients.workload.history;
+    history.reaped = Some(observer.reaped());
+    history.lost_disks = cluster.lost_disks;
+
+    let mut violations = cluster.checkers.violations;
+    // A malfunction aborts the run, so unfinished operations do not count as liveness violations.
+    let was_aborted = violations.iter().any(|v| v.invariant == Invariant::NoMalfunction);
+    let found = invariants::check(&history).into_iter();
+    violations.extend(found.filter(|v| !was_aborted || v.invariant != Invariant::Liveness));
+    #[cfg(test)]
+    cluster.planted.keep_counted(&mut violations);
+
+    let mut counts = cluster.counts;
+    counts.lost = cluster.network.lost;
+    counts.duplicated = cluster.network.duplicated;
+    counts.ring_versions = cluster.hosts.newest_ring().map_or(0, |ring| ring.version().0 - 1);
+    for operation in &history.operations {
+        counts.operations += 1;
+        let count = match (&operation.action, &operation.ending) {
+            (_, Ending::Committed(_)) => &mut counts.committed,
+            (Action::Write { .. }, Ending::NotApplied) => &mut counts.not_applied,
+            (Action::Write { .. }, _) => &mut counts.unknown,
+            (_, Ending::Answered(_) | Ending::Equal) => &mut counts.answered,
+            _ => &mut counts.unavailable,
+        };
+        *count += 1;
+    }
+    let injected = cluster.fault_filter.injected;
+    let seen = ObserverCounts {
+        starts: counts.starts,
+        hint_removals: observer.hint_removals(),
+        named_nodes: observer.acks_checked(),
+        zombies: injected.iter().filter(|fault| fault.kind == FaultKind::Zombie).count() as u64,
+        has_awaited_reaps,
+    };
+    Report {
+        checked: check_counts::count(&history, &seen),
+        failure: None,
+        options: options.clone(),
+        nodes: cluster.hosts.len(),
+        replicas: cluster.replicas,
+        clients: clients.count,
+        keys: clients.keys,
+        begun: nemesis.begun(),
+        swarm: cluster.swarm,
+        trace_hash: cluster.trace.hash(),
+        violations,
+        counts,
+        injected,
+        simulated: cluster.queue.now().since(Moment::default()),
+        disk_contents: cluster.trace.disk_contents(),
+        timeline: cluster.trace.lines,
+        history,
+    }
+}

@@ -1,0 +1,89 @@
+//! Derives the initial state of a run from its seed.
+
+use starling_check::history::History;
+use starling_core::rng::Rng;
+
+use super::checkers::Checkers;
+use super::clients::Clients;
+use super::cluster::Cluster;
+use super::event_queue::EventQueue;
+use super::nemesis::Nemesis;
+use crate::clock::Clock;
+use crate::disk::Disk;
+use crate::fault_filter::FaultFilter;
+use crate::faults::Swarm;
+use crate::host::{self, Host};
+use crate::hosts::Hosts;
+use crate::layout::Layout;
+use crate::network::Network;
+use crate::observer::Observer;
+use crate::options::Options;
+use crate::report::Counts;
+use crate::trace::Trace;
+use crate::workload::Profile;
+
+/// Draws the hosts, the clients and the kinds of fault.
+pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
+    #[cfg(test)]
+    let planted = crate::planted::BugInjector::new(options.planted, options.seed);
+    let mut rng = Rng::from_number(options.seed);
+    let layout = Layout::draw(&mut rng.fork(), options);
+    let swarm = Swarm::draw(&mut rng.fork(), options.faults.as_ref());
+    #[cfg(test)]
+    let swarm = planted.tune_faults(swarm);
+    let layout = if swarm.changes_ring() { layout.with_newcomers(options.seed) } else { layout };
+    let nemesis = Nemesis::new(rng.fork());
+
+    let mut client_rng = rng.fork();
+    let most = [3, 10, 10, 40][client_rng.index(4)];
+    let client_count = options.clients.unwrap_or(client_rng.between(1, most) as u32);
+    let profile = Profile::draw(&mut client_rng, options.keys, options.rate, client_count);
+    // A scenario must give the same results on real nodes.
+    let mut profile =
+        if client_count == 0 { profile.with_default_bounds() } else { profile.with_own_draws(options.seed) };
+    #[cfg(test)]
+    planted.tune_clients(&mut profile);
+    if profile.sharers.is_some() && options.rate.is_none() {
+        // The shared-key clients replace some ordinary operations, so that the run takes no longer.
+        profile.think_max *= 2;
+    }
+    profile.clocks_agree = swarm.clocks_agree_within(1_000);
+
+    let hosts = (0..layout.nodes()).filter_map(|index| {
+        let mut config = host::config(index, layout.nodes()).ok()?;
+        layout.configure(index, &mut config);
+        #[cfg(test)]
+        planted.alter_config(&mut config);
+        profile.bound(&mut config);
+        let drift = rng.between(0, 2 * u64::from(swarm.drift_ppm)) as i32 - swarm.drift_ppm as i32;
+        let skew = rng.between(0, 2 * swarm.skew_ms) as i64 - swarm.skew_ms as i64;
+        let mut disk = Disk::new(swarm.feed_per_mille, &mut rng);
+        disk.page_keys = profile.page_keys;
+        Some(Host::new(config, Clock::new(0, drift, skew), disk))
+    });
+    let hosts = Hosts::new(hosts.collect(), layout.zones());
+    let history = History {
+        owners: layout.owners(),
+        owners_change: swarm.changes_ring(),
+        retries_are_exact: swarm.clocks_agree_within(40_000),
+        ..History::default()
+    };
+    let cluster = Cluster {
+        network: Network::new(hosts.len(), swarm.conditions.clone()),
+        checkers: Checkers::new(Observer::new(&hosts, layout.owners(), swarm.changes_ring())),
+        hosts,
+        replicas: layout.replicas,
+        queue: EventQueue::default(),
+        rng,
+        swarm,
+        fault_filter: FaultFilter::new(options.only_faults.clone()),
+        in_safety_phase: true,
+        is_scenario: false,
+        trace: Trace::new(options.recording.clone()),
+        counts: Counts::default(),
+        lost_disks: Vec::new(),
+        #[cfg(test)]
+        planted,
+    };
+    (cluster, Clients::new(profile, client_count, history, &mut client_rng), nemesis)
+}
