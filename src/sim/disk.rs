@@ -12,16 +12,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use starling_core::causality::{Record, Refusal};
 use starling_core::id::{Lsn, NodeId};
-#[cfg(test)]
-use starling_core::planted::{self, Planted};
 use starling_core::ring::slot::Slot;
 use starling_core::rng::Rng;
-#[cfg(test)]
-use starling_core::stored_value::StoredValue;
 use starling_core::wire::history::HistoryQuery;
 use starling_protocol::storage::engine::Engine;
-#[cfg(test)]
-use starling_protocol::storage::engine::Feed;
 use starling_protocol::storage::log::{Group, LogId, Scan, Scanner, SegmentName};
 use starling_protocol::storage::op::{DamageKind, DiskReply, DiskRequest, MetaKey, Ticket};
 use starling_protocol::storage::store::{MemoryStore, Replacement, Store, sums_of};
@@ -137,9 +131,8 @@ impl Disk {
     /// loses data that it reported as durable.
     pub(super) fn open(&mut self) -> Result<BTreeMap<MetaKey, Bytes>, String> {
         let scan = self.scan();
-        // Planted bug: the log is truncated at the first corrupt segment.
         #[cfg(test)]
-        let scan = if planted::is(Planted::LogCutInTheMiddle) { Ok(self.cut()) } else { scan };
+        let scan = planted_faults::truncated_log(self).map_or(scan, Ok);
         let scan = scan?;
         let end = scan.end;
         let store = match &mut self.content {
@@ -365,11 +358,8 @@ impl Disk {
         let feed = planted_faults::merged(feed, engine.store());
         feed.write_to(engine.store_mut()).map_err(|error| error.to_string())?;
         engine.fed(feed);
-        // The cache holds the unmerged records, and would hide the planted bug until they are evicted.
         #[cfg(test)]
-        if planted::is(Planted::FeedMerges) {
-            engine.clear_cache();
-        }
+        planted_faults::flushed(engine);
         Ok(true)
     }
 
@@ -483,25 +473,6 @@ impl Disk {
         copy
     }
 
-    /// Planted bug: the store silently loses a record. Returns false if it was empty.
-    #[cfg(test)]
-    pub(super) fn forget(&mut self, rng: &mut Rng) -> bool {
-        let Content::Closed(store) = &mut self.content else { return false };
-        let (first, last) = all_slots();
-        let mut held = Vec::new();
-        let seen =
-            store.scan(first, last, &mut |slot, key, _| held.push((slot, Bytes::copy_from_slice(key))));
-        let (Ok(()), Some((slot, key))) = (seen, rng.pick(&held).cloned()) else { return false };
-        let through = store.through().unwrap_or_default();
-        store.replace(&[Replacement::new(slot, key, None)], through).is_ok()
-    }
-
-    /// Planted bug: the slot checksums from before a crash are reused after it.
-    #[cfg(test)]
-    pub(super) fn keep_sums(&mut self) {
-        self.sums.keep();
-    }
-
     fn close(&mut self, spoil: impl FnOnce(&mut MemoryStore)) {
         let content = std::mem::replace(&mut self.content, Content::Closed(MemoryStore::default()));
         let mut store = match content {
@@ -523,23 +494,6 @@ impl Disk {
         }
         scanner.coalesce();
         Ok(scanner.finish())
-    }
-
-    /// Planted bug: truncates the log at the first corrupt segment.
-    #[cfg(test)]
-    fn cut(&mut self) -> Scan {
-        let mut scanner = Scanner::new(self.log);
-        let sound = self.segments.iter().take_while(|segment| {
-            let mut further = scanner.clone();
-            let is_sound = further.segment(segment.generation, &segment.bytes).is_ok();
-            if is_sound {
-                scanner = further;
-            }
-            is_sound
-        });
-        let sound = sound.count();
-        self.segments.truncate(sound);
-        scanner.finish()
     }
 
     fn begin_segment(&mut self, through: Lsn) {
@@ -579,6 +533,6 @@ fn all_slots() -> (Slot, Slot) {
 
 mod contents;
 #[cfg(test)]
-mod planted_faults;
+pub(super) mod planted_faults;
 #[cfg(test)]
 mod tests;

@@ -202,16 +202,6 @@ impl BugInjector {
         (meta, rng)
     }
 
-    /// Called after a crash.
-    pub(super) fn crashed(&self, disk: &mut Disk, rng: &mut Rng) {
-        if self.is(Planted::LostAsAbsent) {
-            disk.forget(rng);
-        }
-        if self.is(Planted::SumsOutliveACrash) {
-            disk.keep_sums();
-        }
-    }
-
     /// Called after a clean shutdown. Backs up the first node's disk once, and restores that backup after
     /// half of its later shutdowns.
     pub(super) fn stopped(&mut self, host: usize, disk: &mut Disk) {

@@ -1,8 +1,53 @@
 //! Planted bugs in the storage engine.
 
+use bytes::Bytes;
+use starling_core::planted::{self, Planted};
+use starling_core::rng::Rng;
+use starling_core::stored_value::StoredValue;
+use starling_protocol::storage::engine::{Engine, Feed};
+use starling_protocol::storage::log::{Scan, Scanner};
+use starling_protocol::storage::store::{MemoryStore, Replacement, Store};
 use starling_protocol::storage::sums;
 
-use super::{Engine, Feed, MemoryStore, Planted, Store, StoredValue, planted};
+use super::{Content, Disk, all_slots};
+
+/// Called after a crash.
+pub(crate) fn crashed(disk: &mut Disk, rng: &mut Rng) {
+    disk.sums.is_kept = planted::is(Planted::SumsOutliveACrash);
+    if planted::is(Planted::LostAsAbsent) {
+        lose_record(disk, rng);
+    }
+}
+
+/// Planted bug: the store silently loses a record.
+fn lose_record(disk: &mut Disk, rng: &mut Rng) {
+    let Content::Closed(store) = &mut disk.content else { return };
+    let (first, last) = all_slots();
+    let mut held = Vec::new();
+    let seen = store.scan(first, last, &mut |slot, key, _| held.push((slot, Bytes::copy_from_slice(key))));
+    let (Ok(()), Some((slot, key))) = (seen, rng.pick(&held).cloned()) else { return };
+    let through = store.through().unwrap_or_default();
+    _ = store.replace(&[Replacement::new(slot, key, None)], through);
+}
+
+/// Planted bug: recovery truncates the log at the first corrupt segment. Returns the scan of the rest.
+pub(super) fn truncated_log(disk: &mut Disk) -> Option<Scan> {
+    if !planted::is(Planted::LogCutInTheMiddle) {
+        return None;
+    }
+    let mut scanner = Scanner::new(disk.log);
+    let sound = disk.segments.iter().take_while(|segment| {
+        let mut further = scanner.clone();
+        let is_sound = further.segment(segment.generation, &segment.bytes).is_ok();
+        if is_sound {
+            scanner = further;
+        }
+        is_sound
+    });
+    let sound = sound.count();
+    disk.segments.truncate(sound);
+    Some(scanner.finish())
+}
 
 /// Planted bug: a flush merges records with the stored versions instead of replacing them.
 pub(super) fn merged(mut feed: Feed, store: &MemoryStore) -> Feed {
@@ -17,6 +62,14 @@ pub(super) fn merged(mut feed: Feed, store: &MemoryStore) -> Feed {
     feed
 }
 
+/// Called after a flush. The cache holds the unmerged records, and would hide that bug until they are evicted.
+pub(super) fn flushed(engine: &mut Engine<MemoryStore>) {
+    if planted::is(Planted::FeedMerges) {
+        engine.clear_cache();
+    }
+}
+
+/// Planted bug: the slot checksums from before a crash are reused after it.
 #[derive(Debug, Default)]
 pub(super) struct Sums {
     last: Option<sums::Sums>,
@@ -26,10 +79,6 @@ pub(super) struct Sums {
 impl Sums {
     pub(super) fn remember(&mut self, engine: &Engine<MemoryStore>) {
         self.last = Some(engine.sums().clone());
-    }
-
-    pub(super) fn keep(&mut self) {
-        self.is_kept = true;
     }
 
     pub(super) fn restore(&mut self, engine: &mut Engine<MemoryStore>) {

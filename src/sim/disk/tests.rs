@@ -1,3 +1,4 @@
+use starling_core::planted::{self, Planted};
 use starling_protocol::storage::op::{Stored, Ticket};
 use starling_protocol::storage::store::contract;
 

@@ -106,7 +106,7 @@ impl Cluster {
         host.paused_until = self.queue.now();
         host.sync_fails = false;
         #[cfg(test)]
-        self.planted.crashed(&mut host.disk, &mut self.rng);
+        crate::disk::planted_faults::crashed(&mut host.disk, &mut self.rng);
         self.counts.crashes += 1;
         self.trace.disk_closed(index);
         self.queue.discard_held(index);
