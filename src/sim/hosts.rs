@@ -21,6 +21,8 @@ pub(super) struct Hosts {
     zones: Vec<usize>,
     /// The host of each node.
     ids: BTreeMap<NodeId, usize>,
+    /// Whether a scenario, rather than the simulated operator, decides when nodes start, join and leave.
+    pub(super) are_scripted: bool,
 }
 
 impl Deref for Hosts {
@@ -39,7 +41,7 @@ impl DerefMut for Hosts {
 
 impl Hosts {
     pub(super) fn new(hosts: Vec<Host>, zones: Vec<usize>) -> Hosts {
-        Hosts { hosts, zones, ids: BTreeMap::new() }
+        Hosts { hosts, zones, ids: BTreeMap::new(), are_scripted: false }
     }
 
     /// Records the id of the node on a host.
@@ -89,6 +91,17 @@ impl Hosts {
     /// All hosts except one.
     pub(super) fn others(&self, index: usize) -> impl Iterator<Item = &Host> {
         self.iter().enumerate().filter(move |(other, _)| *other != index).map(|(_, host)| host)
+    }
+
+    /// The other hosts of the cluster. In a seeded run that is all of them, because every host joins sooner or
+    /// later. A scenario also has hosts that have left for good, or have not been added yet.
+    fn peers(&self, index: usize) -> impl Iterator<Item = &Host> {
+        self.others(index).filter(|host| !self.are_scripted || self.is_member(host))
+    }
+
+    /// Whether a host has a node, running or not, that has not left the cluster.
+    pub(super) fn is_member(&self, host: &Host) -> bool {
+        host.id.is_some_and(|id| !self.newest_ring().is_some_and(|ring| ring.is_retired(id)))
     }
 
     /// The running nodes.
@@ -141,10 +154,10 @@ impl Hosts {
 
     /// A member's newest entry, if enough of the other nodes are available to report it.
     pub(super) fn known_to_others(&self, index: usize, id: NodeId) -> Option<Entry> {
-        let running = self.others(index).filter_map(Host::node);
+        let running = self.peers(index).filter_map(Host::node);
         let known: Vec<&Entry> = running.filter_map(|node| node.membership().entry(id)).collect();
-        let majority = self.len() / 2 + 1;
-        if known.len() < majority.min(self.len() - 1) {
+        let members = self.peers(index).count() + 1;
+        if known.len() < (members / 2 + 1).min(members - 1) {
             return None;
         }
         let mut newest = Entry::clone(known.iter().max_by_key(|entry| entry.age())?);

@@ -73,3 +73,20 @@ then  get k
       expect values new");
     assert!(outcome.is_ok(), "{outcome:#?}");
 }
+
+/// Recovery needs a majority of the members. Nodes that have left, or are added only later, do not count.
+#[test]
+fn wiped_node_recovers_without_former_and_future_members() {
+    let outcome = run("\
+nodes 4
+at 1s put k v w=all
+then  leave n4
+then  wait 1m
+then  wipe n3
+then  restart n3
+then  wait 1m
+then  get k r=all via n3
+      expect values v
+then  add n5");
+    assert!(outcome.is_ok(), "{outcome:#?}");
+}

@@ -185,7 +185,7 @@ impl Backups {
     ) -> (CopyState, BTreeSet<Dependent>) {
         let is_ahead = self.is_ahead(&cluster.hosts, index);
         let dependents = if is_ahead { BTreeSet::new() } else { self.find_dependents(cluster, index) };
-        match (self.is_outdated(cluster, index), dependents.is_empty()) {
+        match (self.is_outdated(&cluster.hosts, index), dependents.is_empty()) {
             (true, _) => (CopyState::KnownOutdated, dependents),
             (false, false) => (CopyState::LacksAcknowledged, dependents),
             (false, true) => (CopyState::Undetectable, dependents),
@@ -202,12 +202,14 @@ impl Backups {
     }
 
     /// Whether all other nodes have a durable boot record for this node that is newer than its copy.
-    pub(super) fn is_outdated(&self, cluster: &Cluster, index: usize) -> bool {
+    pub(super) fn is_outdated(&self, hosts: &Hosts, index: usize) -> bool {
         let Some(copy) = self.copies.get(&index) else { return false };
         let is_newer = |boot_record: &BootRecord| {
             (boot_record.directory, boot_record.incarnation, boot_record.position) > copy.at
         };
-        boot_records(&cluster.hosts, index).filter(is_newer).count() == cluster.hosts.len() - 1
+        // A scenario's unused hosts do not count. A node that is still leaving does: it may confirm the copy.
+        let nodes = hosts.others(index).filter(|host| !hosts.are_scripted || host.id.is_some());
+        boot_records(hosts, index).filter(is_newer).count() >= nodes.count()
     }
 
     /// The running processes that rely on data missing from the copy of a host's disk.
@@ -279,7 +281,7 @@ impl Backups {
         let why = match (host.copied, self.dependents.get(&index).into_iter().flatten().find(could_object)) {
             (CopyState::KnownOutdated, _) => "no node has noticed".to_owned(),
             (_, Some(by)) => format!("{} relies on missing data but was ignored", host::name(by.host)),
-            (_, None) if cluster.is_scenario => return,
+            (_, None) if cluster.hosts.are_scripted => return,
             (_, None) => {
                 let how = "is stopped by the operator, because no node can detect its stale copy";
                 cluster.crash_for_a_while(index, how);

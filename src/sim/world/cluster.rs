@@ -32,8 +32,6 @@ pub(super) struct Cluster {
     pub(super) swarm: Swarm,
     pub(super) fault_filter: FaultFilter,
     pub(super) in_safety_phase: bool,
-    /// Whether a script, rather than the simulated operator, decides when nodes stop and start.
-    pub(super) is_scenario: bool,
     pub(super) trace: Trace,
     pub(super) checkers: Checkers,
     pub(super) counts: Counts,

@@ -294,7 +294,7 @@ impl DuplicateProcess {
         if let PeerMessage::Gossip(Gossip { body: Body::Known { nonce, boot_record: None }, .. }) = &message
             && let Kind::Clone { state: state @ CopyState::KnownOutdated, .. } = &mut self.kind
             && *nonce == self.process.node.membership().claim().now.nonce
-            && !backups.is_outdated(cluster, self.original)
+            && !backups.is_outdated(&cluster.hosts, self.original)
         {
             *state = CopyState::LacksAcknowledged;
         }
@@ -464,7 +464,7 @@ impl DuplicateProcess {
             by.is_running(&cluster.hosts) && cluster.hosts[by.host].paused_until <= *started_at
         };
         let why = match (state, dependents.iter().find(could_object)) {
-            (CopyState::KnownOutdated, _) if backups.is_outdated(cluster, self.original) => {
+            (CopyState::KnownOutdated, _) if backups.is_outdated(&cluster.hosts, self.original) => {
                 "no node has noticed".to_owned()
             }
             (_, Some(by)) => format!("{} relies on missing data but was ignored", host::name(by.host)),

@@ -177,7 +177,7 @@ fn denied(cluster: &mut Cluster, index: usize) {
 
 /// A node has left the ring, and exits.
 fn retired(cluster: &mut Cluster, backups: &mut Backups, index: usize, has_handed_over: bool) {
-    let down = if cluster.is_scenario { FOR_GOOD } else { cluster.down_time() };
+    let down = if cluster.hosts.are_scripted { FOR_GOOD } else { cluster.down_time() };
     cluster.crash(index, down, "exits after leaving the ring");
     if has_handed_over {
         cluster.replace_disk(index);

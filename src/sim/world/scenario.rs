@@ -85,7 +85,7 @@ impl SimTarget {
     fn new(scenario: &Scenario, options: &Options) -> SimTarget {
         let mut world = World::new(options);
         world.clients.calls = Some(Calls::default());
-        world.cluster.is_scenario = true;
+        world.cluster.hosts.are_scripted = true;
         // A node whose directory is moved aside should come back quickly, whatever the seed.
         world.cluster.swarm.span_max = Duration::from_secs(1);
         let founders = usize::from(scenario.nodes);

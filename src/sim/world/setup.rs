@@ -78,7 +78,6 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
         swarm,
         fault_filter: FaultFilter::new(options.only_faults.clone()),
         in_safety_phase: true,
-        is_scenario: false,
         trace: Trace::new(options.recording.clone()),
         counts: Counts::default(),
         lost_disks: Vec::new(),

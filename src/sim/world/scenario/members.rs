@@ -144,8 +144,8 @@ impl SimTarget {
 
     /// Whether a node is a member of the cluster, even if it is down.
     pub(super) fn is_member(&self, host: usize) -> bool {
-        let is_retired = |id| self.world.cluster.hosts.newest_ring().is_some_and(|ring| ring.is_retired(id));
-        self.world.cluster.hosts[host].id.is_some_and(|id| !is_retired(id))
+        let hosts = &self.world.cluster.hosts;
+        hosts.is_member(&hosts[host])
     }
 
     fn has_wanted_members(&self) -> bool {
