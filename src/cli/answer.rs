@@ -8,14 +8,15 @@ use serde::Serialize;
 use starling_core::causality::Record;
 use starling_core::id::NodeId;
 use starling_core::wire::client::{Code, Explanation, Outcome, Problem, ReadAnswer, Written};
-pub(crate) use starling_gateway::json::{ErrorJson, to_line};
+use starling_gateway::json::ErrorJson;
+use starling_text::request::{Action, Operation};
+use starling_text::to_line;
+use starling_text::{self as text, Text};
 
-use super::key_list::{self, KeyList};
-use super::node_names::NodeNames;
-use super::operation::{Action, Operation};
-use super::reaping::{self, ReapingJson};
-use super::status::duration_text;
-use super::text::{self, Text};
+use crate::key_list::{self, KeyList};
+use crate::node_names::NodeNames;
+use crate::reaping::{self, ReapingJson};
+use crate::status::duration_text;
 
 /// The result of one operation.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use starling_transport::authority::{Authority, Issued};
 use starling_transport::identity::Role;
 
-use super::failure::{CommandResult, Failure};
-use super::output;
+use crate::failure::{CommandResult, Failure};
+use crate::output;
 
 /// Create a certificate authority (CA) and issue certificates
 #[derive(Debug, clap::Args)]

@@ -5,8 +5,7 @@ use std::cell::Cell;
 use rustyline::completion::Completer;
 use rustyline::hint::Hinter;
 use rustyline::{Context, Helper, Highlighter, Validator};
-
-use super::operation;
+use starling_text::request;
 
 /// The completion candidates, and the state of the line being edited.
 #[derive(Helper, Highlighter, Validator)]
@@ -39,16 +38,16 @@ impl Completion {
         let start = begin(&[' ']);
         let mut earlier = before[..start].split_whitespace();
         let Some(command) = earlier.next() else { return (start, all(self.commands)) };
-        let Some(known) = operation::options_of(command) else {
+        let Some(known) = request::options_of(command) else {
             return (begin(&[' ', ',', '|', '>']), self.nodes.clone());
         };
-        if earlier.count() < operation::arguments_of(command) {
+        if earlier.count() < request::arguments_of(command) {
             // The word is a key or a value, which cannot be completed.
             return (start, Vec::new());
         }
         match before[start..].split_once('=') {
             None => {
-                let spelled = known.iter().map(|name| match operation::is_flag(name) {
+                let spelled = known.iter().map(|name| match request::is_flag(name) {
                     true => (*name).to_owned(),
                     false => format!("{name}="),
                 });

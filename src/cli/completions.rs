@@ -3,8 +3,8 @@
 use clap::CommandFactory;
 use clap_complete::Shell;
 
-use super::Cli;
-use super::failure::CommandResult;
+use crate::Cli;
+use crate::failure::CommandResult;
 
 /// Print a shell completion script
 #[derive(Debug, clap::Args)]
@@ -23,7 +23,7 @@ impl CompletionsArgs {
     pub(crate) fn run(self) -> CommandResult {
         let mut text = Vec::new();
         clap_complete::generate(self.shell, &mut Cli::command(), "starling", &mut text);
-        super::output::line(String::from_utf8_lossy(&text).trim_end());
+        crate::output::line(String::from_utf8_lossy(&text).trim_end());
         Ok(())
     }
 }

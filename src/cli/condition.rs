@@ -1,10 +1,9 @@
 //! The conditional-write flags of `starling put` and `starling delete`.
 
 use starling_core::causality::Condition;
+use starling_text::{self as text, parse_version};
 
-use super::failure::Failure;
-use super::operation::parse_version;
-use super::text;
+use crate::failure::Failure;
 
 /// The precondition of a write.
 #[derive(Debug, clap::Args)]

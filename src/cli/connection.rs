@@ -8,13 +8,13 @@ use starling_client::ConnectOptions;
 use starling_core::ring::entry::Name;
 use starling_lab::record::LabRecord;
 use starling_server::config::ADDRESS_DEFAULT;
+use starling_text::parse_duration;
 use starling_transport::authority::Authority;
 use starling_transport::certificate::Credentials;
 use starling_transport::identity::Role;
 
-use super::connection_settings::{Addresses, ConnectionSettings};
-use super::failure::Failure;
-use super::operation::parse_duration;
+use crate::connection_settings::{Addresses, ConnectionSettings};
+use crate::failure::Failure;
 
 /// Cluster addresses and client credentials.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -50,7 +50,7 @@ pub(crate) fn parse_name(text: &str) -> Result<Name, String> {
 }
 
 impl ConnectionArgs {
-    /// Fills in missing options from the [environment and `client.toml`](super::connection_settings).
+    /// Fills in missing options from the [environment and `client.toml`](crate::connection_settings).
     pub(crate) fn or_defaults(self) -> Result<ConnectionArgs, Failure> {
         let ConnectionArgs { connect, ca, cert, private_key, lab, via, deadline } = self;
         let given = ConnectionSettings { connect: Addresses(connect), lab, ca, cert, key: private_key };

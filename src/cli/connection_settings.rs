@@ -17,7 +17,7 @@ use serde::Deserialize;
 use starling_server::config::{ConfigError, load_toml};
 use starling_transport::authority::config_directory;
 
-use super::failure::Failure;
+use crate::failure::Failure;
 
 const FILE_NAME: &str = "client.toml";
 

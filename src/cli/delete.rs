@@ -3,14 +3,15 @@
 mod prefix;
 
 use starling_core::causality::ContextToken;
+use starling_text::request::{Action, Options};
 
 use self::prefix::PrefixArgs;
-use super::condition::ConditionArgs;
-use super::connection::ConnectionArgs;
-use super::failure::CommandResult;
-use super::oneshot;
-use super::operation::{Action, Options, QuorumArgs};
-use super::output::OutputOptions;
+use crate::condition::ConditionArgs;
+use crate::connection::ConnectionArgs;
+use crate::failure::CommandResult;
+use crate::oneshot;
+use crate::output::OutputOptions;
+use crate::quorum::QuorumArgs;
 
 /// Delete a key, or every key with a prefix
 #[derive(Debug, clap::Args)]

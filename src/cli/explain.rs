@@ -1,14 +1,13 @@
 //! `starling explain`: shows which replica holds which sibling.
 
 use starling_core::wire::client::Explanation;
+use starling_text::request::{Action, Options};
 
-use super::answer;
-use super::connection::ConnectionArgs;
-use super::failure::CommandResult;
-use super::node_names::NodeNames;
-use super::oneshot;
-use super::operation::{Action, Options};
-use super::output::{Columns, OutputOptions, coloured};
+use crate::connection::ConnectionArgs;
+use crate::failure::CommandResult;
+use crate::node_names::NodeNames;
+use crate::output::{Columns, OutputOptions, coloured};
+use crate::{answer, oneshot};
 
 /// Show each replica's copy of a key
 #[derive(Debug, clap::Args)]
@@ -58,7 +57,7 @@ pub(crate) fn table(explained: &Explanation, names: &NodeNames, base64: bool) ->
     }
     let mut text = format!("slot {}\n{}", explained.slot, columns.text());
     if let Some(reaping) = &explained.reaping {
-        text += &format!("\n{}", super::reaping::sentence(reaping, names));
+        text += &format!("\n{}", crate::reaping::sentence(reaping, names));
     }
     text
 }

@@ -11,17 +11,14 @@ use memchr::memrchr;
 use serde::{Deserialize, Serialize};
 use starling_client::{ReadError, Reading};
 use starling_gateway::json;
+use starling_text::{self as text, Text, to_line};
 
-use super::answer::to_line;
-use super::batches::{Batches, sized};
-use super::connection::ConnectionArgs;
-use super::escape;
-use super::failure::{CommandResult, Failure};
-use super::lease::values::is_marked;
-use super::operation;
-use super::output;
-use super::session::Session;
-use super::text::{self, Text};
+use crate::batches::{Batches, sized};
+use crate::connection::ConnectionArgs;
+use crate::failure::{CommandResult, Failure};
+use crate::lease::values::is_marked;
+use crate::session::Session;
+use crate::{escape, output};
 
 /// Export keys and values to a JSON Lines file
 #[derive(Debug, clap::Args)]
@@ -57,7 +54,7 @@ pub(crate) struct ExportArgs {
     #[arg(long)]
     siblings: bool,
     /// How long to keep retrying when keys cannot be read
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = operation::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = starling_text::parse_duration)]
     patience: Duration,
     #[command(flatten)]
     connection: ConnectionArgs,

@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 
 use starling_core::wire::client::Level;
+use starling_text::parse_level;
+use starling_text::request::{Action, Options};
 
-use super::connection::ConnectionArgs;
-use super::failure::CommandResult;
-use super::oneshot;
-use super::operation::{Action, Options, parse_level};
-use super::output::OutputOptions;
+use crate::connection::ConnectionArgs;
+use crate::failure::CommandResult;
+use crate::oneshot;
+use crate::output::OutputOptions;
 
 /// Read the values of one or more keys
 #[derive(Debug, clap::Args)]

@@ -1,10 +1,13 @@
 //! `starling increment`.
 
-use super::connection::ConnectionArgs;
-use super::failure::CommandResult;
-use super::oneshot;
-use super::operation::{Action, QuorumArgs, parse_number};
-use super::output::OutputOptions;
+use starling_text::parse_number;
+use starling_text::request::Action;
+
+use crate::connection::ConnectionArgs;
+use crate::failure::CommandResult;
+use crate::oneshot;
+use crate::output::OutputOptions;
+use crate::quorum::QuorumArgs;
 
 /// Increment or decrement a counter
 #[derive(Debug, clap::Args)]

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use serde::Serialize;
 use starling_client::{Client, ReadError};
 use starling_core::wire::client::{Problem, ReadAnswer};
+use starling_gateway::json::ErrorJson;
+use starling_text::request::Operation;
+use starling_text::{self as text, Text, to_line};
 
-use super::answer::{ErrorJson, to_line};
-use super::batches::{BYTES_MAX, Batches, sized, value_bytes};
-use super::operation::Operation;
-use super::text::{self, Text};
+use crate::batches::{BYTES_MAX, Batches, sized, value_bytes};
 
 /// The result of a `list`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -51,10 +51,10 @@ mod members;
 mod node;
 mod node_names;
 mod oneshot;
-mod operation;
 mod output;
 mod prompt;
 mod put;
+mod quorum;
 mod reaping;
 mod ring;
 mod scenario;
@@ -66,9 +66,7 @@ mod status;
 mod terminal;
 mod token;
 mod watch;
-mod words;
 
-use starling_gateway::text;
 use starling_transport::pem::holds_private_key;
 
 use failure::{CommandResult, Failure};

@@ -2,10 +2,10 @@
 
 use std::io::{BufRead, BufReader, Stdin};
 
-use super::completion::Completion;
-use super::failure::Failure;
-use super::prompt::{Prompt, PromptText};
-use super::terminal::Terminal;
+use crate::completion::Completion;
+use crate::failure::Failure;
+use crate::prompt::{Prompt, PromptText};
+use crate::terminal::Terminal;
 
 /// One line of input.
 #[derive(Clone, Debug, PartialEq, Eq)]

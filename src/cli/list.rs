@@ -2,13 +2,14 @@
 
 use std::io::{IsTerminal, stdout};
 
-use super::answer::Answer;
-use super::connection::ConnectionArgs;
-use super::failure::{CommandResult, Failure};
-use super::operation::{Action, Operation, Options};
-use super::output::{self, OutputOptions};
-use super::session::Session;
-use super::text;
+use starling_text as text;
+use starling_text::request::{Action, Operation, Options};
+
+use crate::answer::Answer;
+use crate::connection::ConnectionArgs;
+use crate::failure::{CommandResult, Failure};
+use crate::output::{self, OutputOptions};
+use crate::session::Session;
 
 /// The number of keys requested per page.
 const PAGE_KEYS: usize = 1_000;

@@ -15,12 +15,12 @@ use starling_client::Client;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Stage;
 use starling_core::wire::client::{Health, MemberView, Topology};
+use starling_text::to_line;
 
-use super::answer::to_line;
-use super::connection::ConnectionArgs;
-use super::failure::{CommandResult, Failure};
-use super::output::{self, Columns, coloured};
-use super::session::Session;
+use crate::connection::ConnectionArgs;
+use crate::failure::{CommandResult, Failure};
+use crate::output::{self, Columns, coloured};
+use crate::session::Session;
 pub(crate) use copying::CopyProgress;
 pub(crate) use progress::{ask_reachable, change_text};
 

@@ -17,7 +17,7 @@ use starling_server::{NodeHandle, Observer, Recovery, ServerOptions};
 
 use self::loading::{Loaded, Sources};
 use self::reload::Reloader;
-use super::failure::{CommandResult, Failure};
+use crate::failure::{CommandResult, Failure};
 
 /// Run a node
 #[derive(Debug, clap::Args)]

@@ -6,18 +6,18 @@ use std::path::Path;
 
 use starling_core::causality::ContextToken;
 use starling_core::wire::client::Written;
+use starling_text as text;
+use starling_text::request::{self, Action, Operation, Options};
 
-use super::answer::{self, Answer};
-use super::connection::ConnectionArgs;
-use super::failure::{CommandResult, Failure};
-use super::operation::{self, Action, Operation, Options};
-use super::output::{self, OutputOptions};
-use super::session::Session;
-use super::text;
+use crate::answer::{self, Answer};
+use crate::connection::ConnectionArgs;
+use crate::failure::{CommandResult, Failure};
+use crate::output::{self, OutputOptions};
+use crate::session::Session;
 
 /// Parses a context given on the command line.
 pub(crate) fn parse_context(text: &str) -> Result<ContextToken, String> {
-    if text.eq_ignore_ascii_case(operation::LAST_CONTEXT) {
+    if text.eq_ignore_ascii_case(request::LAST_CONTEXT) {
         return Err(
             "`last` only works in `starling lab` and `starling shell`; pass the context that a get printed"
                 .to_owned(),
@@ -57,7 +57,7 @@ pub(crate) fn run_all(
             );
             for operation in &operations {
                 let answer = Answer::failed(operation, problem.clone());
-                output::line(&answer.json(operation, &super::node_names::NodeNames::default(), shown.base64));
+                output::line(&answer.json(operation, &crate::node_names::NodeNames::default(), shown.base64));
             }
             return Err(Failure::Failed(message));
         }
@@ -148,7 +148,7 @@ fn print(answer: &Answer, operation: &Operation, session: &Session, base64: bool
             eprintln!("{absent}{}", answer::read_note(read, values.len(), session.names()));
         }
         Answer::Explained(Ok(explained)) => {
-            output::line(&super::explain::table(explained, session.names(), base64));
+            output::line(&crate::explain::table(explained, session.names(), base64));
         }
         _ if answer.is_success() => output::line(&answer.line(operation, session.names(), base64)),
         _ => eprintln!("starling: {}", answer.line(operation, session.names(), base64)),

@@ -11,7 +11,7 @@ use anstream::{AutoStream, ColorChoice};
 use comfy_table::{Attribute, Cell, CellAlignment, Color, ContentArrangement, Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::escape;
+use crate::escape;
 
 /// Output format options.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]

@@ -8,11 +8,11 @@ use nix::sys::termios::{FlushArg, tcflush};
 use rustyline::error::ReadlineError;
 use rustyline::history::DefaultHistory;
 use rustyline::{Editor, ExternalPrinter};
+use starling_text::words;
 
-use super::completion::Completion;
-use super::failure::Failure;
-use super::terminal::Terminal;
-use super::words;
+use crate::completion::Completion;
+use crate::failure::Failure;
+use crate::terminal::Terminal;
 
 /// The strings that differ between prompts.
 #[derive(Clone, Copy, Debug)]

@@ -1,21 +1,20 @@
 //! `starling put`.
 
-use std::fs::File;
-use std::io::{IsTerminal, Read, stdin};
-use std::path::{Path, PathBuf};
+use std::io::{IsTerminal, stdin};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use bytes::Bytes;
 use starling_core::causality::{Condition, ContextToken};
-use starling_core::wire::frame::CLIENT_REQUEST_BYTES_MAX;
+use starling_text::request::{Action, Options};
+use starling_text::value_file::{read_file, read_value};
+use starling_text::{self as text, parse_ttl};
 
-use super::condition::ConditionArgs;
-use super::connection::ConnectionArgs;
-use super::failure::CommandResult;
-use super::operation::{Action, Options, QuorumArgs, parse_ttl};
-use super::output::OutputOptions;
-use super::{oneshot, text};
-use crate::failure::Failure;
+use crate::condition::ConditionArgs;
+use crate::connection::ConnectionArgs;
+use crate::failure::{CommandResult, Failure};
+use crate::oneshot;
+use crate::output::OutputOptions;
+use crate::quorum::QuorumArgs;
 
 /// Store a value
 #[derive(Debug, clap::Args)]
@@ -108,25 +107,4 @@ impl PutArgs {
         let options = Options { context: self.context, ttl: self.ttl, condition, ..self.quorum.options() };
         oneshot::run(&self.connection, self.shown, &self.name, Action::Put(value), options)
     }
-}
-
-/// Reads a value from a file.
-pub(super) fn read_file(file: &Path) -> Result<Bytes, String> {
-    let name = file.display().to_string();
-    let content = File::open(file).map_err(|error| format!("cannot open {name}: {error}"))?;
-    read_value(content, &name)
-}
-
-/// Reads a value to EOF. Fails if it exceeds the maximum request size.
-fn read_value(from: impl Read, name: &str) -> Result<Bytes, String> {
-    let mut value = Vec::new();
-    from.take(CLIENT_REQUEST_BYTES_MAX as u64 + 1)
-        .read_to_end(&mut value)
-        .map_err(|error| format!("cannot read {name}: {error}"))?;
-    if value.len() > CLIENT_REQUEST_BYTES_MAX {
-        return Err(format!(
-            "{name} is too large for a value: requests are limited to {CLIENT_REQUEST_BYTES_MAX} bytes"
-        ));
-    }
-    Ok(Bytes::from(value))
 }

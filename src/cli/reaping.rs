@@ -5,9 +5,9 @@ use std::time::Duration;
 use serde::Serialize;
 use starling_core::id::NodeId;
 use starling_core::wire::client::{Obstacle, ReapCause, Reaping};
+use starling_gateway::json::ErrorJson;
 
-use super::answer::ErrorJson;
-use super::node_names::NodeNames;
+use crate::node_names::NodeNames;
 
 /// The reason as JSON.
 #[derive(Serialize)]

@@ -7,15 +7,14 @@ use starling_core::ring::placement::Ring;
 use starling_core::ring::slot::{SLOTS, Slot};
 use starling_core::ring::view::RingView;
 use starling_core::wire::client::Topology;
+use starling_text::{self as text, Text, to_line};
 
-use super::answer::to_line;
-use super::connection::ConnectionArgs;
-use super::failure::{CommandResult, Failure};
-use super::members::{CopyProgress, ask_reachable, change_text, natural_order};
-use super::node_names::NodeNames;
-use super::output::{self, Columns, OutputOptions};
-use super::session::Session;
-use super::text::{self, Text};
+use crate::connection::ConnectionArgs;
+use crate::failure::{CommandResult, Failure};
+use crate::members::{CopyProgress, ask_reachable, change_text, natural_order};
+use crate::node_names::NodeNames;
+use crate::output::{self, Columns, OutputOptions};
+use crate::session::Session;
 
 /// Show each node's share of the ring, or the replicas of a key
 #[derive(Debug, clap::Args)]

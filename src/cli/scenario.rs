@@ -8,10 +8,10 @@ use starling_check::scenario::{Outcome, Scenario};
 use starling_lab::cluster::Lab;
 use starling_lab::scenario::run_scenario;
 use starling_sim::Recording;
+use starling_text::to_line;
 
-use super::answer::to_line;
-use super::failure::{Done, Failure};
-use super::output;
+use crate::failure::{Done, Failure};
+use crate::output;
 
 /// The result of a scenario as JSON.
 #[derive(Serialize)]

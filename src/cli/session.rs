@@ -12,13 +12,13 @@ use starling_core::causality::ContextToken;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
 use starling_core::wire::client::{Code, Outcome, Problem, Written};
+use starling_text::request::{Action, LAST_CONTEXT, Operation, Options};
 
-use super::answer::Answer;
-use super::connection::ConnectionArgs;
-use super::failure::Failure;
-use super::key_list::KeyList;
-use super::node_names::{NodeNames, find_member};
-use super::operation::{Action, LAST_CONTEXT, Operation, Options};
+use crate::answer::Answer;
+use crate::connection::ConnectionArgs;
+use crate::failure::Failure;
+use crate::key_list::KeyList;
+use crate::node_names::{NodeNames, find_member};
 
 /// How long an interactive operation waits when too few replicas are available, unless a deadline was given.
 /// Scripts wait until the default deadline instead, because nodes may need 2 s to reconnect after `heal`.
@@ -53,7 +53,7 @@ impl ShownContexts {
         if std::mem::take(&mut operation.options.last_context) {
             let shown = self.0.iter().find(|(key, _)| *key == operation.key);
             let (_, context) = shown.ok_or_else(|| {
-                let key = super::text::shown(&operation.key, false);
+                let key = starling_text::shown(&operation.key, false);
                 format!(
                     "context={LAST_CONTEXT} is not available: no context has been printed for {key} yet; \
                      get the key first"

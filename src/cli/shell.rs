@@ -4,18 +4,18 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+use starling_text::request::{self, Operation};
+use starling_text::words;
 
-use super::answer;
-use super::completion::Completion;
-use super::connection::ConnectionArgs;
-use super::failure::{CommandResult, Failure};
-use super::lines::{Line, LineReader};
-use super::operation::{self, Operation};
-use super::output::{self, OutputOptions};
-use super::prompt::{PromptText, say, without_prompt};
-use super::session::{Session, ShownContexts};
-use super::terminal::{CloseTerminalOnDrop, Terminal};
-use super::words;
+use crate::answer;
+use crate::completion::Completion;
+use crate::connection::ConnectionArgs;
+use crate::failure::{CommandResult, Failure};
+use crate::lines::{Line, LineReader};
+use crate::output::{self, OutputOptions};
+use crate::prompt::{PromptText, say, without_prompt};
+use crate::session::{Session, ShownContexts};
+use crate::terminal::{CloseTerminalOnDrop, Terminal};
 
 /// Run operations interactively or from stdin, one per line
 #[derive(Debug, clap::Args)]
@@ -138,7 +138,7 @@ impl ShellArgs {
 
     fn read(&self, line: &str, is_person: bool) -> Result<Operation, String> {
         if is_person && !line.starts_with('{') {
-            operation::refuse_options_as_arguments(&words::split(line)?)?;
+            request::refuse_options_as_arguments(&words::split(line)?)?;
         }
         Operation::parse_line(line, self.shown.base64)
     }

@@ -18,9 +18,9 @@ use starling_sim::campaign::Totals;
 use starling_sim::faults::{FAULT_KINDS, FaultKind};
 use starling_sim::shrink::{self, Shrunk};
 use starling_sim::{Options, Recording, Report};
+use starling_text::to_line;
 
-use super::answer::to_line;
-use super::failure::{Done, Failure};
+use crate::failure::{Done, Failure};
 use progress::Progress;
 use summary::{Pace, ReportJson};
 use workers::CampaignEvent;
@@ -174,7 +174,7 @@ impl SimArgs {
     pub(crate) fn run(self) -> Done {
         if let Some(script) = &self.scenario {
             let trace = self.trace.map(|trace| (trace.recording, trace.file));
-            return super::scenario::simulate(script, self.seed, trace, self.json);
+            return crate::scenario::simulate(script, self.seed, trace, self.json);
         }
         if self.count > 1 && self.trace.as_ref().is_some_and(|trace| trace.file.is_some()) {
             return Err(Failure::Usage("a trace file holds only one seed; omit --count".to_owned()));

@@ -15,11 +15,11 @@ use starling_lab::soak::fault::FaultKind;
 use starling_lab::soak::history_recorder::{Counts, HistoryRecorder};
 use starling_lab::soak::options::SoakOptions;
 use starling_lab::soak::report::SoakReport;
+use starling_text::to_line;
 
-use super::answer::to_line;
-use super::failure::{Done, Failure};
-use super::lab::{TemporaryDirectory, catch_signals};
-use super::output::{self, Columns};
+use crate::failure::{Done, Failure};
+use crate::lab::{TemporaryDirectory, catch_signals};
+use crate::output::{self, Columns};
 
 /// Inject faults into a real cluster under load, and check the client history
 #[derive(Debug, clap::Args)]

@@ -15,19 +15,18 @@ use starling_client::{Client, ConnectOptions};
 use starling_core::ring::entry::Name;
 use starling_core::wire::client::{Problem, Status};
 use starling_gateway::json::StatusJson;
+use starling_text::{parse_wait, to_line};
 
 use self::health::ClusterHealth;
 pub(crate) use self::owners::Owners;
 use self::settings::SettingsReport;
 use self::verdict::Verdict;
 pub(crate) use self::wait::{wait_for, wait_until_caught_up};
-use super::answer::to_line;
-use super::connection::ConnectionArgs;
-use super::failure::{CommandResult, Failure};
-use super::members::{CopyProgress, change_text, natural_order};
-use super::operation::parse_wait;
-use super::output::{self, Columns, coloured};
-use super::session::{Session, ask_problem};
+use crate::connection::ConnectionArgs;
+use crate::failure::{CommandResult, Failure};
+use crate::members::{CopyProgress, change_text, natural_order};
+use crate::output::{self, Columns, coloured};
+use crate::session::{Session, ask_problem};
 
 /// Show the status of every node and the health of the cluster
 #[derive(Debug, clap::Args)]
@@ -72,7 +71,7 @@ impl StatusArgs {
         if let Some(span) = self.wait {
             let spinner = output::spinner("");
             wait_until_caught_up(&options, span, |why| {
-                spinner.set_message(super::escape::controls(why).into_owned());
+                spinner.set_message(crate::escape::controls(why).into_owned());
                 true
             })
             .map_err(Failure::Failed)?;

@@ -20,7 +20,7 @@ use nix::unistd::{Pid, getpgrp, tcgetpgrp};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
-use super::failure::Failure;
+use crate::failure::Failure;
 
 /// How long to wait for the editor to switch to raw mode, which it may never do.
 const SWITCH_TIMEOUT: Duration = Duration::from_millis(200);

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use starling_gateway::tokens::{self, Tokens};
 use starling_transport::{Identity, Role};
 
-use super::cert::parse_role;
-use super::failure::{CommandResult, Failure};
-use super::files;
-use super::output::{self, Columns};
+use crate::cert::parse_role;
+use crate::failure::{CommandResult, Failure};
+use crate::files;
+use crate::output::{self, Columns};
 
 /// Issue and revoke bearer tokens for HTTP clients
 #[derive(Debug, clap::Args)]

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 
 use futures_lite::future::block_on;
 use starling_client::{Cursor, ReadError, Reading, WatchEvent};
-use starling_gateway::json::{EventJson, to_line};
-use starling_gateway::text;
+use starling_gateway::json::EventJson;
+use starling_text::{self as text, to_line};
 
-use super::connection::ConnectionArgs;
-use super::failure::{CommandResult, Failure};
-use super::files;
-use super::output::{self, OutputOptions};
-use super::session::Session;
+use crate::connection::ConnectionArgs;
+use crate::failure::{CommandResult, Failure};
+use crate::files;
+use crate::output::{self, OutputOptions};
+use crate::session::Session;
 
 /// Watch keys for changes
 #[derive(Debug, clap::Args)]

@@ -20,12 +20,6 @@ impl From<&Problem> for ErrorJson {
     }
 }
 
-/// Serialises an object as a single line of JSON.
-pub fn to_line(object: &impl Serialize) -> String {
-    // Serialisation fails only for maps with non-string keys, and we have none.
-    serde_json::to_string(object).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"))
-}
-
 /// A key with its values.
 #[derive(Serialize)]
 pub struct ReadingJson {

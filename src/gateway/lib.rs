@@ -22,7 +22,6 @@ mod message;
 mod monitoring;
 mod query;
 mod routes;
-pub mod text;
 pub mod tokens;
 mod watch;
 #[cfg(any(test, not(target_os = "linux")))]
@@ -36,6 +35,7 @@ use futures_lite::future;
 use starling_client::{Client, Code, ConnectOptions, Name, Problem};
 use starling_server::NodeHandle;
 use starling_server::config::HttpConfig;
+use starling_text as text;
 use starling_transport::Credentials;
 use starling_transport::http3::Http3Connection;
 use starling_transport::latch::Latch;

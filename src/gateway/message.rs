@@ -13,7 +13,7 @@ use starling_client::{Code, Problem};
 
 use super::error::HttpError;
 use super::limits::BODY_TIMEOUT;
-use crate::json::to_line;
+use crate::text::to_line;
 
 pub(super) const TEXT: &str = "text/plain; charset=utf-8";
 

@@ -17,7 +17,8 @@ use super::limits::{Permit, WATCHES_MAX};
 use super::message::{Body, Response, response, set_header};
 use super::query::Query;
 use super::{Gateway, STOPPING, not_ready};
-use crate::json::{EventJson, to_line};
+use crate::json::EventJson;
+use crate::text::to_line;
 
 /// A comment is sent after this much silence, so that proxies keep the connection open.
 const KEEP_ALIVE: Duration = Duration::from_secs(6);

@@ -19,8 +19,7 @@ use flate2::write::GzEncoder;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use starling_client::Reading;
-use starling_gateway::json::to_line;
-use starling_gateway::text::Text;
+use starling_text::{Text, to_line};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::failure::Failure;

@@ -13,20 +13,19 @@ use futures_lite::future::block_on;
 use indicatif::HumanBytes;
 use serde::Serialize;
 use starling_client::Client;
-use starling_gateway::json::to_line;
-use starling_gateway::text;
+use starling_text::{self as text, to_line};
 use starling_transport::validity::format_utc;
 
 use self::comparison::Comparison;
 use self::directory::{Chain, Directory};
 use self::file::{FORMAT, Header, Reader, Record, Summary, Writer};
 pub(super) use self::restore::RestoreArgs;
-use super::batches::{Batches, sized};
-use super::connection::ConnectionArgs;
-use super::failure::{CommandResult, Failure};
-use super::lease::values::is_marked;
-use super::session::Session;
-use super::{files, operation, output};
+use crate::batches::{Batches, sized};
+use crate::connection::ConnectionArgs;
+use crate::failure::{CommandResult, Failure};
+use crate::lease::values::is_marked;
+use crate::session::Session;
+use crate::{files, output};
 
 /// The maximum number of files in a backup chain. When it is reached, the next backup is full.
 const CHAIN_FILES_MAX: usize = 30;
@@ -59,7 +58,7 @@ pub(crate) struct BackupArgs {
     #[arg(long, alias = "list", alias = "verify", conflicts_with_all = ["full", "prefix"])]
     check: bool,
     /// How long to keep retrying when keys cannot be read
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = operation::parse_wait)]
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = starling_text::parse_wait)]
     patience: Duration,
     /// Print one JSON object per backup
     #[arg(long)]

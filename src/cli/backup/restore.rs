@@ -7,8 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_lite::future::block_on;
 use starling_client::{Client, Code, Problem, Put, Reading};
-use starling_gateway::json::to_line;
-use starling_gateway::text;
+use starling_text::{self as text, to_line};
 
 use super::comparison::{Comparison, Pair};
 use super::directory::Directory;
@@ -18,8 +17,8 @@ use crate::batches::{Batches, sized};
 use crate::connection::ConnectionArgs;
 use crate::failure::{CommandResult, Failure};
 use crate::lease::values::{HELD, is_saved_lease};
+use crate::output;
 use crate::session::Session;
-use crate::{operation, output};
 
 /// How many keys are reported by name for each kind of problem.
 const NAMED_KEYS_MAX: u64 = 10;
@@ -65,7 +64,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     dry_run: bool,
     /// How long to keep retrying when a key cannot be read or written
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = operation::parse_wait)]
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = starling_text::parse_wait)]
     patience: Duration,
     /// Print the counts as one JSON object
     #[arg(long)]

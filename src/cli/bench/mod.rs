@@ -14,16 +14,16 @@ use serde::Serialize;
 use starling_client::Client;
 use starling_core::units;
 use starling_core::wire::client::Level;
+use starling_text::to_line;
 
 use self::keys::{Distribution, KeyPicker};
 use self::latencies::{Latencies, OperationStats, round, stats};
 use self::load::{Load, Mix, Values};
-use super::answer::to_line;
-use super::connection::ConnectionArgs;
-use super::failure::{CommandResult, Failure};
-use super::output::{self, Columns};
-use super::session::Session;
-use super::status;
+use crate::connection::ConnectionArgs;
+use crate::failure::{CommandResult, Failure};
+use crate::output::{self, Columns};
+use crate::session::Session;
+use crate::status;
 
 /// The concurrency of the preload, regardless of `--in-flight`.
 const PRELOAD_WORKERS: usize = 256;
@@ -74,10 +74,10 @@ pub(crate) struct BenchArgs {
     #[arg(long)]
     no_preload: bool,
     /// How many replicas must reply to a get: one, majority, all or a number
-    #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = super::operation::parse_level)]
+    #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = starling_text::parse_level)]
     r: Level,
     /// How many replicas must have a put on disk: one, majority, all or a number
-    #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = super::operation::parse_level)]
+    #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = starling_text::parse_level)]
     w: Level,
     /// Print the result as a JSON object
     #[arg(long)]

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use futures_lite::future::block_on;
 use serde::Serialize;
 use starling_client::{Code, DeletePrefix, Level, Problem};
-use starling_gateway::json::{ErrorJson, to_line};
-use starling_gateway::text;
+use starling_gateway::json::ErrorJson;
+use starling_text::{self as text, to_line};
 
 use crate::connection::ConnectionArgs;
 use crate::failure::{CommandResult, Failure};

@@ -21,9 +21,9 @@ use futures_lite::future::block_on;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use starling_client::Client;
 
-use super::connection::ConnectionArgs;
-use super::failure::{CommandResult, Failure};
-use super::session::Session;
+use crate::connection::ConnectionArgs;
+use crate::failure::{CommandResult, Failure};
+use crate::session::Session;
 
 mod bulk;
 mod layout;
@@ -83,10 +83,10 @@ pub(crate) struct ImportArgs {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=4096))]
     in_flight: Option<u16>,
     /// How many replicas must have each record on disk: one, majority, all or a number
-    #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = super::operation::parse_level)]
+    #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = starling_text::parse_level)]
     w: starling_core::wire::client::Level,
     /// How long to keep retrying when the cluster does not accept records
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = super::operation::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = starling_text::parse_duration)]
     patience: Duration,
     /// Save progress in this file, and resume from it if it exists
     #[arg(long, value_name = "FILE")]

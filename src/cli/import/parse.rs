@@ -6,10 +6,10 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
+use starling_text::{Text, parse_bytes};
 
 use super::rows::Cells;
 use super::table::Table;
-use crate::text::{Text, parse_bytes};
 
 /// The name of the column or field that holds the expiry time.
 pub(super) const EXPIRY: &str = "expires_at_ms";

@@ -98,8 +98,8 @@ impl JobQueue {
 
 #[cfg(test)]
 mod tests {
-    use super::super::parse::KeyValue;
     use super::*;
+    use crate::import::parse::KeyValue;
 
     fn job(line: u64, key: &'static str, bytes: usize) -> Job {
         Job {

@@ -377,8 +377,8 @@ fn undecodable(encoding: Encoding) -> ParseError {
 
 #[cfg(test)]
 mod tests {
-    use super::super::table::Table;
     use super::*;
+    use crate::import::table::Table;
 
     fn records(text: &'static str, layout: Layout) -> Records {
         let window = Window::new(Box::new(text.as_bytes()));

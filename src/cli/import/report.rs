@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
+use starling_text::to_line;
 
 use super::load::{Finished, Loaded, NotLoaded};
 use super::records::MalformedRecord;
-use crate::answer::to_line;
 use crate::output;
 
 /// The summary of an import.

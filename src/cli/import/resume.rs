@@ -4,9 +4,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use starling_text::to_line;
 
 use super::window::TextPosition;
-use crate::answer::to_line;
 use crate::failure::Failure;
 
 /// The settings that must match, in addition to the text itself, for an import to be resumed.

@@ -12,11 +12,11 @@ use starling_lab::cluster::Lab;
 use starling_lab::program;
 use starling_lab::record::LabRecord;
 
-use super::super::failure::{CommandResult, Failure};
-use super::super::output;
 use super::events::Events;
 use super::interpreter::Interpreter;
 use super::web;
+use crate::failure::{CommandResult, Failure};
+use crate::output;
 
 /// The hidden command that runs a detached lab.
 pub(crate) const COMMAND: &str = "lab-supervisor";

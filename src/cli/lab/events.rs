@@ -11,13 +11,13 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
 use starling_lab::control::{self, ControlReply, ControlRequest};
 
-use super::super::completion::Completion;
-use super::super::failure::Failure;
-use super::super::lines::{Line, LineReader};
-use super::super::output::OutputOptions;
-use super::super::prompt::{PromptText, say, without_prompt};
-use super::super::terminal::{CloseTerminalOnDrop, Terminal};
 use super::interpreter::WORDS;
+use crate::completion::Completion;
+use crate::failure::Failure;
+use crate::lines::{Line, LineReader};
+use crate::output::OutputOptions;
+use crate::prompt::{PromptText, say, without_prompt};
+use crate::terminal::{CloseTerminalOnDrop, Terminal};
 
 const PROMPT: PromptText = PromptText {
     prompt: "lab>",

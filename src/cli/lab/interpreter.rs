@@ -13,17 +13,17 @@ use starling_lab::load::Load;
 use starling_lab::monitor::Monitor;
 use starling_lab::process::State;
 use starling_lab::program;
+use starling_text::request::{self, Operation};
+use starling_text::words::{self, did_you_mean};
+use starling_text::{self as text, to_line};
 
-use super::super::answer::to_line;
-use super::super::members::{self, matrix};
-use super::super::operation::{self, Operation};
-use super::super::output::{Columns, OutputOptions, coloured};
-use super::super::prompt::without_prompt;
-use super::super::session::{Session, ShownContexts};
-use super::super::words::{self, did_you_mean};
-use super::super::{ring, status, text};
 use super::events::{Origin, WebCommands};
 use super::{http, load, rolling_restart, web};
+use crate::members::{self, matrix};
+use crate::output::{Columns, OutputOptions, coloured};
+use crate::prompt::without_prompt;
+use crate::session::{Session, ShownContexts};
+use crate::{ring, status};
 
 /// The names of all commands, for completion.
 pub(super) const WORDS: &[&str] = &[
@@ -227,11 +227,11 @@ impl Interpreter {
             return Err("no command given; `help` lists the commands".to_owned());
         };
         let verb = first.to_lowercase();
-        if operation::is_verb(&verb) {
+        if request::is_verb(&verb) {
             if origin == Origin::Person {
-                operation::refuse_options_as_arguments(&words)?;
+                request::refuse_options_as_arguments(&words)?;
             }
-            if origin == Origin::WebPage && operation::reads_file(&words) {
+            if origin == Origin::WebPage && request::reads_file(&words) {
                 return Err("the web page cannot read files; use `starling put KEY --file FILE`".to_owned());
             }
             let operation = Operation::parse_words(&words, shown.base64)?;

@@ -11,10 +11,10 @@ use starling_lab::cluster::{Lab, NodeReport};
 use starling_lab::control::{self, ControlReply, ControlRequest};
 use starling_lab::record::LabRecord;
 
-use super::failure::{CommandResult, Failure};
-use super::output::{self, OutputOptions};
-use super::prompt::say;
-use super::terminal::Terminal;
+use crate::failure::{CommandResult, Failure};
+use crate::output::{self, OutputOptions};
+use crate::prompt::say;
+use crate::terminal::Terminal;
 
 mod detached;
 mod events;
@@ -96,7 +96,7 @@ impl LabArgs {
     }
 
     fn run_here(mut self) -> CommandResult {
-        let scenario = self.scenario.as_deref().map(super::scenario::read).transpose()?;
+        let scenario = self.scenario.as_deref().map(crate::scenario::read).transpose()?;
         if let Some(scenario) = &scenario {
             scenario.check_for_lab().map_err(Failure::Failed)?;
             self.nodes = Some(scenario.nodes);
@@ -125,7 +125,7 @@ impl LabArgs {
             return Err(Failure::failed(error));
         }
         if let Some(scenario) = scenario {
-            let done = super::scenario::play_in(&mut lab, &scenario, self.shown.json);
+            let done = crate::scenario::play_in(&mut lab, &scenario, self.shown.json);
             lab.shutdown();
             return done;
         }
@@ -206,16 +206,16 @@ fn ask(dir: &std::path::Path, command: &[String], shown: OutputOptions) -> Comma
     // A single argument is a whole quoted command line. Several arguments were already split by the user's
     // shell.
     let (line, words) = match command {
-        [line] => (line.clone(), super::words::split(line).unwrap_or_default()),
+        [line] => (line.clone(), starling_text::words::split(line).unwrap_or_default()),
         words => (shell_words::join(words), words.to_vec()),
     };
-    let line = super::operation::with_full_path(&words).unwrap_or(line);
+    let line = starling_text::request::with_full_path(&words).unwrap_or(line);
     let is_for_person = std::io::stdout().is_terminal();
     let request = ControlRequest { line, json: shown.json, base64: shown.base64, is_for_person };
     let mut reply = control::ask(dir, &request).map_err(Failure::failed)?;
     if !std::io::stdout().is_terminal() {
         // The reply is coloured if the lab itself runs on a terminal.
-        reply.out = super::escape::without_styles(&reply.out);
+        reply.out = crate::escape::without_styles(&reply.out);
     }
     if print(&reply) && reply.ok { Ok(()) } else { Err(Failure::AlreadyReported) }
 }
@@ -251,7 +251,7 @@ fn catch_signal(signal: i32, interrupted: &Arc<AtomicBool>) -> Result<SigId, Fai
 /// Lists the nodes that are rejecting writes, and why.
 fn refusals(lab: &mut Lab) -> Vec<String> {
     let refusal = |report: NodeReport| {
-        let short = super::status::disk_full_note(report.status.as_ref().ok()?)?;
+        let short = crate::status::disk_full_note(report.status.as_ref().ok()?)?;
         Some(format!("{} {short}", report.name))
     };
     lab.report().into_iter().filter_map(refusal).collect()

@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 use starling_client::{Acquired, Client, Code, Found, Lease, WriteError};
+use starling_text::{parse_ttl, parse_wait};
 
 use self::job::Job;
 use self::signals::Signals;
 pub(super) use self::watchdog::{WATCHDOG_COMMAND, WatchdogArgs};
-use super::connection::ConnectionArgs;
-use super::failure::{CommandResult, Failure};
-use super::operation::{parse_ttl, parse_wait};
-use super::session::Session;
+use crate::connection::ConnectionArgs;
+use crate::failure::{CommandResult, Failure};
+use crate::session::Session;
 
 /// How often the job and pending signals are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

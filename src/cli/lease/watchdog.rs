@@ -28,7 +28,7 @@ use nix::unistd::{Pid, close, setpgid};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use starling_client::Lease;
-use starling_gateway::json::to_line;
+use starling_text::to_line;
 
 use super::processes::{Descendants, Process};
 use super::{LeaseArgs, POLL_INTERVAL};

@@ -9,9 +9,9 @@ use starling_check::snapshot;
 use starling_client::Client;
 use starling_core::ring::entry::Name;
 use starling_core::wire::client::{Health, MemberView, Topology};
+use starling_text::to_line;
 
 use super::{health_name, natural_order};
-use crate::answer::to_line;
 use crate::output::{Columns, coloured};
 
 /// The timeout for each node, unless `--deadline` is given.
@@ -83,8 +83,8 @@ impl ViewJson<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::topology;
     use super::*;
+    use crate::members::tests::topology;
 
     #[test]
     fn every_node_has_a_row() {

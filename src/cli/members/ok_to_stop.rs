@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use futures_lite::future::block_on;
 use starling_client::{Client, Name};
+use starling_text::parse_wait;
 
 use crate::connection::{ConnectionArgs, parse_name};
 use crate::failure::{CommandResult, Failure};
 use crate::node_names::find_member;
-use crate::operation::parse_wait;
 use crate::output;
 use crate::status::{Owners, connect_options, wait_for};
 

@@ -9,8 +9,8 @@ use starling_sim::faults::FaultKind;
 use starling_sim::report::Counts;
 use starling_sim::{Report, check_counts};
 
-use super::super::output::Columns;
 use super::progress::span;
+use crate::output::Columns;
 
 /// The result of one seed as JSON.
 #[derive(Serialize)]

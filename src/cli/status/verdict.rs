@@ -68,8 +68,8 @@ impl fmt::Display for Verdict {
 
 #[cfg(test)]
 mod tests {
-    use super::super::owners::tests::healthy;
     use super::*;
+    use crate::status::owners::tests::healthy;
 
     fn line(owners: &Owners, with_quorum: usize) -> String {
         let slots = SlotCounts { all: 10, with_quorum, ..SlotCounts::default() };

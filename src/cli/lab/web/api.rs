@@ -10,11 +10,11 @@ use serde::Serialize;
 use starling_check::snapshot::Snapshot;
 use starling_lab::load::{Load, LoadReport};
 use starling_lab::monitor::Monitor;
+use starling_text::to_line;
 
-use super::super::events::WebCommands;
 use super::simulation::{self, Simulator};
 use super::tour;
-use crate::answer::to_line;
+use crate::lab::events::WebCommands;
 use crate::scenario::decoded;
 
 /// The parts of the lab that the page uses.

@@ -8,9 +8,9 @@ use serde::Serialize;
 use starling_check::scenario::Scenario;
 use starling_sim::Recording;
 use starling_sim::replay::{Progress, Replay};
+use starling_text::to_line;
 
 use super::tour::Tour;
-use crate::answer::to_line;
 use crate::sim::SimArgs;
 
 /// Scenarios run with the same seed as their golden traces.

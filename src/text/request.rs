@@ -17,8 +17,6 @@
 //! words are the key and value even if they look like options. `context=last` uses the context most recently
 //! printed for the key.
 
-mod quorum;
-
 use std::path::Path;
 use std::time::Duration;
 
@@ -29,25 +27,23 @@ use starling_core::causality::{Condition, ContextToken};
 use starling_core::ring::entry::Name;
 use starling_core::units::{self, Bare, Kind};
 use starling_core::wire::client::Level;
-pub(crate) use starling_gateway::text::{parse_level, parse_number, parse_ttl};
 
-pub(crate) use self::quorum::QuorumArgs;
-use super::put;
-use super::text::{self, Text};
-use super::words::{self, did_you_mean};
+use crate::value_file::read_file;
+use crate::words::{self, did_you_mean};
+use crate::{Text, parse_duration, parse_level, parse_number, parse_ttl, parse_version};
 
 /// An operation on a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Operation {
-    pub(crate) action: Action,
+pub struct Operation {
+    pub action: Action,
     /// The key, or the prefix for a list.
-    pub(crate) key: Bytes,
-    pub(crate) options: Options,
+    pub key: Bytes,
+    pub options: Options,
 }
 
 /// The kind of operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Action {
+pub enum Action {
     Put(Bytes),
     Get,
     Delete,
@@ -60,47 +56,47 @@ pub(crate) enum Action {
 
 /// The options of an operation. Each verb accepts a subset, and the parsers reject the rest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Options {
+pub struct Options {
     /// How many replicas must reply to a get.
-    pub(crate) r: Level,
+    pub r: Level,
     /// How many replicas must have a write on disk.
-    pub(crate) w: Level,
+    pub w: Level,
     /// Whether the result of a get must be on a majority of replicas before it is returned.
-    pub(crate) atomic: bool,
+    pub atomic: bool,
     /// Whether a get shows only the value with the newest timestamp.
-    pub(crate) latest: bool,
+    pub latest: bool,
     /// Whether hints count towards `w`. `None` leaves the choice to the client library.
-    pub(crate) sloppy: Option<bool>,
+    pub sloppy: Option<bool>,
     /// The context of the values that the write replaces.
-    pub(crate) context: Option<ContextToken>,
-    /// Whether `context=last` was given. [`ShownContexts`](super::session::ShownContexts) then sets `context`.
-    pub(crate) last_context: bool,
+    pub context: Option<ContextToken>,
+    /// Whether `context=last` was given. The prompt then sets `context`.
+    pub last_context: bool,
     /// The node that coordinates the operation.
-    pub(crate) via: Option<Name>,
-    pub(crate) deadline: Option<Duration>,
+    pub via: Option<Name>,
+    pub deadline: Option<Duration>,
     /// The inclusive start of a list's range.
-    pub(crate) from: Option<Bytes>,
+    pub from: Option<Bytes>,
     /// The exclusive end of a list's range.
-    pub(crate) to: Option<Bytes>,
+    pub to: Option<Bytes>,
     /// The last key of a list's previous page.
-    pub(crate) after: Option<Bytes>,
+    pub after: Option<Bytes>,
     /// The maximum number of keys to list.
-    pub(crate) limit: Option<usize>,
+    pub limit: Option<usize>,
     /// Whether a list shows values, too.
-    pub(crate) values: bool,
+    pub values: bool,
     /// Whether only the number of keys is shown.
-    pub(crate) count: bool,
+    pub count: bool,
     /// The time to live of a put's value.
-    pub(crate) ttl: Option<Duration>,
+    pub ttl: Option<Duration>,
     /// The precondition of a conditional write.
-    pub(crate) condition: Option<Condition>,
+    pub condition: Option<Condition>,
     /// Notes for the user about which unit was assumed for a bare number.
-    pub(crate) assumed: Vec<String>,
+    pub assumed: Vec<String>,
 }
 
 impl Action {
     /// The verb's name, as in `"op"`.
-    pub(crate) fn name(&self) -> &'static str {
+    pub fn name(&self) -> &'static str {
         match self {
             Action::Put(_) => "put",
             Action::Get => "get",
@@ -123,7 +119,7 @@ const WRITE_OPTIONS: &[&str] = &["context", "w", "sloppy", "via", "deadline"];
 const CONDITIONS: [&str; 3] = ["if-absent", "if-value", "if-version"];
 
 /// The `context` value that selects the context most recently printed for the key.
-pub(crate) const LAST_CONTEXT: &str = "last";
+pub const LAST_CONTEXT: &str = "last";
 
 /// Every operation: its name, its number of arguments (key and value), the names of its options, and its usage.
 const VERBS: [(&str, usize, &[&str], &str); 6] = [
@@ -181,23 +177,23 @@ fn verb(word: &str) -> Option<&'static (&'static str, usize, &'static [&'static 
 }
 
 /// Whether `word` is the name of an operation.
-pub(crate) fn is_verb(word: &str) -> bool {
+pub fn is_verb(word: &str) -> bool {
     verb(word).is_some()
 }
 
 /// The option names of an operation, or `None` if `word` is not an operation.
-pub(crate) fn options_of(word: &str) -> Option<&'static [&'static str]> {
+pub fn options_of(word: &str) -> Option<&'static [&'static str]> {
     verb(word).map(|(_, _, options, _)| *options)
 }
 
 /// The number of positional arguments (key and value) after the verb.
-pub(crate) fn arguments_of(word: &str) -> usize {
+pub fn arguments_of(word: &str) -> usize {
     verb(word).map_or(0, |(_, arguments, ..)| *arguments)
 }
 
 /// Rejects a key or value that looks like an option, because an interactive user most likely meant the
 /// option. After `--`, anything is accepted.
-pub(crate) fn refuse_options_as_arguments(words: &[String]) -> Result<(), String> {
+pub fn refuse_options_as_arguments(words: &[String]) -> Result<(), String> {
     let Some((name, _, options, usage)) = words.first().and_then(|word| verb(word)) else { return Ok(()) };
     let is_option = |word: &String| {
         let name = word.strip_prefix("--").map(|word| word.split('=').next().unwrap_or(word));
@@ -218,7 +214,7 @@ pub(crate) fn refuse_options_as_arguments(words: &[String]) -> Result<(), String
 impl Operation {
     /// Parses a line as JSON if it starts with `{`, and as words otherwise. With `base64`, keys and values
     /// given as words are decoded from base64.
-    pub(crate) fn parse_line(line: &str, base64: bool) -> Result<Operation, String> {
+    pub fn parse_line(line: &str, base64: bool) -> Result<Operation, String> {
         if line.trim_start().starts_with('{') {
             return Operation::parse_json(line);
         }
@@ -226,7 +222,7 @@ impl Operation {
     }
 
     /// Parses words that were already split.
-    pub(crate) fn parse_words(words: &[String], base64: bool) -> Result<Operation, String> {
+    pub fn parse_words(words: &[String], base64: bool) -> Result<Operation, String> {
         let Some(first) = words.first() else { return Err("no operation given".to_owned()) };
         let Some((name, arguments, option_names, usage)) = verb(first) else {
             let known = VERBS.iter().map(|(name, ..)| *name).chain(["help", "exit"]);
@@ -247,17 +243,17 @@ impl Operation {
             // The prefix of a list is optional.
             [first, ..] if *name == "list" && !is_literal && is_option(first) => (Bytes::new(), rest),
             [] if *name == "list" => (Bytes::new(), rest),
-            [key, rest @ ..] => (text::parse_bytes(key, base64)?, rest),
+            [key, rest @ ..] => (crate::parse_bytes(key, base64)?, rest),
             [] => return Err(wrong()),
         };
         let (action, mut rest) = match *name {
             "put" => match rest {
                 [flag, file, rest @ ..] if flag == "--file" && !is_literal && !is_write_option(file) => {
-                    (Action::Put(put::read_file(Path::new(file))?), rest)
+                    (Action::Put(read_file(Path::new(file))?), rest)
                 }
                 // If the value was forgotten, do not store the condition as the value.
                 [value] if !is_literal && is_condition(value) => return Err(wrong()),
-                [value, rest @ ..] => (Action::Put(text::parse_bytes(value, base64)?), rest),
+                [value, rest @ ..] => (Action::Put(crate::parse_bytes(value, base64)?), rest),
                 [] => return Err(wrong()),
             },
             "get" => (Action::Get, rest),
@@ -294,7 +290,7 @@ impl Operation {
             }
             match (option.as_str(), &value) {
                 ("from" | "to" | "after" | "if-value", Some(bytes)) => {
-                    options.set_bytes(&option, text::parse_bytes(bytes, base64)?)?
+                    options.set_bytes(&option, crate::parse_bytes(bytes, base64)?)?
                 }
                 _ => options.set(&option, value.as_deref())?,
             }
@@ -304,7 +300,7 @@ impl Operation {
     }
 
     /// Parses a JSON object.
-    pub(crate) fn parse_json(line: &str) -> Result<Operation, String> {
+    pub fn parse_json(line: &str) -> Result<Operation, String> {
         let object: OperationJson = serde_json::from_str(line).map_err(|error| error.to_string())?;
         let key = match object.key {
             Some(key) => key.into_bytes()?,
@@ -361,7 +357,7 @@ impl Operation {
 
 /// Rewrites `put KEY --file FILE` with an absolute path, for a process with a different working directory.
 /// Returns `None` for any other command.
-pub(crate) fn with_full_path(words: &[String]) -> Option<String> {
+pub fn with_full_path(words: &[String]) -> Option<String> {
     let [verb, key, flag, file, options @ ..] = words else { return None };
     if !reads_file(words) {
         return None;
@@ -371,7 +367,7 @@ pub(crate) fn with_full_path(words: &[String]) -> Option<String> {
 }
 
 /// Whether the words are `put KEY --file FILE`.
-pub(crate) fn reads_file(words: &[String]) -> bool {
+pub fn reads_file(words: &[String]) -> bool {
     let [verb, key, flag, file, ..] = words else { return false };
     verb.eq_ignore_ascii_case("put") && key != "--" && flag == "--file" && !is_write_option(file)
 }
@@ -400,7 +396,7 @@ struct OperationJson {
 }
 
 /// Whether an option takes no value.
-pub(crate) fn is_flag(name: &str) -> bool {
+pub fn is_flag(name: &str) -> bool {
     matches!(name, "atomic" | "latest" | "sloppy" | "strict" | "values" | "count" | "if-absent")
 }
 
@@ -470,7 +466,7 @@ impl Options {
             "r" => self.r = parse_level(value)?,
             "w" => self.w = parse_level(value)?,
             "context" if value.eq_ignore_ascii_case(LAST_CONTEXT) => self.last_context = true,
-            "context" => self.context = Some(text::parse_context(value)?),
+            "context" => self.context = Some(crate::parse_context(value)?),
             "via" => self.via = Some(Name::new(value)?),
             "ttl" => self.ttl = Some(parse_ttl(value)?),
             "if-value" => self.set_condition(Condition::Value(Bytes::copy_from_slice(value.as_bytes())))?,
@@ -489,23 +485,6 @@ impl Options {
         }
         Ok(())
     }
-}
-
-/// Parses the version of a value.
-pub(crate) fn parse_version(text: &str) -> Result<u64, String> {
-    text.trim()
-        .parse()
-        .map_err(|_| format!("invalid version {text:?}: use the \"version\" field from a get with --json"))
-}
-
-/// Parses a duration: `250ms`, `0.5s`, `1m30s`. A number without a unit is in milliseconds.
-pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    units::span(text, Bare::Millis)
-}
-
-/// Parses a waiting time. As for a TTL, the unit is required.
-pub(crate) fn parse_wait(text: &str) -> Result<Duration, String> {
-    units::span(text, Bare::Refused)
 }
 
 #[cfg(test)]

@@ -1,5 +1,11 @@
-//! Text forms of keys, values and request options, shared by the command line and the HTTP API. Bytes are
-//! written as UTF-8 where possible, and as base64 otherwise.
+//! Text forms of keys, values and requests, shared by the command line and the HTTP API. Bytes are written as
+//! UTF-8 where possible, and as base64 otherwise.
+//!
+//! [`words`] splits a line into words, and [`request`] parses them.
+
+pub mod request;
+pub mod value_file;
+pub mod words;
 
 use std::time::Duration;
 
@@ -132,6 +138,29 @@ pub fn parse_ttl(text: &str) -> Result<Duration, String> {
     } else {
         Ok(ttl)
     }
+}
+
+/// Serialises an object as a single line of JSON.
+pub fn to_line(object: &impl Serialize) -> String {
+    // Serialisation fails only for maps with non-string keys, and we have none.
+    serde_json::to_string(object).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"))
+}
+
+/// Parses the version of a value.
+pub fn parse_version(text: &str) -> Result<u64, String> {
+    text.trim()
+        .parse()
+        .map_err(|_| format!("invalid version {text:?}: use the \"version\" field from a get with --json"))
+}
+
+/// Parses a duration: `250ms`, `0.5s`, `1m30s`. A number without a unit is in milliseconds.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    units::span(text, Bare::Millis)
+}
+
+/// Parses a waiting time. As for a TTL, the unit is required.
+pub fn parse_wait(text: &str) -> Result<Duration, String> {
+    units::span(text, Bare::Refused)
 }
 
 #[cfg(test)]

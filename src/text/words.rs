@@ -1,10 +1,10 @@
 //! Splits lines into words, and multi-line text into commands.
 
-use super::operation::arguments_of;
+use crate::request::arguments_of;
 
 /// Splits a line as a shell does, with quotes, backslashes and comments. A `#` at the start of a word starts
 /// a comment, unless that word is the key or value of an operation, as in `put color #ff0000`.
-pub(crate) fn split(line: &str) -> Result<Vec<String>, String> {
+pub fn split(line: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
     let mut rest = line;
     while !rest.is_empty() {
@@ -16,7 +16,7 @@ pub(crate) fn split(line: &str) -> Result<Vec<String>, String> {
 }
 
 /// Splits a text into commands, one per line. A quoted line feed does not end a command.
-pub(crate) fn commands(text: &str) -> Vec<&str> {
+pub fn commands(text: &str) -> Vec<&str> {
     let mut commands = Vec::new();
     let mut rest = text.trim();
     while !rest.is_empty() {
@@ -75,7 +75,7 @@ fn first_command(text: &str) -> (String, usize) {
 
 /// Suggests known words that are similar to `word`, as a suffix for an error message. Empty if there are
 /// none.
-pub(crate) fn did_you_mean<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
+pub fn did_you_mean<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
     let word = word.to_lowercase();
     let length = word.chars().count();
     let allowed = (length / 3).clamp(1, 2);

@@ -1,8 +1,8 @@
 //! The quorum flags of `starling put`, `delete` and `increment`.
 
 use starling_core::wire::client::Level;
-
-use super::{Options, parse_level};
+use starling_text::parse_level;
+use starling_text::request::Options;
 
 /// Which nodes must acknowledge a write.
 #[derive(Debug, clap::Args)]
