@@ -49,6 +49,15 @@ impl Failure {
     }
 }
 
+impl From<starling_bulk::Error> for Failure {
+    fn from(error: starling_bulk::Error) -> Failure {
+        match error {
+            starling_bulk::Error::Failed(message) => Failure::Failed(message),
+            starling_bulk::Error::Usage(message) => Failure::Usage(message),
+        }
+    }
+}
+
 pub(crate) type CommandResult = Result<(), Failure>;
 
 /// The former name of [`CommandResult`], which `sim`, `soak` and `scenario` use.

@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
+use starling_bulk::batches::{BYTES_MAX, Batches, sized, value_bytes};
 use starling_client::{Client, ReadError};
 use starling_core::wire::client::{Problem, ReadAnswer};
 use starling_gateway::json::ErrorJson;
 use starling_text::request::Operation;
 use starling_text::{self as text, Text, to_line};
-
-use crate::batches::{BYTES_MAX, Batches, sized, value_bytes};
 
 /// The result of a `list`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -25,7 +25,6 @@ macro_rules! eprintln {
 
 mod answer;
 mod backup;
-mod batches;
 mod bench;
 mod cert;
 mod completion;
@@ -38,7 +37,6 @@ mod escape;
 mod explain;
 mod export;
 mod failure;
-mod files;
 mod get;
 mod import;
 mod increment;
@@ -56,6 +54,7 @@ mod prompt;
 mod put;
 mod quorum;
 mod reaping;
+mod restore;
 mod ring;
 mod scenario;
 mod session;
@@ -108,7 +107,7 @@ enum Command {
     Import(import::ImportArgs),
     Export(export::ExportArgs),
     Backup(backup::BackupArgs),
-    Restore(backup::RestoreArgs),
+    Restore(restore::RestoreArgs),
     Members(members::MembersArgs),
     Ring(ring::RingArgs),
     Status(status::StatusArgs),

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::fmt::Arguments;
 use std::io::{ErrorKind, IsTerminal, Write};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anstream::stream::RawStream;
 use anstream::{AutoStream, ColorChoice};
@@ -156,6 +156,55 @@ pub(crate) fn spinner(message: &str) -> ProgressBar {
     let bar = ProgressBar::new_spinner().with_message(message.to_owned());
     bar.enable_steady_tick(Duration::from_millis(100));
     bar
+}
+
+/// Shows the progress of an import, export, backup or restore on standard error.
+pub(crate) struct JobProgress {
+    bar: ProgressBar,
+    /// When the status was last printed as a line, if it is printed when there is no terminal.
+    logged_at: Option<std::cell::Cell<Instant>>,
+}
+
+impl JobProgress {
+    pub(crate) fn new(bar: ProgressBar) -> JobProgress {
+        JobProgress { bar, logged_at: None }
+    }
+
+    /// A spinner on a terminal, and otherwise a line every ten seconds.
+    pub(crate) fn spinner_or_log() -> JobProgress {
+        JobProgress { bar: spinner(""), logged_at: Some(Instant::now().into()) }
+    }
+
+    /// Hides the bar while `print` runs.
+    pub(crate) fn suspend(&self, print: impl FnOnce()) {
+        self.bar.suspend(print);
+    }
+}
+
+impl starling_bulk::Progress for JobProgress {
+    fn note(&self, line: &str) {
+        self.bar.suspend(|| eprintln!("{line}"));
+    }
+
+    fn status(&self, text: String) {
+        if let Some(logged_at) = self.logged_at.as_ref().filter(|_| self.bar.is_hidden())
+            && logged_at.get().elapsed() > Duration::from_secs(10)
+        {
+            logged_at.set(Instant::now());
+            eprintln!("{text}");
+        }
+        self.bar.set_message(text);
+    }
+
+    fn bytes_read(&self, bytes: u64) {
+        self.bar.set_position(bytes);
+    }
+}
+
+impl Drop for JobProgress {
+    fn drop(&mut self) {
+        self.bar.finish_and_clear();
+    }
 }
 
 #[cfg(test)]

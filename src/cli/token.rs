@@ -3,12 +3,12 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
+use starling_bulk::files;
 use starling_gateway::tokens::{self, Tokens};
 use starling_transport::{Identity, Role};
 
 use crate::cert::parse_role;
 use crate::failure::{CommandResult, Failure};
-use crate::files;
 use crate::output::{self, Columns};
 
 /// Issue and revoke bearer tokens for HTTP clients

@@ -4,13 +4,13 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use futures_lite::future::block_on;
+use starling_bulk::files;
 use starling_client::{Cursor, ReadError, Reading, WatchEvent};
 use starling_gateway::json::EventJson;
 use starling_text::{self as text, to_line};
 
 use crate::connection::ConnectionArgs;
 use crate::failure::{CommandResult, Failure};
-use crate::files;
 use crate::output::{self, OutputOptions};
 use crate::session::Session;
 

@@ -1,7 +1,6 @@
 //! JSON output shared by the command line and the HTTP API.
 
 use std::collections::BTreeMap;
-use std::time::SystemTime;
 
 use serde::Serialize;
 use starling_client::{Name, Problem, Reading, Status, WatchEvent};
@@ -47,7 +46,7 @@ impl ReadingJson {
 
 /// When the newest value expires, in milliseconds since the Unix epoch.
 pub fn expires_at_ms(reading: &Reading) -> Option<u64> {
-    u64::try_from(reading.expires()?.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_millis()).ok()
+    text::unix_millis(reading.expires()?)
 }
 
 /// A watch event.

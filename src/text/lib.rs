@@ -7,7 +7,7 @@ pub mod request;
 pub mod value_file;
 pub mod words;
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use base64::engine::general_purpose::{NO_PAD, PAD, STANDARD, URL_SAFE_NO_PAD};
 use base64::engine::{DecodePaddingMode, GeneralPurpose};
@@ -107,6 +107,11 @@ pub fn parse_context(text: &str) -> Result<ContextToken, String> {
         Ok(bytes) => Ok(ContextToken::from(Bytes::from(bytes))),
         Err(error) => Err(format!("invalid context ({error}): pass it exactly as the get returned it")),
     }
+}
+
+/// A time as milliseconds since 1970, the form of `expires_at_ms`.
+pub fn unix_millis(time: SystemTime) -> Option<u64> {
+    u64::try_from(time.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_millis()).ok()
 }
 
 /// Parses a consistency level: `one`, `majority`, `all`, or a replica count from 1 to 255.

@@ -3,7 +3,6 @@
 mod job;
 mod processes;
 mod signals;
-pub(super) mod values;
 mod watchdog;
 
 use std::ffi::OsString;
@@ -143,7 +142,7 @@ impl LeaseArgs {
                     "was granted too late to use it".to_owned()
                 }
                 Ok(Acquired::Taken(found))
-                    if found.values.iter().any(|value| values::holder(value).is_none()) =>
+                    if found.values.iter().any(|value| starling_bulk::leases::holder(value).is_none()) =>
                 {
                     let why = format!("{} holds a value that is not a lease: choose another name", self.name);
                     return Err(Failure::Failed(why));
@@ -215,7 +214,7 @@ impl LeaseArgs {
 }
 
 fn holder_of(found: &Found) -> String {
-    let holder = found.values.first().and_then(|value| values::holder(value));
+    let holder = found.values.first().and_then(|value| starling_bulk::leases::holder(value));
     holder.map_or("someone else".to_owned(), |holder| {
         String::from_utf8_lossy(holder).escape_debug().to_string()
     })

@@ -8,7 +8,7 @@ use super::layout::Layout;
 use super::parse::is_expiry;
 use super::rows::{Cells, RowEnd, RowScan};
 use super::warnings::expiry_hint;
-use crate::failure::Failure;
+use crate::Error;
 
 /// The format of a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,21 +42,21 @@ impl Table {
 
 /// The value of `--columns`: the key column and the value column.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Columns {
+pub enum Columns {
     /// Column names from the header row.
-    NodeNames(String, String),
+    Names(String, String),
     /// Zero-based column indices.
     Positions(usize, usize),
 }
 
 impl Columns {
-    pub(super) fn parse(text: &str) -> Result<Columns, String> {
+    pub fn parse(text: &str) -> Result<Columns, String> {
         let (key, value) = text.split_once(',').ok_or("expected two columns, such as name,price or 1,3")?;
         let (key, value) = (key.trim(), value.trim());
         match (key.parse::<usize>(), value.parse::<usize>()) {
             (Ok(0), Ok(_)) | (Ok(_), Ok(0)) => Err("columns are numbered from 1".to_owned()),
             (Ok(key), Ok(value)) => Ok(Columns::Positions(key - 1, value - 1)),
-            _ => Ok(Columns::NodeNames(key.to_owned(), value.to_owned())),
+            _ => Ok(Columns::Names(key.to_owned(), value.to_owned())),
         }
     }
 }
@@ -102,7 +102,7 @@ pub(super) fn guess_delimiter(
     is_table: bool,
     columns: Option<&Columns>,
     name: &str,
-) -> Result<Option<u8>, Failure> {
+) -> Result<Option<u8>, Error> {
     let (mut best, mut tied) = (None, None);
     for delimiter in DELIMITERS {
         let (mut prose, mut rows, mut equal, mut torn, mut width) = (0_u32, 0_u32, 0_u32, 0_u32, 0);
@@ -152,7 +152,7 @@ pub(super) fn guess_delimiter(
             b'\t' => "--delimiter tab".to_owned(),
             other => format!("--delimiter '{}'", char::from(other)),
         };
-        return Err(Failure::Failed(format!(
+        return Err(Error::Failed(format!(
             "{name}: the delimiter could be {:?} or {:?}; specify it with {} or {}",
             char::from(first),
             char::from(second),
@@ -182,7 +182,7 @@ fn heading(names: &[String], columns: Option<&Columns>) -> Result<Option<(usize,
         // Indices do not depend on the header, but a row that contains "key" and "value" is still a header,
         // not a record.
         Some(Columns::Positions(key, value)) => Ok(named("key").and(named("value")).map(|_| (*key, *value))),
-        Some(Columns::NodeNames(key, value)) => {
+        Some(Columns::Names(key, value)) => {
             let found = |wanted: &String| named(wanted).ok_or_else(|| wanted.clone());
             Ok(Some((found(key)?, found(value)?)))
         }
@@ -193,7 +193,7 @@ fn heading(names: &[String], columns: Option<&Columns>) -> Result<Option<(usize,
 fn heading_advice(names: &[String], key: usize, value: usize) -> String {
     let name = |index: usize| names.get(index).map_or("", String::as_str);
     let columns = format!("{},{}", name(key), name(value));
-    let is_understood = matches!(Columns::parse(&columns), Ok(parsed @ Columns::NodeNames(..))
+    let is_understood = matches!(Columns::parse(&columns), Ok(parsed @ Columns::Names(..))
         if heading(names, Some(&parsed)) == Ok(Some((key, value))));
     if is_understood { format!("import it with --columns '{columns}'") } else { "remove it".to_owned() }
 }
@@ -206,7 +206,7 @@ pub(super) fn find_columns(
     columns: Option<&Columns>,
     name: &str,
     say: &mut dyn FnMut(String),
-) -> Result<(Layout, usize), Failure> {
+) -> Result<(Layout, usize), Error> {
     // The first row with two non-empty cells is the header or the first record. Rows above the header are
     // titles.
     let (mut titles, mut first) = (Vec::new(), None);
@@ -233,12 +233,12 @@ pub(super) fn find_columns(
         return Ok((if plain { Layout::Pairs } else { Layout::Table(table) }, 0));
     };
     let found = heading(&names, columns).map_err(|wanted| {
-        Failure::Failed(format!("{name} has no column {wanted:?}; its first row is: {}", names.join(", ")))
+        Error::Failed(format!("{name} has no column {wanted:?}; its first row is: {}", names.join(", ")))
     })?;
     if let Some(Columns::Positions(key, value)) = columns
         && width <= *key.max(value)
     {
-        return Err(Failure::Failed(format!("{name} only has columns 1 to {width}")));
+        return Err(Error::Failed(format!("{name} only has columns 1 to {width}")));
     }
     if let Some((key, value)) = found {
         for title in titles {
@@ -257,7 +257,7 @@ pub(super) fn find_columns(
     let (key, value) = match columns {
         Some(Columns::Positions(key, value)) => (*key, *value),
         _ if names.len() > 2 => {
-            return Err(Failure::Failed(format!(
+            return Err(Error::Failed(format!(
                 "{name} has {} columns, but no header that names a key and a value column; choose two with \
                  --columns, by name or by position (--columns 1,2). Its first row is: {}",
                 names.len(),
@@ -281,7 +281,7 @@ pub(super) fn find_columns(
 mod tests {
     use super::*;
 
-    fn guess(sample: &str, columns: Option<&str>) -> Result<Option<u8>, Failure> {
+    fn guess(sample: &str, columns: Option<&str>) -> Result<Option<u8>, Error> {
         let columns = columns.map(|columns| Columns::parse(columns).unwrap());
         guess_delimiter(sample.as_bytes(), true, columns.as_ref(), "a.csv")
     }
@@ -312,7 +312,7 @@ mod tests {
         }
         for sample in ["Berlin,52.5;13.4\nParis,48.8;2.35\n", "a,x|y\n", "1,2;3\n"] {
             assert!(
-                matches!(guess(sample, None), Err(Failure::Failed(why)) if why.contains("--delimiter ','")),
+                matches!(guess(sample, None), Err(Error::Failed(why)) if why.contains("--delimiter ','")),
                 "{sample:?}"
             );
         }

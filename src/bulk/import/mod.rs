@@ -1,29 +1,24 @@
-//! `starling import`: loads the records of a file into the cluster, many at a time.
+//! Loads the records of a file into the cluster, many at a time.
 //!
 //! Every key is checked before it is written: by the nodes for a bulk insert of new keys, and otherwise by a
 //! read. A record that the cluster already has is skipped, and any other value is replaced using the context
 //! of the read. An import therefore creates no siblings of its own, and is idempotent: it can be repeated
 //! after any failure. `--resume` only saves the time of re-reading records that were already loaded.
 //!
-//! The pipeline: [`source`] opens, decompresses and decodes the file, [`window`] buffers the text, [`layout`]
-//! detects its format, [`records`] splits it into records, [`parse`] parses them, and [`queue`] hands them to
-//! the workers. [`bulk`] inserts new keys, and [`load`] writes the rest.
+//! The pipeline: `source` opens, decompresses and decodes the file, `window` buffers the text, `layout`
+//! detects its format, `records` splits it into records, `parse` parses them, and `queue` hands them to
+//! the workers. `bulk` inserts new keys, and `load` writes the rest.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use async_std::channel::{Receiver, Sender, unbounded};
 use futures_lite::future::block_on;
-use signal_hook::consts::{SIGINT, SIGTERM};
-use starling_client::Client;
-
-use crate::connection::ConnectionArgs;
-use crate::failure::{CommandResult, Failure};
-use crate::session::Session;
+use starling_client::{Client, Level};
 
 mod bulk;
 mod layout;
@@ -42,64 +37,20 @@ mod window;
 mod zstd_frames;
 
 use bulk::BulkWorker;
-use layout::LayoutArgs;
+pub use layout::{Format, LayoutOptions};
 use load::{Event, Finished, Job, SharedOutage, StallDetector, Worker};
 use low_water_mark::LowWaterMark;
 use queue::{JobQueue, REFILL_WAIT_MAX};
 use records::Records;
 use report::Report;
+pub use report::Summary;
 use resume::{Identity, PreviousImport};
+pub use source::Encoding;
 use source::Source;
+pub use table::Columns;
 use window::Window;
 
-/// Import keys and values from a CSV, TSV or JSON file
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Reads tab-separated text (KEY, a tab and VALUE on each line), CSV, or JSON objects with the fields \"key\" \
-and \"value\", either one per line or in an array. If a table has a header row, the columns named key and \
-value are used, in any order. The file may be compressed with gzip or zstd, and encoded in UTF-8 or \
-UTF-16.
-
-Malformed lines are reported by line number and skipped, and the exit code is then 1. If a key occurs more \
-than once, its last line wins. Values that are already stored are skipped, so it is safe to repeat an \
-import after any failure.
-
-A column or field named expires_at_ms sets the expiry time, in milliseconds since 1970. Expired records \
-and leases are skipped. Other columns and fields are ignored with a warning. White space around keys and \
-values is stored with a warning, unless you pass --trim.
-
-Examples:
-  starling import packages.jsonl --lab ./lab
-  starling import words.tsv --w all --connect 10.0.0.1:7400
-  starling import prices.csv.gz --columns sku,price --lab ./lab
-  starling import big.jsonl --resume big.progress --lab ./lab")]
-pub(crate) struct ImportArgs {
-    /// Input file, or - for stdin
-    file: PathBuf,
-    #[command(flatten)]
-    layout: LayoutArgs,
-    /// Maximum number of records in flight; lower it to leave more capacity for other clients [default: 2048
-    /// in bulk inserts of new keys, and 512 in single writes]
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=4096))]
-    in_flight: Option<u16>,
-    /// How many replicas must have each record on disk: one, majority, all or a number
-    #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = starling_text::parse_level)]
-    w: starling_core::wire::client::Level,
-    /// How long to keep retrying when the cluster does not accept records
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = starling_text::parse_duration)]
-    patience: Duration,
-    /// Save progress in this file, and resume from it if it exists
-    #[arg(long, value_name = "FILE")]
-    resume: Option<PathBuf>,
-    /// Print the summary as a JSON object
-    #[arg(long)]
-    json: bool,
-    /// Decode keys and values in CSV and TSV files as base64
-    #[arg(long)]
-    base64: bool,
-    #[command(flatten)]
-    connection: ConnectionArgs,
-}
+use crate::{Error, Progress};
 
 /// The defaults of `--in-flight`.
 const IN_FLIGHT_IN_BULK: usize = 2_048;
@@ -111,35 +62,60 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often progress is shown and saved.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
-impl ImportArgs {
-    pub(crate) fn run(self) -> CommandResult {
-        let interrupt = Interrupt::catch()?;
-        let done = self.import(&interrupt);
-        interrupt.exit_by_signal();
-        done
+/// What to import, and how.
+pub struct Importer {
+    /// The input file, or `-` for standard input.
+    pub file: PathBuf,
+    pub layout: LayoutOptions,
+    /// Whether keys and values in tables are base64.
+    pub base64: bool,
+    /// The maximum number of records in flight, if not the default.
+    pub in_flight: Option<u16>,
+    pub w: Level,
+    /// How long to keep retrying when the cluster does not accept records.
+    pub patience: Duration,
+    /// The file in which progress is saved.
+    pub resume: Option<PathBuf>,
+    /// Stops the import gracefully when set.
+    pub interrupted: Arc<AtomicBool>,
+}
+
+impl Importer {
+    /// Opens the file and skips its header. `say` is told what was assumed about the format.
+    pub fn open(&self, say: &mut dyn FnMut(String)) -> Result<Input, Error> {
+        let path = &self.file;
+        if self.resume.is_some()
+            && (path == Path::new("-") || path.metadata().is_ok_and(|data| !data.is_file()))
+        {
+            return Err(Error::Usage("an import from standard input or a pipe cannot be resumed".to_owned()));
+        }
+        let source = Source::open(path, self.layout.encoding, &self.interrupted)?;
+        let mut window = Window::new(source.text);
+        let layout = layout::detect(&mut window, &self.layout, &path.display().to_string(), say)?;
+        let records = Records::new(window, layout, source.encoding, self.base64, self.layout.trim);
+        Ok(Input { records, length: source.length, read: source.read })
     }
 
-    fn import(&self, interrupt: &Interrupt) -> CommandResult {
-        let mut input = Input::open(self, interrupt, true)?;
-        let session = Session::connect(&self.connection)?;
-        let progress = match &self.resume {
-            Some(path) => Some((path.clone(), self.resume(path, &mut input, session.client(), interrupt)?)),
+    /// Loads the records of `input`, which came from [`open`](Importer::open).
+    pub fn run(&self, mut input: Input, client: &Client, progress: &dyn Progress) -> Result<Summary, Error> {
+        let resume = match &self.resume {
+            Some(path) => Some((path.clone(), self.resume(path, &mut input, client, progress)?)),
             None => None,
         };
         let now = Instant::now();
         let stopped = Arc::new(AtomicBool::new(false));
         let (sender, events) = unbounded();
-        let queue = self.start_workers(session.client(), &stopped, &sender);
+        let queue = self.start_workers(client, &stopped, &sender);
         drop(sender);
         let mut import = Import {
             events,
             mark: LowWaterMark::new(input.records.text_position()),
-            report: Report::new(input.length, now),
+            report: Report::new(progress, now),
             stall: StallDetector::new(now),
-            progress,
+            resume,
             read: Rc::clone(&input.read),
             length: input.length,
-            interrupted: Arc::clone(&interrupt.raised),
+            interrupted: Arc::clone(&self.interrupted),
             stopped,
             stop_deadline: None,
             ticked: now,
@@ -147,7 +123,7 @@ impl ImportArgs {
         import.read_all(&mut input.records, &queue, &self.file);
         queue.lock().unwrap_or_else(PoisonError::into_inner).close();
         while import.mark.under_way() > 0 && import.wait() {}
-        import.finish(self.json)
+        Ok(import.finish())
     }
 
     /// Skips ahead to where an earlier import of the same file stopped. Returns the identity under which to
@@ -157,9 +133,9 @@ impl ImportArgs {
         path: &Path,
         input: &mut Input,
         client: &Client,
-        interrupt: &Interrupt,
-    ) -> Result<Identity, Failure> {
-        let topology = block_on(client.topology()).map_err(Failure::failed)?;
+        progress: &dyn Progress,
+    ) -> Result<Identity, Error> {
+        let topology = block_on(client.topology()).map_err(Error::failed)?;
         let cluster = topology.cluster.map(|cluster| cluster.to_string()).unwrap_or_default();
         let identity = Identity { cluster, reading: input.records.reading() };
         let why_unused = match resume::load(path, &identity)? {
@@ -167,14 +143,14 @@ impl ImportArgs {
             PreviousImport::Unusable(why) => why,
             PreviousImport::Reached(place) => {
                 if input.records.skip_to(&place).map_err(|error| unreadable(&self.file, &error))? {
-                    eprintln!("resuming at line {}", input.records.line());
+                    progress.note(&format!("resuming at line {}", input.records.line()));
                     return Ok(identity);
                 }
-                *input = Input::open(self, interrupt, false)?;
+                *input = self.open(&mut |_| {})?;
                 "it belongs to a different input file, or the part already imported has changed"
             }
         };
-        eprintln!("ignoring {}: {why_unused}. Importing from the beginning", path.display());
+        progress.note(&format!("ignoring {}: {why_unused}. Importing from the beginning", path.display()));
         Ok(identity)
     }
 
@@ -215,85 +191,27 @@ impl ImportArgs {
     }
 }
 
-fn unreadable(file: &Path, error: &std::io::Error) -> Failure {
-    Failure::Failed(format!("cannot read {}: {error}", file.display()))
-}
-
-/// Catches SIGINT and SIGTERM so that the import can stop gracefully. A second signal terminates the process
-/// immediately.
-struct Interrupt {
-    /// Whether a signal was received.
-    raised: Arc<AtomicBool>,
-    /// The number of the last signal.
-    signal: Arc<AtomicUsize>,
-}
-
-impl Interrupt {
-    fn catch() -> Result<Interrupt, Failure> {
-        let interrupt = Interrupt { raised: Arc::default(), signal: Arc::default() };
-        for signal in [SIGINT, SIGTERM] {
-            signal_hook::flag::register_conditional_default(signal, Arc::clone(&interrupt.raised))
-                .and_then(|_| signal_hook::flag::register(signal, Arc::clone(&interrupt.raised)))
-                .and_then(|_| {
-                    signal_hook::flag::register_usize(signal, Arc::clone(&interrupt.signal), signal as usize)
-                })
-                .map_err(Failure::failed)?;
-        }
-        Ok(interrupt)
-    }
-
-    /// If a signal was received, runs its default action, so that a calling shell breaks out of its loop.
-    fn exit_by_signal(&self) {
-        if self.raised.load(Ordering::Relaxed) {
-            let signal = self.signal.load(Ordering::Relaxed) as i32;
-            // If this fails, exit code 1 still shows that the import is incomplete.
-            let _ = signal_hook::low_level::emulate_default_handler(signal);
-        }
-    }
+fn unreadable(file: &Path, error: &std::io::Error) -> Error {
+    Error::Failed(format!("cannot read {}: {error}", file.display()))
 }
 
 /// The opened file.
-struct Input {
+pub struct Input {
     records: Records,
     /// The file size in bytes, or 0 if unknown.
-    length: u64,
+    pub length: u64,
     /// The number of bytes read from the file so far.
     read: Rc<Cell<u64>>,
 }
 
-impl Input {
-    /// Opens the file and skips its header. With `prints_assumptions`, reports what was assumed about the
-    /// format.
-    fn open(args: &ImportArgs, interrupt: &Interrupt, prints_assumptions: bool) -> Result<Input, Failure> {
-        let path = &args.file;
-        if args.resume.is_some()
-            && (path == Path::new("-") || path.metadata().is_ok_and(|data| !data.is_file()))
-        {
-            return Err(Failure::Usage(
-                "an import from standard input or a pipe cannot be resumed".to_owned(),
-            ));
-        }
-        let source = Source::open(path, args.layout.encoding, &interrupt.raised)?;
-        let mut window = Window::new(source.text);
-        let mut say = |line: String| {
-            if prints_assumptions {
-                eprintln!("{line}");
-            }
-        };
-        let layout = layout::detect(&mut window, &args.layout, &path.display().to_string(), &mut say)?;
-        let records = Records::new(window, layout, source.encoding, args.base64, args.layout.trim);
-        Ok(Input { records, length: source.length, read: source.read })
-    }
-}
-
 /// A running import.
-struct Import {
+struct Import<'a> {
     events: Receiver<Event>,
     mark: LowWaterMark,
-    report: Report,
+    report: Report<'a>,
     stall: StallDetector,
     /// The `--resume` file, and the identity of this import to record in it.
-    progress: Option<(PathBuf, Identity)>,
+    resume: Option<(PathBuf, Identity)>,
     /// As in [`Input`].
     read: Rc<Cell<u64>>,
     length: u64,
@@ -307,7 +225,7 @@ struct Import {
     ticked: Instant,
 }
 
-impl Import {
+impl Import<'_> {
     /// Reads the records and hands them to the workers, until the file ends or the import is stopped.
     fn read_all(&mut self, records: &mut Records, queue: &Mutex<JobQueue>, file: &Path) {
         while self.stop_deadline.is_none() {
@@ -430,28 +348,35 @@ impl Import {
 
     /// Saves progress to the `--resume` file, if there is one.
     fn save(&mut self) {
-        if let Some((path, identity)) = &self.progress
+        if let Some((path, identity)) = &self.resume
             && let Err(error) = resume::save(path, self.mark.done(), identity)
         {
             self.report.print(&format!(
                 "cannot save progress to {}, so this import cannot be resumed from here: {error}",
                 path.display()
             ));
-            self.progress = None;
+            self.resume = None;
         }
     }
 
-    fn finish(mut self, json: bool) -> CommandResult {
+    fn finish(mut self) -> Summary {
         self.save();
         // Records that are still in flight may or may not have been written.
         self.report.count_not_loaded(self.mark.under_way());
-        if self.report.finish(json, Instant::now()) { Ok(()) } else { Err(Failure::AlreadyReported) }
+        self.report.finish(Instant::now())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    struct Silent;
+
+    impl Progress for Silent {
+        fn note(&self, _: &str) {}
+        fn status(&self, _: String) {}
+    }
 
     #[test]
     fn import_stopped_after_the_last_record_is_complete() {
@@ -466,7 +391,7 @@ mod tests {
             let interrupted = Arc::new(AtomicBool::new(false));
             let source = Source::open(&path, None, &interrupted).unwrap();
             let mut window = Window::new(source.text);
-            let layout = layout::detect(&mut window, &LayoutArgs::default(), "file", &mut |_| {}).unwrap();
+            let layout = layout::detect(&mut window, &LayoutOptions::default(), "file", &mut |_| {}).unwrap();
             let mut records = Records::new(window, layout, source.encoding, false, false);
             for _ in 0..taken {
                 assert!(records.next().unwrap().unwrap().result.is_ok());
@@ -476,9 +401,9 @@ mod tests {
             let mut import = Import {
                 events: unbounded().1,
                 mark: LowWaterMark::new(records.text_position()),
-                report: Report::new(source.length, now),
+                report: Report::new(&Silent, now),
                 stall: StallDetector::new(now),
-                progress: None,
+                resume: None,
                 read: source.read,
                 length: source.length,
                 interrupted,

@@ -1,32 +1,38 @@
-//! The output of an import: errors, progress and the summary.
+//! Counts the results of an import, and decides which errors are worth a message.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use starling_text::to_line;
 
 use super::load::{Finished, Loaded, NotLoaded};
 use super::records::MalformedRecord;
-use crate::output;
+use crate::Progress;
 
 /// The summary of an import.
 #[derive(Debug, Default, PartialEq, Serialize)]
-pub(super) struct Summary {
-    pub(super) records: u64,
-    pub(super) written: u64,
-    pub(super) unchanged: u64,
+pub struct Summary {
+    pub records: u64,
+    pub written: u64,
+    pub unchanged: u64,
     /// Records that were skipped because they have expired.
-    pub(super) expired: u64,
+    pub expired: u64,
     /// Records that were skipped because they are leases.
-    pub(super) leases: u64,
-    pub(super) failed: u64,
-    pub(super) malformed: u64,
-    pub(super) bytes: u64,
-    pub(super) seconds: f64,
-    pub(super) records_per_second: f64,
+    pub leases: u64,
+    pub failed: u64,
+    pub malformed: u64,
+    pub bytes: u64,
+    pub seconds: f64,
+    pub records_per_second: f64,
     /// The first unread line, if the import stopped before the end of the file.
-    pub(super) stopped_at_line: Option<u64>,
+    pub stopped_at_line: Option<u64>,
+}
+
+impl Summary {
+    /// Whether every record of the file was loaded.
+    pub fn is_complete(&self) -> bool {
+        self.failed + self.malformed == 0 && self.stopped_at_line.is_none()
+    }
 }
 
 /// After this many messages of a kind, further ones are only counted.
@@ -38,10 +44,9 @@ const REFUSAL_REPORT_AFTER: Duration = Duration::from_secs(4);
 /// The minimum time between two such reports.
 const REFUSAL_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Prints messages and the progress bar, and counts results.
-pub(super) struct Report {
+pub(super) struct Report<'a> {
     pub(super) summary: Summary,
-    bar: indicatif::ProgressBar,
+    progress: &'a dyn Progress,
     /// Print-once messages that have already been printed.
     printed: BTreeSet<String>,
     begun: Instant,
@@ -57,11 +62,11 @@ struct Refusals {
     why: String,
 }
 
-impl Report {
-    pub(super) fn new(length: u64, now: Instant) -> Report {
+impl<'a> Report<'a> {
+    pub(super) fn new(progress: &'a dyn Progress, now: Instant) -> Report<'a> {
         Report {
             summary: Summary::default(),
-            bar: output::bytes_bar(length),
+            progress,
             printed: BTreeSet::new(),
             begun: now,
             warned: None,
@@ -69,9 +74,8 @@ impl Report {
         }
     }
 
-    /// Writes a line on standard error.
     pub(super) fn print(&self, line: &str) {
-        self.bar.suspend(|| eprintln!("{line}"));
+        self.progress.note(line);
     }
 
     fn print_once(&mut self, line: &str) {
@@ -151,9 +155,9 @@ impl Report {
 
     /// Updates the progress bar, and reports the reason if the cluster keeps rejecting records.
     pub(super) fn tick(&mut self, read: u64, now: Instant) {
-        self.bar.set_position(read);
+        self.progress.bytes_read(read);
         let (records, seconds) = (self.summary.records, now.duration_since(self.begun).as_secs_f64());
-        self.bar.set_message(format!("{records} records, {:.0}/s", records as f64 / seconds.max(0.001)));
+        self.progress.status(format!("{records} records, {:.0}/s", records as f64 / seconds.max(0.001)));
         let Some(refusals) = &self.refusals else { return };
         let lasts = refusals.last.duration_since(refusals.since) >= REFUSAL_REPORT_AFTER;
         let is_known = self.warned.is_some_and(|warned| now.duration_since(warned) < REFUSAL_REPORT_INTERVAL);
@@ -166,65 +170,10 @@ impl Report {
         }
     }
 
-    /// Prints the summary. Returns whether everything was loaded.
-    pub(super) fn finish(mut self, json: bool, now: Instant) -> bool {
-        self.bar.finish_and_clear();
-        let summary = &mut self.summary;
+    pub(super) fn finish(self, now: Instant) -> Summary {
+        let mut summary = self.summary;
         summary.seconds = (now.duration_since(self.begun).as_secs_f64() * 1e3).round() / 1e3;
         summary.records_per_second = (summary.records as f64 / summary.seconds.max(0.001)).round();
-        output::line(&if json { to_line(summary) } else { summary_text(summary) });
-        summary.failed + summary.malformed == 0 && summary.stopped_at_line.is_none()
-    }
-}
-
-fn summary_text(summary: &Summary) -> String {
-    let mut summary_text = format!(
-        "{} records, {} written, {} unchanged, {} bytes in {:.1} s ({:.0} records/s)",
-        summary.records,
-        summary.written,
-        summary.unchanged,
-        summary.bytes,
-        summary.seconds,
-        summary.records_per_second
-    );
-    if summary.expired > 0 {
-        summary_text += &format!("; {} skipped as expired", summary.expired);
-    }
-    if summary.leases > 0 {
-        summary_text += &format!("; {} leases skipped", summary.leases);
-    }
-    if summary.failed > 0 {
-        summary_text += &format!("; {} not loaded", summary.failed);
-    }
-    if summary.malformed > 0 {
-        summary_text += &format!("; {} malformed lines", summary.malformed);
-    }
-    if let Some(line) = summary.stopped_at_line {
-        summary_text += &format!("; stopped before line {line}");
-    }
-    summary_text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn summary_names_failures() {
-        let summary = Summary {
-            records: 3,
-            written: 2,
-            failed: 1,
-            malformed: 4,
-            seconds: 2.0,
-            stopped_at_line: Some(9),
-            ..Summary::default()
-        };
-        let summary_text = summary_text(&summary);
-        assert!(summary_text.contains("3 records, 2 written"), "{summary_text}");
-        assert!(
-            summary_text.contains("1 not loaded; 4 malformed lines; stopped before line 9"),
-            "{summary_text}"
-        );
+        summary
     }
 }

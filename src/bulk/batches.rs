@@ -11,27 +11,27 @@ use futures_lite::future::block_on;
 use starling_client::{Client, Get, ReadError, Reading};
 
 /// The byte budget for the values in a batch.
-pub(crate) const BYTES_MAX: usize = 8 << 20;
+pub const BYTES_MAX: usize = 8 << 20;
 
-pub(crate) const KEYS_MAX: usize = 256;
+pub const KEYS_MAX: usize = 256;
 
 /// The size of the first batch, before any value sizes are known.
 const KEYS_FIRST: usize = 8;
 
 /// Adapts the size of each batch to the values read in the previous one.
-pub(crate) struct Batches {
+pub struct Batches {
     client: Client,
     keys_max: usize,
 }
 
 impl Batches {
-    pub(crate) fn new(client: &Client) -> Batches {
+    pub fn new(client: &Client) -> Batches {
         Batches { client: client.clone(), keys_max: KEYS_FIRST }
     }
 
     /// Runs `request` for a batch of at least one item from the front of `items`, and advances `items` past
     /// them. Each request returns its result and the number of bytes that it read.
-    pub(crate) async fn run<'a, T, R, F: Future<Output = (R, usize)>>(
+    pub async fn run<'a, T, R, F: Future<Output = (R, usize)>>(
         &mut self,
         items: &mut &'a [T],
         request: impl Fn(&'a T) -> F,
@@ -54,7 +54,7 @@ impl Batches {
     }
 
     /// The results for all items, in order. Blocks to [`run`](Batches::run) a batch once the previous one is consumed.
-    pub(crate) fn results<'a, T, R, F: Future<Output = (R, usize)>>(
+    pub fn results<'a, T, R, F: Future<Output = (R, usize)>>(
         &mut self,
         mut items: &'a [T],
         request: impl Fn(&'a T) -> F,
@@ -72,13 +72,13 @@ fn next_keys_max(keys_max: usize, keys: usize, bytes: usize) -> usize {
 }
 
 /// Adapts a get for [`Batches`] by also returning the size of its values.
-pub(crate) async fn sized(get: Get) -> (Result<Reading, ReadError>, usize) {
+pub async fn sized(get: Get) -> (Result<Reading, ReadError>, usize) {
     let reading = get.await;
     let size = reading.as_ref().map_or(0, value_bytes);
     (reading, size)
 }
 
-pub(crate) fn value_bytes(reading: &Reading) -> usize {
+pub fn value_bytes(reading: &Reading) -> usize {
     reading.values().iter().map(Bytes::len).sum()
 }
 

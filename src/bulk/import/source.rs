@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::fs::File;
-use std::io::{Cursor, IsTerminal, Read};
+use std::io::{Cursor, Read};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 use std::rc::Rc;
@@ -14,7 +14,7 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, poll};
 
 use super::zstd_frames::ZstdFrames;
-use crate::failure::Failure;
+use crate::Error;
 
 /// The maximum number of bytes examined to detect the format.
 const HEAD_BYTES: usize = 64 << 10;
@@ -24,7 +24,7 @@ const POLL_MS: u16 = 200;
 
 /// The encoding of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Encoding {
+pub enum Encoding {
     /// Keys and values are stored byte for byte.
     Binary,
     /// The text is converted to UTF-8.
@@ -33,7 +33,7 @@ pub(super) enum Encoding {
 
 impl Encoding {
     /// Parses a WHATWG Encoding Standard label, or `binary`.
-    pub(super) fn parse(name: &str) -> Result<Encoding, String> {
+    pub fn parse(name: &str) -> Result<Encoding, String> {
         if name.eq_ignore_ascii_case("binary") {
             return Ok(Encoding::Binary);
         }
@@ -74,13 +74,10 @@ impl Source {
         path: &Path,
         encoding: Option<Encoding>,
         interrupted: &Arc<AtomicBool>,
-    ) -> Result<Source, Failure> {
+    ) -> Result<Source, Error> {
         let name = path.display();
-        let failed = |error: std::io::Error| Failure::Failed(format!("cannot read {name}: {error}"));
+        let failed = |error: std::io::Error| Error::Failed(format!("cannot read {name}: {error}"));
         let file = if path == Path::new("-") {
-            if std::io::stdin().is_terminal() {
-                eprintln!("reading records from the terminal; press Ctrl-D to finish");
-            }
             // Bypass `Stdin`, because `poll` cannot see data in its buffer.
             File::from(std::io::stdin().as_fd().try_clone_to_owned().map_err(failed)?)
         } else {
@@ -92,7 +89,7 @@ impl Source {
             InterruptibleFile { file, length, interrupted: Arc::clone(interrupted), read: Rc::clone(&read) };
         let (head, raw) = peek(raw).map_err(failed)?;
         if let Some(what) = unsupported_format(&head) {
-            return Err(Failure::Failed(format!("{name} {what}")));
+            return Err(Error::Failed(format!("{name} {what}")));
         }
         let unpacked: Box<dyn Read> = match head.as_slice() {
             [0x1f, 0x8b, ..] => Box::new(flate2::read::MultiGzDecoder::new(raw)),

@@ -9,8 +9,8 @@ use starling_client::Client;
 
 use super::directory::Chain;
 use super::file::Record;
+use crate::Error;
 use crate::batches::{BYTES_MAX, KEYS_MAX};
-use crate::failure::Failure;
 
 /// A key that is in the backup, in the cluster, or in both.
 pub(super) struct Pair {
@@ -46,7 +46,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Returns the next batch of keys, or `None` when both sides are exhausted.
-    pub(super) fn next_batch(&mut self) -> Result<Option<Vec<Pair>>, Failure> {
+    pub(super) fn next_batch(&mut self) -> Result<Option<Vec<Pair>>, Error> {
         let (mut pairs, mut bytes) = (Vec::new(), 0);
         while pairs.len() < KEYS_MAX
             && bytes < BYTES_MAX
@@ -63,13 +63,13 @@ impl<'a> Comparison<'a> {
         Ok(Some(pairs).filter(|pairs| !pairs.is_empty()))
     }
 
-    fn next(&mut self) -> Result<Option<Pair>, Failure> {
+    fn next(&mut self) -> Result<Option<Pair>, Error> {
         while self.listed.is_empty()
             && let Some(after) = &self.list_after
         {
             let list = self.client.list(self.prefix).after(after).deadline(self.patience);
             let page = block_on(list.into_future())
-                .map_err(|error| Failure::Failed(format!("cannot list keys: {}", error.problem())))?;
+                .map_err(|error| Error::Failed(format!("cannot list keys: {}", error.problem())))?;
             (self.listed, self.list_after) = (page.keys.into(), page.next);
         }
         while self.saved.is_none()

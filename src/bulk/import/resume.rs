@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use starling_text::to_line;
 
 use super::window::TextPosition;
-use crate::failure::Failure;
+use crate::Error;
 
 /// The settings that must match, in addition to the text itself, for an import to be resumed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,13 +43,13 @@ pub(super) enum PreviousImport {
 }
 
 /// Loads the progress of an earlier import.
-pub(super) fn load(path: &Path, identity: &Identity) -> Result<PreviousImport, Failure> {
+pub(super) fn load(path: &Path, identity: &Identity) -> Result<PreviousImport, Error> {
     let text = match std::fs::read_to_string(path) {
         Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(PreviousImport::None),
         // A file that is not UTF-8 holds some other data, and is rejected below.
         Err(error) if error.kind() == ErrorKind::InvalidData => String::from("?"),
-        Err(error) => return Err(Failure::Failed(format!("cannot read {}: {error}", path.display()))),
+        Err(error) => return Err(Error::Failed(format!("cannot read {}: {error}", path.display()))),
     };
     if text.trim().is_empty() {
         return Ok(PreviousImport::None);
@@ -71,7 +71,7 @@ pub(super) fn load(path: &Path, identity: &Identity) -> Result<PreviousImport, F
         Ok(Content { position, lines, digest, .. }) => {
             Ok(PreviousImport::Reached(TextPosition { position, lines, digest }))
         }
-        Err(_) => Err(Failure::Failed(format!(
+        Err(_) => Err(Error::Failed(format!(
             "{} is not an import progress file and would be overwritten; pass a different file to --resume",
             path.display()
         ))),
@@ -117,7 +117,7 @@ mod tests {
         assert_eq!(load(&path, &mine), Ok(PreviousImport::None));
         for data in [&b"a\t1\n"[..], b"\xff\xfe"] {
             std::fs::write(&path, data).unwrap();
-            assert!(matches!(load(&path, &mine), Err(Failure::Failed(why)) if why.contains("overwritten")));
+            assert!(matches!(load(&path, &mine), Err(Error::Failed(why)) if why.contains("overwritten")));
         }
     }
 }

@@ -9,17 +9,13 @@ use super::parse;
 use super::source::Encoding;
 use super::table::{Columns, Table, find_columns, guess_delimiter};
 use super::window::{RECORD_BYTES_MAX, Window};
-use crate::failure::Failure;
+use crate::Error;
 
-/// The input formats.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Format {
-    /// One record per line: key, tab, value
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
     Tsv,
-    /// Delimited rows whose cells may be quoted
     Csv,
-    /// JSON objects, one per line or in an array
-    #[value(alias = "json", alias = "ndjson")]
+    /// JSON objects, one per line or in an array.
     Jsonl,
 }
 
@@ -37,33 +33,15 @@ impl Format {
     }
 }
 
-/// Options that describe the input file.
-#[derive(Clone, Debug, Default, clap::Args)]
-pub(super) struct LayoutArgs {
-    /// Input format [default: detected from the first lines and the file name]
-    #[arg(long)]
-    pub(super) format: Option<Format>,
-    /// Key and value columns, by header name or by number, starting at 1
-    #[arg(long, value_name = "KEY,VALUE", value_parser = Columns::parse)]
-    pub(super) columns: Option<Columns>,
-    /// Column delimiter: a single character, or tab [default: detected from the first rows]
-    #[arg(long, value_name = "CHAR", value_parser = parse_delimiter)]
-    pub(super) delimiter: Option<u8>,
-    /// Character encoding, such as windows-1252, or binary to store the bytes unchanged [default: UTF-8, or
-    /// UTF-16 if detected]
-    #[arg(long, value_name = "NAME", value_parser = Encoding::parse)]
-    pub(super) encoding: Option<Encoding>,
-    /// Remove white space around keys and values
-    #[arg(long, conflicts_with = "base64")]
-    pub(super) trim: bool,
-}
-
-fn parse_delimiter(text: &str) -> Result<u8, String> {
-    match text.as_bytes() {
-        b"tab" | b"\\t" => Ok(b'\t'),
-        [byte] if byte.is_ascii() && !matches!(byte, b'"' | b'\r' | b'\n') => Ok(*byte),
-        _ => Err("expected a single character such as ';', or the word tab".to_owned()),
-    }
+/// What the user said about the input. Anything that is `None` is detected.
+#[derive(Clone, Debug, Default)]
+pub struct LayoutOptions {
+    pub format: Option<Format>,
+    pub columns: Option<Columns>,
+    pub delimiter: Option<u8>,
+    pub encoding: Option<Encoding>,
+    /// Whether to remove white space around keys and values.
+    pub trim: bool,
 }
 
 /// The detected structure of the input.
@@ -86,11 +64,11 @@ const SAMPLE_BYTES: usize = 64 << 10;
 /// reports any assumptions to the user.
 pub(super) fn detect(
     window: &mut Window,
-    args: &LayoutArgs,
+    options: &LayoutOptions,
     name: &str,
     say: &mut dyn FnMut(String),
-) -> Result<Layout, Failure> {
-    let failed = |error: std::io::Error| Failure::Failed(format!("cannot read {name}: {error}"));
+) -> Result<Layout, Error> {
+    let failed = |error: std::io::Error| Error::Failed(format!("cannot read {name}: {error}"));
     let mut line = first_line(window).map_err(failed)?;
     if ends_lines_with_returns(window.text()) {
         window.end_lines_at_returns();
@@ -104,12 +82,12 @@ pub(super) fn detect(
     let named = Format::of_name(name);
     let separator = match first.strip_suffix(b"\r").unwrap_or(first) {
         // Excel's notation for the delimiter: a first line `sep=;`.
-        [b's' | b'S', b'e' | b'E', b'p' | b'P', b'=', byte] if args.format != Some(Format::Tsv) => {
+        [b's' | b'S', b'e' | b'E', b'p' | b'P', b'=', byte] if options.format != Some(Format::Tsv) => {
             Some(*byte)
         }
         _ => None,
     };
-    let format = match (args.format, args.delimiter.or(separator)) {
+    let format = match (options.format, options.delimiter.or(separator)) {
         (Some(format), _) => Some(format),
         (None, Some(_)) => Some(Format::Csv),
         (None, None) if looks_like_json(window.text(), &line, named) => Some(Format::Jsonl),
@@ -119,8 +97,8 @@ pub(super) fn detect(
         (None, None) => None,
     };
     if format == Some(Format::Jsonl) {
-        if args.columns.is_some() || args.delimiter.is_some() {
-            return Err(Failure::Usage(
+        if options.columns.is_some() || options.delimiter.is_some() {
+            return Err(Error::Usage(
                 "--columns and --delimiter apply only to tables, but the input is JSON".to_owned(),
             ));
         }
@@ -130,15 +108,15 @@ pub(super) fn detect(
         let next = (line.end + 1).min(window.text().len());
         window.consume(next);
     }
-    let plain = format == Some(Format::Tsv) && args.delimiter.is_none();
+    let plain = format == Some(Format::Tsv) && options.delimiter.is_none();
     let mut ended = false;
     if !(plain && filled_cells(&window.text()[line.clone()]) > 1) {
         ended = window.fill(SAMPLE_BYTES).map_err(failed)?;
     }
     let sample = whole_lines(window.text(), ended);
     let is_csv = format == Some(Format::Csv) || format.is_none() && named == Some(Format::Csv);
-    let columns = args.columns.as_ref();
-    let delimiter = match args.delimiter.or(separator) {
+    let columns = options.columns.as_ref();
+    let delimiter = match options.delimiter.or(separator) {
         Some(delimiter) => delimiter,
         None if plain => b'\t',
         None if is_csv => guess_delimiter(sample, true, columns, name)?.unwrap_or(b','),
@@ -147,7 +125,7 @@ pub(super) fn detect(
         None => guess_delimiter(sample, false, None, name)?.unwrap_or(b'\t'),
     };
     // In tab-separated files quotes are part of the text, unless the user specifies CSV.
-    let quoted = match args.format {
+    let quoted = match options.format {
         Some(format) => format == Format::Csv,
         None => delimiter != b'\t',
     };
@@ -240,7 +218,8 @@ mod tests {
     fn found(name: &str, text: &'static str) -> (Layout, u64, Vec<String>) {
         let mut window = Window::new(Box::new(text.as_bytes()));
         let mut said = Vec::new();
-        let layout = detect(&mut window, &LayoutArgs::default(), name, &mut |line| said.push(line)).unwrap();
+        let layout =
+            detect(&mut window, &LayoutOptions::default(), name, &mut |line| said.push(line)).unwrap();
         (layout, window.text_position().position, said)
     }
 

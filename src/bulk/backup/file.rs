@@ -22,7 +22,7 @@ use starling_client::Reading;
 use starling_text::{Text, to_line};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::failure::Failure;
+use crate::Error;
 use crate::files;
 
 /// The format version that this release reads and writes.
@@ -33,25 +33,25 @@ const LINE_BYTES_MAX: u64 = 256 << 20;
 
 /// The first line.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Header {
+pub struct Header {
     #[serde(rename = "starling_backup")]
-    pub(super) format: u32,
+    pub format: u32,
     /// A random ID.
-    pub(super) id: String,
+    pub id: String,
     /// For an incremental backup, the ID of the previous backup.
-    pub(super) base: Option<String>,
-    pub(super) cluster: String,
-    pub(super) prefix: String,
-    pub(super) started_ms: u64,
+    pub base: Option<String>,
+    pub cluster: String,
+    pub prefix: String,
+    pub started_ms: u64,
 }
 
 /// The last line.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Summary {
+pub struct Summary {
     /// The number of keys in the backup as a whole, including those stored in its base.
-    pub(super) keys: u64,
+    pub keys: u64,
     /// The number of records in this file.
-    pub(super) records: u64,
+    pub records: u64,
     checksum: String,
 }
 
@@ -141,15 +141,15 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub(super) fn open(path: &Path) -> Result<(Header, Reader), Failure> {
+    pub(super) fn open(path: &Path) -> Result<(Header, Reader), Error> {
         let file = File::open(path)
-            .map_err(|error| Failure::Failed(format!("cannot read {}: {error}", path.display())))?;
+            .map_err(|error| Error::Failed(format!("cannot read {}: {error}", path.display())))?;
         let input = BufReader::new(MultiGzDecoder::new(file));
         let mut reader =
             Reader { path: path.to_owned(), input, hash: Xxh3::new(), line: Vec::new(), summary: None };
         reader.read_line()?;
         if reader.parse::<serde_json::Value>()?["starling_backup"].as_u64() > Some(FORMAT.into()) {
-            return Err(Failure::Failed(format!(
+            return Err(Error::Failed(format!(
                 "{} was written by a newer version of Starling; upgrade to read it",
                 path.display()
             )));
@@ -157,7 +157,7 @@ impl Reader {
         Ok((reader.parse()?, reader))
     }
 
-    pub(super) fn next(&mut self) -> Result<Option<Record>, Failure> {
+    pub(super) fn next(&mut self) -> Result<Option<Record>, Error> {
         self.read_line()?;
         if !self.line.starts_with(b"{\"end\"") {
             let RecordLine { key, values, expires_at_ms } = self.parse()?;
@@ -179,25 +179,25 @@ impl Reader {
     }
 
     /// Verifies the file by reading all of it.
-    pub(super) fn check(mut self) -> Result<Summary, Failure> {
+    pub(super) fn check(mut self) -> Result<Summary, Error> {
         while self.next()?.is_some() {}
         Ok(self.summary.unwrap_or_default())
     }
 
-    fn read_line(&mut self) -> Result<(), Failure> {
+    fn read_line(&mut self) -> Result<(), Error> {
         self.hash.update(&self.line);
         self.line.clear();
         let read = (&mut self.input).take(LINE_BYTES_MAX).read_until(b'\n', &mut self.line);
         read.map(drop).map_err(|error| self.damaged(error))
     }
 
-    fn parse<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+    fn parse<T: DeserializeOwned>(&self) -> Result<T, Error> {
         let why = if self.line.ends_with(b"\n") { "invalid line" } else { "unexpected end of file" };
         serde_json::from_slice(&self.line).map_err(|_| self.damaged(why))
     }
 
-    fn damaged(&self, why: impl Display) -> Failure {
-        Failure::Failed(format!("{} is corrupt: {why}. {REMEDY}", self.path.display()))
+    fn damaged(&self, why: impl Display) -> Error {
+        Error::Failed(format!("{} is corrupt: {why}. {REMEDY}", self.path.display()))
     }
 }
 

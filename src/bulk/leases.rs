@@ -7,19 +7,19 @@ use starling_client::Lease;
 use starling_client::held_lease::before_nonce;
 
 /// The holder, if the value has the shape of a lease of any version.
-pub(super) fn holder(value: &[u8]) -> Option<&[u8]> {
+pub fn holder(value: &[u8]) -> Option<&[u8]> {
     before_nonce(value).map(|rest| rest.strip_suffix(Lease::MARKER.as_bytes()).unwrap_or(rest))
 }
 
 /// Whether the value is certainly a lease. Only these are left out of backups and exports.
-pub(crate) fn is_marked(value: &[u8]) -> bool {
+pub fn is_marked(value: &[u8]) -> bool {
     before_nonce(value).is_some_and(|rest| rest.ends_with(Lease::MARKER.as_bytes()))
 }
 
 /// Whether a value from a file is a lease and must not be written: it has the marker, or it expires and has
 /// the form `HOST PID NONCE` that `starling lease` wrote in 0.2.0. A broader rule would drop data such as
 /// session tokens.
-pub(crate) fn is_saved_lease(value: &[u8], expires: bool) -> bool {
+pub fn is_saved_lease(value: &[u8], expires: bool) -> bool {
     let is_host_and_pid = |holder: &[u8]| {
         let words = str::from_utf8(holder).ok().and_then(|holder| holder.split_once(' '));
         words.is_some_and(|(_, pid)| pid.parse::<u32>().is_ok())
@@ -28,7 +28,7 @@ pub(crate) fn is_saved_lease(value: &[u8], expires: bool) -> bool {
 }
 
 /// The error for a key that is not overwritten because it may be a held lease.
-pub(crate) const HELD: &str =
+pub const HELD: &str =
     "the key holds a lease; retry once it has been released, or delete the key if the value is data";
 
 #[cfg(test)]

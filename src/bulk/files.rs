@@ -7,24 +7,24 @@ use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 /// The temporary name of a file while it is being written.
-pub(super) fn partial(path: &Path) -> PathBuf {
+pub fn partial(path: &Path) -> PathBuf {
     path.with_added_extension("partial")
 }
 
 /// Durably renames a [`partial`] file, which must already be synced, to its final name.
-pub(super) fn complete(path: &Path) -> io::Result<()> {
+pub fn complete(path: &Path) -> io::Result<()> {
     fs::rename(partial(path), path)?;
     File::open(folder_of(path))?.sync_all()
 }
 
 /// The directory that contains a file.
-pub(super) fn folder_of(path: &Path) -> &Path {
+pub fn folder_of(path: &Path) -> &Path {
     path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// Atomically writes a small file. An existing file keeps its permissions and, if we are allowed to set it,
 /// its owner.
-pub(super) fn replace(path: &Path, text: &str) -> io::Result<()> {
+pub fn replace(path: &Path, text: &str) -> io::Result<()> {
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let old = fs::metadata(&path).ok();
     if old.as_ref().is_some_and(|old| !old.is_file()) {

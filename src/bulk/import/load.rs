@@ -12,7 +12,7 @@ use starling_core::wire::client::{Code, Level};
 
 use super::parse::KeyValue;
 use super::queue::JobQueue;
-use crate::lease::values::{HELD, is_saved_lease};
+use crate::leases::{HELD, is_saved_lease};
 
 /// A record to be loaded.
 pub(super) struct Job {

@@ -12,7 +12,7 @@ use starling_core::wire::insert::{INSERT_ENTRIES_MAX, Insertion};
 
 use super::load::{Doubt, Event, Job, Loaded};
 use super::queue::JobQueue;
-use crate::lease::values::is_marked;
+use crate::leases::is_marked;
 
 /// The number of batches in flight, so that the nodes can process some while others are being synced.
 const BATCHES: usize = 4;

@@ -1,4 +1,4 @@
-//! `starling restore`. It writes like any other client, because records restored with their original versions
+//! Restores a backup. It writes like any other client, because records restored with their original versions
 //! would lose to every later write and delete.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,75 +7,21 @@ use std::time::{Duration, SystemTime};
 
 use futures_lite::future::block_on;
 use starling_client::{Client, Code, Problem, Put, Reading};
-use starling_text::{self as text, to_line};
+use starling_text as text;
 
 use super::comparison::{Comparison, Pair};
-use super::directory::Directory;
-use super::file::Record;
-use super::{Progress, title};
+use super::directory::{Chain, Directory};
+use super::file::{Header, Record};
 use crate::batches::{Batches, sized};
-use crate::connection::ConnectionArgs;
-use crate::failure::{CommandResult, Failure};
-use crate::lease::values::{HELD, is_saved_lease};
-use crate::output;
-use crate::session::Session;
+use crate::leases::{HELD, is_saved_lease};
+use crate::{Error, Progress};
 
 /// How many keys are reported by name for each kind of problem.
 const NAMED_KEYS_MAX: u64 = 10;
 
-/// Restore a backup into the same cluster, or into another of any size
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-The backup is verified before anything is written. By default, only keys that are missing from the cluster \
-are restored. Keys whose values differ from the backup are left alone, and the exit code is then 1. No \
-option creates, changes or releases a lease.
-
-To finish an interrupted restore, run the same command again. If a key got only some of its concurrent \
-values the first time, add --overwrite.
-
-Examples:
-  starling restore ./backups --lab ./lab
-  starling restore ./backups --number 3 --prefix user: --overwrite --lab ./lab
-
-  # Compare the cluster with the backup
-  starling restore ./backups --dry-run --lab ./lab
-
-  # Make the cluster match the backup exactly
-  starling restore ./backups --overwrite --prune --lab ./lab")]
-pub(crate) struct RestoreArgs {
-    /// Backup directory
-    dir: PathBuf,
-    /// Number of the backup to restore [default: the newest]
-    #[arg(long)]
-    number: Option<u32>,
-    /// Restore only keys with this prefix
-    #[arg(long, default_value = "", hide_default_value = true)]
-    prefix: String,
-    /// Replace values that differ from the backup
-    #[arg(long)]
-    overwrite: bool,
-    /// Delete keys that are not in the backup
-    #[arg(long)]
-    prune: bool,
-    /// Allow --prune even though the backup was taken from a different cluster
-    #[arg(long)]
-    other_cluster: bool,
-    /// Report what would be done, without changing anything
-    #[arg(long)]
-    dry_run: bool,
-    /// How long to keep retrying when a key cannot be read or written
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = starling_text::parse_wait)]
-    patience: Duration,
-    /// Print the counts as one JSON object
-    #[arg(long)]
-    json: bool,
-    #[command(flatten)]
-    connection: ConnectionArgs,
-}
-
 /// What the restore does with a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Verdict {
+pub enum Verdict {
     Equal,
     Added,
     Overwritten,
@@ -87,53 +33,88 @@ enum Verdict {
     Refused,
 }
 
-/// The JSON field name and the display text of each verdict.
-const NAMES: [(Verdict, &str, &str); 9] = [
-    (Verdict::Equal, "equal", "equal"),
-    (Verdict::Added, "added", "added"),
-    (Verdict::Overwritten, "overwritten", "overwritten"),
-    (Verdict::Differing, "differing", "with different values (--overwrite replaces them)"),
-    (Verdict::Deleted, "deleted", "deleted"),
-    (Verdict::Extra, "extra", "only in the cluster (--prune deletes them)"),
-    (Verdict::Expired, "expired", "expired"),
-    (Verdict::Lease, "leases", "skipped as leases"),
-    (Verdict::Refused, "refused", "refused"),
-];
+/// The result of a restore.
+pub struct Restored {
+    pub number: u32,
+    pub header: Header,
+    counts: BTreeMap<Verdict, u64>,
+}
 
-impl RestoreArgs {
-    pub(crate) fn run(self) -> CommandResult {
+impl Restored {
+    /// The number of keys with this verdict.
+    pub fn count(&self, verdict: Verdict) -> u64 {
+        self.counts.get(&verdict).copied().unwrap_or(0)
+    }
+}
+
+/// What to restore, and what to do where the cluster differs from the backup.
+pub struct RestoreOptions {
+    pub dir: PathBuf,
+    /// The backup to restore, if not the newest.
+    pub number: Option<u32>,
+    pub prefix: String,
+    /// Whether to replace values that differ from the backup.
+    pub overwrite: bool,
+    /// Whether to delete keys that are not in the backup.
+    pub prune: bool,
+    /// Whether to prune even if the backup is of a different cluster.
+    pub other_cluster: bool,
+    pub dry_run: bool,
+    /// How long to keep retrying when a key cannot be read or written.
+    pub patience: Duration,
+}
+
+impl RestoreOptions {
+    /// Restores the backup. `connect` is called only once the backup has been found.
+    pub fn run<E: From<Error>>(
+        &self,
+        connect: impl FnOnce() -> Result<Client, E>,
+        progress: &dyn Progress,
+    ) -> Result<Restored, E> {
         let directory = Directory::open(&self.dir)?;
         let number = self.number.map_or_else(|| directory.newest(), Ok)?;
-        let mut chain = directory.chain(number)?;
+        let chain = directory.chain(number)?;
         let header = chain.header.clone();
         // Use the narrower prefix, so that keys which the backup never covered are not pruned.
         let prefix = match (&self.prefix, &header.prefix) {
             (narrow, wide) | (wide, narrow) if narrow.starts_with(wide) => narrow,
             _ => {
-                return Err(Failure::Failed(format!(
+                return Err(Error::Failed(format!(
                     "the backup only contains keys with the prefix {:?}",
                     header.prefix
-                )));
+                ))
+                .into());
             }
         };
-        let session = Session::connect(&self.connection)?;
-        let (client, mut progress) = (session.client(), Progress::new());
-        let cluster = block_on(client.topology()).map_err(Failure::failed)?.cluster.map(|id| id.to_string());
+        Ok(self.restore(&connect()?, &directory, number, chain, prefix, progress)?)
+    }
+
+    fn restore(
+        &self,
+        client: &Client,
+        directory: &Directory,
+        number: u32,
+        mut chain: Chain,
+        prefix: &str,
+        progress: &dyn Progress,
+    ) -> Result<Restored, Error> {
+        let header = chain.header.clone();
+        let cluster = block_on(client.topology()).map_err(Error::failed)?.cluster.map(|id| id.to_string());
         if self.prune && !self.dry_run && !self.other_cluster && cluster.as_ref() != Some(&header.cluster) {
-            return Err(Failure::failed(
+            return Err(Error::failed(
                 "the backup is of a different cluster; to prune this cluster anyway, add --other-cluster",
             ));
         }
-        progress.show("verifying the backup".to_owned());
+        progress.status("verifying the backup".to_owned());
         let (mut all, mut done) = (0, 0);
         while let Some(record) = chain.next()? {
             all += u64::from(record.key.starts_with(prefix.as_bytes()));
         }
         if all == 0 && !self.prefix.is_empty() {
-            return Err(Failure::Failed(format!("the backup has no keys with the prefix {prefix:?}")));
+            return Err(Error::Failed(format!("the backup has no keys with the prefix {prefix:?}")));
         }
         let mut comparison = Comparison::new(client, prefix, self.patience, Some(directory.chain(number)?));
-        let mut counts: BTreeMap<Verdict, u64> = NAMES.map(|(verdict, ..)| (verdict, 0)).into();
+        let mut counts: BTreeMap<Verdict, u64> = BTreeMap::new();
         let mut batches = Batches::new(client);
         while let Some(pairs) = comparison.next_batch()? {
             for (pair, result) in batches.results(&pairs, |pair| self.read_and_restore(client, pair)) {
@@ -146,7 +127,7 @@ impl RestoreArgs {
                     Ok(verdict) => (verdict, None),
                     Err(problem) if is_about_key(&problem) => (Verdict::Refused, Some(problem.message)),
                     Err(problem) => {
-                        return Err(Failure::Failed(format!(
+                        return Err(Error::Failed(format!(
                             "stopped after {done} of {all} keys, at {}: {problem}. Run the same command \
                              again to finish the restore",
                             key()
@@ -156,18 +137,12 @@ impl RestoreArgs {
                 *counts.entry(verdict).or_default() += 1;
                 done += u64::from(pair.saved.is_some());
                 if let Some(note) = note.filter(|_| counts[&verdict] <= NAMED_KEYS_MAX) {
-                    progress.spinner.suspend(|| eprintln!("{}: {note}", key()));
+                    progress.note(&format!("{}: {note}", key()));
                 }
             }
-            progress.show(format!("{done} of {all} keys"));
+            progress.status(format!("{done} of {all} keys"));
         }
-        drop(progress);
-        self.show(&title(number, &header), &counts);
-        if counts[&Verdict::Differing] + counts[&Verdict::Refused] > 0 {
-            Err(Failure::AlreadyReported)
-        } else {
-            Ok(())
-        }
+        Ok(Restored { number, header, counts })
     }
 
     /// Also returns the size of the values read from the cluster.
@@ -235,18 +210,6 @@ impl RestoreArgs {
             (false, true) => (Verdict::Overwritten, puts.collect()),
             (false, false) => (Verdict::Differing, Vec::new()),
         }
-    }
-
-    fn show(&self, title: &str, counts: &BTreeMap<Verdict, u64>) {
-        if self.json {
-            return output::line(&to_line(&BTreeMap::from(
-                NAMES.map(|(verdict, name, _)| (name, counts[&verdict])),
-            )));
-        }
-        let named = NAMES.iter().filter(|(verdict, ..)| counts[verdict] > 0 || *verdict == Verdict::Equal);
-        let parts = Vec::from_iter(named.map(|(verdict, _, name)| format!("{} {name}", counts[verdict])));
-        let note = if self.dry_run { "; dry run, nothing was changed" } else { "" };
-        output::line(&format!("{title}: {}{note}", parts.join(", ")));
     }
 }
 

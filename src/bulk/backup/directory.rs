@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::file::{Header, REMEDY, Reader, Record};
-use crate::failure::Failure;
+use crate::Error;
 
 const FULL: &str = "full.jsonl.gz";
 const INCREMENTAL: &str = "incremental.jsonl.gz";
@@ -17,9 +17,9 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    pub(super) fn open(path: &Path) -> Result<Directory, Failure> {
+    pub(super) fn open(path: &Path) -> Result<Directory, Error> {
         let failed =
-            |error| Failure::Failed(format!("cannot read backup directory {}: {error}", path.display()));
+            |error| Error::Failed(format!("cannot read backup directory {}: {error}", path.display()));
         let mut files = BTreeMap::new();
         for entry in path.read_dir().map_err(failed)? {
             let entry = entry.map_err(failed)?;
@@ -27,7 +27,7 @@ impl Directory {
                 && let Ok(number) = number.parse()
                 && files.insert(number, entry.path()).is_some()
             {
-                return Err(Failure::Failed(format!(
+                return Err(Error::Failed(format!(
                     "{} has two backups numbered {number}: move one of them elsewhere",
                     path.display()
                 )));
@@ -36,8 +36,8 @@ impl Directory {
         Ok(Directory { path: path.to_owned(), files })
     }
 
-    pub(super) fn newest(&self) -> Result<u32, Failure> {
-        let none = || Failure::Failed(format!("{} contains no complete backup", self.path.display()));
+    pub(super) fn newest(&self) -> Result<u32, Error> {
+        let none = || Error::Failed(format!("{} contains no complete backup", self.path.display()));
         self.files.keys().next_back().copied().ok_or_else(none)
     }
 
@@ -46,9 +46,9 @@ impl Directory {
     }
 
     /// Opens a backup together with the backups that it depends on.
-    pub(super) fn chain(&self, number: u32) -> Result<Chain, Failure> {
+    pub(super) fn chain(&self, number: u32) -> Result<Chain, Error> {
         let missing = || {
-            Failure::Failed(format!(
+            Error::Failed(format!(
                 "{} has no backup {number}; `starling backup DIR --check` lists them",
                 self.path.display()
             ))
@@ -60,7 +60,7 @@ impl Directory {
             let opened = earlier.next().map(|(_, path)| Reader::open(path)).transpose()?;
             let Some((header, mut reader)) = opened.filter(|(header, _)| header.id == id) else {
                 let needed = number.saturating_sub(files.len() as u32);
-                return Err(Failure::Failed(format!(
+                return Err(Error::Failed(format!(
                     "backup {number} depends on backup {needed}, which is missing. {REMEDY}"
                 )));
             };
@@ -84,7 +84,7 @@ impl Chain {
         self.files.len()
     }
 
-    pub(super) fn next(&mut self) -> Result<Option<Record>, Failure> {
+    pub(super) fn next(&mut self) -> Result<Option<Record>, Error> {
         // For equal keys, `min_by_key` returns the first, which comes from the newest file.
         while let Some(newest) =
             self.files.iter().flat_map(|(next, _)| next).min_by_key(|record| &record.key).cloned()

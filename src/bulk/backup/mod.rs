@@ -1,0 +1,162 @@
+//! Logical backups: a directory of full and incremental files, read from and restored to a running cluster.
+
+mod comparison;
+mod directory;
+mod file;
+mod restore;
+
+use std::fs::{self, File, TryLockError};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures_lite::future::block_on;
+use starling_client::Client;
+use starling_text as text;
+
+use self::comparison::Comparison;
+use self::directory::{Chain, Directory};
+use self::file::{FORMAT, Reader, Record, Writer};
+pub use self::file::{Header, Summary};
+pub use self::restore::{RestoreOptions, Restored, Verdict};
+use crate::batches::{Batches, sized};
+use crate::files;
+use crate::leases::is_marked;
+use crate::{Error, Progress};
+
+/// The maximum number of files in a backup chain. When it is reached, the next backup is full.
+const CHAIN_FILES_MAX: usize = 30;
+
+/// A complete backup file.
+pub struct Backup {
+    pub number: u32,
+    pub path: PathBuf,
+    pub header: Header,
+    pub summary: Summary,
+}
+
+/// What to back up, and where.
+pub struct BackupOptions {
+    /// The backup directory, which is created if it does not exist.
+    pub dir: PathBuf,
+    pub prefix: String,
+    /// Whether to take a full backup even if an incremental one is possible.
+    pub full: bool,
+    /// How long to keep retrying when keys cannot be read.
+    pub patience: Duration,
+}
+
+impl BackupOptions {
+    /// Takes a backup.
+    pub fn run(&self, client: &Client, progress: &dyn Progress) -> Result<Backup, Error> {
+        let topology = block_on(client.topology()).map_err(Error::failed)?;
+        let cluster = topology
+            .cluster
+            .ok_or_else(|| Error::failed("the cluster has not been bootstrapped"))?
+            .to_string();
+        let _lock = self.lock()?;
+        let directory = Directory::open(&self.dir)?;
+        let base = self.base(&directory, &cluster)?;
+        let header = Header {
+            format: FORMAT,
+            id: format!("{:016x}", getrandom::u64().map_err(Error::failed)?),
+            base: base.as_ref().map(|base| base.header.id.clone()),
+            cluster,
+            prefix: self.prefix.clone(),
+            started_ms: topology.time.0,
+        };
+        let number = directory.newest().unwrap_or(0) + 1;
+        let path = directory.path_of(number, base.is_none());
+        let copied = self.copy(client, base, &header, &path, progress);
+        for is_full in [true, false] {
+            // Remove partial files left by this run, if it failed, or by an earlier run that was killed.
+            let _ = fs::remove_file(files::partial(&directory.path_of(number, is_full)));
+        }
+        Ok(Backup { number, path, header, summary: copied? })
+    }
+
+    fn lock(&self) -> Result<File, Error> {
+        let failed = |error| Error::Failed(format!("cannot write to {}: {error}", self.dir.display()));
+        fs::create_dir_all(&self.dir).map_err(failed)?;
+        let lock = File::options().create(true).append(true).open(self.dir.join(".lock")).map_err(failed)?;
+        match lock.try_lock() {
+            Ok(()) => Ok(lock),
+            Err(TryLockError::WouldBlock) => {
+                Err(Error::Failed(format!("another backup to {} is already running", self.dir.display())))
+            }
+            Err(TryLockError::Error(error)) => Err(failed(error)),
+        }
+    }
+
+    /// The base for an incremental backup, or `None` if the new backup must be full.
+    fn base(&self, directory: &Directory, cluster: &str) -> Result<Option<Chain>, Error> {
+        let Some(newest) = directory.newest().ok().filter(|_| !self.full) else { return Ok(None) };
+        let chain = directory.chain(newest)?;
+        // Without this check, a scheduled backup of a new, empty cluster would become the default for
+        // restores.
+        if chain.header.cluster != cluster || chain.header.prefix != self.prefix {
+            let what = if chain.header.cluster == cluster { "prefix" } else { "cluster" };
+            return Err(Error::Failed(format!(
+                "backup {newest} in {} is of a different {what}: use another directory, or add --full",
+                self.dir.display()
+            )));
+        }
+        Ok(Some(chain).filter(|chain| chain.file_count() < CHAIN_FILES_MAX))
+    }
+
+    fn copy(
+        &self,
+        client: &Client,
+        base: Option<Chain>,
+        header: &Header,
+        path: &Path,
+        progress: &dyn Progress,
+    ) -> Result<Summary, Error> {
+        let failed = |error| Error::Failed(format!("cannot write {}: {error}", path.display()));
+        let mut writer = Writer::create(path, header).map_err(failed)?;
+        let mut comparison = Comparison::new(client, &self.prefix, self.patience, base);
+        let (mut batches, mut keys) = (Batches::new(client), 0);
+        while let Some(pairs) = comparison.next_batch()? {
+            for (pair, reading) in
+                batches.results(&pairs, |pair| sized(client.get(&pair.key).deadline(self.patience)))
+            {
+                let unread = |error| {
+                    format!("no backup was made: cannot read key {}: {error}", text::shown(&pair.key, false))
+                };
+                let mut record = Record::from(&reading.map_err(unread).map_err(Error::Failed)?);
+                record.values.retain(|(value, _)| !is_marked(value));
+                let present = Some(&record).filter(|record| !record.values.is_empty());
+                keys += u64::from(present.is_some());
+                if present != pair.saved.as_ref() {
+                    writer.push(&record).map_err(failed)?;
+                }
+            }
+            progress.status(format!("{keys} keys read"));
+        }
+        writer.finish(keys).map_err(failed)
+    }
+}
+
+/// Verifies the backups in a directory, oldest first, and passes each result to `checked`.
+pub fn check(
+    dir: &Path,
+    progress: &dyn Progress,
+    mut checked: impl FnMut(Result<Backup, Error>),
+) -> Result<(), Error> {
+    let directory = Directory::open(dir)?;
+    directory.newest()?;
+    let mut last_sound = None;
+    for (number, path) in directory.files {
+        progress.status(format!("checking backup {number}"));
+        checked(Reader::open(&path).and_then(|(header, reader)| {
+            if header.base.is_some() && header.base != last_sound {
+                return Err(Error::Failed(format!(
+                    "backup {number} depends on a backup that is missing or corrupt"
+                )));
+            }
+            let summary = reader.check()?;
+            last_sound = Some(header.id.clone());
+            Ok(Backup { number, path, header, summary })
+        }));
+    }
+    Ok(())
+}
