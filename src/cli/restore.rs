@@ -7,7 +7,7 @@ use std::time::Duration;
 use starling_bulk::backup::{RestoreOptions, Restored, Verdict};
 use starling_text::to_line;
 
-use super::backup::title;
+use crate::backup::title;
 use crate::connection::ConnectionArgs;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, JobProgress};

@@ -216,9 +216,14 @@ impl SimArgs {
         campaign.end()
     }
 
-    /// Parses `starling sim` arguments that select a single seed.
-    pub(super) fn parse_run(arguments: &[String]) -> Result<Options, String> {
+    /// Parses a single seed, given as a number or as a command line of `starling sim`.
+    pub(super) fn parse_seed(line: &str) -> Result<Options, String> {
         use clap::{Args, FromArgMatches};
+        let mut arguments = shell_words::split(line).map_err(|_| "unterminated quote")?;
+        arguments.drain(..arguments.iter().position(|word| word == "sim").map_or(0, |at| at + 1));
+        if arguments.first().is_some_and(|word| !word.starts_with('-')) {
+            arguments.insert(0, "--seed".to_owned());
+        }
         let command = SimArgs::augment_args(clap::Command::new("starling sim")).no_binary_name(true);
         let args =
             command.try_get_matches_from(arguments).and_then(|matches| SimArgs::from_arg_matches(&matches));
@@ -385,6 +390,18 @@ mod tests {
 
     use super::*;
     use crate::{Cli, Command};
+
+    #[test]
+    fn a_seed_is_a_number_or_a_command_line() {
+        for start in ["7", "--seed 7", "starling sim --seed 7", "cargo run --release -- sim --seed=7"] {
+            let options = SimArgs::parse_seed(&format!("{start} --nodes 1 --seconds 1")).unwrap();
+            assert_eq!(options.command(), "starling sim --seed 7 --nodes 1 --seconds 1");
+        }
+        for (line, why) in [("seven", "invalid value 'seven'"), ("7 --count 2", "one seed")] {
+            let error = SimArgs::parse_seed(line).err().unwrap();
+            assert!(error.contains(why), "{error}");
+        }
+    }
 
     #[test]
     fn reported_command_reproduces_the_run() {

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Commands, link faults and scenarios are defined in [`starling_check::scenario`] and shared with the
-//! simulator.
+//! simulator. [`web`] serves a page that shows the cluster, and replays simulations.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
@@ -23,3 +23,4 @@ pub mod record;
 pub mod scenario;
 pub mod soak;
 pub mod supervisor;
+pub mod web;

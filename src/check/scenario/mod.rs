@@ -21,6 +21,7 @@
 
 pub mod clients;
 pub mod command;
+mod encoding;
 pub mod expectation;
 pub mod link_faults;
 pub mod parse;
@@ -29,6 +30,7 @@ pub mod run;
 pub mod script;
 pub mod target;
 
+pub use encoding::decode;
 pub use parse::ScenarioError;
 pub use run::{Outcome, run_on};
 pub use script::Scenario;

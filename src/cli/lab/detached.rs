@@ -11,10 +11,10 @@ use std::process::Stdio;
 use starling_lab::cluster::Lab;
 use starling_lab::program;
 use starling_lab::record::LabRecord;
+use starling_lab::web;
 
 use super::events::Events;
 use super::interpreter::Interpreter;
-use super::web;
 use crate::failure::{CommandResult, Failure};
 use crate::output;
 

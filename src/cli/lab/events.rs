@@ -210,9 +210,12 @@ impl Events {
 #[derive(Clone)]
 pub(super) struct WebCommands(Sender<Event>);
 
-impl WebCommands {
-    /// Runs a command and waits for its reply. Returns `None` if the lab has stopped.
-    pub(super) fn run(&self, line: String) -> Option<ControlReply> {
+impl starling_lab::web::Commands for WebCommands {
+    fn parse_seed(&self, line: &str) -> Result<starling_sim::Options, String> {
+        crate::sim::SimArgs::parse_seed(line)
+    }
+
+    fn run(&self, line: String) -> Option<ControlReply> {
         let request = ControlRequest { line, json: false, base64: false, is_for_person: true };
         let mut replied = None;
         submit(&self.0, request, Origin::WebPage, |progress| {

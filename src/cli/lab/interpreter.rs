@@ -13,12 +13,13 @@ use starling_lab::load::Load;
 use starling_lab::monitor::Monitor;
 use starling_lab::process::State;
 use starling_lab::program;
+use starling_lab::web;
 use starling_text::request::{self, Operation};
 use starling_text::words::{self, did_you_mean};
 use starling_text::{self as text, to_line};
 
 use super::events::{Origin, WebCommands};
-use super::{http, load, rolling_restart, web};
+use super::{http, load, rolling_restart};
 use crate::members::{self, matrix};
 use crate::output::{Columns, OutputOptions, coloured};
 use crate::prompt::without_prompt;
@@ -185,7 +186,7 @@ impl Interpreter {
     /// Starts serving the web page, and returns its URL.
     pub(super) fn serve_web(&mut self, listener: TcpListener) -> Result<String, String> {
         let monitor = Monitor::new(self.lab.layout(), self.lab.connect_options(Vec::new())?);
-        let address = web::serve(listener, monitor, self.load.clone(), self.web_commands.clone())?;
+        let address = web::serve(listener, monitor, self.load.clone(), Arc::new(self.web_commands.clone()))?;
         Ok(self.web_address.insert(address).clone())
     }
 

@@ -10,6 +10,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use starling_lab::cluster::{Lab, NodeReport};
 use starling_lab::control::{self, ControlReply, ControlRequest};
 use starling_lab::record::LabRecord;
+use starling_lab::web;
 
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, OutputOptions};
@@ -22,7 +23,6 @@ mod http;
 mod interpreter;
 mod load;
 mod rolling_restart;
-mod web;
 
 pub(crate) use detached::{COMMAND as DETACHED_LAB_COMMAND, DetachedLabArgs};
 use events::{Event, Events, Origin};

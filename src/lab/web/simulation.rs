@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 use starling_check::scenario::Scenario;
-use starling_sim::Recording;
 use starling_sim::replay::{Progress, Replay};
+use starling_sim::{Options, Recording};
 use starling_text::to_line;
 
 use super::tour::Tour;
-use crate::sim::SimArgs;
 
 /// Scenarios run with the same seed as their golden traces.
 const SEED: u64 = 1;
@@ -55,7 +54,7 @@ impl Simulator {
     /// Cancels the previous run, starts a new one, and returns its result as JSON.
     pub(super) async fn run(
         &self,
-        simulate: fn(&str, Arc<Progress>) -> Result<Run, String>,
+        simulate: impl FnOnce(&str, Arc<Progress>) -> Result<Run, String> + Send + 'static,
         text: String,
     ) -> Result<String, String> {
         let progress = Arc::<Progress>::default();
@@ -93,16 +92,8 @@ fn play(text: &str, pause: Duration, progress: Arc<Progress>) -> Result<Run, Str
     Ok(Run { tour: Some(Tour::of(text, &scenario)), command: None, replay })
 }
 
-/// Runs a seed, given as a number or as a command line of `starling sim`. A second line, or `--trace key=KEY`, names
-/// the key to watch.
-pub(super) fn seed(text: &str, progress: Arc<Progress>) -> Result<Run, String> {
-    let (line, key) = text.split_once('\n').unwrap_or((text, ""));
-    let mut words = shell_words::split(line).map_err(|_| "unterminated quote")?;
-    words.drain(..words.iter().position(|word| word == "sim").map_or(0, |at| at + 1));
-    if words.first().is_some_and(|word| !word.starts_with('-')) {
-        words.insert(0, "--seed".to_owned());
-    }
-    let options = SimArgs::parse_run(&words)?;
+/// Runs a seed and watches `key`. If that is empty, watches the key of `--trace key=KEY`.
+pub(super) fn seed(options: &Options, key: &str, progress: Arc<Progress>) -> Result<Run, String> {
     check_limit(options.nodes.unwrap_or(0).into(), NODES_MAX, "nodes")?;
     check_limit(options.clients.unwrap_or(0) as usize, CLIENTS_MAX, "clients")?;
     check_limit(options.keys.unwrap_or(0) as usize, KEYS_MAX, "keys")?;
@@ -118,11 +109,7 @@ pub(super) fn seed(text: &str, progress: Arc<Progress>) -> Result<Run, String> {
         // The hottest key of the simulated clients.
         _ => "k0".into(),
     };
-    Ok(Run {
-        tour: None,
-        command: Some(options.command()),
-        replay: Replay::of_seed(&options, key, progress)?,
-    })
+    Ok(Run { tour: None, command: Some(options.command()), replay: Replay::of_seed(options, key, progress)? })
 }
 
 fn check_limit(count: usize, max: usize, what: &str) -> Result<(), String> {
@@ -139,19 +126,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_is_a_number_or_a_command_line() {
-        for start in ["7", "--seed 7", "starling sim --seed 7", "cargo run --release -- sim --seed=7"] {
-            let run = seed(&format!("{start} --nodes 1 --seconds 1"), Arc::default()).unwrap();
-            assert_eq!(run.command.unwrap(), "starling sim --seed 7 --nodes 1 --seconds 1");
-        }
-        for (line, why) in [
-            ("seven", "invalid value 'seven'"),
-            ("7 --count 2", "one seed"),
-            ("7 --nodes 200", "limited to 30 nodes"),
-            ("7 --minutes 99999999999", "10 minutes"),
-        ] {
-            let error = seed(line, Arc::default()).err().unwrap();
-            assert!(error.contains(why), "{error}");
-        }
+    fn small_seeds_run_and_large_ones_are_refused() {
+        let run = |nodes, seconds| {
+            let mut options = Options::new(7);
+            (options.nodes, options.duration) = (Some(nodes), Duration::from_secs(seconds));
+            seed(&options, "", Arc::default())
+        };
+        assert_eq!(run(1, 1).unwrap().command.unwrap(), "starling sim --seed 7 --nodes 1 --seconds 1");
+        assert!(run(200, 1).err().unwrap().contains("limited to 30 nodes"));
+        assert!(run(1, 99_999_999_999 * 60).err().unwrap().contains("10 minutes"));
     }
 }

@@ -7,21 +7,21 @@ use async_std::sync::Mutex;
 use async_std::task::spawn_blocking;
 use bytes::Bytes;
 use serde::Serialize;
+use starling_check::scenario::decode;
 use starling_check::snapshot::Snapshot;
-use starling_lab::load::{Load, LoadReport};
-use starling_lab::monitor::Monitor;
 use starling_text::to_line;
 
+use super::Commands;
 use super::simulation::{self, Simulator};
 use super::tour;
-use crate::lab::events::WebCommands;
-use crate::scenario::decoded;
+use crate::load::{Load, LoadReport};
+use crate::monitor::Monitor;
 
 /// The parts of the lab that the page uses.
 pub(super) struct Api {
     monitor: Arc<Mutex<Monitor>>,
     load: Load,
-    commands: WebCommands,
+    commands: Arc<dyn Commands>,
     simulator: Simulator,
 }
 
@@ -32,13 +32,13 @@ struct LiveState {
 }
 
 impl Api {
-    pub(super) fn new(monitor: Monitor, load: Load, commands: WebCommands) -> Api {
+    pub(super) fn new(monitor: Monitor, load: Load, commands: Arc<dyn Commands>) -> Api {
         Api { monitor: Arc::new(Mutex::new(monitor)), load, commands, simulator: Simulator::default() }
     }
 
     /// Handles one API call.
     pub(super) async fn call(&self, name: &str, body: Bytes) -> Result<String, String> {
-        let text = decoded(body.into())?;
+        let text = decode(body.into())?;
         match name {
             "state" => {
                 let snapshot = self.monitor.lock().await.snapshot(&text).await;
@@ -60,7 +60,13 @@ impl Api {
             "tours" => Ok(to_line(&tour::built_in())),
             "scenario" => self.simulator.run(simulation::scenario, text).await,
             "branch" => self.simulator.run(simulation::branch, text).await,
-            "seed" => self.simulator.run(simulation::seed, text).await,
+            "seed" => {
+                // A second line names the key to watch.
+                let (line, key) = text.split_once('\n').unwrap_or((&text, ""));
+                let options = self.commands.parse_seed(line)?;
+                let simulate = move |key: &str, progress| simulation::seed(&options, key, progress);
+                self.simulator.run(simulate, key.to_owned()).await
+            }
             "progress" => Ok(to_line(&self.simulator.simulated_ms())),
             _ => Err(format!("unknown API call {name:?}")),
         }

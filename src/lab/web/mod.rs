@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! page/ ──▶ access ──▶ api ─┬─▶ Monitor, Load     snapshots of the real nodes
-//!                           ├─▶ WebCommands       the lab's own commands, as lines of text
+//!                           ├─▶ Commands          the lab's own commands, as lines of text
 //!                           └─▶ simulation        tours and seeds, as series of snapshots
 //! ```
 
@@ -17,6 +17,11 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::access::Token;
+use self::api::Api;
+use crate::control::ControlReply;
+use crate::load::Load;
+use crate::monitor::Monitor;
 use async_io::Async;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
@@ -25,12 +30,6 @@ use hyper::header::{self, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::{Method, Request, Response, StatusCode};
 use smol_hyper::rt::{FuturesIo, SmolTimer};
-use starling_lab::load::Load;
-use starling_lab::monitor::Monitor;
-
-use super::events::WebCommands;
-use access::Token;
-use api::Api;
 
 /// The maximum request body, which is enough for a put of the largest value or for a scenario.
 const BODY_BYTES_MAX: usize = 2 << 20;
@@ -47,13 +46,22 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'self'; base-uri 'none'; form
 /// The status and message for a rejected request.
 type Refusal = (StatusCode, String);
 
+/// The command line, as far as the page needs it.
+pub trait Commands: Send + Sync {
+    /// Runs a lab command and waits for its reply. Returns `None` if the lab has stopped.
+    fn run(&self, line: String) -> Option<ControlReply>;
+
+    /// Parses a seed, given as a number or as a command line of `starling sim`.
+    fn parse_seed(&self, line: &str) -> Result<starling_sim::Options, String>;
+}
+
 struct Server {
     token: Token,
     api: Api,
 }
 
 /// Binds this port on loopback, or any free port if it is 0.
-pub(super) fn listen(port: u16) -> Result<TcpListener, String> {
+pub fn listen(port: u16) -> Result<TcpListener, String> {
     TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
         format!(
             "cannot serve the web page on port {port}: {error}; choose another port, or omit it to use any \
@@ -63,11 +71,11 @@ pub(super) fn listen(port: u16) -> Result<TcpListener, String> {
 }
 
 /// Serves the page until the process exits. Returns its URL, which contains the token.
-pub(super) fn serve(
+pub fn serve(
     listener: TcpListener,
     monitor: Monitor,
     load: Load,
-    commands: WebCommands,
+    commands: Arc<dyn Commands>,
 ) -> Result<String, String> {
     let failed = |error: std::io::Error| format!("cannot serve the web page: {error}");
     let token = Token::random()?;
