@@ -1,77 +1,45 @@
 //! The command line. Its output and exit codes are stable; [`Failure`] lists the codes.
 //!
-//! Each command has its own module. These modules are shared:
+//! Each module may use only those below it:
 //!
-//! * [`connection`]: connection options; [`session`]: a connection that runs operations.
-//! * [`operation`]: parses operations from words and JSON; [`answer`]: formats their results as text and
-//!   JSON; [`key_list`]: does the same for `list`.
-//! * [`output`]: lines, tables and progress bars; [`escape`]: makes text safe to print on a terminal.
-//! * [`lines`]: reads input lines; [`words`]: splits them; [`prompt`], [`completion`] and [`terminal`]: the
-//!   interactive prompt.
+//! | module | contents |
+//! | --- | --- |
+//! | `commands` | one module per command: its arguments, help and output |
+//! | `prompt` | the interactive prompt of the shell and the lab |
+//! | `cluster` | the state of a cluster: node statuses, ring changes, waiting for both |
+//! | `requests` | runs operations on keys, and formats their results |
+//! | `args` | flags that several commands share |
+//! | `failure`, `output` | exit codes; lines, tables and progress bars |
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
 use std::ffi::OsString;
-use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
 /// Shadows the standard macro throughout this module tree, because that one panics when stderr is closed.
 macro_rules! eprintln {
     ($($text:tt)*) => { $crate::output::error_line(format_args!($($text)*)) };
 }
 
-mod answer;
-mod backup;
-mod bench;
-mod cert;
-mod completion;
-mod completions;
-mod condition;
-mod connection;
-mod connection_settings;
-mod delete;
-mod escape;
-mod explain;
-mod export;
+mod args;
+mod cluster;
+mod commands;
+mod executor;
 mod failure;
-mod get;
-mod import;
-mod increment;
-mod key_list;
-mod lab;
-mod lease;
-mod lines;
-mod list;
-mod members;
-mod node;
-mod node_names;
-mod oneshot;
 mod output;
 mod prompt;
-mod put;
-mod quorum;
-mod reaping;
-mod restore;
-mod ring;
-mod scenario;
-mod session;
-mod shell;
-mod sim;
-mod soak;
-mod status;
-mod terminal;
-mod token;
-mod watch;
+mod requests;
 
 use starling_transport::pem::holds_private_key;
 
-use failure::{CommandResult, Failure};
-
-/// The environment variable that sets the number of async-std executor threads.
-const THREADS_VARIABLE: &str = "ASYNC_STD_THREAD_COUNT";
+use self::commands::{
+    backup, bench, cert, completions, delete, explain, export, get, import, increment, lab, lease, list,
+    members, node, put, restore, ring, shell, sim, soak, status, token, watch,
+};
+use self::failure::{CommandResult, Failure};
 
 /// A leaderless, replicated key-value store, with a lab for testing network partitions.
 #[derive(Debug, Parser)]
@@ -148,7 +116,7 @@ pub fn main() -> ExitCode {
         Err(error) => error.exit(),
     };
     if command.uses_network() {
-        restart_with_one_thread();
+        executor::restart_with_one_thread();
     }
     match command.run() {
         Ok(()) => ExitCode::SUCCESS,
@@ -205,7 +173,7 @@ impl Command {
             Command::Soak(args) => args.run(),
             Command::Cert(args) => args.run(),
             Command::Token(args) => args.run(),
-            Command::Completions(args) => args.run(),
+            Command::Completions(args) => args.run(Cli::command()),
             Command::LabSupervisor => {
                 starling_lab::supervisor::run(std::io::stdin().lock());
                 Ok(())
@@ -215,30 +183,8 @@ impl Command {
     }
 }
 
-/// Re-executes the binary with one executor thread, which uses a third less CPU than async-std's default of
-/// one per core.
-///
-/// async-std reads the thread count from the environment when the first task is spawned. Setting a variable
-/// is unsafe once threads exist, so the process calls `exec` with the variable set instead. If that fails, it
-/// carries on with the default.
-fn restart_with_one_thread() {
-    if std::env::var_os(THREADS_VARIABLE).is_some() {
-        return;
-    }
-    if let Ok(mut command) = starling_lab::program::command() {
-        let mut arguments = std::env::args_os();
-        if let Some(name) = arguments.next() {
-            command.arg0(name);
-        }
-        // `exec` returns only if it failed.
-        let _ = command.args(arguments).env(THREADS_VARIABLE, "1").exec();
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]

@@ -1,0 +1,123 @@
+//! The connection and authentication options that all client commands share.
+
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use starling_client::ConnectOptions;
+use starling_core::ring::entry::Name;
+use starling_lab::record::LabRecord;
+use starling_server::config::ADDRESS_DEFAULT;
+use starling_text::parse_duration;
+use starling_transport::authority::Authority;
+use starling_transport::certificate::Credentials;
+use starling_transport::identity::Role;
+
+use super::connection_settings::{Addresses, ConnectionSettings};
+use crate::failure::Failure;
+
+/// Cluster addresses and client credentials.
+#[derive(Clone, Debug, Default, clap::Args)]
+#[command(next_help_heading = "Connection")]
+pub(crate) struct ConnectionArgs {
+    /// Addresses of one or more nodes; the rest are discovered [env: STARLING_CONNECT] [default: from
+    /// client.toml, or 127.0.0.1:7400]
+    #[arg(long, value_name = "ADDR,..", value_delimiter = ',')]
+    pub(crate) connect: Vec<String>,
+    /// CA certificate (PEM) [env: STARLING_CA] [default: this user's development CA]
+    #[arg(long, value_name = "FILE", requires_all = ["cert", "key"])]
+    pub(crate) ca: Option<PathBuf>,
+    /// Client certificate (PEM) [env: STARLING_CERT]
+    #[arg(long, value_name = "FILE", requires_all = ["ca", "key"])]
+    pub(crate) cert: Option<PathBuf>,
+    /// Client private key (PEM) [env: STARLING_KEY]
+    #[arg(long = "key", id = "key", value_name = "FILE", requires_all = ["ca", "cert"])]
+    pub(crate) private_key: Option<PathBuf>,
+    /// Connect to the lab in this directory, using its addresses and certificates [env: STARLING_LAB]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["connect", "ca"])]
+    pub(crate) lab: Option<PathBuf>,
+    /// Send every request to this node, even if it is not a replica of the key
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    pub(crate) via: Option<Name>,
+    /// Timeout for each operation, such as 500ms or 2s [default: 5s]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub(crate) deadline: Option<Duration>,
+}
+
+/// Parses a node name, for clap.
+pub(crate) fn parse_name(text: &str) -> Result<Name, String> {
+    Name::new(text)
+}
+
+impl ConnectionArgs {
+    /// Fills in missing options from the [environment and `client.toml`](super::connection_settings).
+    pub(crate) fn or_defaults(self) -> Result<ConnectionArgs, Failure> {
+        let ConnectionArgs { connect, ca, cert, private_key, lab, via, deadline } = self;
+        let given = ConnectionSettings { connect: Addresses(connect), lab, ca, cert, key: private_key };
+        let ConnectionSettings { connect: Addresses(connect), lab, ca, cert, key: private_key } =
+            given.or_defaults()?;
+        Ok(ConnectionArgs { connect, ca, cert, private_key, lab, via, deadline })
+    }
+
+    /// Converts the flags to options for the client library.
+    pub(crate) fn options(&self) -> Result<ConnectOptions, Failure> {
+        let (seeds, credentials) = match &self.lab {
+            Some(dir) => {
+                let record = LabRecord::load(dir).map_err(Failure::failed)?;
+                (record.addresses(), record.client_credentials().map_err(Failure::failed)?)
+            }
+            None => (self.seeds()?, self.credentials()?),
+        };
+        let mut options = ConnectOptions::new(seeds, credentials);
+        options.via = self.via.clone();
+        if let Some(deadline) = self.deadline {
+            options.deadlines.request = deadline;
+        }
+        Ok(options)
+    }
+
+    /// Resolves the addresses in `--connect`. A name that does not resolve is reported and skipped, as long
+    /// as another one does.
+    fn seeds(&self) -> Result<Vec<SocketAddr>, Failure> {
+        if self.connect.is_empty() {
+            return resolve(ADDRESS_DEFAULT).map_err(Failure::Usage);
+        }
+        let (mut seeds, mut problems) = (Vec::new(), Vec::new());
+        for text in &self.connect {
+            match resolve(text.trim()) {
+                Ok(found) => seeds.extend(found),
+                Err(problem) => problems.push(problem),
+            }
+        }
+        if seeds.is_empty() {
+            return Err(Failure::Usage(problems.join("; ")));
+        }
+        for problem in problems {
+            eprintln!("starling: {problem}; continuing with the other addresses");
+        }
+        Ok(seeds)
+    }
+
+    fn credentials(&self) -> Result<Credentials, Failure> {
+        match (&self.ca, &self.cert, &self.private_key) {
+            (Some(ca), Some(cert), Some(key)) => Credentials::load(ca, cert, key).map_err(Failure::failed),
+            _ => development_credentials(),
+        }
+    }
+}
+
+/// Issues a certificate from the development CA. It has the admin role, because users may do anything on
+/// their own machine.
+fn development_credentials() -> Result<Credentials, Failure> {
+    let authority = Authority::load_or_create_development().map_err(Failure::failed)?;
+    let issued = authority.issue_client("cli", Role::Admin).map_err(Failure::failed)?;
+    issued.credentials().map_err(Failure::failed)
+}
+
+fn resolve(text: &str) -> Result<Vec<SocketAddr>, String> {
+    let found: Vec<_> = text
+        .to_socket_addrs()
+        .map_err(|error| format!("cannot resolve {text:?} as HOST:PORT: {error}"))?
+        .collect();
+    if found.is_empty() { Err(format!("{text:?} does not resolve to any address")) } else { Ok(found) }
+}

@@ -1,0 +1,82 @@
+//! Fetches and interprets the statuses of nodes.
+
+use std::time::Duration;
+
+use futures_lite::future::block_on;
+use starling_client::{Client, ConnectOptions, Name, Problem, Status};
+
+use crate::args::connection::ConnectionArgs;
+use crate::failure::Failure;
+use crate::output::node_names::natural_order;
+use crate::requests::session::ask_problem;
+
+/// Connection options with a short default deadline, since a node that is down makes every report wait for it.
+pub(crate) fn connect_options(connection: &ConnectionArgs) -> Result<ConnectOptions, Failure> {
+    let mut options = connection.clone().or_defaults()?.options()?;
+    options.deadlines.request = connection.deadline.unwrap_or(Duration::from_secs(2));
+    Ok(options)
+}
+
+/// Each node's status, or the error from querying it.
+pub(crate) type Answers = Vec<(Name, Result<Status, Problem>)>;
+
+/// Queries the named nodes for their status in parallel. The result is in natural order: n2 before n10.
+pub(crate) fn ask_nodes(client: &Client, names: Vec<Name>) -> Answers {
+    let asked: Vec<_> = names
+        .into_iter()
+        .map(|name| {
+            let client = client.clone();
+            let asked = name.clone();
+            (name, async_std::task::spawn(async move { client.status(&asked).await.map_err(ask_problem) }))
+        })
+        .collect();
+    let mut answers: Vec<_> = asked.into_iter().map(|(name, task)| (name, block_on(task))).collect();
+    answers.sort_by_key(|(name, _)| natural_order(name.as_str()));
+    answers
+}
+
+/// Queries the status of the reachable members only. A dead one would block until the deadline.
+pub(crate) fn ask_reachable(client: &Client) -> Answers {
+    let members = client.members().into_iter().filter(|member| member.reachable);
+    ask_nodes(client, members.map(|member| member.entry.name).collect())
+}
+
+/// What the node is doing, in a few words.
+pub(crate) fn state(status: &Status) -> String {
+    let state = match (&status.waiting_for, counter(status, "slots_refilling")) {
+        (Some(waiting), _) => waiting.clone(),
+        (None, Some(slots @ 1..)) => format!("refilling {slots} slots"),
+        (None, _) if has_lost_ring_vote(status) => "restoring its ring vote".to_owned(),
+        (None, _) => "serving".to_owned(),
+    };
+    disk_full_note(status).map_or(state.clone(), |short| format!("{state}, {short}"))
+}
+
+/// A note that the node refuses writes because its disk is nearly full; `None` if it accepts writes.
+pub(crate) fn disk_full_note(status: &Status) -> Option<String> {
+    counter(status, "disk_refuses_writes").filter(|refuses| *refuses > 0)?;
+    if counter(status, "disk_free_bytes") > counter(status, "disk_free_floor_bytes") {
+        return Some("refuses writes: its file system has almost no free inodes".to_owned());
+    }
+    let mebibytes = |name| counter(status, name).unwrap_or(0) >> 20;
+    Some(format!(
+        "refuses writes: {} MiB of disk free, the floor is {} MiB",
+        mebibytes("disk_free_bytes"),
+        mebibytes("disk_free_floor_bytes")
+    ))
+}
+
+fn has_lost_ring_vote(status: &Status) -> bool {
+    counter(status, "ring_vote_lost") > Some(0)
+}
+
+pub(crate) fn is_well(status: &Status) -> bool {
+    let is_refilling = counter(status, "slots_refilling").is_some_and(|slots| slots > 0);
+    let is_recovering = is_refilling || has_lost_ring_vote(status);
+    status.waiting_for.is_none() && !is_recovering && disk_full_note(status).is_none()
+}
+
+/// Looks up a metric by name.
+pub(crate) fn counter(status: &Status, name: &str) -> Option<u64> {
+    status.counts.iter().find(|(known, _)| known == name).map(|(_, count)| *count)
+}

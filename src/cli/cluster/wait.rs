@@ -1,0 +1,45 @@
+//! Polls the cluster until a condition holds.
+
+use std::time::{Duration, Instant};
+
+use futures_lite::future::block_on;
+use starling_client::{Client, ConnectOptions};
+
+use super::owners::Owners;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Waits until all owners are ready, reach each other, and have caught up. See [`wait_for`] for `goes_on`.
+pub(crate) fn wait_until_caught_up(
+    options: &ConnectOptions,
+    timeout: Duration,
+    goes_on: impl FnMut(&str) -> bool,
+) -> Result<(), String> {
+    wait_for(options, timeout, Duration::ZERO, goes_on, |client| {
+        let topology = block_on(client.topology()).map_err(|error| error.to_string())?;
+        Owners::ask(client, &topology).check_caught_up()
+    })
+}
+
+/// Waits until `check` has passed continuously for `stable`. A failure after `timeout` is final. Earlier
+/// failures are passed to `goes_on`, which returns whether to keep waiting.
+pub(crate) fn wait_for(
+    options: &ConnectOptions,
+    timeout: Duration,
+    stable: Duration,
+    mut goes_on: impl FnMut(&str) -> bool,
+    mut check: impl FnMut(&Client) -> Result<(), String>,
+) -> Result<(), String> {
+    let (began, mut connected, mut passing_since) = (Instant::now(), None, None);
+    loop {
+        let client = connected.take().map_or_else(|| block_on(Client::connect(options.clone())), Ok);
+        match client.map_err(|error| error.to_string()).and_then(|client| check(connected.insert(client))) {
+            Ok(()) if passing_since.get_or_insert_with(Instant::now).elapsed() >= stable => return Ok(()),
+            Ok(()) => {}
+            Err(why) if began.elapsed() < timeout && goes_on(&why) => passing_since = None,
+            Err(why) if timeout.is_zero() => return Err(why),
+            Err(why) => return Err(format!("gave up after {} s: {why}", began.elapsed().as_secs())),
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}

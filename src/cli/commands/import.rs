@@ -1,0 +1,228 @@
+//! `starling import`.
+
+use std::io::{IsTerminal, stdin};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use signal_hook::consts::{SIGINT, SIGTERM};
+use starling_bulk::import::{self, Columns, Encoding, Importer, LayoutOptions, Summary};
+use starling_text::to_line;
+
+use crate::args::connection::ConnectionArgs;
+use crate::failure::{CommandResult, Failure};
+use crate::output::{self, JobProgress};
+use crate::requests::session::Session;
+
+/// Import keys and values from a CSV, TSV or JSON file
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Reads tab-separated text (KEY, a tab and VALUE on each line), CSV, or JSON objects with the fields \"key\" \
+and \"value\", either one per line or in an array. If a table has a header row, the columns named key and \
+value are used, in any order. The file may be compressed with gzip or zstd, and encoded in UTF-8 or \
+UTF-16.
+
+Malformed lines are reported by line number and skipped, and the exit code is then 1. If a key occurs more \
+than once, its last line wins. Values that are already stored are skipped, so it is safe to repeat an \
+import after any failure.
+
+A column or field named expires_at_ms sets the expiry time, in milliseconds since 1970. Expired records \
+and leases are skipped. Other columns and fields are ignored with a warning. White space around keys and \
+values is stored with a warning, unless you pass --trim.
+
+Examples:
+  starling import packages.jsonl --lab ./lab
+  starling import words.tsv --w all --connect 10.0.0.1:7400
+  starling import prices.csv.gz --columns sku,price --lab ./lab
+  starling import big.jsonl --resume big.progress --lab ./lab")]
+pub(crate) struct ImportArgs {
+    /// Input file, or - for stdin
+    file: PathBuf,
+    #[command(flatten)]
+    layout: LayoutArgs,
+    /// Maximum number of records in flight; lower it to leave more capacity for other clients [default: 2048
+    /// in bulk inserts of new keys, and 512 in single writes]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=4096))]
+    in_flight: Option<u16>,
+    /// How many replicas must have each record on disk: one, majority, all or a number
+    #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = starling_text::parse_level)]
+    w: starling_core::wire::client::Level,
+    /// How long to keep retrying when the cluster does not accept records
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = starling_text::parse_duration)]
+    patience: Duration,
+    /// Save progress in this file, and resume from it if it exists
+    #[arg(long, value_name = "FILE")]
+    resume: Option<PathBuf>,
+    /// Print the summary as a JSON object
+    #[arg(long)]
+    json: bool,
+    /// Decode keys and values in CSV and TSV files as base64
+    #[arg(long)]
+    base64: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+/// The input formats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Format {
+    /// One record per line: key, tab, value
+    Tsv,
+    /// Delimited rows whose cells may be quoted
+    Csv,
+    /// JSON objects, one per line or in an array
+    #[value(alias = "json", alias = "ndjson")]
+    Jsonl,
+}
+
+/// Options that describe the input file.
+#[derive(Debug, clap::Args)]
+struct LayoutArgs {
+    /// Input format [default: detected from the first lines and the file name]
+    #[arg(long)]
+    format: Option<Format>,
+    /// Key and value columns, by header name or by number, starting at 1
+    #[arg(long, value_name = "KEY,VALUE", value_parser = Columns::parse)]
+    columns: Option<Columns>,
+    /// Column delimiter: a single character, or tab [default: detected from the first rows]
+    #[arg(long, value_name = "CHAR", value_parser = parse_delimiter)]
+    delimiter: Option<u8>,
+    /// Character encoding, such as windows-1252, or binary to store the bytes unchanged [default: UTF-8, or
+    /// UTF-16 if detected]
+    #[arg(long, value_name = "NAME", value_parser = Encoding::parse)]
+    encoding: Option<Encoding>,
+    /// Remove white space around keys and values
+    #[arg(long, conflicts_with = "base64")]
+    trim: bool,
+}
+
+fn parse_delimiter(text: &str) -> Result<u8, String> {
+    match text.as_bytes() {
+        b"tab" | b"\\t" => Ok(b'\t'),
+        [byte] if byte.is_ascii() && !matches!(byte, b'"' | b'\r' | b'\n') => Ok(*byte),
+        _ => Err("expected a single character such as ';', or the word tab".to_owned()),
+    }
+}
+
+impl ImportArgs {
+    pub(crate) fn run(self) -> CommandResult {
+        let interrupt = Interrupt::catch()?;
+        let done = self.import(&interrupt);
+        interrupt.exit_by_signal();
+        done
+    }
+
+    fn import(self, interrupt: &Interrupt) -> CommandResult {
+        let LayoutArgs { format, columns, delimiter, encoding, trim } = self.layout;
+        let format = format.map(|format| match format {
+            Format::Tsv => import::Format::Tsv,
+            Format::Csv => import::Format::Csv,
+            Format::Jsonl => import::Format::Jsonl,
+        });
+        let importer = Importer {
+            file: self.file,
+            layout: LayoutOptions { format, columns, delimiter, encoding, trim },
+            base64: self.base64,
+            in_flight: self.in_flight,
+            w: self.w,
+            patience: self.patience,
+            resume: self.resume,
+            interrupted: Arc::clone(&interrupt.raised),
+        };
+        if importer.file.as_os_str() == "-" && importer.resume.is_none() && stdin().is_terminal() {
+            eprintln!("reading records from the terminal; press Ctrl-D to finish");
+        }
+        let input = importer.open(&mut |line| eprintln!("{line}"))?;
+        let session = Session::connect(&self.connection)?;
+        let bar = output::bytes_bar(input.length);
+        let summary = importer.run(input, session.client(), &JobProgress::new(bar))?;
+        output::line(&if self.json { to_line(&summary) } else { summary_text(&summary) });
+        if summary.is_complete() { Ok(()) } else { Err(Failure::AlreadyReported) }
+    }
+}
+
+/// Catches SIGINT and SIGTERM so that the import can stop gracefully. A second signal terminates the process
+/// immediately.
+struct Interrupt {
+    /// Whether a signal was received.
+    raised: Arc<AtomicBool>,
+    /// The number of the last signal.
+    signal: Arc<AtomicUsize>,
+}
+
+impl Interrupt {
+    fn catch() -> Result<Interrupt, Failure> {
+        let interrupt = Interrupt { raised: Arc::default(), signal: Arc::default() };
+        for signal in [SIGINT, SIGTERM] {
+            signal_hook::flag::register_conditional_default(signal, Arc::clone(&interrupt.raised))
+                .and_then(|_| signal_hook::flag::register(signal, Arc::clone(&interrupt.raised)))
+                .and_then(|_| {
+                    signal_hook::flag::register_usize(signal, Arc::clone(&interrupt.signal), signal as usize)
+                })
+                .map_err(Failure::failed)?;
+        }
+        Ok(interrupt)
+    }
+
+    /// If a signal was received, runs its default action, so that a calling shell breaks out of its loop.
+    fn exit_by_signal(&self) {
+        if self.raised.load(Ordering::Relaxed) {
+            let signal = self.signal.load(Ordering::Relaxed) as i32;
+            // If this fails, exit code 1 still shows that the import is incomplete.
+            let _ = signal_hook::low_level::emulate_default_handler(signal);
+        }
+    }
+}
+
+fn summary_text(summary: &Summary) -> String {
+    let mut summary_text = format!(
+        "{} records, {} written, {} unchanged, {} bytes in {:.1} s ({:.0} records/s)",
+        summary.records,
+        summary.written,
+        summary.unchanged,
+        summary.bytes,
+        summary.seconds,
+        summary.records_per_second
+    );
+    if summary.expired > 0 {
+        summary_text += &format!("; {} skipped as expired", summary.expired);
+    }
+    if summary.leases > 0 {
+        summary_text += &format!("; {} leases skipped", summary.leases);
+    }
+    if summary.failed > 0 {
+        summary_text += &format!("; {} not loaded", summary.failed);
+    }
+    if summary.malformed > 0 {
+        summary_text += &format!("; {} malformed lines", summary.malformed);
+    }
+    if let Some(line) = summary.stopped_at_line {
+        summary_text += &format!("; stopped before line {line}");
+    }
+    summary_text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn summary_names_failures() {
+        let summary = Summary {
+            records: 3,
+            written: 2,
+            failed: 1,
+            malformed: 4,
+            seconds: 2.0,
+            stopped_at_line: Some(9),
+            ..Summary::default()
+        };
+        let summary_text = summary_text(&summary);
+        assert!(summary_text.contains("3 records, 2 written"), "{summary_text}");
+        assert!(
+            summary_text.contains("1 not loaded; 4 malformed lines; stopped before line 9"),
+            "{summary_text}"
+        );
+    }
+}

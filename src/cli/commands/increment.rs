@@ -1,0 +1,53 @@
+//! `starling increment`.
+
+use starling_text::parse_number;
+use starling_text::request::Action;
+
+use crate::args::connection::ConnectionArgs;
+use crate::args::quorum::QuorumArgs;
+use crate::failure::CommandResult;
+use crate::output::OutputOptions;
+use crate::requests::oneshot;
+
+/// Increment or decrement a counter
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Concurrent increments are never lost, even if they are made on different sides of a partition. Each side \
+needs one replica of the key, and a get returns the full sum once the partition heals. A key without a \
+value starts at 0.
+
+Increments use a sloppy quorum by default: hints on other nodes count towards --w, so reads and backups \
+can miss a committed increment until its hints are delivered. With --strict or --w all, only replicas of \
+the key count.
+
+An increment is never applied twice. If the coordinator fails before it replies, the outcome is `unknown`: \
+the increment may or may not have been applied.
+
+To reset a counter, subtract the value that you read. A delete, an import or a put with a context replaces \
+the whole counter, and discards concurrent increments.
+
+Examples:
+  starling increment visits --lab ./lab
+  starling increment stock:apples -3 --lab ./lab
+  starling increment visits 10 --w all --connect 10.0.0.1:7400,10.0.0.2:7400")]
+pub(crate) struct IncrementArgs {
+    /// Key of the counter
+    #[arg(value_name = "KEY", allow_hyphen_values = true)]
+    name: String,
+    /// Amount to add; negative to subtract
+    #[arg(default_value = "1", value_parser = parse_number, allow_negative_numbers = true)]
+    number: i64,
+    #[command(flatten)]
+    quorum: QuorumArgs,
+    #[command(flatten)]
+    shown: OutputOptions,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+impl IncrementArgs {
+    pub(crate) fn run(self) -> CommandResult {
+        let options = self.quorum.options();
+        oneshot::run(&self.connection, self.shown, &self.name, Action::Increment(self.number), options)
+    }
+}

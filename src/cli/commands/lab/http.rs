@@ -1,0 +1,38 @@
+//! The lab's `http` command, which prints what an HTTP client needs to reach the nodes.
+
+use futures_lite::future::block_on;
+use starling_client::{Name, Role};
+use starling_lab::cluster::Lab;
+use starling_lab::process::TOKENS_FILE;
+
+use crate::commands::token;
+
+const TOKEN_NAME: &str = "lab";
+
+/// Issues a token for this run of the lab, replacing the token of the previous run.
+pub(super) fn issue_token(lab: &Lab) -> Result<String, String> {
+    let file = lab.dir().join(TOKENS_FILE);
+    // There is no token on the first run. `add` reports any other error.
+    let _ = token::remove(&file, TOKEN_NAME);
+    token::add(&file, TOKEN_NAME, Role::Writer)
+}
+
+/// Shell variable assignments for the token, the CA certificate and the URLs of the nodes that respond.
+pub(super) fn describe(lab: &mut Lab, token: &str) -> Vec<String> {
+    let ca = lab.record().environment().1.join("authority/ca.pem");
+    let mut lines =
+        vec![format!("TOKEN={token}"), format!("CA={}", shell_words::quote(&ca.to_string_lossy()))];
+    for (name, address) in lab.record().names().into_iter().zip(lab.record().addresses()) {
+        if let Some(url) = url_of(lab, &name) {
+            let variable = name.to_uppercase().replace(['-', '.'], "_");
+            lines.push(format!("{variable}={url} {variable}_H3=https://{address}"));
+        }
+    }
+    lines.push(r#"# curl --oauth2-bearer "$TOKEN" -X PUT -d apple "$N1/v1/value?key=fruit""#.to_owned());
+    lines
+}
+
+fn url_of(lab: &mut Lab, name: &str) -> Option<String> {
+    let client = lab.client(name).ok()?;
+    block_on(client.settings(&Name::new(name).ok()?)).ok()?.http_urls.pop()
+}

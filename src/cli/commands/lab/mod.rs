@@ -1,0 +1,307 @@
+//! `starling lab`: a cluster on this machine, with commands to inject faults.
+
+use std::io::IsTerminal;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use signal_hook::SigId;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use starling_lab::cluster::{Lab, NodeReport};
+use starling_lab::control::{self, ControlReply, ControlRequest};
+use starling_lab::record::LabRecord;
+use starling_lab::web;
+
+use crate::failure::{CommandResult, Failure};
+use crate::output::{self, OutputOptions};
+use crate::prompt::editor::say;
+use crate::prompt::terminal::Terminal;
+
+mod detached;
+mod events;
+mod http;
+mod interpreter;
+mod load;
+mod rolling_restart;
+
+pub(crate) use detached::{COMMAND as DETACHED_LAB_COMMAND, DetachedLabArgs};
+use events::{Event, Events, Origin};
+use interpreter::Interpreter;
+
+/// Run a local cluster and inject faults into it
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Starts real node processes on loopback, waits until they can all reach each other, and then reads commands \
+from the terminal or from stdin. Type `help` to list the commands.
+
+The nodes exit with the lab, even if the lab is killed. With --dir their data is kept, and starting a lab \
+in the same directory brings the cluster back. Without --dir the lab uses a temporary directory and \
+deletes it on exit.
+
+A running lab, detached or not, also accepts commands from other processes: starling lab --dir DIR \
+COMMAND.
+
+Examples:
+  # Five nodes and a prompt, without and with the web page
+  starling lab
+  starling lab --web
+
+  # Three nodes, with their data kept in ./small
+  starling lab --nodes 3 --dir ./small
+
+  # Run in the background. Quote commands that contain pipes or arrows
+  starling lab --dir ./lab --detach
+  starling lab --dir ./lab 'partition n1,n2 | n3,n4,n5'
+  starling lab --dir ./lab kill n2
+  starling lab --dir ./lab stop
+
+  # Run a scenario
+  starling lab --scenario tests/scenarios/split_brain.scenario
+
+  # Run a script. The exit code is 1 if any command fails
+  printf 'put k v\\nkill n1\\nget k\\n' | starling lab")]
+pub(crate) struct LabArgs {
+    /// Number of nodes in a new lab [default: 5]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=200))]
+    nodes: Option<u16>,
+    /// Replicas per key in a new lab [default: 3]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=7))]
+    replicas: Option<u8>,
+    /// Directory for the lab's data and logs [default: a temporary directory]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Leave the lab running in the background
+    #[arg(long, requires = "dir", conflicts_with = "command")]
+    detach: bool,
+    /// Serve the lab's web page on 127.0.0.1, on PORT or on any free port
+    #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "0", conflicts_with_all = ["command", "scenario"])]
+    web: Option<u16>,
+    /// Run the scenario in this file on a lab of the size that it specifies, then exit
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["nodes", "replicas", "detach", "command"])]
+    scenario: Option<PathBuf>,
+    #[command(flatten)]
+    shown: OutputOptions,
+    /// Command to send to the lab that is running in --dir
+    #[arg(requires = "dir", trailing_var_arg = true, allow_hyphen_values = true, conflicts_with_all = ["nodes", "replicas"])]
+    command: Vec<String>,
+}
+
+impl LabArgs {
+    pub(crate) fn run(self) -> CommandResult {
+        match (&self.dir, self.detach) {
+            (Some(dir), _) if !self.command.is_empty() => ask(dir, &self.command, self.shown),
+            (Some(dir), true) => detached::detach(dir, self.nodes, self.replicas, self.web),
+            _ => self.run_here(),
+        }
+    }
+
+    fn run_here(mut self) -> CommandResult {
+        let scenario = self.scenario.as_deref().map(super::scenario::read).transpose()?;
+        if let Some(scenario) = &scenario {
+            scenario.check_for_lab().map_err(Failure::Failed)?;
+            self.nodes = Some(scenario.nodes);
+            self.replicas = u8::try_from(scenario.replicas.get()).ok();
+        }
+        let listener = self.web.map(web::listen).transpose().map_err(Failure::Failed)?;
+        let temporary;
+        let dir = match &self.dir {
+            Some(dir) => dir.clone(),
+            None => {
+                temporary = TemporaryDirectory::new("starling-lab")?;
+                temporary.path().to_owned()
+            }
+        };
+        let interrupted = Arc::new(AtomicBool::new(false));
+        let by_ctrl_c = catch_signal(SIGINT, &interrupted)?;
+        catch_signal(SIGTERM, &interrupted)?;
+        catch_signal(SIGHUP, &interrupted)?;
+        let mut lab =
+            Lab::open(&dir, self.nodes, self.replicas, Arc::clone(&interrupted)).map_err(Failure::failed)?;
+        let progress = output::spinner("starting");
+        let started = lab.start(&mut |message| progress.set_message(message.to_owned()));
+        progress.finish_and_clear();
+        if let Err(error) = started {
+            lab.shutdown();
+            return Err(Failure::failed(error));
+        }
+        if let Some(scenario) = scenario {
+            let done = super::scenario::play_in(&mut lab, &scenario, self.shown.json);
+            lab.shutdown();
+            return done;
+        }
+        let terminal = Terminal::of_standard_input(&interrupted);
+        let (dir, record, refusals) = (lab.dir().to_owned(), lab.record().clone(), refusals(&mut lab));
+        let mut events = Events::new(&dir)?;
+        let mut interpreter =
+            Interpreter::new(lab, events.web_commands(), terminal.is_some().then_some(interrupted));
+        let page =
+            listener.map(|listener| interpreter.serve_web(listener)).transpose().map_err(Failure::Failed)?;
+        let greeting = greeting(&dir, &record, page.as_deref());
+        if terminal.is_some() {
+            output::line(&greeting);
+            // From here on, Ctrl-C interrupts the current command instead of stopping the lab.
+            signal_hook::low_level::unregister(by_ctrl_c);
+        } else {
+            eprintln!("{greeting}");
+        }
+        refusals.iter().for_each(|refusal| eprintln!("{refusal}"));
+        events.read_standard_input(terminal, self.shown, record.names())?;
+        if serve(interpreter, &mut events) { Err(Failure::AlreadyReported) } else { Ok(()) }
+    }
+}
+
+/// Runs commands until `stop`, the end of stdin or a signal, and then stops all nodes. Returns true if a
+/// script command failed or a result could not be written to stdout.
+fn serve(mut interpreter: Interpreter, events: &mut Events) -> bool {
+    let mut failed = false;
+    let last = loop {
+        match events.next() {
+            Event::Command(command) => {
+                let reply = interpreter.run(&command.request, command.origin);
+                interpreter.publish_layout();
+                if interpreter.is_stopping() {
+                    break Some((command, reply));
+                }
+                let origin = command.origin;
+                failed |= origin == Origin::Script && !reply.ok;
+                failed |= !command.answer(reply) && origin.is_standard_input();
+            }
+            Event::Tick => interpreter.tick(),
+            Event::EndOfScript if interpreter.serves_web() => {
+                say("end of input; the lab keeps serving its web page until Ctrl-C or `stop`")
+            }
+            Event::EndOfScript => break None,
+            Event::End { failed: by_panic } => {
+                failed |= by_panic;
+                break None;
+            }
+        }
+    };
+    if events.has_prompt() {
+        events.close_prompt();
+        // A second Ctrl-C exits without waiting for the nodes.
+        let _ = catch_signal(SIGINT, &Arc::new(AtomicBool::new(false)));
+    }
+    let lab = interpreter.into_lab();
+    let dir = lab.dir().to_owned();
+    let killed = lab.shutdown();
+    control::close(&dir);
+    let mut said = String::new();
+    if !killed.is_empty() {
+        said = format!("{} did not stop in time and had to be killed", killed.join(", "));
+    }
+    match last {
+        Some((command, reply)) => {
+            let origin = command.origin;
+            failed |= !command.answer(ControlReply { err: said, ..reply }) && origin.is_standard_input();
+        }
+        None if !said.is_empty() => say(&said),
+        None => {}
+    }
+    failed
+}
+
+/// Sends a command to a lab running in another process, and prints the reply.
+fn ask(dir: &std::path::Path, command: &[String], shown: OutputOptions) -> CommandResult {
+    // A single argument is a whole quoted command line. Several arguments were already split by the user's
+    // shell.
+    let (line, words) = match command {
+        [line] => (line.clone(), starling_text::words::split(line).unwrap_or_default()),
+        words => (shell_words::join(words), words.to_vec()),
+    };
+    let line = starling_text::request::with_full_path(&words).unwrap_or(line);
+    let is_for_person = std::io::stdout().is_terminal();
+    let request = ControlRequest { line, json: shown.json, base64: shown.base64, is_for_person };
+    let mut reply = control::ask(dir, &request).map_err(Failure::failed)?;
+    if !std::io::stdout().is_terminal() {
+        // The reply is coloured if the lab itself runs on a terminal.
+        reply.out = crate::output::escape::without_styles(&reply.out);
+    }
+    if print(&reply) && reply.ok { Ok(()) } else { Err(Failure::AlreadyReported) }
+}
+
+/// Prints a reply. Returns false if standard output is closed.
+fn print(reply: &ControlReply) -> bool {
+    let is_read = reply.out.is_empty() || output::try_line(&reply.out);
+    if !reply.err.is_empty() {
+        eprintln!("{}", reply.err);
+    }
+    is_read
+}
+
+/// Returns a flag that is set by the first SIGINT, SIGTERM or SIGHUP, so that the caller can shut down
+/// gracefully. A second signal exits immediately, and the supervisor then kills the nodes.
+pub(super) fn catch_signals() -> Result<Arc<AtomicBool>, Failure> {
+    let interrupted = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM, SIGHUP] {
+        catch_signal(signal, &interrupted)?;
+    }
+    Ok(interrupted)
+}
+
+/// Like `catch_signals`, for one signal. Unregister the returned ID to stop a second signal from terminating
+/// the process.
+fn catch_signal(signal: i32, interrupted: &Arc<AtomicBool>) -> Result<SigId, Failure> {
+    let end = signal_hook::flag::register_conditional_shutdown(signal, 128 + signal, Arc::clone(interrupted));
+    let end = end.map_err(Failure::failed)?;
+    signal_hook::flag::register(signal, Arc::clone(interrupted)).map_err(Failure::failed)?;
+    Ok(end)
+}
+
+/// Lists the nodes that are rejecting writes, and why.
+fn refusals(lab: &mut Lab) -> Vec<String> {
+    let refusal = |report: NodeReport| {
+        let short = crate::cluster::status::disk_full_note(report.status.as_ref().ok()?)?;
+        Some(format!("{} {short}", report.name))
+    };
+    lab.report().into_iter().filter_map(refusal).collect()
+}
+
+/// The startup message: node addresses, the URL of the web page, and example commands.
+fn greeting(dir: &std::path::Path, record: &LabRecord, page: Option<&str>) -> String {
+    let addresses: Vec<_> =
+        record.nodes.iter().map(|node| format!("  {}  {}", node.name, node.address)).collect();
+    let dir = dir.display();
+    let page = page.map_or_else(|| format!("starling lab --dir {dir} web"), str::to_owned);
+    format!(
+        "{count} nodes are running in {dir}\n{addresses}\n\
+         store data:    starling put KEY VALUE --lab {dir}\n\
+         \x20              starling get KEY --lab {dir}\n\
+         add faults:    starling lab --dir {dir} 'partition n1,n2 | n3'      (`help` lists more)\n\
+         in a browser:  {page}",
+        count = record.nodes.len(),
+        addresses = addresses.join("\n"),
+    )
+}
+
+/// A temporary directory that is removed when dropped.
+pub(super) struct TemporaryDirectory(PathBuf);
+
+impl TemporaryDirectory {
+    /// Creates a directory whose name begins with `prefix`.
+    pub(super) fn new(prefix: &str) -> Result<TemporaryDirectory, Failure> {
+        let mut random = [0; 8];
+        getrandom::fill(&mut random).map_err(Failure::failed)?;
+        let name = random.iter().fold(format!("{prefix}-"), |name, byte| format!("{name}{byte:02x}"));
+        let path = std::env::temp_dir().join(name);
+        std::fs::create_dir(&path)
+            .map_err(|error| Failure::Failed(format!("{}: {error}", path.display())))?;
+        Ok(TemporaryDirectory(path))
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Keeps the directory instead of removing it.
+    pub(super) fn keep(self) {
+        std::mem::forget(self);
+    }
+}
+
+impl Drop for TemporaryDirectory {
+    fn drop(&mut self) {
+        // Best effort: any leftovers are in the system's temporary directory.
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}

@@ -1,0 +1,44 @@
+//! The lab's `rolling-restart` command.
+
+use std::time::{Duration, Instant};
+
+use starling_lab::cluster::Lab;
+
+use crate::cluster::wait::wait_until_caught_up;
+use crate::output;
+
+/// How long the cluster may take to catch up before the first restart, and after each.
+const WAIT: (Duration, Duration) = (Duration::from_secs(90), Duration::from_secs(600));
+
+/// Restarts the nodes one at a time, waiting for the cluster to catch up before each.
+pub(super) fn run(lab: &mut Lab) -> Result<Vec<String>, String> {
+    if let Some(name) = absent_member(lab) {
+        return Err(format!("{name} is not running: restart it first, or two nodes would be down at once"));
+    }
+    wait(lab, WAIT.0).map_err(|why| format!("no node was restarted: {why}"))?;
+    let mut said = Vec::new();
+    for name in lab.members() {
+        if lab.is_interrupted() {
+            return Err(format!("interrupted before restarting {name}"));
+        }
+        let began = Instant::now();
+        lab.restart(std::slice::from_ref(&name))?;
+        wait(lab, WAIT.1).map_err(|why| format!("aborted after restarting {name}: {why}"))?;
+        said.push(format!("{name} restarted; caught up after {:.1} s", began.elapsed().as_secs_f64()));
+    }
+    Ok(said)
+}
+
+fn wait(lab: &mut Lab, span: Duration) -> Result<(), String> {
+    let (options, spinner) = (lab.connect_options(lab.record().addresses())?, output::spinner(""));
+    wait_until_caught_up(&options, span, |why| {
+        spinner.set_message(crate::output::escape::controls(why).into_owned());
+        lab.publish_layout();
+        !lab.is_interrupted() && absent_member(lab).is_none()
+    })
+}
+
+fn absent_member(lab: &mut Lab) -> Option<String> {
+    let down = lab.down();
+    lab.members().into_iter().find(|name| down.contains(name))
+}

@@ -1,0 +1,221 @@
+//! `starling lease`: acquires a lease, and renews it while a [`job`] runs.
+
+mod job;
+mod processes;
+mod signals;
+mod watchdog;
+
+use std::ffi::OsString;
+use std::thread::{JoinHandle, sleep, spawn};
+use std::time::{Duration, Instant};
+
+use futures_lite::future::block_on;
+use starling_client::{Acquired, Client, Code, Found, Lease, WriteError};
+use starling_text::{parse_ttl, parse_wait};
+
+use self::job::Job;
+use self::signals::Signals;
+pub(crate) use self::watchdog::{WATCHDOG_COMMAND, WatchdogArgs};
+use crate::args::connection::ConnectionArgs;
+use crate::failure::{CommandResult, Failure};
+use crate::requests::session::Session;
+
+/// How often the job and pending signals are checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The maximum delay between attempts to acquire a lease.
+const RETRY_MAX: Duration = Duration::from_secs(1);
+
+/// The minimum time between SIGTERM and SIGKILL when a running job loses its lease.
+const GRACE_MIN: Duration = Duration::from_millis(500);
+
+/// The same as systemd's default stop timeout.
+const GRACE_DEFAULT: Duration = Duration::from_secs(90);
+
+/// Run a command while holding a lease
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Only one job runs under a name at a time, across all machines. Others wait for it; with --wait 0s they \
+exit with code 4 instead. A job is the command and all of its descendants, including daemons: the lease is \
+renewed until the last one has exited, and then released. If this machine dies, the lease expires after \
+--ttl.
+
+SIGTERM, SIGINT and SIGQUIT stop the job: they are sent to all of its processes, and the lease is held \
+while they shut down. SIGHUP goes to the command's process group, SIGUSR1 and SIGUSR2 to the command. If \
+the lease cannot be renewed, the job gets SIGTERM when a sixth of --ttl is left (at most --grace, or 90s \
+without it), and SIGKILL before anyone else can acquire the lease.
+
+STARLING_LEASE_TOKEN holds a fencing token that is higher than that of every earlier holder. A resource \
+that rejects lower tokens is safe even from a holder whose whole machine was paused.
+
+The exit code is the command's own, or 125 if the lease could not be acquired or was lost, 126 if the \
+command could not be run, 127 if it was not found, and 4 if someone else still held the lease after \
+--wait.
+
+Examples:
+  starling lease backups --lab ./lab -- ./backup.sh
+  starling lease scheduler --grace 20s --lab ./lab -- ./scheduler
+  starling lease reports --ttl 10s --wait 0s --lab ./lab -- \\
+      sh -c 'echo \"token $STARLING_LEASE_TOKEN\"'")]
+pub(crate) struct LeaseArgs {
+    /// Name of the lease: a key that is not used for anything else
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// How long the lease lasts without a renewal, at least 3s
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_ttl)]
+    ttl: Duration,
+    /// How long to wait while someone else holds the lease [default: no limit]
+    #[arg(long, value_name = "TIME", value_parser = parse_wait)]
+    wait: Option<Duration>,
+    /// How long the job may take to shut down after a stop signal, before it is killed [default: no limit for the command,
+    /// then 90s for its descendants]
+    #[arg(long, alias = "kill-after", value_name = "TIME", value_parser = parse_wait)]
+    grace: Option<Duration>,
+    /// Let the command read from the terminal, as `sudo` and `ssh` do to ask for a password
+    #[arg(long)]
+    foreground: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+    /// The command and its arguments
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
+impl LeaseArgs {
+    pub(crate) fn run(self) -> CommandResult {
+        self.hold().map_err(|failure| match failure {
+            Failure::Failed(message) => {
+                eprintln!("starling: {message}");
+                Failure::Command(125)
+            }
+            other => other,
+        })
+    }
+
+    fn hold(&self) -> CommandResult {
+        if !processes::is_proc_usable() {
+            return Err(Failure::failed(
+                "cannot supervise a job without /proc: mount it for this PID namespace",
+            ));
+        }
+        let signals = Signals::catch(self.foreground).map_err(Failure::failed)?;
+        let session = Session::connect(&self.connection)?;
+        let mut lease = self.acquire(session.client(), &signals)?;
+        let exit_code = Job::start(self, &lease).and_then(|job| self.supervise(job, &mut lease, &signals));
+        // If the lease is about to expire anyway, do not risk waiting for an unreachable cluster.
+        if lease.remaining() > self.eviction_notice()
+            && let Err(error) = block_on(lease.release())
+        {
+            eprintln!(
+                "starling: could not release {}, which expires within {:?}: {error}",
+                self.name, self.ttl
+            );
+        }
+        match exit_code? {
+            0 => Ok(()),
+            code => Err(Failure::Command(code)),
+        }
+    }
+
+    /// How long before the lease expires the job gets SIGTERM.
+    fn eviction_notice(&self) -> Duration {
+        (self.ttl / 6).min(self.grace.unwrap_or(GRACE_DEFAULT)).max(GRACE_MIN)
+    }
+
+    /// Acquires the lease, waiting while someone else holds it.
+    fn acquire(&self, client: &Client, signals: &Signals) -> Result<Lease, Failure> {
+        let interrupted = || Failure::failed("interrupted before the command was run");
+        let host = nix::unistd::gethostname().unwrap_or_default();
+        let holder = format!("{} {}", host.to_string_lossy(), std::process::id());
+        let begun = Instant::now();
+        let mut has_told = false;
+        loop {
+            let mut is_taken = false;
+            let why = match block_on(client.acquire(&self.name, &holder, self.ttl)) {
+                Ok(Acquired::Held(lease)) if signals.is_cancelled() => {
+                    let _ = block_on(lease.release());
+                    return Err(interrupted());
+                }
+                Ok(Acquired::Held(lease)) if lease.remaining() > self.eviction_notice() => return Ok(lease),
+                Ok(Acquired::Held(lease)) => {
+                    let _ = block_on(lease.release());
+                    "was granted too late to use it".to_owned()
+                }
+                Ok(Acquired::Taken(found))
+                    if found.values.iter().any(|value| starling_bulk::leases::holder(value).is_none()) =>
+                {
+                    let why = format!("{} holds a value that is not a lease: choose another name", self.name);
+                    return Err(Failure::Failed(why));
+                }
+                Ok(Acquired::Taken(found)) => {
+                    is_taken = true;
+                    format!("is held by {}", holder_of(&found))
+                }
+                Err(WriteError::NotApplied { problem })
+                    if matches!(problem.code, Code::BadRequest | Code::Forbidden | Code::BadKey) =>
+                {
+                    return Err(Failure::Failed(problem.message));
+                }
+                Err(error) => format!("cannot be acquired: {error}"),
+            };
+            if signals.is_cancelled() {
+                return Err(interrupted());
+            }
+            let left = self.wait.map_or(RETRY_MAX, |wait| wait.saturating_sub(begun.elapsed()));
+            if left.is_zero() && !is_taken {
+                return Err(Failure::Failed(format!("{} {why}", self.name)));
+            }
+            if left.is_zero() {
+                eprintln!("starling: {} {why}", self.name);
+                return Err(Failure::NotDone);
+            }
+            if !std::mem::replace(&mut has_told, true) {
+                eprintln!("starling: {} {why}; waiting", self.name);
+            }
+            let until = Instant::now() + left.min(RETRY_MAX);
+            while Instant::now() < until {
+                if signals.is_cancelled() {
+                    return Err(interrupted());
+                }
+                sleep(POLL_INTERVAL);
+            }
+        }
+    }
+
+    /// Renews the lease until the whole job has exited, and stops the job if renewal fails. Returns the
+    /// command's exit code.
+    fn supervise(&self, mut job: Job<'_>, lease: &mut Lease, signals: &Signals) -> Result<u8, Failure> {
+        let next = |lease: &Lease| Instant::now() + lease.remaining() / 3;
+        let mut renew_at = next(lease);
+        let mut renewal: Option<JoinHandle<(Lease, Result<bool, WriteError>)>> = None;
+        while job.poll() {
+            signals.pending().for_each(|received| job.forward(received));
+            if let Some(finished) = renewal.take_if(|renewal| renewal.is_finished()) {
+                if let Ok((renewed, Ok(is_held))) = finished.join() {
+                    *lease = renewed;
+                    if is_held { job.watchdog.extend(lease) } else { job.evict(GRACE_MIN) }
+                }
+                renew_at = next(lease);
+            } else if renewal.is_none() && Instant::now() >= renew_at && !lease.remaining().is_zero() {
+                let mut lease = lease.clone();
+                renewal = Some(spawn(move || {
+                    let result = block_on(lease.renew());
+                    (lease, result)
+                }));
+            }
+            // The watchdog kills the job when the lease expires. A late renewal gives the job more time to
+            // shut down.
+            if lease.remaining() <= self.eviction_notice() {
+                job.evict(GRACE_DEFAULT.max(self.grace.unwrap_or_default()));
+            }
+        }
+        job.finish()
+    }
+}
+
+fn holder_of(found: &Found) -> String {
+    let holder = found.values.first().and_then(|value| starling_bulk::leases::holder(value));
+    holder.map_or("someone else".to_owned(), |holder| {
+        String::from_utf8_lossy(holder).escape_debug().to_string()
+    })
+}

@@ -1,0 +1,256 @@
+//! The watchdog: a process between `starling lease` and its job.
+//!
+//! ```text
+//! starling lease ──deadlines──▶ watchdog ──▶ command ──▶ its descendants
+//!                ◀──reports────
+//! ```
+//!
+//! It is a child subreaper (see `PR_SET_CHILD_SUBREAPER` in prctl(2)), so no descendant escapes it through `setsid` or a
+//! double fork, and it exits when the last one has. It kills them all if `starling lease` dies, or is suspended until the
+//! lease expires.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, ErrorKind, IsTerminal, PipeWriter, Read, Write, stdin};
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::thread::{sleep, spawn};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::fcntl::{FcntlArg, FdFlag, fcntl};
+use nix::sys::prctl::set_child_subreaper;
+use nix::sys::signal::{SigSet, Signal};
+use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
+use nix::unistd::{Pid, close, setpgid};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use starling_client::Lease;
+use starling_text::to_line;
+
+use super::processes::{Descendants, Process};
+use super::{LeaseArgs, POLL_INTERVAL};
+use crate::executor::THREADS_VARIABLE;
+use crate::failure::{CommandResult, Failure};
+
+/// The hidden command that runs a watchdog.
+pub(crate) const WATCHDOG_COMMAND: &str = "lease-watchdog";
+
+/// A message from the watchdog to `starling lease`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Report {
+    Started {
+        pid: i32,
+    },
+    /// The command has exited or could not be run. `code` is what a shell would report.
+    Exited {
+        code: u8,
+    },
+    /// The deadline has passed, and the job is being killed.
+    Expired,
+}
+
+/// The parent's handle to the watchdog process.
+pub(super) struct Watchdog {
+    child: Child,
+    pub(super) pid: Pid,
+    /// The process start time, in clock ticks since boot.
+    started: u64,
+    deadlines: PipeWriter,
+    /// Disconnects when the watchdog exits.
+    pub(super) reports: Receiver<Report>,
+}
+
+impl Watchdog {
+    /// Starts a watchdog, which starts the command.
+    pub(super) fn start(args: &LeaseArgs, lease: &Lease) -> io::Result<Watchdog> {
+        // If the watchdog is killed, its descendants are reparented to this process.
+        set_child_subreaper(true)?;
+        let ((deadline_reader, deadlines), (reports, report_writer)) = (io::pipe()?, io::pipe()?);
+        fcntl(&deadline_reader, FcntlArg::F_SETFD(FdFlag::empty()))?;
+        fcntl(&report_writer, FcntlArg::F_SETFD(FdFlag::empty()))?;
+        let mut command = starling_lab::program::command()?;
+        command.arg(WATCHDOG_COMMAND).arg(deadline_of(lease)?.to_string());
+        command.args([deadline_reader.as_raw_fd(), report_writer.as_raw_fd()].map(|fd| fd.to_string()));
+        command.env("STARLING_LEASE", &args.name).env("STARLING_LEASE_TOKEN", lease.token().to_string());
+        command.env_remove(THREADS_VARIABLE);
+        if args.foreground {
+            command.arg("--foreground");
+        } else {
+            command.process_group(0);
+            // A background process that reads from the terminal would be suspended.
+            if stdin().is_terminal() {
+                command.stdin(Stdio::null());
+            }
+        }
+        let child = command.arg("--").args(&args.command).spawn()?;
+        let pid = Pid::from_raw(child.id().cast_signed());
+        let started = Process::find(pid).map_or(0, |process| process.started);
+        Ok(Watchdog { child, pid, started, deadlines, reports: receive(reports) })
+    }
+
+    /// Extends the deadline after a renewal.
+    pub(super) fn extend(&mut self, lease: &Lease) {
+        // On failure the previous deadline still applies.
+        if let Ok(deadline) = deadline_of(lease) {
+            send(&mut self.deadlines, &deadline);
+        }
+    }
+
+    /// Waits for the watchdog to exit, and returns whether it exited normally. If it did not, kills whatever
+    /// is left of the job.
+    pub(super) fn finish(mut self) -> bool {
+        if self.child.wait().is_ok_and(|status| status.success()) {
+            return true;
+        }
+        loop {
+            let mut orphans = Descendants::of(Pid::this()).processes;
+            // Older children are inherited from a shell that ran `exec starling lease`.
+            orphans.retain(|process| process.started >= self.started);
+            if orphans.is_empty() {
+                return false;
+            }
+            for orphan in orphans {
+                orphan.signal(Signal::SIGKILL);
+                let _ = waitpid(orphan.pid, Some(WaitPidFlag::WNOHANG));
+            }
+            sleep(POLL_INTERVAL);
+        }
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct WatchdogArgs {
+    /// When to kill the job, in milliseconds since boot
+    deadline: u64,
+    /// The pipe on which later deadlines arrive
+    deadlines: RawFd,
+    /// The pipe for reports
+    reports: RawFd,
+    #[arg(long)]
+    foreground: bool,
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+}
+
+impl WatchdogArgs {
+    pub(crate) fn run(self) -> CommandResult {
+        self.watch().map_err(|error| Failure::Failed(format!("the lease watchdog failed: {error}")))
+    }
+
+    fn watch(&self) -> io::Result<()> {
+        let deadlines = adopt(self.deadlines, false)?;
+        let mut reports = adopt(self.reports, true)?;
+        set_child_subreaper(true)?;
+        if uptime_ms()? >= self.deadline {
+            send(&mut reports, &Report::Expired);
+            return Ok(());
+        }
+        let Some(command) = self.spawn(&mut reports)? else { return Ok(()) };
+        let mut command = Some(command);
+        let (deadlines, mut deadline) = (receive(deadlines), self.deadline);
+        let mut is_killing = false;
+        while reap(&mut command, &mut reports) {
+            if is_killing {
+                Descendants::of(Pid::this()).signal(Signal::SIGKILL);
+                sleep(POLL_INTERVAL);
+                continue;
+            }
+            match deadlines.recv_timeout(POLL_INTERVAL) {
+                Ok(later) => deadline = later,
+                Err(RecvTimeoutError::Timeout) if uptime_ms().is_ok_and(|now| now < deadline) => {}
+                Err(_) => {
+                    send(&mut reports, &Report::Expired);
+                    is_killing = true;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts the command. Returns `None` after reporting that it cannot be run.
+    fn spawn(&self, reports: &mut File) -> io::Result<Option<Child>> {
+        let (program, arguments) = self.command.split_first().ok_or(ErrorKind::InvalidInput)?;
+        let mut command = Command::new(program);
+        if !self.foreground {
+            command.process_group(0);
+        }
+        // The command inherits our signal mask and, with `--foreground`, our process group. Once it is
+        // spawned, signals meant for the job must not reach the watchdog.
+        SigSet::empty().thread_set_mask()?;
+        let spawned = command.args(arguments).spawn();
+        SigSet::all().thread_set_mask()?;
+        setpgid(Pid::this(), Pid::this())?;
+        match &spawned {
+            Ok(child) => send(reports, &Report::Started { pid: child.id().cast_signed() }),
+            Err(error) => {
+                eprintln!("starling: cannot run {}: {error}", program.to_string_lossy());
+                send(
+                    reports,
+                    &Report::Exited { code: if error.kind() == ErrorKind::NotFound { 127 } else { 126 } },
+                );
+            }
+        }
+        Ok(spawned.ok())
+    }
+}
+
+/// Reaps the children that have exited, and reports the exit code of the command. Returns whether any are left.
+fn reap(command: &mut Option<Child>, reports: &mut File) -> bool {
+    loop {
+        // Only peek: nix cannot decode a death by a real-time signal, so std has to reap the command.
+        let pid = match waitid(Id::All, WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT) {
+            Ok(WaitStatus::StillAlive) => return true,
+            Err(Errno::ECHILD) => return false,
+            exited => exited.ok().and_then(|status| status.pid()),
+        };
+        if let Some(Ok(Some(status))) = command.as_mut().map(Child::try_wait) {
+            *command = None;
+            let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default());
+            send(reports, &Report::Exited { code: u8::try_from(code).unwrap_or(1) });
+        } else {
+            let _ = waitpid(pid, Some(WaitPidFlag::WNOHANG));
+        }
+    }
+}
+
+/// Takes ownership of an inherited pipe, so that the command does not inherit it too.
+fn adopt(fd: RawFd, is_for_writing: bool) -> io::Result<File> {
+    let pipe =
+        File::options().read(!is_for_writing).write(is_for_writing).open(format!("/proc/self/fd/{fd}"))?;
+    close(fd)?;
+    Ok(pipe)
+}
+
+/// Errors are ignored: if the other process has died, the pipe in the opposite direction reports it.
+fn send(pipe: &mut impl Write, message: &impl Serialize) {
+    let _ = pipe.write_all((to_line(message) + "\n").as_bytes());
+}
+
+fn receive<T: DeserializeOwned + Send + 'static>(pipe: impl Read + Send + 'static) -> Receiver<T> {
+    let (sender, receiver) = channel();
+    let lines = BufReader::new(pipe).lines();
+    spawn(move || {
+        lines.map_while(|line| serde_json::from_str(&line.ok()?).ok()).try_for_each(|m| sender.send(m))
+    });
+    receiver
+}
+
+/// When the lease expires, in milliseconds since boot.
+fn deadline_of(lease: &Lease) -> io::Result<u64> {
+    // Read the uptime first, so that a pause between the two readings makes the deadline earlier, not later.
+    let now = uptime_ms()?;
+    Ok(now.saturating_add(u64::try_from(lease.remaining().as_millis()).unwrap_or(u64::MAX)))
+}
+
+/// A clock that both processes share, and that keeps running while the machine is suspended.
+fn uptime_ms() -> io::Result<u64> {
+    let text = fs::read_to_string("/proc/uptime")?;
+    let seconds = text.split(' ').next().and_then(|seconds| seconds.parse().ok());
+    let uptime = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    uptime
+        .map(|uptime| uptime.as_millis() as u64)
+        .ok_or_else(|| io::Error::other("cannot parse /proc/uptime"))
+}

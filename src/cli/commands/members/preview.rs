@@ -1,0 +1,176 @@
+//! Previews the effect of a ring change.
+
+use starling_core::id::NodeId;
+use starling_core::ring::placement::Ring;
+use starling_core::ring::slot::{SLOTS, Slot};
+use starling_core::ring::version::{VersionedRing, enough_owners};
+use starling_core::wire::client::Topology;
+
+use crate::cluster::status::{Answers, counter};
+use crate::output::Columns;
+use crate::output::node_names::NodeNames;
+
+/// The plan for a ring change: each node's share before and after, and how much data must be copied.
+pub(super) struct Preview {
+    names: NodeNames,
+    before: Ring,
+    after: Ring,
+    /// Members removed with `--data-lost`. Data that only they had is lost.
+    given_up: Vec<NodeId>,
+    /// The average number of records and bytes in one replica of a slot.
+    per_slot: (f64, f64),
+}
+
+impl Preview {
+    /// Previews the change from `ring` to `next`. Sizes are estimated from the node statuses.
+    pub(super) fn of(
+        topology: &Topology,
+        ring: &VersionedRing,
+        next: &VersionedRing,
+        statuses: &Answers,
+    ) -> Preview {
+        let members = next.next_members().unwrap_or(next.members()).as_slice();
+        let answered = statuses.iter().filter_map(|(_, status)| status.as_ref().ok());
+        let sum =
+            |name: &str| answered.clone().filter_map(|status| counter(status, name)).sum::<u64>() as f64;
+        let slots = answered.clone().map(|status| f64::from(status.slots_owned)).sum::<f64>().max(1.0);
+        Preview {
+            names: NodeNames::of_members(&topology.members),
+            before: Ring::build(ring.members().as_slice(), topology.replicas),
+            after: Ring::build(members, topology.replicas),
+            given_up: next.given_up().to_vec(),
+            per_slot: (sum("keys") / slots, sum("live_bytes") / slots),
+        }
+    }
+
+    /// Checks that enough members are up. The change needs a quorum to agree on it, and for each slot that
+    /// moves, enough replicas that every acknowledged write is on at least one of them.
+    pub(super) fn check(&self, topology: &Topology, ring: &VersionedRing) -> Result<(), String> {
+        let is_up = |node: &NodeId| {
+            topology.members.iter().any(|member| member.entry.id == *node && member.reachable)
+        };
+        let is_down = |node: &NodeId| !is_up(node) && !self.given_up.contains(node);
+        let mut down = self.names.all(&ring.members().ids().filter(is_down).collect::<Vec<_>>());
+        down.sort_by_key(|name| crate::output::node_names::natural_order(name));
+        let (list, all) = (down.join(", "), down.join(" "));
+        let instead = match self.given_up[..] {
+            [] => format!(
+                "start them first. If they are lost for good, run `starling members remove {all} \
+                 --data-lost`, which discards any data that only they hold"
+            ),
+            _ => "start them first, or remove them too if they are lost for good".to_owned(),
+        };
+        let (voters, needed) = ring.voters(&self.given_up);
+        let up = voters.iter().filter(|node| is_up(node)).count();
+        if up < needed {
+            return Err(format!(
+                "a ring change needs {needed} members to agree, but only {up} can be reached. Cannot reach \
+                 {list}: {instead}"
+            ));
+        }
+        let is_short = |slot: &Slot| {
+            let (owners, next) = (self.before.owners(*slot), self.after.owners(*slot));
+            let is_same = next.len() == owners.len() && next.iter().all(|node| owners.contains(node));
+            !is_same
+                && owners.iter().filter(|node| is_up(node)).count() < enough_owners(owners, &self.given_up)
+        };
+        match Slot::all().filter(is_short).count() {
+            0 => Ok(()),
+            short => Err(format!(
+                "{:.0}% of all keys have too few reachable replicas to recover every acknowledged write. \
+                 Cannot reach {list}: {instead}",
+                100.0 * short as f64 / f64::from(SLOTS),
+            )),
+        }
+    }
+
+    /// The number of slots that a node gains.
+    fn gained(&self, node: NodeId) -> usize {
+        self.after.slots_of(node).filter(|slot| !self.before.owns(node, *slot)).count()
+    }
+
+    /// Formats the plan as a table, followed by the total to copy and any warnings.
+    pub(super) fn text(&self) -> String {
+        let mut nodes: Vec<NodeId> =
+            self.before.members().iter().chain(self.after.members()).map(|member| member.node).collect();
+        nodes.sort_by_key(|node| crate::output::node_names::natural_order(&self.names.of(*node)));
+        nodes.dedup();
+        let share = |ring: &Ring, node| match ring.contains(node) {
+            true => format!("{:.1}%", 100.0 * f64::from(ring.load(node)) / f64::from(SLOTS)),
+            false => "-".to_owned(),
+        };
+        let mut columns = Columns::new(&["node", ">of all keys now", ">then", ">records to copy", ">MiB"]);
+        let mut all = (0.0, 0.0);
+        for node in nodes {
+            let gained = self.gained(node) as f64;
+            let (records, mebibytes) = (gained * self.per_slot.0, gained * self.per_slot.1 / 1_048_576.0);
+            all = (all.0 + records, all.1 + mebibytes);
+            columns.row([
+                self.names.of(node),
+                share(&self.before, node),
+                share(&self.after, node),
+                format!("{records:.0}"),
+                format!("{mebibytes:.1}"),
+            ]);
+        }
+        let total = format!("about {:.0} records ({:.1} MiB) to copy", all.0, all.1);
+        let warnings = self.warnings().map(|warning| format!("\nwarning: {warning}"));
+        format!("{}\n{total}{}", columns.text(), warnings.collect::<String>())
+    }
+
+    /// Risks that an operator should know about before the change.
+    fn warnings(&self) -> impl Iterator<Item = String> {
+        let (members, wanted) = (self.after.members(), self.after.replicas().get());
+        let zones = |ring: &Ring| {
+            let mut zones: Vec<String> =
+                ring.members().iter().map(|member| member.zone.to_string()).collect();
+            zones.sort_unstable();
+            zones.dedup();
+            zones
+        };
+        let (zones_before, zones_after) = (zones(&self.before), zones(&self.after));
+        let few = (members.len() < wanted)
+            .then(|| format!("only {} left for {wanted} replicas of each key", members_are(members.len())));
+        let two = (members.len() == 2).then(|| {
+            "with two members, both must be up for every majority write and every ring change".to_owned()
+        });
+        let few_zones = (zones_after.len() < zones_before.len() && zones_after.len() < wanted)
+            .then(|| format!("only {} zones are left for {wanted} replicas of each key", zones_after.len()));
+        let heavy = zones_after.iter().filter(|_| zones_after.len() > 1).find_map(|zone| {
+            let (before, after) = (majorities_in(&self.before, zone), majorities_in(&self.after, zone));
+            (after > before).then(|| {
+                let share = 100.0 * after as f64 / f64::from(SLOTS);
+                format!("{share:.0}% of all keys will have a majority of their replicas in zone {zone}")
+            })
+        });
+        let share_of = |is_meant: &dyn Fn(usize, usize) -> bool, what: &str| {
+            let is_meant = |slot: &Slot| {
+                let owners = self.before.owners(*slot);
+                let lost = owners.iter().filter(|node| self.given_up.contains(node)).count();
+                is_meant(owners.len() - lost, enough_owners(owners, &[]))
+            };
+            let slots = Slot::all().filter(is_meant).count();
+            (slots > 0).then(|| format!("{:.0}% of all keys {what}", 100.0 * slots as f64 / f64::from(SLOTS)))
+        };
+        let gone = share_of(&|left, _| left == 0, "will be lost: no other member has them");
+        let stale = share_of(
+            &|left, needed| left > 0 && left < needed,
+            "may lose their latest writes: the remaining replicas may not have them",
+        );
+        [gone, stale, few, two, few_zones, heavy].into_iter().flatten()
+    }
+}
+
+fn members_are(count: usize) -> String {
+    if count == 1 { "1 member is".to_owned() } else { format!("{count} members are") }
+}
+
+/// The number of slots that have a majority of their replicas in this zone.
+fn majorities_in(ring: &Ring, zone: &str) -> usize {
+    let is_inside = |node: &&NodeId| ring.member(**node).is_some_and(|member| member.zone.as_str() == zone);
+    let has_majority = |slot: &Slot| {
+        let owners = ring.owners(*slot);
+        2 * owners.iter().filter(is_inside).count() > owners.len()
+    };
+    Slot::all().filter(has_majority).count()
+}

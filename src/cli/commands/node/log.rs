@@ -1,0 +1,88 @@
+//! Sets up a node's logging to stderr.
+
+use std::fs::File;
+use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsFd;
+
+use starling_server::config::{LogConfig, LogFormat};
+use tracing::Level;
+use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
+use tracing_subscriber::filter::{Targets, filter_fn};
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::registry::Registry;
+use tracing_subscriber::reload;
+use tracing_subscriber::util::SubscriberInitExt;
+
+use crate::failure::Failure;
+use crate::output::{self, escape};
+
+/// A handle for changing the log filter at runtime.
+pub(super) type FilterHandle = reload::Handle<Targets, Registry>;
+
+/// The maximum number of queued log lines. Any more are dropped.
+const LOG_LINES_MAX: usize = 16_384;
+
+/// Parses a level, or comma-separated `target=level` directives. Directives that name a span
+/// (`target[span]=level`) are ignored: 0.1.0 accepted them, but they never matched any of Starling's events.
+pub(super) fn log_filter(directives: &str) -> Result<Targets, String> {
+    let plain: Vec<&str> = directives.split(',').map(str::trim).filter(|part| !part.contains('[')).collect();
+    plain.join(",").parse().map_err(|error| {
+        format!("invalid --log {directives:?}: {error}; expected a level, or target=level,...")
+    })
+}
+
+/// Escapes control characters in log lines, which may quote what a peer has sent. Each write is a whole line.
+struct Escaping(File);
+
+impl Write for Escaping {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.0.write_all(escape::controls_except_styles(&String::from_utf8_lossy(line)).as_bytes())?;
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+/// Starts logging to stderr. A separate thread does the writing, so the node neither blocks on a slow reader
+/// nor exits when the reader does. Lines are dropped when the queue is full. Dropping the guard flushes the
+/// queue.
+pub(super) fn start_log(config: &LogConfig) -> Result<(WorkerGuard, FilterHandle), Failure> {
+    let (filter, handle) = reload::Layer::new(log_filter(&config.level).map_err(Failure::Usage)?);
+    // Bypass `std::io::Stderr`, whose lock the thread would hold while it is blocked.
+    let out = File::from(std::io::stderr().as_fd().try_clone_to_owned().map_err(Failure::failed)?);
+    let out: Box<dyn Write + Send> = if out.is_terminal() { Box::new(Escaping(out)) } else { Box::new(out) };
+    let (writer, guard) =
+        NonBlockingBuilder::default().lossy(true).buffered_lines_limit(LOG_LINES_MAX).finish(out);
+    let lines = tracing_subscriber::fmt::layer()
+        .with_writer(writer)
+        .with_ansi(output::shows_colours(&std::io::stderr()));
+    // At trace level sled logs keys and values, which are user data.
+    let data = filter_fn(|about| *about.level() != Level::TRACE || !about.target().starts_with("sled"));
+    let log = Registry::default().with(filter).with(data);
+    let started = match config.format {
+        LogFormat::Text => log.with(lines).try_init(),
+        LogFormat::Json => log.with(lines.json()).try_init(),
+    };
+    started.map(|()| (guard, handle)).map_err(Failure::failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_filters_are_levels_or_directives_in_any_case() {
+        for (directives, debugs_server) in [
+            ("info", false),
+            ("DEBUG", true),
+            ("info, starling::server=debug", true),
+            ("warn,quinn[drive]=trace", false),
+        ] {
+            let filter = log_filter(directives).unwrap_or_else(|_| panic!("{directives}"));
+            assert_eq!(filter.would_enable("starling::server", &Level::DEBUG), debugs_server, "{directives}");
+        }
+        assert!(log_filter("loud,starling=very").is_err());
+    }
+}

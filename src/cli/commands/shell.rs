@@ -1,0 +1,154 @@
+//! `starling shell`: runs operations from standard input and prints their results in order.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+use starling_text::request::{self, Operation};
+use starling_text::words;
+
+use crate::args::connection::ConnectionArgs;
+use crate::failure::{CommandResult, Failure};
+use crate::output::{self, OutputOptions};
+use crate::prompt::completion::Completion;
+use crate::prompt::editor::{PromptText, say, without_prompt};
+use crate::prompt::lines::{Line, LineReader};
+use crate::prompt::terminal::{CloseTerminalOnDrop, Terminal};
+use crate::requests::answer;
+use crate::requests::session::{Session, ShownContexts};
+
+/// Run operations interactively or from stdin, one per line
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Each operation runs as soon as it is read and prints one line; without --json, `list` prints one line per \
+key. An invalid line prints an error and does not stop the shell. The shell exits at the end of input or \
+on `exit`. Unless stdin is a terminal, the exit code is 1 if any line failed.
+
+Operations are words, quoted as in a Unix shell:
+  put KEY VALUE|--file FILE [context=C] [w=LEVEL] [sloppy|strict] [ttl=10m]
+  put KEY VALUE if-absent|if-value=OLD|if-version=N [ttl=10m]
+  get KEY [r=LEVEL] [atomic] [latest]
+  delete KEY [context=C] [w=LEVEL] [sloppy|strict]
+  delete KEY if-value=OLD|if-version=N
+  increment KEY [NUMBER] [w=LEVEL] [sloppy|strict]
+  explain KEY
+  list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [limit=N] [values] [count]
+
+or JSON objects:
+  {\"op\":\"put\",\"key\":\"k\",\"value\":\"v\",\"w\":\"all\"}
+  {\"op\":\"get\",\"key\":{\"base64\":\"/w==\"}}
+  {\"op\":\"increment\",\"key\":\"k\",\"value\":5}
+
+Every operation also accepts via=NAME and deadline=2s. LEVEL is one, majority, all or a number. \
+context=last uses the context most recently printed for the key. After --, the next words are the key and \
+value even if they look like options.
+
+Examples:
+  starling shell --lab ./lab
+  printf 'put a 1\\nget a\\n' | starling shell --json --lab ./lab")]
+pub(crate) struct ShellArgs {
+    #[command(flatten)]
+    shown: OutputOptions,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+const WORDS: &[&str] = &["put", "get", "delete", "increment", "explain", "list", "help", "exit"];
+
+const PROMPT: PromptText =
+    PromptText { prompt: "starling>", how_to_leave: "to quit, press Ctrl-C again or Ctrl-D, or type exit" };
+
+const HELP: &str = "\
+Operations:
+  put KEY VALUE|--file FILE [context=C] [w=LEVEL] [sloppy|strict] [ttl=10m]
+  put KEY VALUE if-absent|if-value=OLD|if-version=N [ttl=10m]
+  get KEY [r=LEVEL] [atomic] [latest]
+  delete KEY [context=C] [w=LEVEL] [sloppy|strict]
+  delete KEY if-value=OLD|if-version=N
+  increment KEY [NUMBER] [w=LEVEL] [sloppy|strict]
+  explain KEY
+  list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [limit=N] [values] [count]
+
+Every operation also accepts via=NAME and deadline=2s.
+LEVEL is one, majority, all or a number.
+context=last uses the context most recently printed for the key.
+list prints 1,000 keys at a time.
+Type exit to quit.";
+
+impl ShellArgs {
+    pub(crate) fn run(self) -> CommandResult {
+        let mut session = Session::connect(&self.connection)?;
+        let names = session.client().members().iter().map(|member| member.entry.name.to_string()).collect();
+        let interrupted = Arc::new(AtomicBool::new(false));
+        let terminal = Terminal::of_standard_input(&interrupted);
+        if let Some(terminal) = &terminal {
+            terminal.close_on(&[SIGTERM, SIGHUP, SIGQUIT])?;
+            signal_hook::flag::register(SIGINT, Arc::clone(&interrupted)).map_err(Failure::failed)?;
+            session.interrupt_by(interrupted);
+        }
+        let is_person = terminal.is_some();
+        let _closes = terminal.clone().map(CloseTerminalOnDrop);
+        let mut lines = LineReader::standard_input(terminal, PROMPT, Completion::new(WORDS, names))?;
+        let mut contexts = ShownContexts::default();
+        let mut failed = false;
+        let mut number = 0;
+        while let Some(line) = lines.next() {
+            number += 1;
+            let line = match line {
+                Line::Text(text) => text,
+                Line::Bad(message) => {
+                    failed = true;
+                    refuse(self.shown.json, number, &message);
+                    continue;
+                }
+            };
+            let line = without_prompt(&line);
+            match line.to_lowercase().as_str() {
+                "" => continue,
+                _ if line.starts_with('#') => continue,
+                "exit" | "quit" => break,
+                text if text.split(' ').next() == Some("help") && !self.shown.json => {
+                    output::line(HELP);
+                    continue;
+                }
+                _ => {}
+            }
+            match self.read(line, is_person).and_then(|operation| contexts.fill_in(operation)) {
+                Ok(operation) => {
+                    let answer = session.run(&operation, is_person);
+                    failed |= !answer.is_success();
+                    output::line(&if self.shown.json {
+                        answer.json(&operation, session.names(), self.shown.base64)
+                    } else {
+                        answer.line(&operation, session.names(), self.shown.base64)
+                    });
+                    contexts.remember(&operation, &answer);
+                    if is_person {
+                        operation.options.assumed.iter().for_each(|assumed| say(assumed));
+                    }
+                }
+                Err(message) => {
+                    failed = true;
+                    refuse(self.shown.json, number, &message);
+                }
+            }
+        }
+        if failed && !is_person { Err(Failure::AlreadyReported) } else { Ok(()) }
+    }
+
+    fn read(&self, line: &str, is_person: bool) -> Result<Operation, String> {
+        if is_person && !line.starts_with('{') {
+            request::refuse_options_as_arguments(&words::split(line)?)?;
+        }
+        Operation::parse_line(line, self.shown.base64)
+    }
+}
+
+/// Prints the error for a line that is not a valid operation.
+fn refuse(json: bool, number: u64, message: &str) {
+    if json {
+        output::line(&answer::bad_line_json(number, message));
+    } else {
+        output::line(&format!("line {number}: {message}"));
+    }
+}

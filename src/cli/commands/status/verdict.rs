@@ -1,0 +1,103 @@
+//! The one-line verdict at the end of `starling status`.
+
+use std::fmt;
+
+use serde::Serialize;
+use starling_core::config::CLOCK_SKEW_MAX;
+
+use super::days_until_expiry;
+use super::health::SlotCounts;
+use super::settings::SettingsReport;
+use crate::cluster::owners::Owners;
+use crate::cluster::status::Answers;
+
+/// The state of the cluster in a word, and the reason.
+#[derive(Debug, Serialize)]
+pub(super) struct Verdict {
+    verdict: &'static str,
+    verdict_reason: String,
+}
+
+impl Verdict {
+    pub(super) fn of(owners: &Owners, slots: SlotCounts, settings: &SettingsReport) -> Verdict {
+        let mut problems = owners.outages(None);
+        // During an outage, pending repair is a consequence and not another problem.
+        if problems.is_empty() {
+            problems.extend(owners.pending_work());
+        }
+        for status in owners.statuses() {
+            if u128::from(status.clock_offset_ms.unsigned_abs()) > CLOCK_SKEW_MAX.as_millis() {
+                problems
+                    .push(format!("the clock of {} is off by {} ms", status.name, status.clock_offset_ms));
+            }
+            if days_until_expiry(status).is_some() {
+                problems.push(format!("the certificate of {} needs renewal", status.name));
+            }
+        }
+        problems.extend(
+            settings.nodes_with_reload_errors().map(|node| format!("{node} rejected a changed file")),
+        );
+
+        let up = format!("{} of {} nodes up", owners.statuses().count(), owners.0.len());
+        let summary = match &problems[..] {
+            [] => up,
+            [only] => format!("{up}; {only}"),
+            [first, rest @ ..] => format!("{up}; {first} (and {} more)", rest.len()),
+        };
+        let (verdict, verdict_reason) = match slots.all - slots.with_quorum {
+            0 if problems.is_empty() => ("healthy", summary),
+            0 => ("degraded", summary),
+            lacking => ("unavailable", format!("no quorum for {lacking} of {} slots, {summary}", slots.all)),
+        };
+        Verdict { verdict, verdict_reason }
+    }
+
+    /// The verdict when no node has returned a ring.
+    pub(super) fn without_ring(answers: &Answers) -> Verdict {
+        let reason = match answers.iter().any(|(_, answer)| answer.is_ok()) {
+            true => "the cluster has not been bootstrapped, or its nodes are still starting",
+            false => "no node is responding",
+        };
+        Verdict { verdict: "unavailable", verdict_reason: reason.to_owned() }
+    }
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "verdict: {} - {}", self.verdict, self.verdict_reason)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::owners::tests::healthy;
+
+    fn line(owners: &Owners, with_quorum: usize) -> String {
+        let slots = SlotCounts { all: 10, with_quorum, ..SlotCounts::default() };
+        Verdict::of(owners, slots, &SettingsReport::default()).to_string()
+    }
+
+    #[test]
+    fn verdict_names_the_most_serious_problem() {
+        assert_eq!(line(&healthy(3), 10), "verdict: healthy - 3 of 3 nodes up");
+        let skewed = || healthy(3).with(1, |status| status.clock_offset_ms = -900);
+        assert_eq!(
+            line(&skewed(), 10),
+            "verdict: degraded - 3 of 3 nodes up; the clock of n1 is off by -900 ms"
+        );
+        assert_eq!(
+            line(&skewed().silent(3), 10),
+            "verdict: degraded - 2 of 3 nodes up; n3 is not responding (and 1 more)"
+        );
+        assert_eq!(
+            line(&healthy(5).silent(2).silent(3), 7),
+            "verdict: unavailable - no quorum for 3 of 10 slots, 3 of 5 nodes up; n2 is not responding (and \
+             1 more)"
+        );
+        for (count, words) in [("certificate_days_left", "needs renewal"), ("ring_changing", "is changing")] {
+            let line = line(&healthy(3).with_count(2, count, 1), 10);
+            assert!(line.starts_with("verdict: degraded") && line.ends_with(words), "{line}");
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! `starling token`: bearer tokens for HTTP clients.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use starling_bulk::files;
+use starling_gateway::tokens::{self, Tokens};
+use starling_transport::{Identity, Role};
+
+use super::cert::parse_role;
+use crate::failure::{CommandResult, Failure};
+use crate::output::{self, Columns};
+
+/// Issue and revoke bearer tokens for HTTP clients
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+The token file stores only hashes, so a token is printed only once, when it is issued. Give every node a \
+copy of the file (starling node --tokens FILE). Running nodes reload it when it changes.
+
+Examples:
+  TOKEN=$(starling token add app --role writer --file ./tokens)
+  starling token list --file ./tokens
+  starling token remove app --file ./tokens")]
+pub(crate) struct TokenArgs {
+    #[command(subcommand)]
+    what: TokenCommand,
+    /// Token file
+    #[arg(long, global = true, value_name = "FILE", default_value = "tokens")]
+    file: PathBuf,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum TokenCommand {
+    /// Issue a token and print it
+    Add {
+        /// Name of the client
+        name: String,
+        /// Client role: reader, writer or admin
+        #[arg(long, default_value = "writer", value_parser = parse_role)]
+        role: Role,
+    },
+    /// Revoke a token
+    Remove {
+        /// Name of the client
+        name: String,
+    },
+    /// List the name and role of each token
+    List,
+}
+
+impl TokenArgs {
+    pub(crate) fn run(self) -> CommandResult {
+        match self.what {
+            TokenCommand::Add { name, role } => {
+                output::line(&add(&self.file, &name, role).map_err(Failure::Failed)?)
+            }
+            TokenCommand::Remove { name } => remove(&self.file, &name).map_err(Failure::Failed)?,
+            TokenCommand::List => {
+                let tokens = Tokens::load(&self.file).map_err(Failure::Failed)?;
+                let mut holders = Vec::from_iter(tokens.holders());
+                holders.sort();
+                let mut columns = Columns::new(&["name", "role"]);
+                holders.iter().for_each(|(name, role)| columns.row([name.clone(), role.to_string()]));
+                output::line(&columns.text());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Adds a token to the file, which is created if it is missing, and returns the token.
+pub(super) fn add(file: &Path, name: &str, role: Role) -> Result<String, String> {
+    Identity::client(role, name).map_err(|error| error.to_string())?;
+    let (token, line) = tokens::generate(name, role).map_err(|error| error.to_string())?;
+    edit(file, name, Some(&line)).map(|()| token)
+}
+
+/// Removes a token from the file.
+pub(super) fn remove(file: &Path, name: &str) -> Result<(), String> {
+    edit(file, name, None)
+}
+
+/// Adds the line `new` for this name, or removes the name's line if `new` is `None`. Comments are preserved.
+fn edit(file: &Path, name: &str, new: Option<&str>) -> Result<(), String> {
+    let failed = |error| format!("cannot change {}: {error}", file.display());
+    // Serialise concurrent edits. The file itself gets replaced, so lock its directory instead.
+    let folder = File::open(files::folder_of(file)).map_err(failed)?;
+    folder.lock().map_err(failed)?;
+    let mut old = String::new();
+    if file.exists() {
+        Tokens::load(file)?;
+        old = fs::read_to_string(file).map_err(failed)?;
+    }
+    let (named, others): (Vec<&str>, Vec<&str>) =
+        old.lines().partition(|line| tokens::words(line).first() == Some(&name));
+    match (named.is_empty(), new) {
+        (true, None) => Err(format!("{} has no token named {name}", file.display())),
+        (false, Some(_)) => Err(format!(
+            "{} already has a token named {name}: remove it, or choose another name",
+            file.display()
+        )),
+        _ => files::replace(
+            file,
+            &String::from_iter(others.into_iter().flat_map(|line| [line, "\n"]).chain(new)),
+        )
+        .map_err(failed),
+    }
+}

@@ -1,0 +1,419 @@
+//! Formats the result of an operation as a JSON object or as a line of text.
+//!
+//! The names and order of the JSON fields are stable, because scripts and test suites depend on them.
+
+use std::time::SystemTime;
+
+use serde::Serialize;
+use starling_core::causality::Record;
+use starling_core::id::NodeId;
+use starling_core::wire::client::{Code, Explanation, Outcome, Problem, ReadAnswer, Written};
+use starling_gateway::json::ErrorJson;
+use starling_text::request::{Action, Operation};
+use starling_text::to_line;
+use starling_text::{self as text, Text};
+
+use super::key_list::{self, KeyList};
+use super::reaping::{self, ReapingJson};
+use crate::output::duration_text;
+use crate::output::node_names::NodeNames;
+
+/// The result of one operation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Answer {
+    /// The result of a put, delete or increment.
+    Written(Written),
+    Read(ReadAnswer),
+    Explained(Result<Explanation, Problem>),
+    Listed(Result<KeyList, Problem>),
+}
+
+#[derive(Serialize)]
+struct WriteJson {
+    op: &'static str,
+    key: Text,
+    outcome: &'static str,
+    context: Option<String>,
+    dot: Option<String>,
+    siblings: u32,
+    acks: Vec<String>,
+    hinted: Vec<String>,
+    error: Option<ErrorJson>,
+    /// For a conditional write: the new version, or the key's current version if the condition was not met.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<String>,
+    /// The key's current values, if the condition was not met.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    values: Option<Vec<Text>>,
+}
+
+#[derive(Serialize)]
+struct ReadJson {
+    op: &'static str,
+    key: Text,
+    outcome: &'static str,
+    values: Vec<Text>,
+    deleted: bool,
+    context: Option<String>,
+    replies: Vec<String>,
+    error: Option<ErrorJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at_ms: Option<u64>,
+    /// The version of the newest value. It is a string because some JSON parsers round large numbers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<String>,
+}
+
+#[derive(Serialize)]
+struct ExplainJson {
+    op: &'static str,
+    key: Text,
+    outcome: &'static str,
+    slot: Option<u16>,
+    replicas: Vec<ReplicaJson>,
+    reaping: Option<ReapingJson>,
+    error: Option<ErrorJson>,
+}
+
+#[derive(Serialize)]
+struct ReplicaJson {
+    node: String,
+    reachable: bool,
+    siblings: Vec<SiblingJson>,
+    context: Vec<String>,
+    error: Option<ErrorJson>,
+}
+
+#[derive(Serialize)]
+struct SiblingJson {
+    dot: String,
+    value: Option<Text>,
+    deleted: bool,
+}
+
+#[derive(Serialize)]
+struct BadLineJson {
+    op: Option<&'static str>,
+    line: u64,
+    outcome: &'static str,
+    error: ErrorJson,
+}
+
+/// The `shell --json` output for a line that is not a valid operation.
+pub(crate) fn bad_line_json(line: u64, message: &str) -> String {
+    let error = ErrorJson { code: Code::BadRequest.name(), message: message.to_owned() };
+    to_line(&BadLineJson { op: None, line, outcome: "not_applied", error })
+}
+
+impl Answer {
+    /// The result of an operation that was never sent.
+    pub(crate) fn failed(operation: &Operation, problem: Problem) -> Answer {
+        match operation.action {
+            Action::Put(_) | Action::Delete | Action::Increment(_) => Answer::Written(Written {
+                outcome: Outcome::NotApplied,
+                context: operation.options.context.clone(),
+                dot: None,
+                siblings: 0,
+                acks: Vec::new(),
+                hinted: Vec::new(),
+                problem: Some(problem),
+                found: None,
+            }),
+            Action::Get => Answer::Read(ReadAnswer {
+                available: false,
+                values: Vec::new(),
+                deleted: false,
+                context: None,
+                replies: Vec::new(),
+                problem: Some(problem),
+                expires: None,
+                others_expire: Vec::new(),
+            }),
+            Action::Explain => Answer::Explained(Err(problem)),
+            Action::List => Answer::Listed(Err(problem)),
+        }
+    }
+
+    /// Whether the operation succeeded. A get of a missing key counts as a success.
+    pub(crate) fn is_success(&self) -> bool {
+        match self {
+            Answer::Written(written) => written.outcome == Outcome::Committed && written.found.is_none(),
+            Answer::Read(read) => read.available,
+            Answer::Explained(explained) => explained.is_ok(),
+            Answer::Listed(listed) => listed.is_ok(),
+        }
+    }
+
+    /// Formats the result as one line of JSON.
+    pub(crate) fn json(&self, operation: &Operation, names: &NodeNames, base64: bool) -> String {
+        let key = Text::of(&operation.key, base64);
+        let op = operation.action.name();
+        match self {
+            Answer::Written(written) => to_line(&WriteJson {
+                op,
+                key,
+                outcome: if written.found.is_some() { "not_done" } else { outcome_name(written.outcome) },
+                context: written.context.as_ref().map(text::context_text),
+                dot: written.dot.map(|dot| dot.to_string()),
+                siblings: written.siblings,
+                acks: names.all(&written.acks),
+                hinted: names.all(&written.hinted),
+                error: written.problem.as_ref().filter(|_| written.found.is_none()).map(ErrorJson::from),
+                version: version_of(written, operation),
+                values: written.found.as_ref().map(|found| {
+                    found
+                        .values
+                        .iter()
+                        .filter_map(|sibling| Some(Text::of(sibling.value.as_deref()?, base64)))
+                        .collect()
+                }),
+            }),
+            Answer::Read(read) => to_line(&ReadJson {
+                op,
+                key,
+                outcome: if read.available { "ok" } else { "unavailable" },
+                values: shown_values(read, operation).iter().map(|value| Text::of(value, base64)).collect(),
+                deleted: read.deleted,
+                context: read.context.as_ref().map(text::context_text),
+                replies: names.all(&read.replies),
+                error: read.problem.as_ref().map(ErrorJson::from),
+                expires_at_ms: read.expires.map(|at| at.0),
+                version: newest_version(read),
+            }),
+            Answer::Explained(explained) => to_line(&explained_json(explained, op, key, names, base64)),
+            Answer::Listed(listed) => key_list::json(listed, operation, base64),
+        }
+    }
+
+    /// Formats the result as text.
+    pub(crate) fn line(&self, operation: &Operation, names: &NodeNames, base64: bool) -> String {
+        let key = text::shown(&operation.key, base64);
+        match self {
+            Answer::Written(Written { found: Some(found), .. }) => {
+                format!("{key}: not done, {}", found_text(found, base64))
+            }
+            Answer::Written(written) => written_line(written, &key, operation, names),
+            Answer::Read(read) => {
+                let values = shown_values(read, operation);
+                let what = match (values.as_slice(), read.available) {
+                    (_, false) => return format!("{key}: unavailable: {}", reason(read.problem.as_ref())),
+                    ([], _) if read.deleted => "deleted".to_owned(),
+                    ([], _) => "absent".to_owned(),
+                    (values, _) => {
+                        let shown: Vec<_> = values.iter().map(|value| text::shown(value, base64)).collect();
+                        shown.join(" | ")
+                    }
+                };
+                format!("{key}: {what}{}", read_note(read, values.len(), names))
+            }
+            Answer::Explained(Ok(explained)) => {
+                let replicas: Vec<_> = explained
+                    .replicas
+                    .iter()
+                    .map(|replica| {
+                        let record_text = record_text(&replica.record, base64);
+                        format!("{} {record_text}", names.of(replica.node))
+                    })
+                    .collect();
+                let mut line = format!("{key}: slot {}; {}", explained.slot, replicas.join("; "));
+                if let Some(reaping) = &explained.reaping {
+                    line += &format!("; {}", reaping::sentence(reaping, names));
+                }
+                line
+            }
+            Answer::Explained(Err(problem)) => format!("{key}: {problem}"),
+            Answer::Listed(Ok(list)) => list.text(base64),
+            Answer::Listed(Err(problem)) => format!("cannot list keys: {problem}"),
+        }
+    }
+}
+
+/// The note printed after the values of a get: which nodes replied, the expiry and the context.
+pub(crate) fn read_note(read: &ReadAnswer, values: usize, names: &NodeNames) -> String {
+    let mut note = format!("  ({} replied", node_list(names, &read.replies));
+    if values > 1 {
+        note += &format!("; {values} concurrent values: to resolve them, put a value with this context");
+    }
+    if let Some(expires) = read.expires {
+        let left = expires.0.saturating_sub(now_ms());
+        note += &format!("; expires in {}", duration_text(left));
+    }
+    note += ")";
+    if let Some(context) = &read.context {
+        note += &format!("  context={}", text::context_text(context));
+    }
+    note
+}
+
+/// Milliseconds since 1970.
+fn now_ms() -> u64 {
+    let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Formats a replica's record as its siblings and their dots.
+pub(crate) fn record_text(record: &Result<Option<Record>, Problem>, base64: bool) -> String {
+    match record {
+        Err(problem) => format!("unknown: {problem}"),
+        Ok(None) => "nothing".to_owned(),
+        Ok(Some(record)) => {
+            let siblings: Vec<_> = record
+                .siblings()
+                .iter()
+                .map(|sibling| match &sibling.value {
+                    Some(value) => format!("{} by {}", text::shown(&abridged(value), base64), sibling.dot),
+                    None => format!("a deletion by {}", sibling.dot),
+                })
+                .collect();
+            siblings.join(" | ")
+        }
+    }
+}
+
+/// Truncates a value for display in a table. Values can be a mebibyte long.
+fn abridged(value: &[u8]) -> Vec<u8> {
+    const BYTES_MAX: usize = 48;
+    match std::str::from_utf8(value) {
+        Ok(text) if text.chars().count() > BYTES_MAX => {
+            text.chars().take(BYTES_MAX).chain("...".chars()).collect::<String>().into_bytes()
+        }
+        _ => value[..value.len().min(4 * BYTES_MAX)].to_vec(),
+    }
+}
+
+/// The values to print: all of them, or only the newest with `latest`.
+///
+/// The newest sibling is the one with the highest timestamp across all actors. This is last-write-wins, which
+/// Starling otherwise avoids; the user opted in with `latest`. If that sibling is a tombstone, there is no
+/// value.
+pub(crate) fn shown_values<'a>(read: &'a ReadAnswer, operation: &Operation) -> Vec<&'a [u8]> {
+    if operation.options.latest {
+        let newest = read.values.iter().max_by_key(|sibling| (sibling.dot.at, sibling.dot.actor));
+        newest.and_then(|sibling| sibling.value.as_deref()).into_iter().collect()
+    } else {
+        read.values.iter().filter_map(|sibling| sibling.value.as_deref()).collect()
+    }
+}
+
+/// The name of an outcome in JSON.
+pub(crate) fn outcome_name(outcome: Outcome) -> &'static str {
+    match outcome {
+        Outcome::Committed => "committed",
+        Outcome::Unknown => "unknown",
+        Outcome::NotApplied => "not_applied",
+    }
+}
+
+/// The version of the newest value.
+fn newest_version(read: &ReadAnswer) -> Option<String> {
+    read.values.last().map(|newest| newest.dot.at.0.to_string())
+}
+
+/// The version to report for a conditional write.
+fn version_of(written: &Written, operation: &Operation) -> Option<String> {
+    operation.options.condition.as_ref()?;
+    match &written.found {
+        Some(found) => newest_version(found),
+        None => written.dot.map(|dot| dot.at.0.to_string()),
+    }
+}
+
+/// Describes the key's current state after a condition was not met.
+fn found_text(found: &ReadAnswer, base64: bool) -> String {
+    let values = found.values.iter().filter_map(|sibling| sibling.value.as_deref());
+    let values: Vec<String> = values.map(|value| text::shown(value, base64)).collect();
+    match newest_version(found) {
+        Some(version) => format!("the current value is {}  version={version}", values.join(" | ")),
+        None => "the key has no value".to_owned(),
+    }
+}
+
+fn written_line(written: &Written, key: &str, operation: &Operation, names: &NodeNames) -> String {
+    let is_delete = operation.action == Action::Delete;
+    let is_addition = matches!(operation.action, Action::Increment(_));
+    let reason = || reason(written.problem.as_ref());
+    let mut places = String::new();
+    for (how, nodes) in [(" at ", &written.acks), (", hinted at ", &written.hinted)] {
+        if !nodes.is_empty() {
+            places += &format!("{how}{}", node_list(names, nodes));
+        }
+    }
+    match written.outcome {
+        Outcome::NotApplied => format!("{key}: not applied, nothing was changed: {}", reason()),
+        Outcome::Unknown => {
+            let known = match places.as_str() {
+                "" => "some replicas may have stored it".to_owned(),
+                places => format!("it is on disk{places}, but too few replicas have confirmed it"),
+            };
+            let before = if is_addition { "add" } else { "write it" };
+            format!("{key}: unknown, {known}: {}; read the key before you {before} again", reason())
+        }
+        Outcome::Committed => {
+            let done = match operation.action {
+                Action::Delete => "deleted".to_owned(),
+                Action::Increment(number) => format!("{number:+} committed"),
+                _ => "committed".to_owned(),
+            };
+            let beside = match (written.siblings, is_delete) {
+                (0 | 1, _) => String::new(),
+                (2, true) => "; a concurrently written value remains".to_owned(),
+                (all, true) => format!("; {} concurrently written values remain", all - 1),
+                (all, false) => format!("; the key now has {all} concurrent values, read it to resolve them"),
+            };
+            let next = match (version_of(written, operation), &written.context) {
+                (Some(version), _) => format!("  version={version}"),
+                (None, Some(context)) => format!("  context={}", text::context_text(context)),
+                (None, None) => String::new(),
+            };
+            format!("{key}: {done}{places}{beside}{next}")
+        }
+    }
+}
+
+fn explained_json(
+    explained: &Result<Explanation, Problem>,
+    op: &'static str,
+    key: Text,
+    names: &NodeNames,
+    base64: bool,
+) -> ExplainJson {
+    let explanation = match explained {
+        Ok(explanation) => explanation,
+        Err(problem) => {
+            let error = Some(ErrorJson::from(problem));
+            let (replicas, reaping) = (Vec::new(), None);
+            return ExplainJson { op, key, outcome: "unavailable", slot: None, replicas, reaping, error };
+        }
+    };
+    let replicas = explanation.replicas.iter().map(|replica| {
+        let record = replica.record.as_ref().ok().and_then(Option::as_ref);
+        let siblings =
+            record.map(|record| record.siblings()).unwrap_or_default().iter().map(|sibling| SiblingJson {
+                dot: sibling.dot.to_string(),
+                value: sibling.value.as_deref().map(|value| Text::of(value, base64)),
+                deleted: sibling.value.is_none(),
+            });
+        let context = record.map(|record| record.context().iter().map(|dot| dot.to_string()).collect());
+        ReplicaJson {
+            node: names.of(replica.node),
+            reachable: replica.reachable,
+            siblings: siblings.collect(),
+            context: context.unwrap_or_default(),
+            error: replica.record.as_ref().err().map(ErrorJson::from),
+        }
+    });
+    let (slot, replicas) = (Some(explanation.slot), replicas.collect());
+    let reaping = explanation.reaping.as_ref().map(|reaping| reaping::json(reaping, names));
+    ExplainJson { op, key, outcome: "ok", slot, replicas, reaping, error: None }
+}
+
+fn node_list(names: &NodeNames, nodes: &[NodeId]) -> String {
+    if nodes.is_empty() { "nobody".to_owned() } else { names.all(nodes).join(", ") }
+}
+
+fn reason(problem: Option<&Problem>) -> String {
+    problem.map_or_else(|| "no reason was given".to_owned(), Problem::to_string)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,287 @@
+//! A connection to a cluster that runs operations and returns their results.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_lite::future::{block_on, or};
+use starling_client::{AskError, Client, Condition, ConnectOptions, Context, ReadError};
+use starling_core::causality::ContextToken;
+use starling_core::id::NodeId;
+use starling_core::ring::entry::Name;
+use starling_core::wire::client::{Code, Outcome, Problem, Written};
+use starling_text::request::{Action, LAST_CONTEXT, Operation, Options};
+
+use super::answer::Answer;
+use super::key_list::KeyList;
+use crate::args::connection::ConnectionArgs;
+use crate::failure::Failure;
+use crate::output::node_names::{NodeNames, find_member};
+
+/// How long an interactive operation waits when too few replicas are available, unless a deadline was given.
+/// Scripts wait until the default deadline instead, because nodes may need 2 s to reconnect after `heal`.
+const INTERACTIVE_OWNER_WAIT: Duration = Duration::from_secs(1);
+
+/// How often a running operation checks whether it was interrupted.
+const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How many contexts are remembered for `context=last`.
+const SHOWN_CONTEXTS_MAX: usize = 1_000;
+
+/// The most recently printed contexts, newest first, for `context=last`.
+#[derive(Debug, Default)]
+pub(crate) struct ShownContexts(VecDeque<(Bytes, ContextToken)>);
+
+impl ShownContexts {
+    /// Remembers the context of a result that is about to be shown.
+    pub(crate) fn remember(&mut self, operation: &Operation, answer: &Answer) {
+        let context = match answer {
+            Answer::Written(written) => written.context.as_ref(),
+            Answer::Read(read) => read.context.as_ref(),
+            Answer::Explained(_) | Answer::Listed(_) => None,
+        };
+        if let Some(context) = context.filter(|_| answer.is_success()) {
+            self.0.truncate(SHOWN_CONTEXTS_MAX - 1);
+            self.0.push_front((operation.key.clone(), context.clone()));
+        }
+    }
+
+    /// Resolves `context=last`. Fails if no context has been printed for the key.
+    pub(crate) fn fill_in(&self, mut operation: Operation) -> Result<Operation, String> {
+        if std::mem::take(&mut operation.options.last_context) {
+            let shown = self.0.iter().find(|(key, _)| *key == operation.key);
+            let (_, context) = shown.ok_or_else(|| {
+                let key = starling_text::shown(&operation.key, false);
+                format!(
+                    "context={LAST_CONTEXT} is not available: no context has been printed for {key} yet; \
+                     get the key first"
+                )
+            })?;
+            operation.options.context = Some(context.clone());
+        }
+        Ok(operation)
+    }
+}
+
+/// A connection to a cluster.
+pub(crate) struct Session {
+    options: ConnectOptions,
+    client: Client,
+    /// Clients that send every request to one node, by node name, for operations with `via=`.
+    pinned: BTreeMap<Name, Client>,
+    names: NodeNames,
+    /// Set by Ctrl-C to interrupt the current operation.
+    interrupted: Option<Arc<AtomicBool>>,
+    /// Whether `--deadline` was given.
+    has_deadline: bool,
+}
+
+impl Session {
+    /// Connects using the command-line options and their defaults.
+    pub(crate) fn connect(connection: &ConnectionArgs) -> Result<Session, Failure> {
+        let connection = connection.clone().or_defaults()?;
+        let session = Session::open(connection.options()?)?;
+        session.client.use_names(connection.connect.iter().map(|text| text.trim().to_owned()));
+        Ok(Session { has_deadline: connection.deadline.is_some(), ..session })
+    }
+
+    /// Connects with resolved options. Unlike `connect`, it has no host names to re-resolve and no
+    /// `--deadline`.
+    pub(crate) fn open(options: ConnectOptions) -> Result<Session, Failure> {
+        let client = block_on(Client::connect(options.clone())).map_err(Failure::failed)?;
+        let names = NodeNames::of_members(&client.members());
+        Ok(Session {
+            options,
+            client,
+            pinned: BTreeMap::new(),
+            names,
+            interrupted: None,
+            has_deadline: false,
+        })
+    }
+
+    /// Makes operations abort as soon as this flag is set.
+    pub(crate) fn interrupt_by(&mut self, flag: Arc<AtomicBool>) {
+        self.interrupted = Some(flag);
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// The names of the nodes, for showing results. Refreshed when a result contains an unknown node.
+    pub(crate) fn names(&self) -> &NodeNames {
+        &self.names
+    }
+
+    /// Runs one operation. `is_for_person` marks it as interactive, so that it fails sooner if too few
+    /// replicas are available; see [`INTERACTIVE_OWNER_WAIT`].
+    pub(crate) fn run(&mut self, operation: &Operation, is_for_person: bool) -> Answer {
+        let client = match self.client_for(&operation.options) {
+            Ok(client) => client,
+            Err(problem) => return Answer::failed(operation, problem),
+        };
+        let wait = self.wait_for_owners(&operation.options, is_for_person);
+        let answer = match &self.interrupted {
+            None => block_on(run(&client, operation, wait)),
+            Some(flag) => block_on(or(run(&client, operation, wait), interrupted(flag, operation))),
+        };
+        self.learn_names(&answer, &client);
+        answer
+    }
+
+    /// Runs operations that share the same options concurrently, and returns their results in order.
+    pub(crate) fn run_all(&mut self, operations: &[Operation], is_for_person: bool) -> Vec<Answer> {
+        let Some(first) = operations.first() else { return Vec::new() };
+        let client = match self.client_for(&first.options) {
+            Ok(client) => client,
+            Err(problem) => {
+                return operations
+                    .iter()
+                    .map(|operation| Answer::failed(operation, problem.clone()))
+                    .collect();
+            }
+        };
+        let wait = self.wait_for_owners(&first.options, is_for_person);
+        let runs = operations.iter().map(|operation| run(&client, operation, wait));
+        let answers = block_on(client.batch(runs));
+        answers.iter().for_each(|answer| self.learn_names(answer, &client));
+        answers
+    }
+
+    fn wait_for_owners(&self, options: &Options, is_for_person: bool) -> Duration {
+        let has_deadline = self.has_deadline || options.deadline.is_some();
+        if is_for_person && !has_deadline { INTERACTIVE_OWNER_WAIT } else { Duration::MAX }
+    }
+
+    /// Refreshes the names if a result contains an unknown node.
+    fn learn_names(&mut self, answer: &Answer, client: &Client) {
+        let mentioned: Vec<NodeId> = match answer {
+            Answer::Written(written) => [written.acks.as_slice(), &written.hinted].concat(),
+            Answer::Read(read) => read.replies.clone(),
+            Answer::Explained(Ok(explained)) => {
+                explained.replicas.iter().map(|replica| replica.node).collect()
+            }
+            Answer::Explained(Err(_)) | Answer::Listed(_) => Vec::new(),
+        };
+        if mentioned.iter().any(|node| !self.names.knows(*node)) {
+            self.names = NodeNames::of_members(&client.members());
+        }
+    }
+
+    /// Corrects the case of `name` if it matches exactly one member case-insensitively.
+    fn with_known_case(&self, name: &Name) -> Name {
+        let members = self.client.members();
+        find_member(members.iter(), name).map_or(name, |member| &member.entry.name).clone()
+    }
+
+    /// Returns the client to use, which is a pinned one if the options have a `via`.
+    fn client_for(&mut self, options: &Options) -> Result<Client, Problem> {
+        let via = options.via.as_ref().map(|via| self.with_known_case(via));
+        let Some(via) = via.filter(|via| self.options.via.as_ref() != Some(via)) else {
+            return Ok(self.client.clone());
+        };
+        if let Some(client) = self.pinned.get(&via) {
+            return Ok(client.clone());
+        }
+        let options = self.options.clone().via(via.clone());
+        let client = block_on(Client::connect(options))
+            .map_err(|error| Problem::new(Code::Connection, error.to_string()))?;
+        self.pinned.insert(via, client.clone());
+        Ok(client)
+    }
+}
+
+/// Waits until the flag is set, and then returns the result of an interrupted operation.
+async fn interrupted(flag: &AtomicBool, operation: &Operation) -> Answer {
+    while !flag.load(Ordering::Relaxed) {
+        async_std::task::sleep(INTERRUPT_POLL_INTERVAL).await;
+    }
+    let problem = Problem::new(Code::Timeout, "interrupted while waiting for the response");
+    match Answer::failed(operation, problem) {
+        // The write was sent and may still be applied.
+        Answer::Written(written) => Answer::Written(Written { outcome: Outcome::Unknown, ..written }),
+        other => other,
+    }
+}
+
+/// Runs one operation to completion.
+async fn run(client: &Client, operation: &Operation, wait_for_owners: Duration) -> Answer {
+    let options = &operation.options;
+    match &operation.action {
+        Action::Get => {
+            // Always go through a coordinator instead of switching to direct reads: someone who partitions
+            // the network wants to see what the nodes can do, on the fiftieth get as on the first.
+            let mut get =
+                client.get(&operation.key).coordinated().r(options.r).wait_for_owners(wait_for_owners);
+            if options.atomic {
+                get = get.atomic();
+            }
+            if let Some(deadline) = options.deadline {
+                get = get.deadline(deadline);
+            }
+            match get.await {
+                Ok(reading) => Answer::Read(reading.into()),
+                Err(ReadError::Unavailable(problem) | ReadError::Refused(problem)) => {
+                    Answer::failed(operation, problem)
+                }
+            }
+        }
+        Action::Put(_) | Action::Delete if options.condition.is_some() => {
+            Answer::Written(write_if(client, operation, wait_for_owners).await)
+        }
+        Action::Put(_) | Action::Delete | Action::Increment(_) => {
+            let seen = Context::from_token(&operation.key, options.context.clone());
+            let mut write = match (&operation.action, options.context.is_some()) {
+                (Action::Put(value), true) => client.put_with(&seen, value.clone()),
+                (Action::Put(value), false) => client.put_blind(&operation.key, value.clone()),
+                (Action::Increment(number), _) => client.increment(&operation.key, *number),
+                (_, true) => client.delete_with(&seen),
+                (_, false) => client.delete(&operation.key),
+            };
+            write = write.w(options.w).wait_for_owners(wait_for_owners);
+            write = match options.sloppy {
+                Some(true) => write.sloppy(),
+                Some(false) => write.strict(),
+                None => write,
+            };
+            if let Some(deadline) = options.deadline {
+                write = write.deadline(deadline);
+            }
+            if let Some(ttl) = options.ttl {
+                write = write.ttl(ttl);
+            }
+            Answer::Written(write.answer().await)
+        }
+        Action::Explain => Answer::Explained(client.explain(&operation.key).await.map_err(ask_problem)),
+        Action::List => Answer::Listed(KeyList::read(client, operation, wait_for_owners).await),
+    }
+}
+
+/// Runs a conditional write.
+async fn write_if(client: &Client, operation: &Operation, wait_for_owners: Duration) -> Written {
+    let options = &operation.options;
+    let condition = options.condition.clone().unwrap_or(Condition::Absent);
+    let mut write = match &operation.action {
+        Action::Put(value) => client.put_if(&operation.key, condition, value.clone()),
+        _ => client.delete_if(&operation.key, condition),
+    };
+    write = write.wait_for_owners(wait_for_owners);
+    if let Some(deadline) = options.deadline {
+        write = write.deadline(deadline);
+    }
+    if let Some(ttl) = options.ttl {
+        write = write.ttl(ttl);
+    }
+    write.answer().await
+}
+
+/// Converts a query error to a `Problem`.
+pub(crate) fn ask_problem(error: AskError) -> Problem {
+    match error {
+        AskError::Unavailable(problem) | AskError::Refused(problem) => problem,
+        AskError::NoSuchNode(_) => Problem::new(Code::BadRequest, error.to_string()),
+    }
+}
