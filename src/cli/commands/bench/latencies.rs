@@ -5,7 +5,12 @@ use std::time::Duration;
 use hdrhistogram::{CreationError, Histogram};
 use serde::Serialize;
 
-use super::load::Kind;
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Put,
+    Get,
+    Update,
+}
 
 /// The highest latency that the histograms can track, in microseconds.
 const LONGEST_MICROS: u64 = 600_000_000;

@@ -10,7 +10,7 @@ use starling_core::rng::Rng;
 use starling_core::wire::client::{Code, Level};
 
 use super::keys::KeyPicker;
-use super::latencies::Latencies;
+use super::latencies::{Kind, Latencies};
 
 /// Long enough to wait out a storage engine that has fallen behind.
 const PRELOAD_DEADLINE: Duration = Duration::from_secs(60);
@@ -25,13 +25,6 @@ pub(super) enum Mix {
     /// Half puts, half gets
     Half,
     /// Read-modify-write; the get and the put count as one operation
-    Update,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Put,
-    Get,
     Update,
 }
 

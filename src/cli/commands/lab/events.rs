@@ -11,7 +11,6 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
 use starling_lab::control::{self, ControlReply, ControlRequest};
 
-use super::interpreter::WORDS;
 use crate::failure::Failure;
 use crate::output::OutputOptions;
 use crate::prompt::completion::Completion;
@@ -134,10 +133,10 @@ impl Events {
         &mut self,
         terminal: Option<Terminal>,
         shown: OutputOptions,
-        names: Vec<String>,
+        completion: Completion,
     ) -> Result<(), Failure> {
         let origin = if terminal.is_some() { Origin::Person } else { Origin::Script };
-        let mut lines = LineReader::standard_input(terminal.clone(), PROMPT, Completion::new(WORDS, names))?;
+        let mut lines = LineReader::standard_input(terminal.clone(), PROMPT, completion)?;
         if let Some(terminal) = &terminal {
             terminal.close_on(&[SIGQUIT])?;
             self.sigint_is_for_command.store(true, Ordering::Relaxed);

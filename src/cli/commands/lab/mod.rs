@@ -14,6 +14,7 @@ use starling_lab::web;
 
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, OutputOptions};
+use crate::prompt::completion::Completion;
 use crate::prompt::editor::say;
 use crate::prompt::terminal::Terminal;
 
@@ -26,7 +27,7 @@ mod rolling_restart;
 
 pub(crate) use detached::{COMMAND as DETACHED_LAB_COMMAND, DetachedLabArgs};
 use events::{Event, Events, Origin};
-use interpreter::Interpreter;
+use interpreter::{Interpreter, WORDS};
 
 /// Run a local cluster and inject faults into it
 #[derive(Debug, clap::Args)]
@@ -145,7 +146,7 @@ impl LabArgs {
             eprintln!("{greeting}");
         }
         refusals.iter().for_each(|refusal| eprintln!("{refusal}"));
-        events.read_standard_input(terminal, self.shown, record.names())?;
+        events.read_standard_input(terminal, self.shown, Completion::new(WORDS, record.names()))?;
         if serve(interpreter, &mut events) { Err(Failure::AlreadyReported) } else { Ok(()) }
     }
 }
