@@ -1,10 +1,11 @@
-//! Text forms of keys, values and requests, shared by the command line and the HTTP API. Bytes are written as
-//! UTF-8 where possible, and as base64 otherwise.
+//! Text forms of keys, values and requests, shared by the command line, scenarios and the HTTP API. Bytes are
+//! written as UTF-8 where possible, and as base64 otherwise.
 //!
 //! [`words`] splits a line into words, and [`request`] parses them.
 
 pub mod request;
 pub mod value_file;
+pub mod verbs;
 pub mod words;
 
 use std::time::{Duration, SystemTime};

@@ -1,6 +1,6 @@
 //! Splits lines into words, and multi-line text into commands.
 
-use crate::request::arguments_of;
+use crate::verbs::Verb;
 
 /// Splits a line as a shell does, with quotes, backslashes and comments. A `#` at the start of a word starts
 /// a comment, unless that word is the key or value of an operation, as in `put color #ff0000`.
@@ -35,7 +35,7 @@ pub fn commands(text: &str) -> Vec<&str> {
 /// with a backslash, because `shell_words` would treat it as a comment.
 fn first_command(text: &str) -> (String, usize) {
     let mut first_words = text.split('\n').next().unwrap_or_default().split_whitespace();
-    let mut arguments = first_words.next().map_or(0, arguments_of);
+    let mut arguments = first_words.next().and_then(Verb::named).map_or(0, |verb| verb.arguments);
     if arguments > 0 && first_words.next() == Some("--") {
         arguments += 1;
     }

@@ -22,7 +22,6 @@ use self::requests::client_request;
 use super::command::{self, Command, VERBS};
 use super::script::{ClientOperation, ClientRequest, KeyOwners, Scenario, Step, StepAction, StepStart};
 
-mod arguments;
 mod expectations;
 mod requests;
 mod sim_faults;
@@ -187,7 +186,7 @@ fn step(scenario: &mut Scenario, start: StepStart, words: &mut Words, line: &str
     let verb = words.word("a command")?.lowercase();
     let names = scenario.names();
     let action = match verb.text.as_str() {
-        "put" | "get" | "delete" | "increment" | "explain" | "members" | "list" | "watch" => {
+        known if requests::verbs().any(|verb| verb == known) => {
             StepAction::Request(client_request(&verb, words, &names)?)
         }
         known if sim_faults::VERBS.contains(&known) => {
@@ -211,12 +210,10 @@ fn step(scenario: &mut Scenario, start: StepStart, words: &mut Words, line: &str
                 Some(Err(error)) => return Err(words.error(verb.column, &error)),
                 None => {
                     let known = VERBS.iter().map(|(verb, _, _)| *verb);
-                    let known: Vec<&str> =
-                        ["put", "get", "delete", "increment", "explain", "members", "list", "watch"]
-                            .into_iter()
-                            .chain(sim_faults::VERBS)
-                            .chain(known.filter(|verb| !matches!(*verb, "status" | "stop")))
-                            .collect();
+                    let known: Vec<&str> = requests::verbs()
+                        .chain(sim_faults::VERBS)
+                        .chain(known.filter(|verb| !matches!(*verb, "status" | "stop")))
+                        .collect();
                     let what = format!("is not a command; the commands are {}", known.join(", "));
                     return Err(words.wrong(&verb, &what));
                 }
@@ -296,10 +293,13 @@ fn verb_of(action: &StepAction) -> &'static str {
 
 /// Parses a duration, truncated to whole milliseconds.
 fn span(text: &str) -> Result<Duration, String> {
-    let span = units::span(text, Bare::Refused)?;
+    limit_span(units::span(text, Bare::Refused)?)
+}
+
+fn limit_span(span: Duration) -> Result<Duration, String> {
     // Scenarios with longer spans would take too long in the simulator.
     if span > SPAN_MAX {
-        return Err(format!("{text:?} is too long for a scenario: the maximum is 35d"));
+        return Err("the duration is too long for a scenario: the maximum is 35d".to_owned());
     }
     Ok(Duration::from_millis(u64::try_from(span.as_millis()).unwrap_or(u64::MAX)))
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use starling_core::causality::Condition;
 use starling_core::ring::replicas::Replicas;
 use starling_core::wire::client::Level;
+pub use starling_text::request::ContextSource;
 
 use super::command::Command;
 use super::expectation::Expectation;
@@ -163,19 +164,6 @@ pub enum ClientOperation {
     Watch { prefix: String },
     /// Lists the keys with this prefix.
     List { prefix: String },
-}
-
-/// Which context a write carries.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ContextSource {
-    /// The client's own latest context.
-    Own,
-    /// No context.
-    Blind,
-    /// Another client's latest context.
-    OtherClient(String),
-    /// Another client's latest context for a different key. Correct clients never send this.
-    OtherKey(String, String),
 }
 
 impl Scenario {

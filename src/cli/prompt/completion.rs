@@ -5,7 +5,7 @@ use std::cell::Cell;
 use rustyline::completion::Completer;
 use rustyline::hint::Hinter;
 use rustyline::{Context, Helper, Highlighter, Validator};
-use starling_text::request;
+use starling_text::verbs::{Dialect, Verb, is_flag};
 
 /// The completion candidates, and the state of the line being edited.
 #[derive(Helper, Highlighter, Validator)]
@@ -38,17 +38,17 @@ impl Completion {
         let start = begin(&[' ']);
         let mut earlier = before[..start].split_whitespace();
         let Some(command) = earlier.next() else { return (start, all(self.commands)) };
-        let Some(known) = request::options_of(command) else {
+        let Some(verb) = Verb::named(command) else {
             return (begin(&[' ', ',', '|', '>']), self.nodes.clone());
         };
-        if earlier.count() < request::arguments_of(command) {
+        if earlier.count() < verb.arguments {
             // The word is a key or a value, which cannot be completed.
             return (start, Vec::new());
         }
         match before[start..].split_once('=') {
             None => {
-                let spelled = known.iter().map(|name| match request::is_flag(name) {
-                    true => (*name).to_owned(),
+                let spelled = verb.options(Dialect::Prompt).into_iter().map(|name| match is_flag(name) {
+                    true => name.to_owned(),
                     false => format!("{name}="),
                 });
                 (start, spelled.collect())

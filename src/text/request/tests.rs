@@ -1,4 +1,10 @@
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_core::wire::client::Level;
+
 use super::*;
+use crate::verbs::Verb;
 
 fn line(line: &str) -> Result<Operation, String> {
     Operation::parse_line(line, false)
@@ -195,4 +201,40 @@ fn strict_quorum_has_the_same_meaning_in_every_spelling() {
     ] {
         assert_eq!(line(strict).unwrap().options.sloppy, Some(false), "{strict}");
     }
+}
+
+fn step(line: &str) -> Result<Operation, ParseError> {
+    let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+    parse_scenario_step(Verb::named(&words[0]).unwrap(), &words[1..])
+}
+
+#[test]
+fn prompts_and_scenarios_accept_each_others_spellings() {
+    for spellings in [
+        ["put k v w=one via=n1 ttl=2s", "put k v --w one via n1 --ttl 2 s", "PUT k v W=ONE --via=n1 ttl=2 s"],
+        ["increment k 1 via=n1", "increment k via n1", "increment k -- 1 --via n1"],
+        ["get k atomic", "get k --atomic", "get k atomic=true"],
+    ] {
+        let expected = line(spellings[0]).unwrap();
+        for text in spellings {
+            assert_eq!((line(text).as_ref(), step(text).as_ref()), (Ok(&expected), Ok(&expected)), "{text}");
+        }
+    }
+}
+
+#[test]
+fn each_dialect_refuses_the_options_of_the_other() {
+    for text in ["put k v as alice", "put k v blind", "get k from n1,n2", "put k v size=1KiB"] {
+        assert!(step(text).is_ok() && line(text).unwrap_err().contains("has no option"), "{text}");
+    }
+    for text in ["put k v context=last", "get k latest", "list k count"] {
+        assert!(line(text).is_ok() && step(text).unwrap_err().message.contains("has no option"), "{text}");
+    }
+    assert_eq!(step("get k from n1, n2 n3 as bob").unwrap().options.scenario.from, ["n1", "n2", "n3"]);
+}
+
+#[test]
+fn scenario_never_reads_a_file() {
+    assert_eq!(step("put k --file").unwrap().action, Action::Put("--file".into()));
+    assert_eq!(step("put k --file Cargo.toml").unwrap_err().word, 2);
 }

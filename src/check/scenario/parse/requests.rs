@@ -1,145 +1,97 @@
-//! Parses client requests and their options.
+//! Turns the result of the [shared request parser](starling_text::request) into a step, and checks what only a
+//! scenario knows: its node names and limits.
 
 use std::time::Duration;
 
-use starling_core::causality::Condition;
-use starling_core::units::Kind;
 use starling_core::wire::client::Level;
+use starling_text::request::{Action, ContextSource, Operation, Options, parse_scenario_step};
+use starling_text::verbs::{VERBS, Verb};
 
-use super::super::script::{ClientOperation, ClientRequest, ContextSource};
-use super::arguments::{self, bytes};
-use super::{Parsed, Word, Words, span};
+use super::super::script::{ClientOperation, ClientRequest};
+use super::{Parsed, Word, Words, limit_span};
 
 /// The default request deadline, the same as in the client library.
 pub(super) const DEADLINE: Duration = Duration::from_secs(5);
 
+/// The largest `size`. It is more than any node accepts.
+const SIZE_MAX: u64 = 16 << 20;
+
+/// The verbs of client requests.
+pub(super) fn verbs() -> impl Iterator<Item = &'static str> {
+    VERBS.iter().map(|verb| verb.name).chain(["members", "watch"])
+}
+
 /// Parses the rest of a step whose verb is a client request.
 pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -> Parsed<ClientRequest> {
-    let mut request =
-        ClientRequest { client: None, via: None, deadline: DEADLINE, operation: ClientOperation::Members };
-    if verb.text == "members" {
+    // A watch has the same arguments as a list.
+    let is_watch = verb.text == "watch";
+    let Some(grammar) = Verb::named(if is_watch { "list" } else { &verb.text }) else {
         let node = words.word("the node to query")?;
-        request.via = Some(words.node(&node, names)?);
-        return Ok(request);
+        let via = Some(words.node(&node, names)?);
+        return Ok(ClientRequest {
+            client: None,
+            via,
+            deadline: DEADLINE,
+            operation: ClientOperation::Members,
+        });
+    };
+    let columns: Vec<usize> = words.left.as_slice().iter().map(|word| word.column).collect();
+    let texts = words.rest();
+    let Operation { action, key, options } = parse_scenario_step(grammar, &texts).map_err(|error| {
+        words.error(columns.get(error.word).copied().unwrap_or(words.end), &error.message)
+    })?;
+
+    let invalid = |message: &str| words.error(verb.column, message);
+    let node = |name: &str| {
+        let column = texts.iter().rposition(|text| text.contains(name)).map_or(verb.column, |at| columns[at]);
+        words.node(&Word { text: name.to_owned(), column }, names)
+    };
+    let span = |span: Option<Duration>| span.map(limit_span).transpose().map_err(|message| invalid(&message));
+    check_combination(&options).map_err(invalid)?;
+    let Options { r, w, atomic, sloppy, via, deadline, ttl, condition, scenario, .. } = options;
+    let (key, sloppy, context) = (text(&key), sloppy == Some(true), scenario.context);
+    let operation = match action {
+        Action::Put(value) => {
+            let (value, is_bulk, size) = (text(&value), scenario.is_bulk, scenario.size as usize);
+            ClientOperation::Put { key, value, is_bulk, size, w, sloppy, context, ttl: span(ttl)?, condition }
+        }
+        Action::Delete => ClientOperation::Delete { key, w, sloppy, context, condition },
+        Action::Increment(number) => ClientOperation::Increment { key, number, w },
+        Action::Get => {
+            let from: Vec<String> = scenario.from.iter().map(|name| node(name)).collect::<Parsed<_>>()?;
+            if from.iter().enumerate().any(|(at, name)| from[..at].contains(name)) {
+                return Err(invalid("from names a node twice"));
+            }
+            ClientOperation::Get { key, r, atomic, from }
+        }
+        Action::List if is_watch => ClientOperation::Watch { prefix: key },
+        Action::List => ClientOperation::List { prefix: key },
+        Action::Explain => ClientOperation::Explain { key },
+    };
+    let via = via.map(|name| node(name.as_str())).transpose()?;
+    Ok(ClientRequest {
+        client: scenario.client,
+        via,
+        deadline: span(deadline)?.unwrap_or(DEADLINE),
+        operation,
+    })
+}
+
+fn check_combination(options: &Options) -> Result<(), &'static str> {
+    let Options { r, atomic, sloppy, via, ttl, condition, scenario, .. } = options;
+    let has_context = scenario.context != ContextSource::Blind;
+    if scenario.is_bulk && (*sloppy == Some(true) || ttl.is_some() || condition.is_some() || has_context) {
+        return Err("a bulk put has no context, condition or ttl, and cannot be sloppy");
     }
-    let key = words.word("a key")?.text;
-    let value = if verb.text == "put" { words.word("a value")?.text } else { String::new() };
-    let is_number = |word: &&Word| verb.text == "increment" && !word.text.contains('=');
-    let number = match words.peek().filter(is_number).cloned() {
-        Some(word) if !matches!(word.text.to_lowercase().as_str(), "via" | "as") => {
-            words.next();
-            let number = word.text.parse();
-            number.map_err(|_| words.wrong(&word, "is not an integer from -2^63 to 2^63 - 1"))?
-        }
-        _ => 1,
-    };
-    let (mut level, mut context, mut is_atomic, mut sloppy) =
-        (Level::default(), ContextSource::Own, false, false);
-    let (mut size, mut ttl, mut condition, mut is_bulk) = (0, None, None, false);
-    let mut from = Vec::new();
-    let known: &[&str] = match verb.text.as_str() {
-        "put" => &[
-            "via",
-            "as",
-            "w",
-            "sloppy",
-            "blind",
-            "with",
-            "size",
-            "ttl",
-            "deadline",
-            "if-absent",
-            "if-value",
-            "bulk",
-        ],
-        "delete" => &["via", "as", "w", "sloppy", "blind", "with", "deadline", "if-value"],
-        "increment" => &["via", "as", "w", "deadline"],
-        "get" => &["via", "as", "r", "atomic", "from", "deadline"],
-        _ => &["via", "as", "deadline"],
-    };
-    while let Some(word) = words.next() {
-        let (name, value) = match word.text.split_once('=') {
-            Some((name, value)) => (name.to_lowercase(), Some(value.to_owned())),
-            None => (word.text.to_lowercase(), None),
-        };
-        if !known.contains(&name.as_str()) {
-            let what = format!("is not an option of {}; its options are {}", verb.text, known.join(", "));
-            return Err(words.wrong(&word, &what));
-        }
-        let mut column = word.column;
-        let value = match (name.as_str(), value) {
-            ("blind" | "atomic" | "with" | "sloppy" | "if-absent" | "bulk" | "from", None) => String::new(),
-            ("blind" | "atomic" | "with" | "sloppy" | "if-absent" | "bulk", Some(_)) => {
-                return Err(words.wrong(&word, "takes no value"));
-            }
-            ("from", Some(_)) => {
-                return Err(words.wrong(&word, "needs a space instead of =, as in: from n1,n2"));
-            }
-            ("deadline" | "ttl", Some(value)) => words.with_unit(Kind::Span, value),
-            ("size", Some(value)) => words.with_unit(Kind::Size, value),
-            (_, Some(value)) => value,
-            ("via" | "as", None) => {
-                let named = words.word("a name")?;
-                column = named.column;
-                named.text
-            }
-            (_, None) => return Err(words.wrong(&word, &format!("needs a value: {name}=..."))),
-        };
-        match name.as_str() {
-            "via" => request.via = Some(words.node(&Word { text: value, column }, names)?),
-            "as" => request.client = Some(value),
-            "deadline" => {
-                request.deadline = span(&value).map_err(|message| words.error(word.column, &message))?;
-            }
-            "ttl" => ttl = Some(span(&value).map_err(|message| words.error(word.column, &message))?),
-            "w" | "r" => {
-                level = arguments::level(&value).map_err(|message| words.error(word.column, &message))?
-            }
-            "size" => size = bytes(&value).map_err(|message| words.error(word.column, &message))?,
-            "atomic" => is_atomic = true,
-            "from" => from = words.node_list(names)?.0,
-            "if-absent" => condition = Some(Condition::Absent),
-            "if-value" => condition = Some(Condition::Value(value.into())),
-            "sloppy" => sloppy = true,
-            "bulk" => (is_bulk, context) = (true, ContextSource::Blind),
-            "blind" => context = ContextSource::Blind,
-            _ => {
-                let whose = words.word("the client whose context to use, such as alice's")?;
-                let Some(name) = whose.text.strip_suffix("'s") else {
-                    return Err(words.wrong(&whose, "must end in 's, as in: with alice's context"));
-                };
-                words.literal("context")?;
-                context = match words.next_is("of") {
-                    true => ContextSource::OtherKey(name.to_owned(), words.word("a key")?.text),
-                    false => ContextSource::OtherClient(name.to_owned()),
-                };
-            }
-        }
-        if is_bulk && (sloppy || ttl.is_some() || condition.is_some() || context != ContextSource::Blind) {
-            return Err(words.wrong(
-                &word,
-                "conflicts with another option: a bulk put has no context, condition or ttl, and cannot be \
-                 sloppy",
-            ));
-        }
-        if !from.is_empty() && (is_atomic || request.via.is_some() || level != Level::Majority) {
-            return Err(words.wrong(
-                &word,
-                "conflicts with another option: a direct read has no coordinator or consistency level, \
-                 and cannot be atomic",
-            ));
-        }
+    if !scenario.from.is_empty() && (*atomic || via.is_some() || *r != Level::Majority) {
+        return Err("a direct read has no coordinator or consistency level, and cannot be atomic");
     }
-    request.operation = match verb.text.as_str() {
-        "put" => {
-            ClientOperation::Put { key, value, is_bulk, size, w: level, sloppy, context, ttl, condition }
-        }
-        "delete" => ClientOperation::Delete { key, w: level, sloppy, context, condition },
-        "increment" => ClientOperation::Increment { key, number, w: level },
-        "get" => ClientOperation::Get { key, r: level, atomic: is_atomic, from },
-        "list" => ClientOperation::List { prefix: key },
-        "watch" => ClientOperation::Watch { prefix: key },
-        _ => ClientOperation::Explain { key },
-    };
-    Ok(request)
+    if scenario.size > SIZE_MAX {
+        return Err("the size is too large for a value: the maximum is 16MiB");
+    }
+    Ok(())
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
 }

@@ -15,6 +15,7 @@ use starling_lab::process::State;
 use starling_lab::program;
 use starling_lab::web;
 use starling_text::request::{self, Operation};
+use starling_text::verbs::Verb;
 use starling_text::words::{self, did_you_mean};
 use starling_text::{self as text, to_line};
 
@@ -229,7 +230,7 @@ impl Interpreter {
             return Err("no command given; `help` lists the commands".to_owned());
         };
         let verb = first.to_lowercase();
-        if request::is_verb(&verb) {
+        if Verb::named(&verb).is_some() {
             if origin == Origin::Person {
                 request::refuse_options_as_arguments(&words)?;
             }

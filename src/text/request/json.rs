@@ -1,0 +1,78 @@
+//! Parses a request from a JSON object.
+
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::operation::{Action, Operation, Options};
+use super::parser::unknown_verb;
+use crate::verbs::{Dialect, Verb};
+use crate::{Text, parse_number};
+
+/// An operation as a JSON object. All other fields are options.
+#[derive(Deserialize)]
+struct OperationJson {
+    op: String,
+    /// The key, or the prefix for a list.
+    #[serde(alias = "prefix")]
+    key: Option<Text>,
+    value: Option<Value>,
+    #[serde(flatten)]
+    options: std::collections::BTreeMap<String, Value>,
+}
+
+impl Operation {
+    /// Parses a JSON object.
+    pub fn parse_json(line: &str) -> Result<Operation, String> {
+        let object: OperationJson = serde_json::from_str(line).map_err(|error| error.to_string())?;
+        let key = match object.key {
+            Some(key) => key.into_bytes()?,
+            None if object.op == "list" || Verb::named(&object.op).is_none() => Bytes::new(),
+            None => return Err("missing field `key`".to_owned()),
+        };
+        let action = match (object.op.as_str(), object.value) {
+            ("put", Some(value)) => {
+                let value: Text = serde_json::from_value(value).map_err(|error| error.to_string())?;
+                Action::Put(value.into_bytes()?)
+            }
+            ("put", None) => return Err("a put needs a \"value\"".to_owned()),
+            ("increment", Some(Value::String(number))) => Action::Increment(parse_number(&number)?),
+            ("increment", Some(number)) => Action::Increment(parse_number(&number.to_string())?),
+            ("increment", None) => Action::Increment(1),
+            ("get" | "delete" | "explain" | "list", Some(_)) => {
+                return Err(format!("a {} takes no \"value\"", object.op));
+            }
+            ("get", None) => Action::Get,
+            ("delete", None) => Action::Delete,
+            ("explain", None) => Action::Explain,
+            ("list", None) => Action::List,
+            (other, _) => return Err(unknown_verb(other)),
+        };
+        let known = Verb::named(action.name()).map(|verb| verb.options(Dialect::Prompt)).unwrap_or_default();
+        let mut options = Options::default();
+        for (name, value) in object.options {
+            // Also accept underscores, which the fields of results use.
+            let name = if name.starts_with("if_") { name.replace('_', "-") } else { name };
+            if !known.contains(&name.as_str()) {
+                let known = known.join(", ");
+                return Err(format!("{} has no option {name:?}; its options are {known}", action.name()));
+            }
+            match value {
+                Value::String(_) | Value::Object(_)
+                    if matches!(name.as_str(), "from" | "to" | "after" | "if-value") =>
+                {
+                    let bytes: Text = serde_json::from_value(value).map_err(|error| error.to_string())?;
+                    options.set_bytes(&name, bytes.into_bytes()?)?;
+                }
+                Value::Bool(false) if name == "sloppy" => options.set_sloppy(false)?,
+                Value::Null | Value::Bool(false) => {}
+                Value::Bool(true) => options.set(&name, None)?,
+                Value::String(text) => options.set(&name, Some(&text))?,
+                Value::Number(number) => options.set(&name, Some(&number.to_string()))?,
+                other => return Err(format!("{name:?} cannot be {other}")),
+            }
+        }
+        options.check_condition()?;
+        Ok(Operation { action, key, options })
+    }
+}

@@ -1,0 +1,215 @@
+//! A parsed request.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_core::causality::{Condition, ContextToken};
+use starling_core::ring::entry::Name;
+use starling_core::units::{self, Bare};
+use starling_core::wire::client::Level;
+
+use crate::verbs::is_flag;
+use crate::{parse_duration, parse_level, parse_ttl, parse_version};
+
+/// The options that make a write conditional.
+pub(super) const CONDITIONS: [&str; 3] = ["if-absent", "if-value", "if-version"];
+
+/// The `context` value that selects the context most recently printed for the key.
+pub const LAST_CONTEXT: &str = "last";
+
+/// An operation on a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Operation {
+    pub action: Action,
+    /// The key, or the prefix for a list.
+    pub key: Bytes,
+    pub options: Options,
+}
+
+/// The kind of operation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    Put(Bytes),
+    Get,
+    Delete,
+    Increment(i64),
+    /// Show each replica's record.
+    Explain,
+    /// List the keys with a prefix.
+    List,
+}
+
+/// The options of an operation. Each verb accepts a subset, and the parsers reject the rest.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Options {
+    /// How many replicas must reply to a get.
+    pub r: Level,
+    /// How many replicas must have a write on disk.
+    pub w: Level,
+    /// Whether the result of a get must be on a majority of replicas before it is returned.
+    pub atomic: bool,
+    /// Whether a get shows only the value with the newest timestamp.
+    pub latest: bool,
+    /// Whether hints count towards `w`. `None` leaves the choice to the client library.
+    pub sloppy: Option<bool>,
+    /// The context of the values that the write replaces.
+    pub context: Option<ContextToken>,
+    /// Whether `context=last` was given. The prompt then sets `context`.
+    pub last_context: bool,
+    /// The node that coordinates the operation.
+    pub via: Option<Name>,
+    pub deadline: Option<Duration>,
+    /// The inclusive start of a list's range.
+    pub from: Option<Bytes>,
+    /// The exclusive end of a list's range.
+    pub to: Option<Bytes>,
+    /// The last key of a list's previous page.
+    pub after: Option<Bytes>,
+    /// The maximum number of keys to list.
+    pub limit: Option<usize>,
+    /// Whether a list shows values, too.
+    pub values: bool,
+    /// Whether only the number of keys is shown.
+    pub count: bool,
+    /// The time to live of a put's value.
+    pub ttl: Option<Duration>,
+    /// The precondition of a conditional write.
+    pub condition: Option<Condition>,
+    pub scenario: ScenarioOptions,
+    /// Notes for the user about which unit was assumed for a bare number.
+    pub assumed: Vec<String>,
+}
+
+/// The options that only scenarios accept.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ScenarioOptions {
+    /// The name of the client that sends the request.
+    pub client: Option<String>,
+    pub context: ContextSource,
+    /// The minimum size of the value in bytes.
+    pub size: u64,
+    /// Whether a put is sent as a bulk insert.
+    pub is_bulk: bool,
+    /// The nodes for a direct read.
+    pub from: Vec<String>,
+}
+
+/// Which context a write in a scenario carries.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum ContextSource {
+    /// The client's own latest context.
+    #[default]
+    Own,
+    /// No context.
+    Blind,
+    /// Another client's latest context.
+    OtherClient(String),
+    /// Another client's latest context for a different key. Correct clients never send this.
+    OtherKey(String, String),
+}
+
+impl Action {
+    /// The verb's name, as in `"op"`.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Action::Put(_) => "put",
+            Action::Get => "get",
+            Action::Delete => "delete",
+            Action::Increment(_) => "increment",
+            Action::Explain => "explain",
+            Action::List => "list",
+        }
+    }
+}
+
+impl Options {
+    /// Sets an option whose value is a key or a value.
+    pub(super) fn set_bytes(&mut self, name: &str, bytes: Bytes) -> Result<(), String> {
+        match name {
+            "from" => self.from = Some(bytes),
+            "to" => self.to = Some(bytes),
+            "if-value" => return self.set_condition(Condition::Value(bytes)),
+            _ => self.after = Some(bytes),
+        }
+        Ok(())
+    }
+
+    /// Rejects options that cannot be combined with a condition.
+    pub(super) fn check_condition(&self) -> Result<(), String> {
+        let has_others = self.context.is_some()
+            || self.last_context
+            || self.sloppy == Some(true)
+            || self.w != Level::Majority;
+        if self.condition.is_some() && has_others {
+            return Err(
+                "a conditional write cannot be combined with context, w or sloppy: it always uses a \
+                 majority of the replicas"
+                    .to_owned(),
+            );
+        }
+        Ok(())
+    }
+
+    pub(super) fn set_sloppy(&mut self, sloppy: bool) -> Result<(), String> {
+        if self.sloppy.replace(sloppy) == Some(!sloppy) {
+            return Err("a write is either sloppy or strict, not both".to_owned());
+        }
+        Ok(())
+    }
+
+    fn set_condition(&mut self, condition: Condition) -> Result<(), String> {
+        if self.condition.replace(condition).is_some() {
+            return Err(format!("a write can have only one condition: {}", CONDITIONS.join(", ")));
+        }
+        Ok(())
+    }
+
+    /// Sets an option from its text. `None` is an option that was given without a value.
+    pub(super) fn set(&mut self, name: &str, value: Option<&str>) -> Result<(), String> {
+        if is_flag(name) {
+            let on = match value.map(str::to_lowercase).as_deref() {
+                None | Some("true") => true,
+                Some("false") => false,
+                Some(other) => return Err(format!("{name} must be true or false, not {other:?}")),
+            };
+            match name {
+                "atomic" => self.atomic = on,
+                "latest" => self.latest = on,
+                "values" => self.values = on,
+                "count" => self.count = on,
+                "if-absent" if on => return self.set_condition(Condition::Absent),
+                "sloppy" => return self.set_sloppy(on),
+                "strict" if on => return self.set_sloppy(false),
+                "blind" if on => self.scenario.context = ContextSource::Blind,
+                "bulk" if on => (self.scenario.is_bulk, self.scenario.context) = (true, ContextSource::Blind),
+                _ => {}
+            }
+            return Ok(());
+        }
+        let value = value.ok_or_else(|| format!("{name} needs a value, as in {name}=..."))?;
+        match name {
+            "r" => self.r = parse_level(value)?,
+            "w" => self.w = parse_level(value)?,
+            "context" if value.eq_ignore_ascii_case(LAST_CONTEXT) => self.last_context = true,
+            "context" => self.context = Some(crate::parse_context(value)?),
+            "via" => self.via = Some(Name::new(value)?),
+            "as" => self.scenario.client = Some(value.to_owned()),
+            "size" => self.scenario.size = units::size(value)?,
+            "ttl" => self.ttl = Some(parse_ttl(value)?),
+            "if-value" => self.set_condition(Condition::Value(Bytes::copy_from_slice(value.as_bytes())))?,
+            "if-version" => self.set_condition(Condition::Version(parse_version(value)?))?,
+            "limit" => {
+                let limit = value.parse().ok().filter(|limit| *limit > 0);
+                self.limit = Some(
+                    limit.ok_or_else(|| format!("invalid limit {value:?}: expected a positive integer"))?,
+                );
+            }
+            "deadline" => {
+                self.deadline = Some(parse_duration(value)?);
+                self.assumed.extend(units::assumed(value, Bare::Millis));
+            }
+            other => return Err(format!("unknown option {other:?}")),
+        }
+        Ok(())
+    }
+}

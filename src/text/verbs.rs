@@ -1,0 +1,104 @@
+//! The request verbs, with their arguments and options.
+
+/// Where a request was written. Both share one grammar, but each has options that only make sense there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dialect {
+    /// `starling shell` or the lab's prompt.
+    Prompt,
+    /// A step of a scenario.
+    Scenario,
+}
+
+pub struct Verb {
+    pub name: &'static str,
+    /// The number of required arguments: the key and the value.
+    pub arguments: usize,
+    /// The options in both dialects.
+    shared: &'static [&'static str],
+    prompt_only: &'static [&'static str],
+    scenario_only: &'static [&'static str],
+    /// The usage at a prompt.
+    pub usage: &'static str,
+}
+
+pub const VERBS: &[Verb] = &[
+    Verb {
+        name: "put",
+        arguments: 2,
+        shared: &["w", "sloppy", "strict", "ttl", "if-absent", "if-value"],
+        prompt_only: &["context", "if-version"],
+        scenario_only: &["blind", "with", "size", "bulk"],
+        usage: "put KEY VALUE|--file FILE [context=C] [w=one|majority|all|NUMBER] [sloppy|strict] [ttl=10m] \
+                [if-absent|if-value=OLD|if-version=NUMBER] [via=NAME] [deadline=2s]",
+    },
+    Verb {
+        name: "get",
+        arguments: 1,
+        shared: &["r", "atomic"],
+        prompt_only: &["latest"],
+        scenario_only: &["from"],
+        usage: "get KEY [r=one|majority|all|NUMBER] [atomic] [latest] [via=NAME] [deadline=2s]",
+    },
+    Verb {
+        name: "delete",
+        arguments: 1,
+        shared: &["w", "sloppy", "strict", "if-value"],
+        prompt_only: &["context", "if-version"],
+        scenario_only: &["blind", "with"],
+        usage: "delete KEY [context=C] [w=one|majority|all|NUMBER] [sloppy|strict] \
+                [if-value=OLD|if-version=NUMBER] [via=NAME] [deadline=2s]",
+    },
+    Verb {
+        name: "increment",
+        arguments: 1,
+        shared: &["w"],
+        prompt_only: &["sloppy", "strict"],
+        scenario_only: &[],
+        usage: "increment KEY [NUMBER] [w=one|majority|all|NUMBER] [sloppy|strict] [via=NAME] [deadline=2s]",
+    },
+    Verb {
+        name: "explain",
+        arguments: 1,
+        shared: &[],
+        prompt_only: &[],
+        scenario_only: &[],
+        usage: "explain KEY [via=NAME] [deadline=2s]",
+    },
+    Verb {
+        name: "list",
+        arguments: 0,
+        shared: &[],
+        prompt_only: &["from", "to", "after", "limit", "values", "count"],
+        scenario_only: &[],
+        usage: "list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [limit=NUMBER] [values] [count] [via=NAME] \
+                [deadline=2s]",
+    },
+];
+
+impl Verb {
+    /// Looks up a verb, ignoring case.
+    pub fn named(word: &str) -> Option<&'static Verb> {
+        VERBS.iter().find(|verb| verb.name.eq_ignore_ascii_case(word))
+    }
+
+    /// The names of the verb's options.
+    pub fn options(&self, dialect: Dialect) -> Vec<&'static str> {
+        match dialect {
+            Dialect::Prompt => [self.shared, self.prompt_only, &["via", "deadline"]].concat(),
+            Dialect::Scenario => [self.shared, self.scenario_only, &["via", "as", "deadline"]].concat(),
+        }
+    }
+
+    /// Whether a value follows the key.
+    pub(crate) fn takes_value(&self) -> bool {
+        self.arguments == 2
+    }
+}
+
+/// Whether an option takes no value.
+pub fn is_flag(name: &str) -> bool {
+    matches!(
+        name,
+        "atomic" | "latest" | "sloppy" | "strict" | "values" | "count" | "if-absent" | "blind" | "bulk"
+    )
+}
