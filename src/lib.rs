@@ -24,7 +24,7 @@
 //!         // Any node will do: the client learns the addresses of the others from it.
 //!         let client = Client::connect(ConnectOptions::new(["127.0.0.1:7400".parse()?], credentials)).await?;
 //!
-//!         client.update("greeting", |_current| "hello").await?;
+//!         client.set("greeting", "hello").await?;
 //!         for value in client.get("greeting").await?.values() {
 //!             println!("{}", String::from_utf8_lossy(value));
 //!         }

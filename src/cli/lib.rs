@@ -37,7 +37,7 @@ use starling_transport::pem::holds_private_key;
 
 use self::commands::{
     backup, bench, cert, completions, delete, explain, export, get, import, increment, lab, lease, list,
-    members, node, put, restore, ring, shell, sim, soak, status, token, watch,
+    members, node, put, restore, ring, set, shell, sim, soak, status, token, watch,
 };
 use self::failure::{CommandResult, Failure};
 
@@ -53,7 +53,11 @@ restarted, 4 the condition of a write was not met.
 
 Examples:
   # Start here: a local five-node cluster that you can partition and kill
-  starling lab --dir ./lab"
+  starling lab --dir ./lab
+
+  # In another terminal
+  starling set fruit apple --lab ./lab
+  starling get fruit --lab ./lab"
 )]
 pub(crate) struct Cli {
     #[command(subcommand)]
@@ -64,6 +68,7 @@ pub(crate) struct Cli {
 enum Command {
     Lab(Box<lab::LabArgs>),
     Node(Box<node::NodeArgs>),
+    Set(set::SetArgs),
     Put(put::PutArgs),
     Get(get::GetArgs),
     Delete(delete::DeleteArgs),
@@ -109,7 +114,7 @@ pub fn main() -> ExitCode {
         Err(error) if error.kind() == ErrorKind::DisplayHelp && is_put_value(std::env::args_os()) => {
             eprintln!("{error}");
             return Failure::Usage(
-                "nothing was stored; for a value that looks like an option, write `starling put [OPTIONS] -- KEY VALUE`".to_owned(),
+                "nothing was stored; for a value that looks like an option, write `starling put [OPTIONS] -- KEY VALUE`, or the same with set".to_owned(),
             )
             .report();
         }
@@ -124,13 +129,13 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Whether `--help` or `-h` appears where `put` expects its value. A script that stores arbitrary values must
-/// get an error in that case, because nothing was stored.
+/// Whether `--help` or `-h` appears where `set` or `put` expects its value. A script that stores arbitrary
+/// values must get an error in that case, because nothing was stored.
 fn is_put_value(arguments: impl Iterator<Item = OsString>) -> bool {
     let text =
         |argument: OsString| if argument == "--help" || argument == "-h" { "text".into() } else { argument };
     let command = Cli::try_parse_from(arguments.map(text)).map(|cli| cli.command);
-    matches!(command, Ok(Command::Put(_)))
+    matches!(command, Ok(Command::Set(_) | Command::Put(_)))
 }
 
 impl Command {
@@ -151,6 +156,7 @@ impl Command {
         match self {
             Command::Lab(args) => args.run(),
             Command::Node(args) => args.run(),
+            Command::Set(args) => args.run(),
             Command::Put(args) => args.run(),
             Command::Get(args) => args.run(),
             Command::Delete(args) => args.run(),
@@ -216,7 +222,7 @@ mod tests {
     #[test]
     fn help_flag_in_place_of_a_put_value_is_detected() {
         let is_put_value = |line: &str| is_put_value(line.split(' ').map(OsString::from));
-        assert!(is_put_value("starling put k --help") && is_put_value("starling put --w all k -h --json"));
+        assert!(is_put_value("starling set k --help") && is_put_value("starling put --w all k -h --json"));
         for line in
             ["starling put --help", "starling put --w all --help", "starling get --help", "starling --help"]
         {

@@ -1,8 +1,9 @@
 //! The Starling client library.
 //!
-//! Start with [`Client`]. For most writes, use [`Client::update`]. It reads the key's current values, passes
-//! them to your closure, and writes the result back with the causal [`Context`] of the read, so it never
-//! overwrites a value that you have not seen.
+//! Start with [`Client`]. [`Client::set`] stores a value in place of the current one. If the new value depends on
+//! the old one, use [`Client::update`]: it reads the key's current values, passes them to your closure, and
+//! writes the result back with the causal [`Context`] of the read, so it never overwrites a value that you have
+//! not seen.
 //!
 //! The futures work on any async runtime. Background tasks run on async-std's threads.
 //!
@@ -14,7 +15,7 @@
 //! | connecting | [`Client`], [`ConnectOptions`], [`Deadlines`], [`Credentials`]; [`Authority`] for development |
 //! | reading | [`Get`], [`Reading`], [`Level`]; [`List`], [`KeyPage`] |
 //! | watching | [`Watch`], [`Changes`], [`WatchEvent`], [`Cursor`] |
-//! | writing | [`Updated`], [`Edit`], [`Put`], [`Receipt`], [`Context`] |
+//! | writing | [`Set`], [`Updated`], [`Edit`], [`Put`], [`Receipt`], [`Context`] |
 //! | deleting a prefix | [`DeletePrefix`], [`PrefixDeletion`], [`DeletePrefixError`] |
 //! | conditional writes (CAS) | [`Condition`], [`ConditionalPut`], [`Decided`], [`Found`] |
 //! | leases | [`Acquired`], [`Lease`] |
@@ -62,6 +63,7 @@ mod receipt;
 mod replies;
 mod retry;
 mod routing;
+mod set;
 #[doc(hidden)]
 pub mod shared_timer;
 mod throttle;
@@ -92,6 +94,7 @@ pub use options::{ConnectOptions, Deadlines};
 pub use put::Put;
 pub use reading::{Conflict, ReadAnswer, Reading};
 pub use receipt::Receipt;
+pub use set::Set;
 pub use update::{Edit, Updated};
 pub use watch::{BadCursor, Changes, Cursor, Watch, WatchEvent};
 
@@ -389,7 +392,7 @@ impl Client {
     /// Writes a value without reading the key first.
     ///
     /// A blind put replaces nothing: existing values remain as siblings, and reads return all of them. Use it
-    /// for keys that are written only once, and [`update`](Client::update) for everything else.
+    /// for keys that are written only once, and [`set`](Client::set) or [`update`](Client::update) otherwise.
     pub fn put_blind(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Put {
         Put::new(Arc::clone(&self.cluster), bytes_of(key), Some(value.into()), None)
     }

@@ -23,6 +23,15 @@ pub struct Verb {
 
 pub const VERBS: &[Verb] = &[
     Verb {
+        name: "set",
+        arguments: 2,
+        shared: &["w", "sloppy", "strict", "ttl"],
+        prompt_only: &[],
+        scenario_only: &["size"],
+        usage: "set KEY VALUE|--file FILE [w=one|majority|all|NUMBER] [sloppy|strict] [ttl=10m] [via=NAME] \
+                [deadline=2s]",
+    },
+    Verb {
         name: "put",
         arguments: 2,
         shared: &["w", "sloppy", "strict", "ttl", "if-absent", "if-value"],

@@ -12,6 +12,13 @@ type Done = Result<(), Box<dyn Error>>;
 const HALF_AN_HOUR: Duration = Duration::from_secs(30 * 60);
 const HALF_A_MINUTE: Duration = Duration::from_secs(30);
 
+async fn greet(client: &Client) -> Done {
+    client.set("greeting", "hello").await?;
+    client.set("greeting", "good morning").await?;
+    assert_eq!(client.get("greeting").await?.values(), ["good morning"]);
+    Ok(())
+}
+
 async fn edit_a_page(client: &Client) -> Result<Receipt, Box<dyn Error>> {
     // The context goes out with the text, as a hidden field of the form.
     let page = client.get("page:home").await?;
@@ -139,6 +146,7 @@ fn the_examples_of_the_manual_work() {
         assert_eq!(edit_a_page(&client).await.unwrap().siblings, 1);
         assert_eq!(client.get("page:home").await.unwrap().values(), ["Opening hours: 9 to 5"]);
 
+        greet(&client).await.unwrap();
         pay(&client).await.unwrap();
         assert_eq!(client.get("order:7").await.unwrap().values(), ["paid"]);
 

@@ -38,6 +38,8 @@ pub(super) struct Clients {
     values: BTreeMap<WriteId, String>,
     writes: u64,
     pending: BTreeMap<usize, PendingRequest>,
+    /// The puts of `set` steps whose gets are in flight.
+    deferred: BTreeMap<usize, ClientRequest>,
     /// Pending expiries. The history records each as a delete with an unknown outcome.
     expirations: Vec<(Duration, Bytes, WriteId)>,
     pub(super) history: History,
@@ -109,6 +111,7 @@ impl Clients {
             values,
             writes: 0,
             pending,
+            deferred: BTreeMap::new(),
             expirations: Vec::new(),
             history,
         })
@@ -141,6 +144,18 @@ impl Clients {
         client_request: &ClientRequest,
         now: Duration,
     ) -> TargetRequest {
+        if let ClientOperation::Put { key, w, sloppy, .. } = &client_request.operation
+            && client_request.reads_first
+        {
+            // The client needs a name to keep the context between the two requests.
+            let client = client_request.client.clone().or_else(|| Some(format!("client of step {number}")));
+            let put = ClientRequest { client, reads_first: false, ..client_request.clone() };
+            let r = if *sloppy { Level::One } else { *w };
+            let operation = ClientOperation::Get { key: key.clone(), r, atomic: false, from: Vec::new() };
+            let get = ClientRequest { operation, ..put.clone() };
+            self.deferred.insert(number, put);
+            return self.begin_request(number, &get, now);
+        }
         let next = self.clients.len() as u32 + 1;
         let client = match &client_request.client {
             Some(name) => {
@@ -229,6 +244,11 @@ impl Clients {
         let (via, deadline) = (client_request.via.clone(), client_request.deadline);
         self.pending.insert(number, PendingRequest { index, client_request, sent });
         TargetRequest { via, deadline, operation: request }
+    }
+
+    /// Takes the put that follows, if the request that was just answered was the get of a `set`.
+    pub(super) fn take_deferred(&mut self, number: usize) -> Option<ClientRequest> {
+        self.deferred.remove(&number)
     }
 
     /// Completes an operation, updating the client's contexts and the history.

@@ -186,8 +186,20 @@ impl ScenarioRun<'_> {
             return false;
         }
         let Some((number, reply)) = self.target.next_reply(until) else { return false };
+        let mut result = self.clients.answered(number, &reply, self.target);
+        match self.clients.take_deferred(number) {
+            Some(_) if result.unavailable => {
+                (result.outcome, result.unavailable) =
+                    (Some(starling_core::wire::client::Outcome::NotApplied), false);
+            }
+            Some(put) => {
+                let request = self.clients.begin_request(number, &put, self.target.now());
+                self.target.send(number, request);
+                return true;
+            }
+            None => {}
+        }
         self.open = self.open.saturating_sub(1);
-        let result = self.clients.answered(number, &reply, self.target);
         self.check_expectations(number, &result, &reply);
         true
     }

@@ -111,6 +111,8 @@ pub struct ClientRequest {
     pub via: Option<String>,
     /// How long the client waits.
     pub deadline: Duration,
+    /// Whether the request is a `set`: a get, and then this put with the context of the get.
+    pub reads_first: bool,
     pub operation: ClientOperation,
 }
 

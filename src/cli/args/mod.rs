@@ -3,4 +3,5 @@
 pub(crate) mod condition;
 pub(crate) mod connection;
 pub(crate) mod connection_settings;
+pub(crate) mod entry;
 pub(crate) mod quorum;

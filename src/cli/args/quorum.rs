@@ -1,4 +1,4 @@
-//! The quorum flags of `starling put`, `delete` and `increment`.
+//! The quorum flags of `starling set`, `put`, `delete` and `increment`.
 
 use starling_core::wire::client::Level;
 use starling_text::parse_level;
@@ -14,8 +14,8 @@ pub(crate) struct QuorumArgs {
     /// increments, except with --w all
     #[arg(long)]
     sloppy: bool,
-    /// Use a strict quorum, in which only replicas of the key count. The default for puts and deletes, and
-    /// with --w all
+    /// Use a strict quorum, in which only replicas of the key count. The default, except for increments
+    /// without --w all
     #[arg(long, conflicts_with = "sloppy")]
     strict: bool,
 }

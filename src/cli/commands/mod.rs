@@ -19,6 +19,7 @@ pub(crate) mod put;
 pub(crate) mod restore;
 pub(crate) mod ring;
 mod scenario;
+pub(crate) mod set;
 pub(crate) mod shell;
 pub(crate) mod sim;
 pub(crate) mod soak;

@@ -1,27 +1,22 @@
 //! `starling put`.
 
-use std::io::{IsTerminal, stdin};
-use std::path::PathBuf;
-use std::time::Duration;
-
 use starling_core::causality::{Condition, ContextToken};
 use starling_text::request::{Action, Options};
-use starling_text::value_file::{read_file, read_value};
-use starling_text::{self as text, parse_ttl};
 
 use crate::args::condition::ConditionArgs;
 use crate::args::connection::ConnectionArgs;
+use crate::args::entry::EntryArgs;
 use crate::args::quorum::QuorumArgs;
-use crate::failure::{CommandResult, Failure};
+use crate::failure::CommandResult;
 use crate::output::OutputOptions;
 use crate::requests::oneshot;
 
-/// Store a value
+/// Write a value without reading first: add a sibling, replace by context, or compare and set
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-To replace a value, pass the causal context from a get with --context: the put replaces exactly the values \
-that the get returned. A put without a context replaces nothing. If the key already has a value, both are \
-kept as concurrent values (siblings) until a later write resolves them.
+To simply replace a key's value, use `starling set`. A put without a context replaces nothing: if the key \
+already has a value, both are kept as concurrent values (siblings) until a later write resolves them. With \
+--context, the put replaces exactly the values that an earlier get returned.
 
 --if-absent, --if-value and --if-version make the put a conditional write (compare-and-set). Conditional \
 writes are linearizable and need a majority of the key's replicas. If the condition is not met, the \
@@ -38,7 +33,7 @@ missing. It gives up after one second if stdout is a terminal and --deadline is 
 Examples:
   starling put user:1 Ada --lab ./lab
 
-  # Replace the current value
+  # Replace the value that a get returned
   context=$(starling get user:1 --json --lab ./lab | jq -r .context)
   starling put user:1 'Ada L.' --context \"$context\" --lab ./lab
 
@@ -55,30 +50,13 @@ Examples:
   # Wait for every replica
   starling put log:9 done --w all --connect 10.0.0.1:7400,10.0.0.2:7400")]
 pub(crate) struct PutArgs {
-    /// Key to write
-    #[arg(value_name = "KEY", allow_hyphen_values = true)]
-    name: String,
-    /// Value to store
-    #[arg(
-        allow_hyphen_values = true,
-        required_unless_present_any = ["file", "stdin"],
-        conflicts_with_all = ["file", "stdin"]
-    )]
-    value: Option<String>,
-    /// Read the value from this file, byte for byte
-    #[arg(long, value_name = "FILE", conflicts_with = "stdin")]
-    file: Option<PathBuf>,
-    /// Read the value from stdin, byte for byte
-    #[arg(long)]
-    stdin: bool,
+    #[command(flatten)]
+    entry: EntryArgs,
     /// Causal context from a get; replaces the values that the get returned
     #[arg(long, value_name = "CONTEXT", value_parser = oneshot::parse_context, allow_hyphen_values = true)]
     context: Option<ContextToken>,
     #[command(flatten)]
     quorum: QuorumArgs,
-    /// Expire the value after this time, such as 30s, 10m or 7d
-    #[arg(long, value_name = "TIME", value_parser = parse_ttl, allow_hyphen_values = true)]
-    ttl: Option<Duration>,
     /// Write only if the key has no value
     #[arg(long, conflicts_with_all = ["condition", "context", "sloppy", "w"])]
     if_absent: bool,
@@ -92,19 +70,11 @@ pub(crate) struct PutArgs {
 
 impl PutArgs {
     pub(crate) fn run(self) -> CommandResult {
-        let value = match (&self.value, &self.file) {
-            (Some(value), _) => text::parse_bytes(value, self.shown.base64).map_err(Failure::Usage)?,
-            (None, Some(file)) => read_file(file).map_err(Failure::Failed)?,
-            (None, None) => {
-                if stdin().is_terminal() {
-                    eprintln!("type the value, then press Ctrl-D on an empty line");
-                }
-                read_value(stdin(), "standard input").map_err(Failure::Failed)?
-            }
-        };
+        let value = self.entry.value(self.shown.base64)?;
         let condition = self.condition.condition(self.shown.base64)?;
         let condition = condition.or(self.if_absent.then_some(Condition::Absent));
-        let options = Options { context: self.context, ttl: self.ttl, condition, ..self.quorum.options() };
-        oneshot::run(&self.connection, self.shown, &self.name, Action::Put(value), options)
+        let options =
+            Options { context: self.context, ttl: self.entry.ttl, condition, ..self.quorum.options() };
+        oneshot::run(&self.connection, self.shown, &self.entry.name, Action::Put(value), options)
     }
 }

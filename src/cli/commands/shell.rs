@@ -25,6 +25,7 @@ key. An invalid line prints an error and does not stop the shell. The shell exit
 on `exit`. Unless stdin is a terminal, the exit code is 1 if any line failed.
 
 Operations are words, quoted as in a Unix shell:
+  set KEY VALUE|--file FILE [w=LEVEL] [sloppy|strict] [ttl=10m]
   put KEY VALUE|--file FILE [context=C] [w=LEVEL] [sloppy|strict] [ttl=10m]
   put KEY VALUE if-absent|if-value=OLD|if-version=N [ttl=10m]
   get KEY [r=LEVEL] [atomic] [latest]
@@ -35,10 +36,11 @@ Operations are words, quoted as in a Unix shell:
   list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [limit=N] [values] [count]
 
 or JSON objects:
-  {\"op\":\"put\",\"key\":\"k\",\"value\":\"v\",\"w\":\"all\"}
+  {\"op\":\"set\",\"key\":\"k\",\"value\":\"v\",\"w\":\"all\"}
   {\"op\":\"get\",\"key\":{\"base64\":\"/w==\"}}
   {\"op\":\"increment\",\"key\":\"k\",\"value\":5}
 
+set replaces the current value; put without a context or condition adds a sibling. \
 Every operation also accepts via=NAME and deadline=2s. LEVEL is one, majority, all or a number. \
 context=last uses the context most recently printed for the key. After --, the next words are the key and \
 value even if they look like options.
@@ -53,13 +55,14 @@ pub(crate) struct ShellArgs {
     connection: ConnectionArgs,
 }
 
-const WORDS: &[&str] = &["put", "get", "delete", "increment", "explain", "list", "help", "exit"];
+const WORDS: &[&str] = &["set", "put", "get", "delete", "increment", "explain", "list", "help", "exit"];
 
 const PROMPT: PromptText =
     PromptText { prompt: "starling>", how_to_leave: "to quit, press Ctrl-C again or Ctrl-D, or type exit" };
 
 const HELP: &str = "\
 Operations:
+  set KEY VALUE|--file FILE [w=LEVEL] [sloppy|strict] [ttl=10m]
   put KEY VALUE|--file FILE [context=C] [w=LEVEL] [sloppy|strict] [ttl=10m]
   put KEY VALUE if-absent|if-value=OLD|if-version=N [ttl=10m]
   get KEY [r=LEVEL] [atomic] [latest]
@@ -69,6 +72,7 @@ Operations:
   explain KEY
   list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [limit=N] [values] [count]
 
+set replaces the current value; put without a context or condition adds a sibling.
 Every operation also accepts via=NAME and deadline=2s.
 LEVEL is one, majority, all or a number.
 context=last uses the context most recently printed for the key.

@@ -1,4 +1,4 @@
-//! Runs a single operation from the command line. Shared by `put`, `get`, `delete`, `increment` and
+//! Runs a single operation from the command line. Shared by `set`, `put`, `get`, `delete`, `increment` and
 //! `explain`.
 
 use std::io::{IsTerminal, stdout};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future::{block_on, or};
-use starling_client::{AskError, Client, Condition, ConnectOptions, Context, ReadError};
+use starling_client::{AskError, Client, Condition, ConnectOptions, Context, ReadError, WriteError};
 use starling_core::causality::ContextToken;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
@@ -229,6 +229,7 @@ async fn run(client: &Client, operation: &Operation, wait_for_owners: Duration) 
                 }
             }
         }
+        Action::Set(value) => Answer::Written(set(client, operation, value, wait_for_owners).await),
         Action::Put(_) | Action::Delete if options.condition.is_some() => {
             Answer::Written(write_if(client, operation, wait_for_owners).await)
         }
@@ -257,6 +258,47 @@ async fn run(client: &Client, operation: &Operation, wait_for_owners: Duration) 
         }
         Action::Explain => Answer::Explained(client.explain(&operation.key).await.map_err(ask_problem)),
         Action::List => Answer::Listed(KeyList::read(client, operation, wait_for_owners).await),
+    }
+}
+
+/// Runs a set, and reports its result like that of a put.
+async fn set(client: &Client, operation: &Operation, value: &Bytes, wait_for_owners: Duration) -> Written {
+    let options = &operation.options;
+    let mut set = client.set(&operation.key, value.clone()).w(options.w).wait_for_owners(wait_for_owners);
+    if options.sloppy == Some(true) {
+        set = set.sloppy();
+    }
+    if let Some(deadline) = options.deadline {
+        set = set.deadline(deadline);
+    }
+    if let Some(ttl) = options.ttl {
+        set = set.ttl(ttl);
+    }
+    let failed = |outcome, problem, dot, acks| Written {
+        outcome,
+        context: None,
+        dot,
+        siblings: 0,
+        acks,
+        hinted: Vec::new(),
+        problem: Some(problem),
+        found: None,
+    };
+    match set.await {
+        Ok(receipt) => Written {
+            outcome: Outcome::Committed,
+            context: receipt.context.token().cloned(),
+            dot: receipt.dot,
+            siblings: receipt.siblings,
+            acks: receipt.acks,
+            hinted: receipt.hinted,
+            problem: None,
+            found: None,
+        },
+        Err(WriteError::NotApplied { problem }) => failed(Outcome::NotApplied, problem, None, Vec::new()),
+        Err(WriteError::Unknown(unknown)) => {
+            failed(Outcome::Unknown, unknown.problem, unknown.dot, unknown.acks)
+        }
     }
 }
 

@@ -31,11 +31,12 @@ impl Operation {
             None => return Err("missing field `key`".to_owned()),
         };
         let action = match (object.op.as_str(), object.value) {
-            ("put", Some(value)) => {
+            (op @ ("set" | "put"), Some(value)) => {
                 let value: Text = serde_json::from_value(value).map_err(|error| error.to_string())?;
-                Action::Put(value.into_bytes()?)
+                let value = value.into_bytes()?;
+                if op == "set" { Action::Set(value) } else { Action::Put(value) }
             }
-            ("put", None) => return Err("a put needs a \"value\"".to_owned()),
+            (op @ ("set" | "put"), None) => return Err(format!("a {op} needs a \"value\"")),
             ("increment", Some(Value::String(number))) => Action::Increment(parse_number(&number)?),
             ("increment", Some(number)) => Action::Increment(parse_number(&number.to_string())?),
             ("increment", None) => Action::Increment(1),

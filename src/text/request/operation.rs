@@ -29,6 +29,8 @@ pub struct Operation {
 /// The kind of operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
+    /// Read the key, then replace the values that were read.
+    Set(Bytes),
     Put(Bytes),
     Get,
     Delete,
@@ -112,6 +114,7 @@ impl Action {
     /// The verb's name, as in `"op"`.
     pub fn name(&self) -> &'static str {
         match self {
+            Action::Set(_) => "set",
             Action::Put(_) => "put",
             Action::Get => "get",
             Action::Delete => "delete",

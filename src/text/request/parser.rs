@@ -70,6 +70,7 @@ impl<'a> Parser<'a> {
             _ => parse_bytes(self.word("a key")?, self.base64)?,
         };
         let action = match self.verb.name {
+            "set" => Action::Set(self.value(is_literal)?),
             "put" => Action::Put(self.value(is_literal)?),
             "get" => Action::Get,
             "delete" => Action::Delete,

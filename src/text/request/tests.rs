@@ -84,6 +84,8 @@ fn invalid_operations_are_refused_with_a_reason() {
         ("", "no operation given"),
         ("fetch k", "unknown operation"),
         ("put k", "usage: put KEY VALUE|--file FILE"),
+        ("set k v context=last", "set has no option"),
+        ("set k v if-absent", "set has no option"),
         ("get", "usage: get KEY"),
         ("get k v", "has no option \"v\""),
         ("get k w=one", "has no option \"w=one\""),

@@ -1,7 +1,8 @@
-//! Counters, TTLs, leases, listings and conditional writes on real nodes.
+//! `set`, counters, TTLs, leases, listings and conditional writes on real nodes.
 
 mod counters;
 mod expiry;
 mod leases;
 mod listing;
 mod registers;
+mod set;

@@ -32,6 +32,7 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
             client: None,
             via,
             deadline: DEADLINE,
+            reads_first: false,
             operation: ClientOperation::Members,
         });
     };
@@ -50,8 +51,9 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
     check_combination(&options).map_err(invalid)?;
     let Options { r, w, atomic, sloppy, via, deadline, ttl, condition, scenario, .. } = options;
     let (key, sloppy, context) = (text(&key), sloppy == Some(true), scenario.context);
+    let reads_first = matches!(action, Action::Set(_));
     let operation = match action {
-        Action::Put(value) => {
+        Action::Set(value) | Action::Put(value) => {
             let (value, is_bulk, size) = (text(&value), scenario.is_bulk, scenario.size as usize);
             ClientOperation::Put { key, value, is_bulk, size, w, sloppy, context, ttl: span(ttl)?, condition }
         }
@@ -73,6 +75,7 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
         client: scenario.client,
         via,
         deadline: span(deadline)?.unwrap_or(DEADLINE),
+        reads_first,
         operation,
     })
 }

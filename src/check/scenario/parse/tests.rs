@@ -73,7 +73,13 @@ fn parses_every_element_of_the_language() {
     let (alice, n3) = (Some("alice".to_owned()), Some("n3".to_owned()));
     assert_eq!(
         steps[0].action,
-        StepAction::Request(ClientRequest { client: alice, via: n3, deadline: DEADLINE, operation: put })
+        StepAction::Request(ClientRequest {
+            client: alice,
+            via: n3,
+            deadline: DEADLINE,
+            reads_first: false,
+            operation: put
+        })
     );
     let expected = &steps[0].expectations;
     assert_eq!((expected[0].only_on, expected[1].only_on), (Some(TargetKind::Lab), None));
@@ -154,7 +160,7 @@ fn cut_between_groups_is_a_partition() {
 fn errors_give_the_position_and_a_fix() {
     for (text, reason) in [
         ("", "line 1, column 1: the scenario has no steps"),
-        ("at 1s fly n1", "line 1, column 7: \"fly\" is not a command; the commands are put, get"),
+        ("at 1s fly n1", "line 1, column 7: \"fly\" is not a command; the commands are set, put, get"),
         ("at soon heal", "line 1, column 4: \"soon\" is not a valid duration"),
         ("at 2s heal\nat 1s heal", "line 2, column 4: \"1s\" is earlier than a previous step"),
         ("at 1s heal now", "line 1, column 7: unexpected argument \"now\""),

@@ -54,6 +54,7 @@ pub(super) const WORDS: &[&str] = &[
     "stop",
     "members",
     "ring",
+    "set",
     "put",
     "get",
     "delete",
@@ -69,9 +70,10 @@ pub(super) const WORDS: &[&str] = &[
 /// The usage and description of the commands that [`Command`] does not cover.
 const OTHERS: &[(&str, &str)] = &[
     ("rolling-restart", "restart the nodes one at a time, waiting for each to catch up"),
+    ("set KEY VALUE [w=one] [via=n1] [ttl=10m] ..", "store a value, replacing the current one"),
     (
         "put KEY VALUE [w=one] [via=n1] [ttl=10m] [if-absent|if-value=OLD] ..",
-        "write a value, as in starling shell",
+        "add a sibling, or write with a context or condition",
     ),
     ("get KEY [r=one] [via=n1] ..", "read a key"),
     ("delete KEY ..", "delete a key"),
@@ -235,7 +237,7 @@ impl Interpreter {
                 request::refuse_options_as_arguments(&words)?;
             }
             if origin == Origin::WebPage && request::reads_file(&words) {
-                return Err("the web page cannot read files; use `starling put KEY --file FILE`".to_owned());
+                return Err(format!("the web page cannot read files; use `starling {verb} KEY --file FILE`"));
             }
             let operation = Operation::parse_words(&words, shown.base64)?;
             assumed.extend(operation.options.assumed.iter().cloned());

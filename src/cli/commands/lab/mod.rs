@@ -60,7 +60,7 @@ Examples:
   starling lab --scenario tests/scenarios/split_brain.scenario
 
   # Run a script. The exit code is 1 if any command fails
-  printf 'put k v\\nkill n1\\nget k\\n' | starling lab")]
+  printf 'set k v\\nkill n1\\nget k\\n' | starling lab")]
 pub(crate) struct LabArgs {
     /// Number of nodes in a new lab [default: 5]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=200))]
@@ -266,7 +266,7 @@ fn greeting(dir: &std::path::Path, record: &LabRecord, page: Option<&str>) -> St
     let page = page.map_or_else(|| format!("starling lab --dir {dir} web"), str::to_owned);
     format!(
         "{count} nodes are running in {dir}\n{addresses}\n\
-         store data:    starling put KEY VALUE --lab {dir}\n\
+         store data:    starling set KEY VALUE --lab {dir}\n\
          \x20              starling get KEY --lab {dir}\n\
          add faults:    starling lab --dir {dir} 'partition n1,n2 | n3'      (`help` lists more)\n\
          in a browser:  {page}",

@@ -21,7 +21,7 @@ use crate::output::node_names::NodeNames;
 /// The result of one operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// The result of a put, delete or increment.
+    /// The result of a set, put, delete or increment.
     Written(Written),
     Read(ReadAnswer),
     Explained(Result<Explanation, Problem>),
@@ -109,16 +109,18 @@ impl Answer {
     /// The result of an operation that was never sent.
     pub(crate) fn failed(operation: &Operation, problem: Problem) -> Answer {
         match operation.action {
-            Action::Put(_) | Action::Delete | Action::Increment(_) => Answer::Written(Written {
-                outcome: Outcome::NotApplied,
-                context: operation.options.context.clone(),
-                dot: None,
-                siblings: 0,
-                acks: Vec::new(),
-                hinted: Vec::new(),
-                problem: Some(problem),
-                found: None,
-            }),
+            Action::Set(_) | Action::Put(_) | Action::Delete | Action::Increment(_) => {
+                Answer::Written(Written {
+                    outcome: Outcome::NotApplied,
+                    context: operation.options.context.clone(),
+                    dot: None,
+                    siblings: 0,
+                    acks: Vec::new(),
+                    hinted: Vec::new(),
+                    problem: Some(problem),
+                    found: None,
+                })
+            }
             Action::Get => Answer::Read(ReadAnswer {
                 available: false,
                 values: Vec::new(),
