@@ -5,14 +5,13 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::Condition;
 use starling_core::wire::client::{ReadAnswer, Written};
 
 use super::error::WriteError;
 use super::put::Put;
 use super::receipt::Receipt;
 
-/// A put or delete guarded by a [`Condition`]. Set any options, then await it.
+/// A put or delete guarded by a [`Condition`](super::Condition). Set any options, then await it.
 ///
 /// Created by [`Client::put_if`](super::Client::put_if) and [`Client::delete_if`](super::Client::delete_if).
 #[derive(Clone)]
@@ -34,7 +33,7 @@ pub struct Found {
     /// The current value; empty if the key is absent. There can be several if they were written concurrently
     /// before the key's first conditional write.
     pub values: Vec<Bytes>,
-    /// The version of the newest value, for [`Condition::Version`].
+    /// The version of the newest value, for [`Condition::Version`](super::Condition::Version).
     pub version: Option<u64>,
 }
 
@@ -47,8 +46,8 @@ impl Decided {
 }
 
 impl ConditionalPut {
-    pub(super) fn new(put: Put, condition: Condition) -> ConditionalPut {
-        ConditionalPut(put.on_condition(condition))
+    pub(super) fn new(put: Put) -> ConditionalPut {
+        ConditionalPut(put)
     }
 
     /// Sets the value's time to live; see [`Put::ttl`]. Once the value expires, the key counts as absent.

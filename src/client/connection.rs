@@ -152,7 +152,7 @@ impl Connection {
             attempt.fail(problem);
             return None;
         }
-        if self.sender.version() < ClientFrame::since(&attempt.request) {
+        if self.sender.version() < attempt.request.since() {
             // Reply as the node would if it could decode the request.
             let reply = Reply::Answer(Answer::Refused(unsupported()));
             attempt.replies.send(AttemptReply { attempt: attempt.number, reply });
@@ -348,27 +348,7 @@ fn reason_not_to_send(request: &Request, deadline_ms: u32) -> Option<Problem> {
     if deadline_ms == 0 {
         return Some(Problem::new(Code::Timeout, "the deadline passed before the request could be sent"));
     }
-    let (key, value, context) = match request {
-        Request::Write(write) => (
-            write.key.len(),
-            write.value.as_ref().map_or(0, Bytes::len),
-            write.context.as_ref().map_or(0, |context| context.as_bytes().len()),
-        ),
-        Request::Read(read) => (read.key.len(), 0, 0),
-        Request::DirectRead(read) => (read.key.len(), 0, 0),
-        Request::Explain { key } => (key.len(), 0, 0),
-        Request::ReadLocal(ask) => (ask.key.len(), 0, 0),
-        Request::PollChanges(ask) => (ask.prefix.len(), 0, 0),
-        Request::ListKeys(ask) => (ask.range.from.len() + ask.range.to.as_ref().map_or(0, Bytes::len), 0, 0),
-        // The link rejects an oversized insert.
-        Request::Insert(_)
-        | Request::Topology
-        | Request::Status
-        | Request::Admin(_)
-        | Request::Programs
-        | Request::Settings
-        | Request::Ring(_) => (0, 0, 0),
-    };
+    let (key, value, context) = request.field_lengths();
     let bytes = REQUEST_OVERHEAD_BYTES + key + value + context;
     (bytes > CLIENT_REQUEST_BYTES_MAX).then(|| too_long(key >= value, bytes))
 }

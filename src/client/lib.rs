@@ -75,6 +75,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use starling_core::rng::Rng;
+use starling_core::wire::client::Mutation;
 
 pub use conditional_put::{ConditionalPut, Decided, Found};
 pub use context::{BadContext, Context};
@@ -386,7 +387,7 @@ impl Client {
     /// ```
     pub fn put_with(&self, seen: &Context, value: impl Into<Bytes>) -> Put {
         let token = seen.token().cloned();
-        Put::new(Arc::clone(&self.cluster), seen.key().clone(), Some(value.into()), token)
+        self.write(seen.key().clone(), Mutation::Put { value: value.into(), context: token, ttl: None })
     }
 
     /// Writes a value without reading the key first.
@@ -394,19 +395,19 @@ impl Client {
     /// A blind put replaces nothing: existing values remain as siblings, and reads return all of them. Use it
     /// for keys that are written only once, and [`set`](Client::set) or [`update`](Client::update) otherwise.
     pub fn put_blind(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Put {
-        Put::new(Arc::clone(&self.cluster), bytes_of(key), Some(value.into()), None)
+        self.write(bytes_of(key), Mutation::Put { value: value.into(), context: None, ttl: None })
     }
 
     /// Deletes a key. The coordinator reads the key and deletes the values it finds, so a concurrent write
     /// survives.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Put {
-        Put::new(Arc::clone(&self.cluster), bytes_of(key), None, None)
+        self.write(bytes_of(key), Mutation::Delete { context: None })
     }
 
     /// Deletes the values returned by an earlier read, and keeps any written since. If the key had never been
     /// written, there is nothing to delete and the call fails with [`NotApplied`](WriteError::NotApplied).
     pub fn delete_with(&self, seen: &Context) -> Put {
-        Put::new(Arc::clone(&self.cluster), seen.key().clone(), None, seen.token().cloned())
+        self.write(seen.key().clone(), Mutation::Delete { context: seen.token().cloned() })
             .requiring_context()
     }
 
@@ -437,7 +438,7 @@ impl Client {
     /// # }
     /// ```
     pub fn increment(&self, key: impl AsRef<[u8]>, number: i64) -> Put {
-        Put::adding(Arc::clone(&self.cluster), bytes_of(key), number)
+        self.write(bytes_of(key), Mutation::Increment { by: number })
     }
 
     /// Writes a value only if `condition` holds (compare-and-set, CAS).
@@ -464,14 +465,17 @@ impl Client {
         condition: Condition,
         value: impl Into<Bytes>,
     ) -> ConditionalPut {
-        let put = Put::new(Arc::clone(&self.cluster), bytes_of(key), Some(value.into()), None);
-        ConditionalPut::new(put, condition)
+        let mutation = Mutation::PutIf { condition, value: value.into(), ttl: None };
+        ConditionalPut::new(self.write(bytes_of(key), mutation))
     }
 
     /// Deletes a key only if `condition` holds. See [`put_if`](Client::put_if).
     pub fn delete_if(&self, key: impl AsRef<[u8]>, condition: Condition) -> ConditionalPut {
-        let delete = Put::new(Arc::clone(&self.cluster), bytes_of(key), None, None);
-        ConditionalPut::new(delete, condition)
+        ConditionalPut::new(self.write(bytes_of(key), Mutation::DeleteIf { condition }))
+    }
+
+    fn write(&self, key: Bytes, mutation: Mutation) -> Put {
+        Put::new(Arc::clone(&self.cluster), key, mutation)
     }
 
     /// Runs many requests concurrently, up to 64 at a time, and returns their results in request order.

@@ -7,10 +7,10 @@ use std::time::{Duration, SystemTime};
 
 use async_io::Timer;
 use bytes::Bytes;
-use starling_core::causality::{Condition, ContextToken, Dot, OPERATION_LIFETIME, OperationId};
+use starling_core::causality::{Dot, OPERATION_LIFETIME, OperationId};
 use starling_core::id::NodeId;
 use starling_core::time::WallTime;
-use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Request, Write, Written};
+use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Problem, Request, Write, Written};
 
 use super::clock;
 use super::cluster::Cluster;
@@ -43,10 +43,8 @@ const SMALL_VALUE_BYTES_MAX: usize = 4 << 10;
 pub struct Put {
     cluster: Arc<Cluster>,
     key: Bytes,
-    value: Option<Bytes>,
-    adds: Option<i64>,
-    context: Option<ContextToken>,
-    condition: Option<Condition>,
+    /// The TTL is filled in from `expiry` when the operation starts.
+    mutation: Mutation,
     /// Fail the write if it has no context. Nodes treat a delete without a context as "delete every current
     /// value".
     requires_context: bool,
@@ -78,31 +76,9 @@ impl Expiry {
 }
 
 impl Put {
-    pub(super) fn new(
-        cluster: Arc<Cluster>,
-        key: Bytes,
-        value: Option<Bytes>,
-        context: Option<ContextToken>,
-    ) -> Put {
+    pub(super) fn new(cluster: Arc<Cluster>, key: Bytes, mutation: Mutation) -> Put {
         let options = WriteOptions::new(&cluster.options.deadlines);
-        let (adds, condition, expiry, repeats) = (None, None, None, None);
-        Put {
-            cluster,
-            key,
-            value,
-            adds,
-            context,
-            condition,
-            requires_context: false,
-            expiry,
-            repeats,
-            options,
-        }
-    }
-
-    /// Creates an increment.
-    pub(super) fn adding(cluster: Arc<Cluster>, key: Bytes, number: i64) -> Put {
-        Put { adds: Some(number), ..Put::new(cluster, key, None, None) }
+        Put { cluster, key, mutation, requires_context: false, expiry: None, repeats: None, options }
     }
 
     /// Turns the write into a retry of a bulk insert of the same value. If the insert was applied, the
@@ -110,11 +86,6 @@ impl Put {
     #[doc(hidden)]
     pub fn repeating(self, operation: OperationId) -> Put {
         Put { repeats: Some(operation), ..self }
-    }
-
-    /// Sets the write's precondition.
-    pub(super) fn on_condition(self, condition: Condition) -> Put {
-        Put { condition: Some(condition), ..self }
     }
 
     /// Sets the consistency level: how many replicas must have the write on disk. Default: a majority.
@@ -186,10 +157,10 @@ impl Put {
     /// The result covers all attempts. If the outcome is unknown, `problem` gives the reason, which may
     /// differ from the error of the last attempt.
     pub async fn answer(self) -> Written {
-        let context = self.context.clone();
+        let context = self.mutation.context().cloned();
         // A put with neither a context nor a condition is rejected because the key is a register. The error
         // message explains that, whereas returning the conflicting value would not.
-        let is_told = context.is_some() || self.condition.is_some();
+        let is_told = context.is_some() || self.mutation.is_conditional();
         match self.run_attempts().await {
             Ok((_, success)) => success.value,
             Err(FailedWrite { found: Some(written), .. }) if is_told => written,
@@ -267,10 +238,9 @@ impl Put {
 
     /// Runs all attempts of one operation.
     async fn run_operation(self) -> Result<(Bytes, Success<Written>), FailedWrite> {
-        let Put { cluster, key, value, adds, context, condition, requires_context, expiry, repeats, options } =
-            self;
+        let Put { cluster, key, mutation, requires_context, expiry, repeats, options } = self;
         let mut reported = ReportedCopies::default();
-        if requires_context && context.is_none() {
+        if requires_context && mutation.is_blind_delete() {
             let problem = Problem::new(
                 Code::BadRequest,
                 "the context is empty (the read found no value), so there is nothing to delete",
@@ -282,22 +252,11 @@ impl Put {
         let started = clock::now();
         let nonce = cluster.with_rng(|rng| rng.bits());
         let operation = repeats.unwrap_or(OperationId { started: cluster.view().time_at(started), nonce });
-        let ttl = expiry.map(|expiry| expiry.ttl(operation.started));
+        let mutation = mutation.with_ttl(expiry.map(|expiry| expiry.ttl(operation.started)));
         let WriteOptions { w, sloppy, .. } = options;
         // Increments commute, so by default they stay available on both sides of a partition.
-        let sloppy = sloppy.unwrap_or_else(|| adds.is_some() && !asks_for_all_replicas(w, &cluster));
-        let write = Write {
-            key,
-            value,
-            context,
-            operation,
-            attempt: 1 + u32::from(repeats.is_some()),
-            w,
-            sloppy,
-            ttl,
-            adds,
-            condition: condition.map(Box::new),
-        };
+        let sloppy = sloppy.unwrap_or_else(|| mutation.is_increment() && !asks_for_all_replicas(w, &cluster));
+        let write = Write { key, mutation, operation, attempt: 1 + u32::from(repeats.is_some()), w, sloppy };
         let patience = cluster.options.deadlines.patience;
         let mut found = None;
         let operation =
@@ -389,7 +348,7 @@ impl Operation for WriteOperation<'_> {
 
     /// Conditional writes are not throttled: a lease renewal must not queue behind other writes.
     fn throttle<'a>(&self, cluster: &'a Cluster) -> Option<&'a Throttle> {
-        self.write.condition.is_none().then_some(&cluster.write_throttle)
+        (!self.write.mutation.is_conditional()).then_some(&cluster.write_throttle)
     }
 
     fn request(&self, attempt: u32) -> Request {
@@ -403,7 +362,7 @@ impl Operation for WriteOperation<'_> {
                 let outcome = match written.outcome {
                     // A decided conditional write must carry either the dot it wrote or the key's current
                     // state.
-                    Outcome::Committed if self.write.condition.is_some() && names_nothing => {
+                    Outcome::Committed if self.write.mutation.is_conditional() && names_nothing => {
                         return Interpretation::wrong_kind();
                     }
                     Outcome::Committed => return Interpretation::Success(written),
@@ -433,14 +392,14 @@ impl Operation for WriteOperation<'_> {
     }
 
     fn stays_with_node(&self) -> bool {
-        self.write.adds.is_some()
+        self.write.mutation.is_increment()
     }
 
     fn is_large(&self) -> bool {
-        self.write.value.as_ref().is_some_and(|value| value.len() > SMALL_VALUE_BYTES_MAX)
+        self.write.mutation.value().is_some_and(|value| value.len() > SMALL_VALUE_BYTES_MAX)
     }
 
     fn prefers_first_owner(&self) -> bool {
-        self.write.condition.is_some()
+        self.write.mutation.is_conditional()
     }
 }

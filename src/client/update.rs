@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use starling_core::wire::client::{Code, Problem};
+use starling_core::wire::client::{Code, Mutation, Problem};
 
 use super::clock;
 use super::cluster::Cluster;
@@ -94,7 +94,9 @@ pub(super) async fn run(
             Edit::Delete | Edit::Keep => None,
         };
         let token = reading.context().token().cloned();
-        Put::new(Arc::clone(&cluster), key.clone(), value, token).options(write_options).decide()
+        Put::new(Arc::clone(&cluster), key.clone(), Mutation::plain(value, token))
+            .options(write_options)
+            .decide()
     };
 
     // The receipt for this update's last committed write.

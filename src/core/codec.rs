@@ -62,6 +62,12 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     options().with_limit(DECODED_BYTES_MAX).deserialize(bytes).map_err(|error| DecodeError(error.to_string()))
 }
 
+/// Decodes a fixed-size value at the start of `bytes`, and returns it with the remaining bytes.
+pub fn decode_header<T: DeserializeOwned + Copy>(mut bytes: &[u8]) -> Result<(T, &[u8]), DecodeError> {
+    let header = options().deserialize_from(&mut bytes).map_err(|error| DecodeError(error.to_string()))?;
+    Ok((header, bytes))
+}
+
 /// Appends the MessagePack encoding of `value`, including field names.
 ///
 /// Panics if MessagePack cannot represent the type, for example a sequence of unknown length.

@@ -11,9 +11,11 @@ use starling_check::scenario::target::{
     ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetOperation, TargetRequest, direct_answer,
 };
 use starling_check::scenario::{Outcome, Scenario, run_on};
-use starling_client::{AskError, Bytes, Client, Condition, Context, ReadError, WriteError};
+use starling_client::{AskError, Client, ConditionalPut, Context, ReadError, WriteError};
 use starling_core::id::NodeId;
-use starling_core::wire::client::{Answer, Code, Inserted, ListedKeys, Outcome as Verdict, Problem, Written};
+use starling_core::wire::client::{
+    Answer, Code, Inserted, ListedKeys, Mutation, Outcome as Verdict, Problem, Written,
+};
 
 use super::cluster::Lab;
 use super::process::State;
@@ -191,17 +193,21 @@ impl ScenarioTarget for LabTarget<'_> {
 async fn run(client: &Client, target_request: TargetRequest) -> Answer {
     let deadline = target_request.deadline;
     match target_request.operation {
-        TargetOperation::Write { key, value, context, w, sloppy, ttl, adds, condition } => {
-            if let Some(condition) = condition {
-                return decide(client, key, value, condition, ttl, deadline).await;
-            }
+        TargetOperation::Write { key, mutation, w, sloppy } => {
+            let (context, ttl) = (mutation.context().cloned(), mutation.ttl());
             let seen = Context::from_token(&key, context.clone());
-            let write = match (value, context.is_some()) {
-                _ if let Some(number) = adds => client.increment(&key, number),
-                (Some(value), true) => client.put_with(&seen, value),
-                (Some(value), false) => client.put_blind(&key, value),
-                (None, true) => client.delete_with(&seen),
-                (None, false) => client.delete(&key),
+            let write = match mutation {
+                Mutation::Put { value, context: Some(_), .. } => client.put_with(&seen, value),
+                Mutation::Put { value, context: None, .. } => client.put_blind(&key, value),
+                Mutation::Delete { context: Some(_) } => client.delete_with(&seen),
+                Mutation::Delete { context: None } => client.delete(&key),
+                Mutation::Increment { by } => client.increment(&key, by),
+                Mutation::PutIf { condition, value, .. } => {
+                    return decide(client.put_if(key, condition, value), ttl, deadline).await;
+                }
+                Mutation::DeleteIf { condition } => {
+                    return decide(client.delete_if(key, condition), ttl, deadline).await;
+                }
             };
             let write = if sloppy { write.sloppy() } else { write.strict() };
             let write = ttl.into_iter().fold(write, |write, ttl| write.ttl(ttl));
@@ -263,18 +269,7 @@ async fn run(client: &Client, target_request: TargetRequest) -> Answer {
     }
 }
 
-async fn decide(
-    client: &Client,
-    key: Bytes,
-    value: Option<Bytes>,
-    condition: Condition,
-    ttl: Option<Duration>,
-    deadline: Duration,
-) -> Answer {
-    let write = match value {
-        Some(value) => client.put_if(key, condition, value),
-        None => client.delete_if(key, condition),
-    };
+async fn decide(write: ConditionalPut, ttl: Option<Duration>, deadline: Duration) -> Answer {
     let write = ttl.into_iter().fold(write, |write, ttl| write.ttl(ttl));
     Answer::Written(write.deadline(deadline).answer().await)
 }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use futures_lite::future;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
-use starling_core::wire::envelope::{self, Kind, ProtocolVersion};
-use starling_core::wire::peer::{Hello, PeerMessage};
+use starling_core::wire::envelope::ProtocolVersion;
+use starling_core::wire::peer::{Hello, PeerMessage, ReceivedMessage};
 use starling_core::wire::program::Program;
 use starling_transport::endpoint::Endpoint;
 use starling_transport::identity::Identity;
@@ -134,10 +134,10 @@ pub(super) async fn exchange_hellos(
     let violation = |reason: String| (CloseCode::VIOLATION, reason);
     let (version, message) = (sender.version(), PeerMessage::Hello(own.clone()));
     let failed = |error| violation(format!("{error:?}"));
-    sender.push(|out| envelope::encode_version_1(version, &message, out)).map_err(failed)?;
+    sender.push(|out| message.encode(version, out)).map_err(failed)?;
     if version >= ProtocolVersion::V2 {
         let program = Program { version: PROGRAM_VERSION.to_owned() };
-        sender.push(|out| envelope::encode_added(Kind::PROGRAM, 0, &program, out)).map_err(failed)?;
+        sender.push(|out| program.encode(out)).map_err(failed)?;
     }
     let mut frames = Vec::new();
     let received =
@@ -148,8 +148,8 @@ pub(super) async fn exchange_hellos(
     };
     future::or(received, timed_out).await?;
     let early_frames = frames.split_off(1.min(frames.len()));
-    let hello = match frames.first().map(|frame| envelope::decode_version_1(version, frame)) {
-        Some(Ok(PeerMessage::Hello(hello))) => hello,
+    let hello = match frames.first().map(|frame| PeerMessage::decode(version, frame)) {
+        Some(Ok(ReceivedMessage::Known(PeerMessage::Hello(hello)))) => hello,
         _ => return Err(violation("the first message was not a valid hello".to_owned())),
     };
     match sender.identity() {

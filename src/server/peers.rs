@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future;
-use starling_core::codec;
 use starling_core::id::{Incarnation, NodeId};
 use starling_core::time::Moment;
 use starling_core::wire::envelope::{self, ProtocolVersion};
+use starling_core::wire::feature::{Feature, FeatureLevel};
 use starling_core::wire::peer::{Hello, PeerMessage};
 use starling_core::wire::program::Program;
 use starling_protocol::output::Destination;
@@ -155,12 +155,15 @@ impl Peers {
         self.lock().programs.insert(peer, program);
     }
 
-    /// Any peer that is connected with protocol version 1.
-    pub(super) fn peer_of_version_1(&self) -> Option<NodeId> {
-        let is_old = |link: &PeerLink| {
-            link.sender.version() == ProtocolVersion::V1 && link.sender.close_reason().is_none()
-        };
-        self.lock().links.iter().find(|(_, link)| is_old(link)).map(|(node, _)| *node)
+    /// The cluster's feature level, judging by the open links.
+    pub(super) fn feature_level(&self) -> FeatureLevel {
+        let table = self.lock();
+        let versions = table.links.iter().map(|(node, link)| (link.sender.version(), *node, &link.sender));
+        // Only older peers can lower the level, and asking a link whether it is open takes a lock.
+        let older = versions.filter(|(version, _, sender)| {
+            *version < ProtocolVersion::NEWEST && sender.close_reason().is_none()
+        });
+        FeatureLevel::of(older.map(|(version, node, _)| (version, node)))
     }
 
     /// The links to all nodes.
@@ -241,7 +244,7 @@ impl Peers {
             // The new link's version is not known yet, so queue only version 1 messages. The protocol retries
             // the others or falls back to another method.
             (must_enqueue && message.since() == ProtocolVersion::V1)
-                .then(|| PendingMessage { to, message: codec::encode(message) }),
+                .then(|| PendingMessage { to, message: message.to_bytes(ProtocolVersion::V1) }),
         ) {
             async_std::task::spawn(dial_and_serve(driver.clone(), addresses, to));
         }
@@ -524,7 +527,7 @@ async fn serve(
 ) {
     if let Some(driver) = driver.upgrade() {
         let sender = &peer_link.sender;
-        if sender.version() == ProtocolVersion::V1 && driver.has_ring_changed() {
+        if sender.version() < Feature::RingChanges.since() && driver.has_ring_changed() {
             driver.peers().log_refusal(sender.remote_address(), OUTDATED_PROGRAM);
             sender.close(CloseCode::FORBIDDEN, OUTDATED_PROGRAM);
             early_frames.clear();
@@ -579,7 +582,7 @@ async fn read_stream(
         {
             notified_at = Some(now);
             let version = peer_link.sender.version();
-            let _ = peer_link.sender.push(|out| envelope::encode_version_1(version, &message, out));
+            let _ = peer_link.sender.push(|out| message.encode(version, out));
         }
         peer_frames::handle(&driver, peer, &peer_link.sender, &mut frames);
     }

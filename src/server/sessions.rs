@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use async_std::channel::Sender;
 use starling_core::wire::client::{
-    AdminAnswer, AdminRequest, Answer, AnswerFrame, ClientFrame, Code, Direction, Problem, Request, Write,
+    AdminAnswer, AdminRequest, Answer, AnswerFrame, ClientFrame, Code, Direction, Problem, Request,
 };
 use starling_core::wire::client_frame::{ReceivedRequest, unsupported};
 use starling_protocol::input::Input;
@@ -95,24 +95,13 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
                     );
                     Answer::Refused(Problem::new(Code::Forbidden, message))
                 }
-                (_, Request::Admin(request)) => admin.handle(request),
-                (_, Request::Write(write))
-                    if (write.ttl.is_some() || write.adds.is_some() || write.condition.is_some())
-                        && let Some(peer) = driver.peers().peer_of_version_1() =>
+                (_, request)
+                    if let Some(feature) = request.feature()
+                        && let Err(problem) = driver.peers().feature_level().check(feature) =>
                 {
-                    let what = match write {
-                        Write { adds: Some(_), .. } => "counters",
-                        Write { condition: Some(_), .. } => "keys that use conditional writes",
-                        _ => "values that expire",
-                    };
-                    let message =
-                        format!("node {peer} runs 0.1.0, which cannot store {what}: upgrade all nodes first");
-                    Answer::Refused(Problem::new(Code::BadRequest, message))
+                    Answer::Refused(problem)
                 }
-                (_, Request::Insert(_)) if let Some(peer) = driver.peers().peer_of_version_1() => {
-                    let message = format!("node {peer} runs 0.1.0, which does not support bulk inserts");
-                    Answer::Refused(Problem::new(Code::BadRequest, message))
-                }
+                (_, Request::Admin(request)) => admin.handle(request),
                 (_, Request::Programs) => Answer::Programs(driver.programs()),
                 (_, Request::Settings) => Answer::Settings(driver.settings()),
                 (_, request) => {
@@ -146,7 +135,7 @@ fn required_role(request: &Request) -> Role {
         | Request::ReadLocal(_)
         | Request::PollChanges(_)
         | Request::ListKeys(_) => Role::Reader,
-        Request::Write(_) | Request::Insert(_) => Role::Writer,
+        Request::Write(_) | Request::InvalidWrite(_) | Request::Insert(_) => Role::Writer,
         Request::Ring(request) if request.is_question() => Role::Reader,
         Request::Ring(_) | Request::Admin(_) => Role::Admin,
     }

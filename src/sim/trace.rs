@@ -9,7 +9,7 @@ use bytes::Bytes;
 use starling_core::causality::{Record, Sibling};
 use starling_core::id::RequestId;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Level, Outcome, Request, Write};
+use starling_core::wire::client::{Answer, Level, Mutation, Outcome, Request};
 use starling_core::wire::exchange::Exchange;
 use starling_core::wire::insert::{InsertMessage, InsertReply, Insertion};
 use starling_core::wire::peer::PeerMessage;
@@ -64,18 +64,10 @@ impl Trace {
         self.hasher.update(&bytes);
     }
 
-    /// Adds the encoding of a message to the hash, and returns the bytes.
-    pub(super) fn content<T: serde::Serialize>(&mut self, content: &T) -> &[u8] {
+    /// Adds the bytes that `encode` produces to the hash.
+    pub(super) fn content(&mut self, encode: impl FnOnce(&mut Vec<u8>)) {
         self.scratch.clear();
-        starling_core::codec::encode_into(content, &mut self.scratch);
-        self.hasher.update(&self.scratch);
-        &self.scratch
-    }
-
-    /// Like `content`, for a message that is encoded with field names.
-    pub(super) fn named_content<T: serde::Serialize>(&mut self, content: &T) {
-        self.scratch.clear();
-        starling_core::codec::encode_named_into(content, &mut self.scratch);
+        encode(&mut self.scratch);
         self.hasher.update(&self.scratch);
     }
 
@@ -312,18 +304,19 @@ pub(super) fn show_request(request: &Request) -> String {
     match request {
         Request::Write(write) => format!(
             "{} {}{} {}, w={}{}{}",
-            match write {
-                Write { adds: Some(_), .. } => "increment",
-                Write { value: Some(_), .. } => "put",
-                _ => "delete",
+            match write.mutation {
+                Mutation::Put { .. } | Mutation::PutIf { .. } => "put",
+                Mutation::Delete { .. } | Mutation::DeleteIf { .. } => "delete",
+                Mutation::Increment { .. } => "increment",
             },
             show_key(&write.key),
-            match write {
-                Write { adds: Some(number), .. } => format!(" {number}"),
-                Write { value: Some(value), .. } => format!(" {}", show_key(value)),
-                _ => String::new(),
+            match &write.mutation {
+                Mutation::Put { value, .. } | Mutation::PutIf { value, .. } =>
+                    format!(" {}", show_key(value)),
+                Mutation::Delete { .. } | Mutation::DeleteIf { .. } => String::new(),
+                Mutation::Increment { by } => format!(" {by}"),
             },
-            if write.context.is_some() { "with its context" } else { "blind" },
+            if write.mutation.context().is_some() { "with its context" } else { "blind" },
             show_level(write.w),
             if write.sloppy { ", sloppy" } else { "" },
             if write.attempt > 1 { format!(", attempt {}", write.attempt) } else { String::new() },

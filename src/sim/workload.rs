@@ -22,7 +22,7 @@ use starling_core::causality::{ContextToken, OperationId};
 use starling_core::rng::Rng;
 use starling_core::time::{Moment, WallTime};
 use starling_core::wire::client::{
-    Answer, Code, Explanation, Level, Outcome, Read, ReadAnswer, Request, Write, Written,
+    Answer, Code, Explanation, Level, Mutation, Outcome, Read, ReadAnswer, Request, Write, Written,
 };
 
 use super::host::Host;
@@ -301,16 +301,15 @@ impl Workload {
                 let sloppy = must_succeed_by.is_none() && actor.rng.chance(sloppy_per_mille);
                 let write = Write {
                     key: key.clone(),
-                    value: (!deletes).then(|| id.to_value()),
-                    context: wrong.or_else(|| sent.as_ref().map(|held| held.token.clone())),
+                    mutation: Mutation::plain(
+                        (!deletes).then(|| id.to_value()),
+                        wrong.or_else(|| sent.as_ref().map(|held| held.token.clone())),
+                    ),
                     // The first attempt sets the start time, from the node that receives it.
                     operation: OperationId { started: WallTime(0), nonce: actor.rng.bits() },
                     attempt: 0,
                     w,
                     sloppy,
-                    ttl: None,
-                    adds: None,
-                    condition: None,
                 };
                 (Action::Write { id, deletes, basis, w, sloppy }, Request::Write(write))
             }

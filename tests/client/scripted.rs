@@ -316,11 +316,11 @@ impl ScriptedStore {
         match &frame.request {
             Request::Write(write) => {
                 let siblings = store.entry(write.key.clone()).or_default();
-                if write.context.is_some() {
+                if write.mutation.context().is_some() {
                     siblings.clear();
                 }
                 let dot = dot(siblings.len() as u64 + 1);
-                siblings.push(Sibling { dot, value: write.value.clone() });
+                siblings.push(Sibling { dot, value: write.mutation.value().cloned() });
                 committed(siblings.len() as u32)
             }
             Request::Read(read) => {

@@ -19,12 +19,12 @@ fn update_merges_all_siblings_and_writes_with_their_context() {
     let updated = block_on(client.update("set", with_c)).unwrap();
     assert!(matches!(updated, Updated::Written(receipt) if receipt.siblings == 1));
     assert_eq!(block_on(client.get("set").into_future()).unwrap().values(), ["a b c"]);
-    assert_eq!(cluster.writes()[0].1.context, Some(token()));
+    assert_eq!(cluster.writes()[0].1.mutation.context(), Some(&token()));
 
     // A key that was never written has no values, and is written without a context.
     block_on(client.update("fresh", |values: &[Bytes]| format!("{} before", values.len()))).unwrap();
     assert_eq!(block_on(client.get("fresh").into_future()).unwrap().values(), ["0 before"]);
-    assert_eq!(cluster.writes()[1].1.context, None);
+    assert_eq!(cluster.writes()[1].1.mutation.context(), None);
 
     // `Keep`, and deletions.
     let kept = block_on(client.update("set", |_: &[Bytes]| starling::client::Edit::Keep)).unwrap();
@@ -47,7 +47,7 @@ fn update_merges_a_concurrent_write_and_applies_the_change_once() {
         match (&frame.request, answer) {
             // A concurrent write follows the first write of the update.
             (Request::Write(write), Answer::Written(mut written))
-                if write.value == Some("old+mine".into()) =>
+                if write.mutation.value() == Some(&"old+mine".into()) =>
             {
                 other_writer.add_sibling("log", "theirs");
                 written.siblings = 2;
@@ -93,7 +93,9 @@ fn committed_update_never_looks_like_a_failed_one() {
     for (code, how) in [(Code::TooManySiblings, "not applied"), (Code::Timeout, "unknown")] {
         let cluster = Cluster::start(3, move |_, frame| match &frame.request {
             Request::Read(_) => Reaction::Answer(found(&two())),
-            Request::Write(write) if write.value == Some("mine".into()) => Reaction::Answer(committed(2)),
+            Request::Write(write) if write.mutation.value() == Some(&"mine".into()) => {
+                Reaction::Answer(committed(2))
+            }
             _ if how == "unknown" => Reaction::Answer(scripted::unknown(code)),
             _ => Reaction::Answer(not_applied(code)),
         });
@@ -128,7 +130,11 @@ fn context_is_sent_with_its_own_key() {
     block_on(client.put_with(&context, "w").into_future()).unwrap();
     block_on(client.delete_with(reading.context()).into_future()).unwrap();
     block_on(client.delete("k").into_future()).unwrap();
-    let sent: Vec<_> = cluster.writes().into_iter().map(|(_, w)| (w.key, w.value, w.context)).collect();
+    let sent: Vec<_> = cluster
+        .writes()
+        .into_iter()
+        .map(|(_, w)| (w.key, w.mutation.value().cloned(), w.mutation.context().cloned()))
+        .collect();
     let key = Bytes::from("k");
     assert_eq!(
         sent,

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_std::task::{JoinHandle, block_on, spawn};
 use starling::client::{Client, ConnectOptions, Incarnation, Level, Name, NodeId};
-use starling::protocol::wire::envelope::{self, ProtocolVersion};
+use starling::protocol::wire::envelope::ProtocolVersion;
 use starling::protocol::wire::peer::{Hello, PeerMessage};
 use starling::transport::link::Link;
 use starling::transport::{Authority, Credentials, Endpoint, EndpointOptions, Protocol, Role};
@@ -141,7 +141,7 @@ impl Cluster {
         block_on(async {
             let address = self.addresses[0].parse().unwrap();
             let link = endpoint.connect(address, Protocol::Peer).await.unwrap();
-            let encode = |out: &mut Vec<u8>| envelope::encode_version_1(ProtocolVersion::V1, &hello, out);
+            let encode = |out: &mut Vec<u8>| hello.encode(ProtocolVersion::V1, out);
             link.sender.push(encode).unwrap();
             (endpoint, link)
         })

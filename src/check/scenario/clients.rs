@@ -7,7 +7,7 @@ use bytes::Bytes;
 use starling_core::causality::{ContextToken, Record, Sibling};
 use starling_core::time::{Moment, WallTime};
 use starling_core::wire::changes::{ChangePage, KeyChange, PollChanges, WatchCursor};
-use starling_core::wire::client::{Answer, Level, Outcome, Problem, ReadAnswer, Written};
+use starling_core::wire::client::{Answer, Level, Mutation, Outcome, Problem, ReadAnswer, Written};
 use starling_core::wire::insert::Insertion;
 
 use super::super::history::{Action, Basis, Ending, FinalReads, History, Operation, Seen, WriteId};
@@ -203,28 +203,24 @@ impl Clients {
                         self.history.inserts.extend(index);
                         TargetOperation::Insert { key, value, w: *w }
                     }
-                    (_, value) => TargetOperation::Write {
-                        key,
-                        value,
-                        context: sent.as_ref().map(|held| held.token.clone()),
-                        w: *w,
-                        sloppy: *sloppy,
-                        ttl,
-                        adds: None,
-                        condition: condition.clone(),
-                    },
+                    (_, value) => {
+                        let mutation = match condition {
+                            Some(condition) => Mutation::conditional(value, condition.clone()),
+                            None => Mutation::plain(value, sent.as_ref().map(|held| held.token.clone())),
+                        };
+                        TargetOperation::Write {
+                            key,
+                            mutation: mutation.with_ttl(ttl),
+                            w: *w,
+                            sloppy: *sloppy,
+                        }
+                    }
                 }
             }
-            ClientOperation::Increment { number, w, .. } => TargetOperation::Write {
-                key,
-                value: None,
-                context: None,
-                w: *w,
-                sloppy: *w != Level::All,
-                ttl: None,
-                adds: Some(*number),
-                condition: None,
-            },
+            ClientOperation::Increment { number, w, .. } => {
+                let mutation = Mutation::Increment { by: *number };
+                TargetOperation::Write { key, mutation, w: *w, sloppy: *w != Level::All }
+            }
             ClientOperation::Get { r, atomic, from, .. } => {
                 index = Some(self.begin(client, &key, Action::Read { r: *r, atomic: *atomic }, now));
                 match from.is_empty() {

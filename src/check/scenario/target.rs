@@ -4,9 +4,8 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::{Condition, ContextToken};
 use starling_core::id::NodeId;
-use starling_core::wire::client::{Answer, Code, Level, PollChanges, Problem, ReadAnswer};
+use starling_core::wire::client::{Answer, Code, Level, Mutation, PollChanges, Problem, ReadAnswer};
 
 use super::command::Command;
 use super::script::SimFault;
@@ -40,20 +39,12 @@ pub struct TargetRequest {
 /// A request's operation, with key names resolved to actual keys.
 #[derive(Clone, Debug)]
 pub enum TargetOperation {
-    /// A put, delete or increment.
     Write {
         key: Bytes,
-        /// `None` for a delete or an increment.
-        value: Option<Bytes>,
-        context: Option<ContextToken>,
+        mutation: Mutation,
         w: Level,
         /// Whether hints count towards `w`.
         sloppy: bool,
-        ttl: Option<Duration>,
-        /// The amount, if this is an increment.
-        adds: Option<i64>,
-        /// The write's precondition.
-        condition: Option<Condition>,
     },
     /// A bulk insert of one key.
     Insert { key: Bytes, value: Bytes, w: Level },

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -16,8 +15,10 @@ use thiserror::Error;
 pub use super::changes::{ChangePage, PollChanges};
 pub use super::client_frame::{AnswerFrame, ClientFrame};
 pub use super::direct_read::{DirectRead, DirectReply};
+pub use super::encoding::InvalidWrite;
 pub use super::explanation::{Explanation, Reaping, ReplicaView};
 pub use super::fault::{Direction, Fault, FaultRule, Injected};
+use super::feature::Feature;
 pub use super::insert::{Insert, Inserted};
 pub use super::keys::{ListKeys, ListedKeys};
 pub use super::local_record::{LocalRecord, ReadLocal};
@@ -25,7 +26,8 @@ pub use super::program::{NodeProgram, Program, Programs};
 pub use super::reap::{Obstacle, ReapCause, ReapWait};
 pub use super::ring_request::{RingAnswer, RingRequest};
 pub use super::settings::NodeSettings;
-use crate::causality::{Condition, ContextToken, Dot, OperationId, Sibling};
+pub use super::write::{Mutation, Write};
+use crate::causality::{ContextToken, Dot, Sibling};
 use crate::id::{ClusterId, Incarnation, NodeId};
 use crate::ring::entry::{Entry, Name};
 use crate::ring::replicas::Replicas;
@@ -59,11 +61,13 @@ impl Level {
     }
 }
 
-/// A client request. Variants marked `serde(skip)` require protocol version 2 and are encoded separately.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A client request.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Stores, deletes or increments a value.
+    /// Changes one key.
     Write(Write),
+    /// A write that arrived with contradictory fields. The node refuses it.
+    InvalidWrite(Box<InvalidWrite>),
     /// Fetches all concurrent values of a key.
     Read(Read),
     /// Reports which replica holds which sibling of a key.
@@ -76,59 +80,74 @@ pub enum Request {
     /// Requires the admin role. Handled by the server rather than the protocol.
     Admin(AdminRequest),
     /// Fetches the Starling version of each node. Handled by the server.
-    #[serde(skip)]
     Programs,
     /// Fetches the ring, and optionally requests a ring change.
-    #[serde(skip)]
     Ring(RingRequest),
     /// Lists keys in order.
-    #[serde(skip)]
     ListKeys(ListKeys),
     /// Fetches the node's local record of a key.
-    #[serde(skip)]
     ReadLocal(ReadLocal),
     /// Fetches the next changes for a watch.
-    #[serde(skip)]
     PollChanges(PollChanges),
     /// Fetches the node's settings. Handled by the server.
-    #[serde(skip)]
     Settings,
     /// Bulk insert. Skips keys that already exist.
-    #[serde(skip)]
     Insert(Insert),
     /// One replica's part of a read that the client coordinates.
-    #[serde(skip)]
     DirectRead(DirectRead),
 }
 
-/// A put, delete or increment.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Write {
-    pub key: Bytes,
-    /// The new value. `None` is a delete, unless `adds` is set.
-    pub value: Option<Bytes>,
-    /// The causal context from a previous read. A put without one is *blind* and adds a sibling. A delete
-    /// without one reads the key first and deletes what it finds.
-    pub context: Option<ContextToken>,
-    /// Identifies the operation across retries.
-    pub operation: OperationId,
-    /// The attempt number, starting at 1. An increment stays at 1 as long as every earlier attempt was *not
-    /// applied*. Any other retry of an increment must go to the same node, which deduplicates it.
-    pub attempt: u32,
-    /// How many replicas must store the write durably.
-    pub w: Level,
-    /// Sloppy quorum: whether a hint counts towards `w` in place of the replica it is meant for.
-    pub sloppy: bool,
-    /// Time to live, measured from the start of the operation. Requires protocol version 2, and is sent as an
-    /// [`Extension`](super::extension::Extension).
-    #[serde(skip)]
-    pub ttl: Option<Duration>,
-    /// The amount to increment by. Excludes `value` and `context`. Sent as an extension.
-    #[serde(skip)]
-    pub adds: Option<i64>,
-    /// The write's precondition. Excludes `context`. Sent as an extension.
-    #[serde(skip)]
-    pub condition: Option<Box<Condition>>,
+impl Request {
+    /// The feature that all nodes must support, if any.
+    #[must_use]
+    pub fn feature(&self) -> Option<Feature> {
+        match self {
+            Request::Write(write) => write.mutation.feature(),
+            Request::Insert(_) => Some(Feature::BulkInserts),
+            Request::InvalidWrite(_)
+            | Request::Read(_)
+            | Request::Explain { .. }
+            | Request::Topology
+            | Request::Status
+            | Request::Admin(_)
+            | Request::Programs
+            | Request::Ring(_)
+            | Request::ListKeys(_)
+            | Request::ReadLocal(_)
+            | Request::PollChanges(_)
+            | Request::Settings
+            | Request::DirectRead(_) => None,
+        }
+    }
+
+    /// The lengths of the request's key, value and context, in bytes.
+    #[must_use]
+    pub fn field_lengths(&self) -> (usize, usize, usize) {
+        match self {
+            Request::Write(Write { key, mutation, .. }) => (
+                key.len(),
+                mutation.value().map_or(0, Bytes::len),
+                mutation.context().map_or(0, |context| context.as_bytes().len()),
+            ),
+            Request::Read(Read { key, .. })
+            | Request::DirectRead(DirectRead { key, .. })
+            | Request::Explain { key }
+            | Request::ReadLocal(ReadLocal { key })
+            | Request::PollChanges(PollChanges { prefix: key, .. }) => (key.len(), 0, 0),
+            Request::ListKeys(ListKeys { range, .. }) => {
+                (range.from.len() + range.to.as_ref().map_or(0, Bytes::len), 0, 0)
+            }
+            // An insert has many keys. The link rejects it if it is too large as a whole.
+            Request::Insert(_)
+            | Request::InvalidWrite(_)
+            | Request::Topology
+            | Request::Status
+            | Request::Admin(_)
+            | Request::Programs
+            | Request::Settings
+            | Request::Ring(_) => (0, 0, 0),
+        }
+    }
 }
 
 /// A get.
@@ -142,9 +161,8 @@ pub struct Read {
     pub atomic: bool,
 }
 
-/// A node's response to a [`Request`]. Variants marked `serde(skip)` require protocol version 2 and are
-/// encoded separately.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A node's response to a [`Request`].
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// Response to `Write`.
     Written(Written),
@@ -161,29 +179,68 @@ pub enum Answer {
     /// The request was rejected before it started. Nothing was changed.
     Refused(Problem),
     /// Response to `Programs`.
-    #[serde(skip)]
     Programs(Programs),
     /// Response to `Ring`.
-    #[serde(skip)]
     Ring(RingAnswer),
     /// Response to `ListKeys`.
-    #[serde(skip)]
     Keys(ListedKeys),
     /// Response to `ReadLocal`.
-    #[serde(skip)]
     LocalRecord(LocalRecord),
     /// Response to `PollChanges`.
-    #[serde(skip)]
     Changes(ChangePage),
     /// Response to `Settings`.
-    #[serde(skip)]
     Settings(NodeSettings),
     /// Response to `Insert`.
-    #[serde(skip)]
     Inserted(Inserted),
     /// Response to `DirectRead`; `None` if the client must read through a coordinator instead.
-    #[serde(skip)]
     Direct(Option<DirectReply>),
+}
+
+impl Answer {
+    /// Why the request failed, if it did. A write that failed may still have been applied.
+    #[must_use]
+    pub fn problem(&self) -> Option<&Problem> {
+        match self {
+            Answer::Written(Written { problem, .. }) | Answer::Read(ReadAnswer { problem, .. }) => {
+                problem.as_ref()
+            }
+            Answer::Refused(problem) => Some(problem),
+            Answer::Explained(_)
+            | Answer::Topology(_)
+            | Answer::Status(_)
+            | Answer::Admin(_)
+            | Answer::Programs(_)
+            | Answer::Ring(_)
+            | Answer::Keys(_)
+            | Answer::LocalRecord(_)
+            | Answer::Changes(_)
+            | Answer::Settings(_)
+            | Answer::Inserted(_)
+            | Answer::Direct(_) => None,
+        }
+    }
+
+    /// Whether the request failed and is certain to have had no effect.
+    #[must_use]
+    pub fn is_refusal(&self) -> bool {
+        match self {
+            Answer::Written(written) => written.outcome == Outcome::NotApplied,
+            Answer::Read(read) => !read.available,
+            Answer::Refused(_) => true,
+            Answer::Explained(_)
+            | Answer::Topology(_)
+            | Answer::Status(_)
+            | Answer::Admin(_)
+            | Answer::Programs(_)
+            | Answer::Ring(_)
+            | Answer::Keys(_)
+            | Answer::LocalRecord(_)
+            | Answer::Changes(_)
+            | Answer::Settings(_)
+            | Answer::Inserted(_)
+            | Answer::Direct(_) => false,
+        }
+    }
 }
 
 /// The outcome of a write.
@@ -223,7 +280,7 @@ pub struct Written {
     /// The key's actual state, if the write's precondition failed. The outcome is then *committed* if the
     /// failure is final for every attempt, or *not applied* if it applies only to this attempt.
     ///
-    /// Requires protocol version 2, and is sent as an [`Extension`](super::extension::Extension).
+    /// Requires protocol version 2.
     #[serde(skip)]
     pub found: Option<Box<ReadAnswer>>,
 }
@@ -244,11 +301,10 @@ pub struct ReadAnswer {
     pub replies: Vec<NodeId>,
     /// Why the read failed.
     pub problem: Option<Problem>,
-    /// When the newest value expires, if it has a TTL. Requires protocol version 2, and is sent as an
-    /// [`Extension`](super::extension::Extension).
+    /// When the newest value expires, if it has a TTL. Requires protocol version 2.
     #[serde(skip)]
     pub expires: Option<WallTime>,
-    /// When each of the other values expires; empty if none has a TTL. Sent as an extension.
+    /// When each of the other values expires; empty if none has a TTL. Requires protocol version 2.
     #[serde(skip)]
     pub others_expire: Vec<Option<WallTime>>,
 }

@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn request_has_the_pinned_bytes_and_fails_to_decode_when_truncated() {
         let request = Request::DirectRead(DirectRead { key: "k".into(), wants_values: true });
-        assert_eq!(ClientFrame::since(&request), V2);
+        assert_eq!(request.since(), V2);
         let (frame, mut bytes) = (ClientFrame { id: 3, deadline_ms: u32::MAX, request }, Vec::new());
         frame.encode(V2, &mut bytes);
         assert_eq!(bytes, [&ENVELOPE[..], &words(&[1]), b"k", &[1]].concat());

@@ -21,7 +21,6 @@
 //! * Never reuse a kind.
 
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 use crate::codec::{self, DecodeError};
 
@@ -35,8 +34,19 @@ pub enum ProtocolVersion {
 }
 
 impl ProtocolVersion {
+    pub const NEWEST: ProtocolVersion = ProtocolVersion::V2;
+
     /// All versions, newest first.
     pub const ALL: [ProtocolVersion; 2] = [ProtocolVersion::V2, ProtocolVersion::V1];
+
+    /// The release that introduced this version.
+    #[must_use]
+    pub fn first_release(self) -> &'static str {
+        match self {
+            ProtocolVersion::V1 => "0.1.0",
+            ProtocolVersion::V2 => "0.2.0",
+        }
+    }
 }
 
 /// The message type in a version 2 envelope.
@@ -50,7 +60,7 @@ impl Kind {
     pub const UNSUPPORTED: Kind = Kind(1);
     /// [`Program`](super::program::Program).
     pub const PROGRAM: Kind = Kind(2);
-    /// [`AskPrograms`](super::program::AskPrograms) and its response, [`Programs`](super::program::Programs).
+    /// An empty request and its response, [`Programs`](super::program::Programs).
     pub const PROGRAMS: Kind = Kind(3);
     /// [`RingMessage`](super::ring::RingMessage).
     pub const RING: Kind = Kind(4);
@@ -60,7 +70,7 @@ impl Kind {
     /// Between nodes, [`KeysMessage`](super::keys::KeysMessage). With clients,
     /// [`ListKeys`](super::keys::ListKeys) and its response, [`ListedKeys`](super::keys::ListedKeys).
     pub const KEYS: Kind = Kind(6);
-    /// A version 1 message with a TTL or expiry time as an [`Extension`](super::extension::Extension).
+    /// A version 1 message with a TTL or expiry time as an extension.
     pub const EXPIRING: Kind = Kind(7);
     /// A version 1 message with a counter increment as an extension.
     pub const ADDING: Kind = Kind(8);
@@ -73,8 +83,7 @@ impl Kind {
     /// [`PollChanges`](super::changes::PollChanges) and its response,
     /// [`ChangePage`](super::changes::ChangePage).
     pub const CHANGES: Kind = Kind(11);
-    /// [`AskSettings`](super::settings::AskSettings) and its response,
-    /// [`NodeSettings`](super::settings::NodeSettings).
+    /// An empty request and its response, [`NodeSettings`](super::settings::NodeSettings).
     pub const SETTINGS: Kind = Kind(12);
     /// The request of a [digest read](super::digest_read), with a [fixed](encode_fixed) body.
     pub const FETCH_UNLESS_EQUAL: Kind = Kind(13);
@@ -121,27 +130,10 @@ impl<'a> Frame<'a> {
     }
 }
 
-/// Appends a version 1 message, in an envelope if `version` requires one.
-pub fn encode_version_1<T: Serialize>(version: ProtocolVersion, message: &T, out: &mut Vec<u8>) {
-    begin_version_1(version, out);
-    codec::encode_into(message, out);
-}
-
 /// Appends the envelope for a version 1 message, if `version` requires one.
 pub fn begin_version_1(version: ProtocolVersion, out: &mut Vec<u8>) {
     if version != ProtocolVersion::V1 {
         out.extend(Kind::VERSION_1.0.to_le_bytes());
-    }
-}
-
-/// Decodes a frame that holds a version 1 message, on a connection of either version.
-pub fn decode_version_1<T: DeserializeOwned>(
-    version: ProtocolVersion,
-    frame: &[u8],
-) -> Result<T, DecodeError> {
-    match Frame::open(version, frame)? {
-        Frame::Version1(message) => codec::decode(message),
-        Frame::Added { kind, .. } => Err(DecodeError::new(format!("unexpected message kind {}", kind.0))),
     }
 }
 
@@ -199,8 +191,9 @@ mod tests {
     fn the_bytes_of_both_versions_match_the_pinned_format() {
         let frame = |version| {
             let mut frame = Vec::new();
-            encode_version_1(version, &0x0102_u16, &mut frame);
-            assert_eq!(decode_version_1(version, &frame), Ok(0x0102_u16));
+            begin_version_1(version, &mut frame);
+            frame.extend([2, 1]);
+            assert_eq!(Frame::open(version, &frame), Ok(Frame::Version1(&[2, 1])));
             frame
         };
         assert_eq!(frame(ProtocolVersion::V1), [2, 1]);

@@ -15,12 +15,13 @@ use super::client::*;
 use super::client_frame::ReceivedRequest;
 use super::digest_read::Equal;
 use super::envelope::ProtocolVersion::{self, V1, V2};
+use super::envelope::{self, Kind};
 use super::exchange::Exchange;
 use super::gossip::{Body, Gossip};
 use super::history::HistoryQuery;
 use super::insert::{InsertMessage, Insertion};
 use super::keys::{KeyRange, KeysMessage};
-use super::peer::{Hello, PeerMessage, PeerRefusal};
+use super::peer::{Hello, PeerMessage, PeerRefusal, ReceivedMessage};
 use super::reap::Reap;
 use super::ring::RingMessage;
 use crate::causality::{Condition, ContextToken, Dot, OperationId, Record, RecordHash, Sibling};
@@ -58,42 +59,42 @@ fn problem() -> Problem {
     Problem::new(Code::Timeout, "late")
 }
 
-fn write(
-    value: bool,
-    has_context: bool,
-    ttl: Option<Duration>,
-    adds: Option<i64>,
-    condition: Option<Condition>,
-) -> Request {
-    Request::Write(Write {
-        key: key(),
-        value: value.then(|| "value".into()),
-        context: context().filter(|_| has_context),
-        operation: OPERATION,
-        attempt: 2,
-        w: Level::Count(3),
-        sloppy: true,
-        ttl,
-        adds,
-        condition: condition.map(Box::new),
-    })
+fn write(mutation: Mutation) -> Request {
+    let (operation, w) = (OPERATION, Level::Count(3));
+    Request::Write(Write { key: key(), mutation, operation, attempt: 2, w, sloppy: true })
+}
+
+/// Decodes a version 1 write with an extension. `body` builds the extension's fields around the encoded write.
+fn extended<T: serde::Serialize>(kind: Kind, mutation: Mutation, body: impl Fn(Bytes) -> T) -> Request {
+    let (mut message, mut frame) = (Vec::new(), Vec::new());
+    ClientFrame { id: 3, deadline_ms: 250, request: write(mutation) }.encode(V1, &mut message);
+    envelope::encode_added(kind, 3, &body(message.into()), &mut frame);
+    let Ok(ReceivedRequest::Known(frame)) = ClientFrame::decode(V2, &frame) else { panic!() };
+    frame.request
 }
 
 fn writes() -> Vec<(&'static str, Request)> {
+    let put = |context| Mutation::Put { value: "value".into(), context, ttl: None };
+    let put_if = |condition, ttl| Mutation::PutIf { condition, value: "value".into(), ttl };
+    let delete = |context| Mutation::Delete { context };
+    let as_increment = |mutation| extended(Kind::ADDING, mutation, |message| (message, -7));
+    let as_conditional = |mutation, ttl_ms: Option<u64>| {
+        extended(Kind::CONDITIONAL, mutation, |message| (message, Some(Condition::Absent), ttl_ms))
+    };
     vec![
-        ("put", write(true, true, None, None, None)),
-        ("blind-put", write(true, false, None, None, None)),
-        ("put-with-ttl", write(true, true, TTL, None, None)),
-        ("delete", write(false, true, None, None, None)),
-        ("blind-delete", write(false, false, None, None, None)),
-        ("increment", write(false, false, None, Some(-7), None)),
-        ("put-if-absent", write(true, false, None, None, Some(Condition::Absent))),
-        ("put-if-value-with-ttl", write(true, false, TTL, None, Some(Condition::Value("old".into())))),
-        ("delete-if-version", write(false, false, None, None, Some(Condition::Version(9)))),
-        ("invalid-increment-with-value", write(true, false, None, Some(-7), None)),
-        ("invalid-increment-with-context", write(false, true, None, Some(-7), None)),
-        ("invalid-put-if-with-context", write(true, true, TTL, None, Some(Condition::Absent))),
-        ("invalid-delete-if-with-context", write(false, true, None, None, Some(Condition::Absent))),
+        ("put", write(put(context()))),
+        ("blind-put", write(put(None))),
+        ("put-with-ttl", write(put(context()).with_ttl(TTL))),
+        ("delete", write(delete(context()))),
+        ("blind-delete", write(delete(None))),
+        ("increment", write(Mutation::Increment { by: -7 })),
+        ("put-if-absent", write(put_if(Condition::Absent, None))),
+        ("put-if-value-with-ttl", write(put_if(Condition::Value("old".into()), TTL))),
+        ("delete-if-version", write(Mutation::DeleteIf { condition: Condition::Version(9) })),
+        ("invalid-increment-with-value", as_increment(put(None))),
+        ("invalid-increment-with-context", as_increment(delete(context()))),
+        ("invalid-put-if-with-context", as_conditional(put(context()), Some(60_000))),
+        ("invalid-delete-if-with-context", as_conditional(delete(context()), None)),
     ]
 }
 
@@ -320,6 +321,10 @@ fn check<T: Debug + PartialEq>(
             assert!(version == V1 || decoded == *message, "{name} decodes as {decoded:?}");
             encode(&decoded, version, &mut again);
             assert_eq!(again, bytes, "{name}");
+            // These two requests have no fields, so their body is ignored.
+            let is_empty = matches!(name, "programs" | "settings") && file == "requests.hex";
+            let is_rejected = |end| decode(version, &bytes[..end]).is_none();
+            assert!(is_empty || (0..bytes.len()).all(is_rejected), "{name} decodes when truncated");
         }
     }
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden").join(file);
@@ -337,13 +342,7 @@ fn requests_match_their_golden_file() {
         Ok(ReceivedRequest::Known(frame)) => Some(frame),
         _ => None,
     };
-    check(
-        "requests.hex",
-        requests(),
-        |frame| ClientFrame::since(&frame.request),
-        ClientFrame::encode,
-        decode,
-    );
+    check("requests.hex", requests(), |frame| frame.request.since(), ClientFrame::encode, decode);
 }
 
 #[test]
@@ -364,9 +363,19 @@ fn responses_match_their_golden_file() {
 
 #[test]
 fn peer_messages_match_their_golden_file() {
-    let decode = |version, bytes: &[u8]| match super::envelope::Frame::open(version, bytes).ok()? {
-        super::envelope::Frame::Version1(message) => crate::codec::decode(message).ok(),
-        super::envelope::Frame::Added { kind, body, .. } => PeerMessage::decode_added(kind, body)?.ok(),
+    let decode = |version, bytes: &[u8]| match PeerMessage::decode(version, bytes) {
+        Ok(ReceivedMessage::Known(message)) => Some(message),
+        _ => None,
     };
     check("peer-messages.hex", peer_messages(), PeerMessage::since, PeerMessage::encode, decode);
+}
+
+#[test]
+fn only_contradictory_writes_are_invalid() {
+    for (name, request) in writes() {
+        assert_eq!(matches!(request, Request::InvalidWrite(_)), name.starts_with("invalid"), "{name}");
+    }
+    // Release 0.2.0 sends a delete's TTL, which has no effect.
+    let delete = Mutation::Delete { context: None };
+    assert_eq!(extended(Kind::EXPIRING, delete.clone(), |message| (message, 60_000)), write(delete));
 }

@@ -109,29 +109,9 @@ pub enum InsertReply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::time::WallTime;
-    use crate::wire::client::{Answer, AnswerFrame, ClientFrame, Request};
-    use crate::wire::client_frame::ReceivedRequest;
     use crate::wire::envelope::ProtocolVersion::V2;
     use crate::wire::envelope::{Frame, Kind};
-    use crate::wire::peer::PeerMessage;
-
-    #[test]
-    fn request_and_response_round_trip_in_client_frames() {
-        let (entries, mut frame) = (vec![("k".into(), Bytes::from_static(b"\xff"))], Vec::new());
-        let operation = OperationId { started: WallTime(5), nonce: u64::MAX };
-        let request = Request::Insert(Insert { entries, operation, w: Level::Count(2) });
-        assert_eq!(ClientFrame::since(&request), V2);
-        let request = ClientFrame { id: 3, deadline_ms: 250, request };
-        request.encode(V2, &mut frame);
-        assert_eq!(ClientFrame::decode(V2, &frame), Ok(ReceivedRequest::Known(request)));
-        let dot = Dot { actor: Actor(u64::MAX), at: Timestamp(7) };
-        let outcomes = vec![Insertion::Committed(dot), Insertion::Unknown, Insertion::NotApplied];
-        let answer = AnswerFrame { id: 3, answer: Answer::Inserted(Inserted { outcomes }) };
-        frame.clear();
-        answer.encode(V2, &mut frame);
-        assert_eq!(AnswerFrame::decode(V2, &frame), Ok(Some(answer)));
-    }
+    use crate::wire::peer::{PeerMessage, ReceivedMessage};
 
     #[test]
     fn messages_between_nodes_have_the_pinned_bytes_and_fail_to_decode_when_truncated() {
@@ -162,9 +142,10 @@ mod tests {
             let (message, body, mut frame) = (PeerMessage::Insert(message), parts.concat(), Vec::new());
             message.encode(V2, &mut frame);
             assert_eq!(Frame::open(V2, &frame), Ok(Frame::Added { kind: Kind(15), number: 0, body: &body }));
-            assert_eq!(PeerMessage::decode_added(Kind(15), &body), Some(Ok(message)));
-            let is_refused = |end| PeerMessage::decode_added(Kind(15), &body[..end]).unwrap().is_err();
-            assert!((0..body.len()).all(is_refused));
+            assert_eq!(PeerMessage::decode(V2, &frame), Ok(ReceivedMessage::Known(message)));
+            let is_refused =
+                |end| !matches!(PeerMessage::decode(V2, &frame[..end]), Ok(ReceivedMessage::Known(_)));
+            assert!((0..frame.len()).all(is_refused));
         }
     }
 }

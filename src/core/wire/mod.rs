@@ -1,5 +1,5 @@
-//! The messages that nodes exchange with each other and with clients. They are plain data, encoded by
-//! [`codec`](crate::codec) and framed by [`frame`].
+//! The messages that nodes exchange with each other and with clients. They are plain data. The private
+//! `encoding` module translates them to and from bytes, and [`frame`] delimits them on a stream.
 
 pub mod boot;
 pub mod changes;
@@ -7,11 +7,12 @@ pub mod client;
 pub mod client_frame;
 pub mod digest_read;
 pub mod direct_read;
+mod encoding;
 pub mod envelope;
 pub mod exchange;
 pub mod explanation;
-pub mod extension;
 pub mod fault;
+pub mod feature;
 pub mod frame;
 #[cfg(test)]
 mod golden;
@@ -26,3 +27,4 @@ pub mod reap;
 pub mod ring;
 pub mod ring_request;
 pub mod settings;
+mod write;

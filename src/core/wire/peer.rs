@@ -33,26 +33,25 @@ use serde::{Deserialize, Serialize};
 use super::boot::LogProgress;
 use super::changes::HistoryMessage;
 use super::client::{Answer, Request};
-use super::digest_read::{Equal, FetchUnlessEqual};
-use super::envelope::{self, Kind, ProtocolVersion};
+use super::digest_read::Equal;
+use super::envelope::Kind;
 use super::exchange::Exchange;
-use super::extension::{Extensible, Extension};
 use super::gossip::Gossip;
 use super::insert::InsertMessage;
 use super::keys::KeysMessage;
+use super::program::Program;
 use super::reap::Reap;
 use super::ring::RingMessage;
 use crate::causality::{Record, RecordHash};
-use crate::codec::{self, DecodeError};
+use crate::codec::DecodeError;
 use crate::id::{Actor, ClusterId, Incarnation, NodeId, ReapEpoch, RequestId};
 use crate::ring::entry::{Entry, Name};
 use crate::ring::slot::Slot;
 use crate::ring::view::SlotDigest;
 use crate::time::Timestamp;
 
-/// A message between nodes. Variants marked `serde(skip)` require protocol version 2 and are encoded
-/// separately. A reply echoes the `request` id of the message it responds to.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A message between nodes. A reply echoes the `request` id of the message it responds to.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
     /// Identifies the sender. The transport layer consumes it, and passes on messages only from nodes that
     /// have sent it.
@@ -92,7 +91,6 @@ pub enum PeerMessage {
         digest: SlotDigest,
         key: Bytes,
         /// The hash of the sender's record; see [`digest_read`](super::digest_read).
-        #[serde(skip)]
         known: Option<RecordHash>,
     },
     /// Reply to `Fetch`.
@@ -115,7 +113,7 @@ pub enum PeerMessage {
         request: RequestId,
         /// How much longer the client will wait, in milliseconds.
         deadline_ms: u32,
-        /// The client's request.
+        /// The client's request: a write, a read or an explain.
         ask: Request,
     },
     /// Reply to `Forward`.
@@ -161,19 +159,14 @@ pub enum PeerMessage {
         slots: Vec<Slot>,
     },
     /// Ring versions; see [`ring`](super::ring).
-    #[serde(skip)]
     Ring(RingMessage),
     /// Key listings; see [`keys`](super::keys).
-    #[serde(skip)]
     Keys(KeysMessage),
     /// Watches; see [`changes`](super::changes).
-    #[serde(skip)]
     History(HistoryMessage),
     /// Reply to a `Fetch` whose hash matched.
-    #[serde(skip)]
     Equal(Equal),
     /// Bulk inserts; see [`insert`](super::insert).
-    #[serde(skip)]
     Insert(InsertMessage),
 }
 
@@ -198,68 +191,6 @@ impl PeerMessage {
         }
     }
 
-    /// The lowest protocol version that can carry the message.
-    #[must_use]
-    pub fn since(&self) -> ProtocolVersion {
-        match self {
-            PeerMessage::Ring(_)
-            | PeerMessage::Keys(_)
-            | PeerMessage::History(_)
-            | PeerMessage::Equal(_)
-            | PeerMessage::Insert(_) => ProtocolVersion::V2,
-            PeerMessage::Forward { ask, .. } if ask.extension().is_some() => ProtocolVersion::V2,
-            message if message.records().any(|record| record.format() > 1) => ProtocolVersion::V2,
-            _ => ProtocolVersion::V1,
-        }
-    }
-
-    /// Appends the encoded message to `out`. `version` must [support](PeerMessage::since) it.
-    pub fn encode(&self, version: ProtocolVersion, out: &mut Vec<u8>) {
-        match self {
-            PeerMessage::Ring(message) => envelope::encode_added(Kind::RING, 0, message, out),
-            PeerMessage::Keys(message) => envelope::encode_added(Kind::KEYS, 0, message, out),
-            PeerMessage::History(message) => envelope::encode_added(Kind::CHANGES, 0, message, out),
-            PeerMessage::Equal(equal) => envelope::encode_fixed(Kind::EQUAL, 0, equal, out),
-            PeerMessage::Insert(message) => envelope::encode_fixed(Kind::INSERT, 0, message, out),
-            &PeerMessage::Fetch { request, digest, ref key, known: Some(known) }
-                if version != ProtocolVersion::V1 =>
-            {
-                let body = FetchUnlessEqual { request, digest, key: key.clone(), known };
-                envelope::encode_fixed(Kind::FETCH_UNLESS_EQUAL, 0, &body, out);
-            }
-            message => message.encode_extended(version, 0, out),
-        }
-    }
-
-    /// Decodes a message added in version 2. Returns `None` if `kind` is not a peer message.
-    #[must_use]
-    pub fn decode_added(kind: Kind, body: &[u8]) -> Option<Result<PeerMessage, DecodeError>> {
-        Some(match kind {
-            Kind::RING => codec::decode_named(body).map(PeerMessage::Ring),
-            Kind::KEYS => codec::decode_named(body).map(PeerMessage::Keys),
-            Kind::CHANGES => codec::decode_named(body).map(PeerMessage::History),
-            Kind::FETCH_UNLESS_EQUAL => codec::decode::<FetchUnlessEqual>(body).map(PeerMessage::from),
-            Kind::EQUAL => codec::decode(body).map(PeerMessage::Equal),
-            Kind::INSERT => codec::decode(body).map(PeerMessage::Insert),
-            _ => return PeerMessage::decode_extended(kind, body),
-        })
-    }
-
-    /// The records that the message carries.
-    fn records(&self) -> impl Iterator<Item = &Record> {
-        let (one, many) = match self {
-            PeerMessage::Replicate { record, .. } | PeerMessage::Hint { record, .. } => {
-                (Some(record), &[][..])
-            }
-            PeerMessage::Fetched { record, .. } => (record.as_ref(), &[][..]),
-            PeerMessage::Exchange(
-                Exchange::Records { items, .. } | Exchange::PulledRecords { items, .. },
-            ) => (None, &items[..]),
-            _ => (None, &[][..]),
-        };
-        one.into_iter().chain(many.iter().map(|item| &item.record))
-    }
-
     /// Whether the message carries records for anti-entropy or a rebuild. Such bulk traffic is sent
     /// separately, so that requests never queue behind it.
     #[must_use]
@@ -268,22 +199,22 @@ impl PeerMessage {
     }
 }
 
-impl Extensible for PeerMessage {
-    fn extension(&self) -> Option<Extension> {
-        match self {
-            PeerMessage::Forward { ask, .. } => ask.extension(),
-            PeerMessage::Forwarded { answer, .. } => answer.extension(),
-            _ => None,
-        }
-    }
-
-    fn extend(&mut self, extension: Extension) {
-        match self {
-            PeerMessage::Forward { ask, .. } => ask.extend(extension),
-            PeerMessage::Forwarded { answer, .. } => answer.extend(extension),
-            _ => {}
-        }
-    }
+/// A frame from another node, as decoded by this one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for nearly every message")]
+pub enum ReceivedMessage {
+    Known(PeerMessage),
+    /// The binary that the peer runs.
+    Program(Program),
+    /// The peer did not recognise a message from this node.
+    Unsupported,
+    /// A message from a newer release. Unless `number` is zero, the peer expects a reply.
+    Unknown {
+        kind: Kind,
+        number: u64,
+    },
+    /// A version 2 message whose body does not decode, probably because it is from a newer release.
+    Undecodable(DecodeError),
 }
 
 /// The first message in each direction on every connection between nodes.
@@ -325,31 +256,18 @@ mod tests {
     use crate::id::Lsn;
     use crate::wire::client::{Code, Problem};
 
-    fn hex(message: &PeerMessage) -> String {
-        assert_eq!(codec::decode::<PeerMessage>(&codec::encode(message)).as_ref(), Ok(message));
-        codec::encode(message).iter().map(|byte| format!("{byte:02x}")).collect()
-    }
-
-    /// Pins the encoding of acknowledgements: variant tag, request id, content, nonce and log position. If
-    /// two releases decoded them differently, nodes would lose track of what their peers had acknowledged.
     #[test]
-    fn the_bytes_of_acknowledgements_match_the_pinned_format() {
-        let (request, entry) = (RequestId(0x11), Timestamp(0x22));
-        let progress = LogProgress { nonce: 0x33, position: Lsn(0x44) };
-        let said = "33000000000000004400000000000000";
-        let stored = PeerMessage::Stored { request, entry, progress };
-        assert_eq!(hex(&stored), format!("0200000011000000000000002200000000000000{said}"));
-        let (raised, committed) = (ReapEpoch(0x55), ReapEpoch(0x66));
-        let fetched = PeerMessage::Fetched { request, raised, committed, progress, record: None };
-        let epochs = "55000000000000006600000000000000";
-        assert_eq!(hex(&fetched), format!("040000001100000000000000{epochs}{said}00"));
-        let hinted = PeerMessage::Hinted { request, progress };
-        assert_eq!(hex(&hinted), format!("0c0000001100000000000000{said}"));
+    fn acknowledgements_carry_the_log_position() {
+        let (request, progress) = (RequestId(1), LogProgress { nonce: 2, position: Lsn(3) });
+        let (raised, committed, entry) = (ReapEpoch(4), ReapEpoch(5), Timestamp(6));
         let answer = Answer::Refused(Problem::new(Code::Timeout, ""));
-        let forwarded = PeerMessage::Forwarded { request, progress, answer: answer.clone() };
-        let answer: String = codec::encode(&answer).iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(hex(&forwarded), format!("070000001100000000000000{said}{answer}"));
-        let all = [stored, fetched, hinted, forwarded];
-        assert!(all.iter().all(|message| message.progress() == Some(progress)));
+        for message in [
+            PeerMessage::Stored { request, entry, progress },
+            PeerMessage::Fetched { request, raised, committed, progress, record: None },
+            PeerMessage::Hinted { request, progress },
+            PeerMessage::Forwarded { request, progress, answer },
+        ] {
+            assert_eq!(message.progress(), Some(progress));
+        }
     }
 }

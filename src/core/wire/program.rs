@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! either node ──Program──────▶ the other    after the hello
-//! client      ──AskPrograms──▶ node
+//! client      ──Programs─────▶ node
 //! client      ◀──Programs───── node         its own version and those its peers reported
 //! ```
 
@@ -18,11 +18,7 @@ pub struct Program {
     pub version: String,
 }
 
-/// Asks a node for its own version and those of its peers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AskPrograms {}
-
-/// The response to [`AskPrograms`].
+/// The versions of a node and its peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Programs {
     /// Omits nodes whose version the sender does not know.

@@ -214,33 +214,38 @@ impl Node {
                 Code::BadRequest,
                 "this node does not support administrative requests",
             )),
-            Request::Write(_)
-            | Request::Insert(_)
-            | Request::Read(_)
-            | Request::Explain { .. }
-            | Request::ReadLocal(_)
-            | Request::ListKeys(_)
-            | Request::PollChanges(_) => {
-                match &request {
-                    Request::ReadLocal(_) | Request::PollChanges(_) => {}
-                    Request::Write(_) => self.counts.writes += 1,
-                    Request::Insert(insert) => self.counts.writes += insert.entries.len() as u64,
-                    _ => self.counts.reads += 1,
-                }
-                match self.replication_if_running(now, out) {
-                    Some((coordinator, mut env)) => {
-                        let (origin, env) = (Origin::Client { session, id }, &mut env);
-                        return match request {
-                            Request::ListKeys(_) | Request::PollChanges(_) | Request::Insert(_) => {
-                                coordinator.start_on_all_slots(origin, request, time_left, env)
-                            }
-                            request => coordinator.start(origin, request, time_left, env),
-                        };
-                    }
-                    None => Answer::Refused(Problem::new(Code::NotReady, self.why_not_ready())),
-                }
+            Request::Write(_) | Request::InvalidWrite(_) => {
+                self.counts.writes += 1;
+                return self.coordinate(now, (session, id), request, time_left, out);
+            }
+            Request::Insert(ref insert) => {
+                self.counts.writes += insert.entries.len() as u64;
+                return self.coordinate(now, (session, id), request, time_left, out);
+            }
+            Request::Read(_) | Request::Explain { .. } | Request::ListKeys(_) => {
+                self.counts.reads += 1;
+                return self.coordinate(now, (session, id), request, time_left, out);
+            }
+            Request::ReadLocal(_) | Request::PollChanges(_) => {
+                return self.coordinate(now, (session, id), request, time_left, out);
             }
         };
+        out.push(Output::Respond { session, id, answer });
+    }
+
+    /// Hands a client's request to the coordinator, or refuses it if the node is not serving.
+    fn coordinate(
+        &mut self,
+        now: Now,
+        (session, id): (SessionId, u64),
+        request: Request,
+        time_left: Duration,
+        out: &mut Vec<Output>,
+    ) {
+        if let Some((coordinator, mut env)) = self.replication_if_running(now, out) {
+            return coordinator.start(Origin::Client { session, id }, request, time_left, &mut env);
+        }
+        let answer = Answer::Refused(Problem::new(Code::NotReady, self.why_not_ready()));
         out.push(Output::Respond { session, id, answer });
     }
 

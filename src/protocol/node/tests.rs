@@ -11,7 +11,9 @@ use starling_core::causality::{Applied, OperationId, Record, RecordAge};
 use starling_core::id::{Lsn, ReapEpoch, RequestId, SessionId};
 use starling_core::ring::entry::Name;
 use starling_core::time::{Timestamp, WallTime};
-use starling_core::wire::client::{Answer, Code, Health, Level, Outcome, Problem, Read, Request, Write};
+use starling_core::wire::client::{
+    Answer, Code, Health, Level, Mutation, Outcome, Problem, Read, Request, Write,
+};
 use starling_core::wire::exchange::{Exchange, QuestionId};
 use starling_core::wire::gossip::{Body, Gossip, MemberUpdate};
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
@@ -158,15 +160,11 @@ impl Harness {
 fn put(nonce: u64) -> Request {
     Request::Write(Write {
         key: Bytes::from_static(b"k"),
-        value: Some(Bytes::from_static(b"v")),
-        context: None,
+        mutation: Mutation::plain(Some(Bytes::from_static(b"v")), None),
         operation: OperationId { started: WALL, nonce },
         attempt: 1,
         w: Level::Majority,
         sloppy: false,
-        ttl: None,
-        adds: None,
-        condition: None,
     })
 }
 

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use starling_core::time::Moment;
-use starling_core::wire::client::Request;
+use starling_core::wire::client::{Insert, Write};
 
 /// This much work is always admitted, so that an idle node can accept a burst.
 const WORK_MIN: u64 = 512;
@@ -32,17 +32,17 @@ pub(super) struct Admission {
     finished_in_last_interval: u64,
 }
 
-/// The cost of a request. Conditional writes cost nothing and are always admitted: they queue behind each
-/// other rather than for resources, and leases depend on them.
-pub(super) fn work_of(request: &Request) -> u64 {
-    match request {
-        Request::Write(write) if write.condition.is_some() => 0,
-        Request::Write(write) => {
-            1 + write.value.as_ref().map_or(0, |value| value.len() / BYTES_PER_UNIT) as u64
-        }
-        Request::Insert(insert) => 1 + (insert.entries.len() / INSERTS_PER_UNIT) as u64,
-        _ => 1,
+/// The cost of a write. Conditional writes cost nothing and are always admitted: they queue behind each other
+/// rather than for resources, and leases depend on them.
+pub(super) fn work_of_write(write: &Write) -> u64 {
+    if write.mutation.is_conditional() {
+        return 0;
     }
+    1 + write.mutation.value().map_or(0, |value| value.len() / BYTES_PER_UNIT) as u64
+}
+
+pub(super) fn work_of_insert(insert: &Insert) -> u64 {
+    1 + (insert.entries.len() / INSERTS_PER_UNIT) as u64
 }
 
 impl Admission {

@@ -83,9 +83,8 @@ impl ConditionalPut {
         }
         let change = ConditionalWrite {
             guard,
-            value: write.value.clone(),
-            // Based on the operation's start, so that all attempts get the same expiry time.
-            expires: write.ttl.filter(|_| write.value.is_some()).map(|ttl| write.operation.started.plus(ttl)),
+            value: write.mutation.value().cloned(),
+            expires: write.expires(),
             operation: write.operation,
             is_retry: write.attempt > 1,
         };
@@ -192,7 +191,7 @@ impl ConditionalPut {
     fn on_read(&mut self, replies: MergedReplies, env: &mut ReplicationEnv<'_>) -> Progress {
         let record = replies.record.unwrap_or_default();
         let shown = record.shown_at(env.node.node_time());
-        if !record.is_register() && self.write.condition.is_none() {
+        if !record.is_register() && !self.write.mutation.is_conditional() {
             let problem = Problem::new(Code::NotReady, "the key is no longer a CAS register; try again");
             return self.finish(uncommitted(Outcome::NotApplied, problem), env);
         }
@@ -201,7 +200,7 @@ impl ConditionalPut {
                 Some("the key is a counter: increment it, or delete it first")
             }
             // A register has concurrent values if a plain write raced with its first ballot.
-            2.. if self.write.condition.is_some() => Some(
+            2.. if self.write.mutation.is_conditional() => Some(
                 "the key has concurrent values: read it, and write back one value with the context from \
                  that read",
             ),
@@ -256,7 +255,7 @@ impl ConditionalPut {
                 let context = is_newest.then(|| env.keyring.seal(record.context(), &self.write.key));
                 let written = Written {
                     outcome: Outcome::Committed,
-                    context: context.or_else(|| self.write.context.clone()),
+                    context: context.or_else(|| self.write.mutation.context().cloned()),
                     dot: Some(dot),
                     siblings: record.values().len().max(1) as u32,
                     acks,
@@ -270,7 +269,7 @@ impl ConditionalPut {
             // The refusal is final for all attempts, which is reported as committed. Do that only for an
             // explicit condition: the client of a plain write would take committed to mean applied.
             Step::Chosen(record, Some(Decision::Refused))
-                if self.change.is_retry && self.write.condition.is_some() =>
+                if self.change.is_retry && self.write.mutation.is_conditional() =>
             {
                 self.refuse(Outcome::Committed, record, env)
             }
@@ -299,7 +298,7 @@ impl ConditionalPut {
                 let message = "another client has changed the key since it was read; read it again";
                 Problem::new(Code::OperationExpired, message)
             }
-            _ if self.write.condition.is_none() => {
+            _ if !self.write.mutation.is_conditional() => {
                 Problem::new(Code::BadRequest, Refusal::Register.to_string())
             }
             Guard::Condition(_) | Guard::Nothing => {

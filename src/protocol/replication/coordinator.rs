@@ -14,20 +14,21 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::view::{RingView, SlotDigest};
 use starling_core::rng::Rng;
 use starling_core::time::{Moment, Timestamp};
-use starling_core::wire::client::{Answer, Code, Problem, Request};
+use starling_core::wire::client::{Answer, Code, Mutation, Outcome, Problem, Request, Write};
 use starling_core::wire::history::HistoryReply;
 use starling_core::wire::insert::InsertReply;
 use starling_core::wire::keys::KeyPage;
 use starling_core::wire::peer::PeerRefusal;
 use starling_core::wire::reap::ReapWait;
 
-use super::admission::{Admission, STUCK_AFTER_RESENDS, work_of};
+use super::admission::{Admission, STUCK_AFTER_RESENDS, work_of_insert, work_of_write};
 use super::conditional_put::ConditionalPut;
 use super::env::{Origin, ReplicationEnv};
 use super::explain::Explain;
-use super::forward::{Forward, is_addition, key_of, refusal};
+use super::forward::Forward;
 use super::get::{Get, check_key};
 use super::insert::{self, BulkInsert};
+use super::key_request::KeyRequest;
 use super::listing::Listing;
 use super::local_read::LocalRead;
 use super::put::addition::forgotten;
@@ -215,132 +216,162 @@ impl Coordinator {
         }
     }
 
-    /// Starts an operation on one key, or responds immediately if it cannot start. A request forwarded by
-    /// another node is never forwarded again.
+    /// Starts an operation, or responds immediately if it cannot start.
     pub fn start(
         &mut self,
         origin: Origin,
-        operation: Request,
+        request: Request,
         timeout: Duration,
         env: &mut ReplicationEnv<'_>,
     ) {
-        let Some(key) = key_of(&operation) else {
-            let message = "only read, write and explain requests for a single key can be forwarded";
-            return env.answer(origin, refusal(&operation, Problem::new(Code::BadRequest, message)));
+        let deadline = env.node.now.monotonic + timeout.min(TIMEOUT_MAX);
+        match request {
+            Request::Write(write) => self.start_on_key(origin, KeyRequest::Write(write), deadline, env),
+            Request::Read(read) => self.start_on_key(origin, KeyRequest::Read(read), deadline, env),
+            Request::Explain { key } => self.start_on_key(origin, KeyRequest::Explain { key }, deadline, env),
+            Request::ReadLocal(ask) => self.start_local_read(origin, &ask.key, deadline, env),
+            Request::ListKeys(ask) => self.start_on_all_slots(origin, 1, env, |request, env| {
+                boxed(Listing::start(request, origin, ask, deadline, env))
+            }),
+            Request::PollChanges(ask) => self.start_on_all_slots(origin, 1, env, |request, env| {
+                boxed(Poll::start(request, origin, ask, deadline, env))
+            }),
+            Request::Insert(ask) => match insert::check(&ask, env) {
+                Ok(()) => self.start_on_all_slots(origin, work_of_insert(&ask), env, |request, env| {
+                    boxed(BulkInsert::start(request, origin, ask, deadline, env))
+                }),
+                Err(problem) => env.answer(origin, Answer::Refused(problem)),
+            },
+            Request::InvalidWrite(write) => {
+                env.answer(origin, Answer::Written(uncommitted(Outcome::NotApplied, write.problem())));
+            }
+            // The node answers these itself, so they get here only if a peer forwards them.
+            Request::Topology
+            | Request::Status
+            | Request::Admin(_)
+            | Request::Programs
+            | Request::Settings
+            | Request::Ring(_)
+            | Request::DirectRead(_) => {
+                let message = "only read, write and explain requests for a single key can be forwarded";
+                env.answer(origin, Answer::Refused(Problem::new(Code::BadRequest, message)));
+            }
+        }
+    }
+
+    /// Coordinates an operation on one key, or forwards it to a replica. A request forwarded by another node is
+    /// never forwarded again.
+    fn start_on_key(
+        &mut self,
+        origin: Origin,
+        operation: KeyRequest,
+        deadline: Moment,
+        env: &mut ReplicationEnv<'_>,
+    ) {
+        let write = match &operation {
+            KeyRequest::Write(write) => Some(write),
+            KeyRequest::Read(_) | KeyRequest::Explain { .. } => None,
         };
-        if let (Origin::Peer { node, request }, Request::Write(write)) = (origin, &operation)
+        if let (Origin::Peer { node, request }, Some(write)) = (origin, write)
             && !self.receiver.admit(node, request, write.attempt)
         {
             return;
         }
-        if timeout.is_zero() {
-            let message = "the deadline had passed before the request arrived";
-            return env.answer(origin, refusal(&operation, Problem::new(Code::Timeout, message)));
+        let key = operation.key();
+        if let Err(problem) = check_arrival(key, deadline, env) {
+            return env.answer(origin, operation.refusal(problem));
         }
-        if let Err(problem) = check_key(key, env.limits.key_bytes_max) {
-            return env.answer(origin, refusal(&operation, problem));
-        }
-        if let (Origin::Client { .. }, Request::Write(write)) = (origin, &operation)
+        if let (Origin::Client { .. }, Some(write)) = (origin, write)
             && let Err(problem) = receiver::check_start(write.operation, env.node.node_time())
         {
-            return env.answer(origin, refusal(&operation, problem));
+            return env.answer(origin, operation.refusal(problem));
         }
-        let work = work_of(&operation);
+        let work = write.map_or(1, work_of_write);
         if let Err(problem) = self.check_load(work, env) {
-            return env.answer(origin, refusal(&operation, problem));
+            return env.answer(origin, operation.refusal(problem));
         }
         let view = env.node.slots.of_key(key);
         let slot = view.slot;
         let is_owner = view.is_owner(env.node.id);
-        let is_local = matches!(operation, Request::ReadLocal(_));
-        if (is_owner || is_local) && env.node.is_disk_behind() {
-            let message = format!(
-                "{} requests are already waiting for the disk; try again in a moment",
-                env.node.disk.len()
-            );
-            return env.answer(origin, refusal(&operation, Problem::new(Code::Overloaded, message)));
-        }
-        let deadline = env.node.now.monotonic + timeout.min(TIMEOUT_MAX);
-        if is_local {
-            let request = self.next_request();
-            let read = Box::new(LocalRead::start(request, origin, key, deadline, env));
-            return self.run(request, Some(read), Some(slot), None, work, env);
+        if is_owner && let Err(problem) = check_disk_queue(env) {
+            return env.answer(origin, operation.refusal(problem));
         }
         // A new replica must not coordinate writes until it has copied the slot. Its records would appear to
         // predate the slot's last GC round, and the other replicas would refuse them.
-        let is_new = matches!(operation, Request::Write(_)) && env.node.slots.gained.contains(slot);
+        let is_new = write.is_some() && env.node.slots.gained.contains(slot);
         let is_closed = is_owner && (is_new || env.node.slots.status_of(key) == SlotStatus::Closed);
         let is_from_client = matches!(origin, Origin::Client { .. });
-        if is_closed && !is_from_client && !matches!(operation, Request::Explain { .. }) {
+        if is_closed && !is_from_client && !matches!(operation, KeyRequest::Explain { .. }) {
             let message = "the node has not copied the key's slot yet, or has lost it; try another replica";
-            return env.answer(origin, refusal(&operation, Problem::new(Code::NotReady, message)));
+            return env.answer(origin, operation.refusal(Problem::new(Code::NotReady, message)));
         }
         planted!(ForwardedAgain => let is_from_client = true);
-        if let Request::Write(write) = &operation
-            && (write.adds.is_some() && write.attempt > 1)
-            && (!is_owner || is_closed)
-        {
+        if operation.increment().is_some_and(|write| write.attempt > 1) && (!is_owner || is_closed) {
             // Forwarding a retried increment might send it to a different replica than the first attempt.
             let (outcome, problem) = forgotten();
-            return env.answer(origin, Answer::Written(uncommitted(outcome, problem)));
+            return env.answer(origin, operation.failure(outcome, problem));
         }
         let request = self.next_request();
-        let is_forwarded = is_closed || should_forward(&operation, env);
+        let is_forwarded = is_closed || write.is_some_and(|write| should_forward(write, env));
         let mut turn = None;
-        let operation: Option<Box<dyn Operation>> = if is_owner && !(is_from_client && is_forwarded) {
+        let operation = if is_owner && !(is_from_client && is_forwarded) {
             match operation {
-                Request::Write(write) if let Some(condition) = write.condition.clone() => {
-                    let is_free = self.turns.is_free(&write.key);
-                    turn = Some(write.key.clone());
-                    let write = (write, Guard::Condition(*condition));
-                    boxed(ConditionalPut::start(request, origin, write, deadline, is_free, env))
-                }
-                Request::Write(write) => boxed(Put::start(request, origin, write, deadline, env)),
-                Request::Read(read) => boxed(Get::start(request, origin, read, deadline, env)),
-                Request::Explain { key } => boxed(Explain::start(request, origin, key, deadline, env)),
-                Request::Topology
-                | Request::Status
-                | Request::Admin(_)
-                | Request::Programs
-                | Request::Settings
-                | Request::Ring(_)
-                | Request::Insert(_)
-                | Request::DirectRead(_)
-                | Request::ReadLocal(_)
-                | Request::PollChanges(_)
-                | Request::ListKeys(_) => None,
+                KeyRequest::Write(write) => match &write.mutation {
+                    Mutation::Put { .. } | Mutation::Delete { .. } | Mutation::Increment { .. } => {
+                        boxed(Put::start(request, origin, write, deadline, env))
+                    }
+                    Mutation::PutIf { condition, .. } | Mutation::DeleteIf { condition } => {
+                        let (guard, is_free) =
+                            (Guard::Condition(condition.clone()), self.turns.is_free(&write.key));
+                        turn = Some(write.key.clone());
+                        boxed(ConditionalPut::start(request, origin, (write, guard), deadline, is_free, env))
+                    }
+                },
+                KeyRequest::Read(read) => boxed(Get::start(request, origin, read, deadline, env)),
+                KeyRequest::Explain { key } => boxed(Explain::start(request, origin, key, deadline, env)),
             }
         } else if is_from_client {
             boxed(Forward::start(request, origin, operation, deadline, env))
         } else {
             let message = "the request was forwarded to a node that is not a replica of the key, because \
                            the ring has changed; try again";
-            return env.answer(origin, refusal(&operation, Problem::new(Code::RingChanged, message)));
+            return env.answer(origin, operation.refusal(Problem::new(Code::RingChanged, message)));
         };
         self.run(request, operation, Some(slot), turn, work, env);
     }
 
-    /// Starts an operation that spans slots: a listing, a watch poll or a bulk insert. Any node can
-    /// coordinate these. Responds immediately if the operation cannot start.
-    pub fn start_on_all_slots(
+    /// Reads this node's record of a key, whether or not the node is one of its replicas.
+    fn start_local_read(
         &mut self,
         origin: Origin,
-        operation: Request,
-        timeout: Duration,
+        key: &Bytes,
+        deadline: Moment,
         env: &mut ReplicationEnv<'_>,
     ) {
-        let work = work_of(&operation);
-        let is_valid = if let Request::Insert(ask) = &operation { insert::check(ask, env) } else { Ok(()) };
-        if let Err(problem) = is_valid.and_then(|()| self.check_load(work, env)) {
+        let admitted = check_arrival(key, deadline, env)
+            .and_then(|()| self.check_load(1, env))
+            .and_then(|()| check_disk_queue(env));
+        if let Err(problem) = admitted {
             return env.answer(origin, Answer::Refused(problem));
         }
-        let (request, deadline) = (self.next_request(), env.node.now.monotonic + timeout.min(TIMEOUT_MAX));
-        let operation = match operation {
-            Request::ListKeys(ask) => boxed(Listing::start(request, origin, ask, deadline, env)),
-            Request::PollChanges(ask) => boxed(Poll::start(request, origin, ask, deadline, env)),
-            Request::Insert(ask) => boxed(BulkInsert::start(request, origin, ask, deadline, env)),
-            other => return self.start(origin, other, timeout, env),
-        };
+        let request = self.next_request();
+        let read = Box::new(LocalRead::start(request, origin, key, deadline, env));
+        self.run(request, Some(read), Some(Slot::of_key(key)), None, 1, env);
+    }
+
+    /// Starts an operation that spans slots. Any node can coordinate these.
+    fn start_on_all_slots(
+        &mut self,
+        origin: Origin,
+        work: u64,
+        env: &mut ReplicationEnv<'_>,
+        start: impl FnOnce(RequestId, &mut ReplicationEnv<'_>) -> Option<Box<dyn Operation>>,
+    ) {
+        if let Err(problem) = self.check_load(work, env) {
+            return env.answer(origin, Answer::Refused(problem));
+        }
+        let request = self.next_request();
+        let operation = start(request, env);
         self.run(request, operation, None, None, work, env);
     }
 
@@ -516,11 +547,27 @@ impl Coordinator {
     }
 }
 
+/// Refuses a request whose deadline has passed or whose key is invalid.
+fn check_arrival(key: &Bytes, deadline: Moment, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
+    if deadline <= env.node.now.monotonic {
+        return Err(Problem::new(Code::Timeout, "the deadline had passed before the request arrived"));
+    }
+    check_key(key, env.limits.key_bytes_max)
+}
+
+fn check_disk_queue(env: &ReplicationEnv<'_>) -> Result<(), Problem> {
+    if !env.node.is_disk_behind() {
+        return Ok(());
+    }
+    let waiting = env.node.disk.len();
+    let message = format!("{waiting} requests are already waiting for the disk; try again in a moment");
+    Err(Problem::new(Code::Overloaded, message))
+}
+
 /// Whether a replica should forward a write instead of coordinating it. It does so when its clock is off and
 /// another replica is reachable, because its dots would carry wrong timestamps.
-fn should_forward(operation: &Request, env: &ReplicationEnv<'_>) -> bool {
-    let Request::Write(write) = operation else { return false };
-    !is_addition(operation)
+fn should_forward(write: &Write, env: &ReplicationEnv<'_>) -> bool {
+    !write.mutation.is_increment()
         && env.is_clock_off()
         && env
             .node

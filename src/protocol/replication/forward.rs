@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use starling_core::id::{NodeId, RequestId};
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Outcome, Problem, Request};
+use starling_core::wire::client::{Answer, Code, Outcome, Problem};
 use starling_core::wire::peer::PeerMessage;
 
 use super::additions::Memory;
 use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};
-use super::get::unavailable;
-use super::put::uncommitted;
+use super::key_request::KeyRequest;
 
 /// An operation that another node coordinates on behalf of this node's client.
 ///
@@ -25,7 +24,7 @@ use super::put::uncommitted;
 pub(super) struct Forward {
     request: RequestId,
     origin: Origin,
-    operation: Request,
+    operation: KeyRequest,
     deadline: Moment,
     /// The replicas asked so far, most recent last.
     asked: Vec<Asked>,
@@ -48,13 +47,11 @@ impl Forward {
     pub(super) fn start(
         request: RequestId,
         origin: Origin,
-        operation: Request,
+        operation: KeyRequest,
         deadline: Moment,
         env: &mut ReplicationEnv<'_>,
     ) -> Option<Forward> {
-        if let Request::Write(write) = &operation
-            && write.adds.is_some()
-        {
+        if let Some(write) = operation.increment() {
             env.additions.add(write.operation, Memory::PassedOn, env.node.now.monotonic);
         }
         // Long enough for the replica to resend its own messages once.
@@ -75,40 +72,40 @@ impl Forward {
         }
         let (owners, required) = forward.quorum(env);
         let problem = env.unavailable(&owners, required);
-        forward.finish(refusal(&forward.operation, problem), env);
+        forward.finish(forward.operation.refusal(problem), env);
         None
     }
 
     /// The key's replicas, and how many of them the consistency level requires.
     fn quorum(&self, env: &ReplicationEnv<'_>) -> (Vec<NodeId>, usize) {
-        let owners = key_of(&self.operation).map(|key| env.node.slots.of_key(key).read_set().to_vec());
-        let owners = owners.unwrap_or_default();
+        let owners = env.node.slots.of_key(self.operation.key()).read_set().to_vec();
         let required = match &self.operation {
-            Request::Write(write) => write.w.of(owners.len()),
-            Request::Read(read) => read.r.of(owners.len()),
-            _ => 1,
+            KeyRequest::Write(write) => write.w.of(owners.len()),
+            KeyRequest::Read(read) => read.r.of(owners.len()),
+            KeyRequest::Explain { .. } => 1,
         };
         (owners, required)
     }
 
     /// Fails an operation that a replica may still execute, so a write's outcome is *unknown*.
     fn give_up(&mut self, problem: Problem, env: &mut ReplicationEnv<'_>) -> Progress {
-        let answer = match &self.operation {
-            Request::Write(_) => Answer::Written(uncommitted(Outcome::Unknown, problem)),
-            _ => refusal(&self.operation, problem),
-        };
+        let answer = self.operation.failure(Outcome::Unknown, problem);
         self.finish(answer, env)
+    }
+
+    fn is_increment(&self) -> bool {
+        self.operation.increment().is_some()
     }
 
     /// The first reachable replica that has not been asked yet.
     fn next_unasked(&self, env: &ReplicationEnv<'_>) -> Option<NodeId> {
-        let is_first_awaited = is_addition(&self.operation) && !self.is_fully_answered();
+        let is_first_awaited = self.is_increment() && !self.is_fully_answered();
         planted!(AdditionsAskedTwice => let is_first_awaited = false);
         if is_first_awaited {
             return None;
         }
         let was_asked = |owner: NodeId| self.asked.iter().any(|asked| asked.owner == owner);
-        let owners = env.node.slots.of_key(key_of(&self.operation)?).read_set();
+        let owners = env.node.slots.of_key(self.operation.key()).read_set();
         owners
             .iter()
             .copied()
@@ -119,8 +116,8 @@ impl Forward {
         let asked_before = self.asked.iter().find(|asked| asked.owner == owner);
         let requests = asked_before.map_or(0, |asked| asked.requests);
         let mut ask = self.operation.clone();
-        let earlier_attempts = if is_addition(&ask) { requests } else { self.sends };
-        if let Request::Write(write) = &mut ask {
+        let earlier_attempts = if self.is_increment() { requests } else { self.sends };
+        if let KeyRequest::Write(write) = &mut ask {
             write.attempt = write.attempt.saturating_add(earlier_attempts);
         }
         let now = env.node.now.monotonic;
@@ -128,7 +125,7 @@ impl Forward {
         // in time.
         let left = self.deadline.since(now) * 7 / 8;
         let deadline_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1);
-        env.node.send(owner, PeerMessage::Forward { request: self.request, deadline_ms, ask });
+        env.node.send(owner, PeerMessage::Forward { request: self.request, deadline_ms, ask: ask.into() });
         self.asked.retain(|asked| asked.owner != owner);
         self.asked.push(Asked { owner, requests: requests + 1, has_answered: false });
         self.sends = self.sends.saturating_add(1);
@@ -146,8 +143,10 @@ impl Forward {
             return Progress::Pending;
         };
         asked.has_answered = true;
-        let Some(code) = refusal_code(&answer) else { return self.finish(answer, env) };
-        if may_succeed_elsewhere(code)
+        if !answer.is_refusal() {
+            return self.finish(answer, env);
+        }
+        if answer.problem().is_none_or(|problem| may_succeed_elsewhere(problem.code))
             && let Some(next) = self.next_unasked(env)
         {
             self.send(next, env);
@@ -165,7 +164,7 @@ impl Forward {
         }
         if now >= self.next_send_at {
             // An increment is resent only to the replica that has not responded.
-            let may_ask = |asked: &&Asked| !is_addition(&self.operation) || !asked.has_answered;
+            let may_ask = |asked: &&Asked| !self.is_increment() || !asked.has_answered;
             let asked = self.asked.iter().filter(may_ask);
             let first_asked = || asked.map(|asked| asked.owner).find(|owner| env.node.can_reach(*owner));
             let next = self.next_unasked(env).or_else(first_asked);
@@ -181,9 +180,8 @@ impl Forward {
     }
 
     fn finish(&mut self, answer: Answer, env: &mut ReplicationEnv<'_>) -> Progress {
-        if let Request::Write(write) = &self.operation
-            && write.adds.is_some()
-            && refusal_code(&answer).is_some()
+        if let Some(write) = self.operation.increment()
+            && answer.is_refusal()
         {
             env.additions.remove(write.operation);
         }
@@ -198,7 +196,7 @@ impl Operation for Forward {
             Event::Forwarded { from, answer } => self.on_answer(from, answer, env),
             Event::Refused { from, .. } => {
                 let message = "none of the key's replicas is ready to serve; try again in a moment";
-                let answer = refusal(&self.operation, Problem::new(Code::NotReady, message));
+                let answer = self.operation.refusal(Problem::new(Code::NotReady, message));
                 self.on_answer(from, answer, env)
             }
             Event::MembersChanged => {
@@ -217,17 +215,6 @@ impl Operation for Forward {
     }
 }
 
-/// Returns the error code if the response guarantees that the request had no effect.
-fn refusal_code(answer: &Answer) -> Option<Code> {
-    let problem = match answer {
-        Answer::Written(written) if written.outcome == Outcome::NotApplied => written.problem.as_ref(),
-        Answer::Read(read) if !read.available => read.problem.as_ref(),
-        Answer::Refused(problem) => Some(problem),
-        _ => return None,
-    };
-    Some(problem.map_or(Code::NotReady, |problem| problem.code))
-}
-
 /// Whether a request that was refused with this code might succeed on another replica.
 fn may_succeed_elsewhere(code: Code) -> bool {
     matches!(
@@ -239,40 +226,6 @@ fn may_succeed_elsewhere(code: Code) -> bool {
             | Code::DiskFull
             | Code::RecordLost
     )
-}
-
-/// Whether the request is an increment.
-pub(super) fn is_addition(request: &Request) -> bool {
-    matches!(request, Request::Write(write) if write.adds.is_some())
-}
-
-/// The key of a single-key request, or `None` for requests that are not routed by key.
-pub(super) fn key_of(request: &Request) -> Option<&bytes::Bytes> {
-    match request {
-        Request::Write(write) => Some(&write.key),
-        Request::Read(read) => Some(&read.key),
-        Request::Explain { key } => Some(key),
-        Request::ReadLocal(ask) => Some(&ask.key),
-        Request::Topology
-        | Request::Status
-        | Request::Admin(_)
-        | Request::Programs
-        | Request::Settings
-        | Request::Ring(_)
-        | Request::Insert(_)
-        | Request::DirectRead(_)
-        | Request::PollChanges(_)
-        | Request::ListKeys(_) => None,
-    }
-}
-
-/// Builds the response to a request that had no effect.
-pub(super) fn refusal(request: &Request, problem: Problem) -> Answer {
-    match request {
-        Request::Write(_) => Answer::Written(uncommitted(Outcome::NotApplied, problem)),
-        Request::Read(_) => Answer::Read(unavailable(problem)),
-        _ => Answer::Refused(problem),
-    }
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use starling_core::causality::{Applied, Dot, VersionVector};
 use starling_core::id::{NodeId, ReapEpoch, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Level, Problem, Write};
+use starling_core::wire::client::{Answer, Code, Level, Mutation, Problem, Write};
 use starling_core::wire::insert::{
     INSERT_ENTRIES_MAX, Insert, InsertMessage, InsertReply, Inserted, InsertedRecord, Insertion,
 };
@@ -95,9 +95,8 @@ impl BulkInsert {
         let outcomes = vec![Insertion::NotApplied; entries.len()];
         let mut admitted = Vec::with_capacity(entries.len());
         admitted.extend(entries.into_iter().enumerate().filter_map(|(place, (key, value))| {
-            let (value, context, ttl, adds, condition) = (Some(value), None, None, None, None);
-            let write =
-                Write { key, value, context, operation, attempt: 1, w, sloppy: false, ttl, adds, condition };
+            let mutation = Mutation::Put { value, context: None, ttl: None };
+            let write = Write { key, mutation, operation, attempt: 1, w, sloppy: false };
             Entry::admit(place, write, env)
         }));
         let (entries, asked, state) = (admitted, BTreeMap::new(), State::Probing);

@@ -32,6 +32,7 @@ mod get;
 mod harness;
 pub mod insert;
 pub mod key_pages;
+mod key_request;
 pub mod latency;
 mod listing;
 mod local_read;

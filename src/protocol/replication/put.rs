@@ -6,7 +6,7 @@ use starling_core::causality::{Applied, Change, Dot, Put as PutChange, Record, R
 use starling_core::id::{NodeId, ReapEpoch, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Write};
+use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Problem, Write};
 use starling_core::wire::peer::PeerRefusal;
 
 use self::answer::problem_of;
@@ -98,10 +98,10 @@ impl Put {
         env: &mut ReplicationEnv<'_>,
     ) -> Option<Put> {
         let started = check(&write, env).and_then(|context| {
-            if write.adds.is_some() {
+            if write.mutation.is_increment() {
                 return addition::start(request, origin, &write, env);
             }
-            let needs_read = write.attempt > 1 || (write.value.is_none() && write.context.is_none());
+            let needs_read = write.attempt > 1 || write.mutation.is_blind_delete();
             if !needs_read {
                 let issued = issue(request, &write, context, None, ReapEpoch::default(), env)?;
                 return Ok(State::Applying { issued });
@@ -144,7 +144,7 @@ impl Put {
         env: &mut ReplicationEnv<'_>,
     ) -> Progress {
         let MergedReplies { record, epoch, .. } = replies;
-        if self.write.value.is_none() && self.write.context.is_none() {
+        if self.write.mutation.is_blind_delete() {
             // Write a tombstone even if the key is absent, because the tombstone carries the operation's
             // mark. Without it, a delayed attempt of the same delete would not be recognised, and would
             // remove values written after the client got its response.
@@ -177,7 +177,7 @@ impl Put {
     /// Reads from a majority, because the client's context covers writes that the local replica is missing.
     /// If no majority is available, applies the write anyway, since the client asked for only W replicas.
     fn catch_up(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
-        let token = self.write.context.as_ref();
+        let token = self.write.mutation.context();
         let context =
             token.and_then(|token| env.keyring.open(token, &self.write.key).ok()).unwrap_or_default();
         match QuorumRead::start(self.request, &self.write.key, Level::Majority, env) {
@@ -193,7 +193,7 @@ impl Put {
     /// attempt, or refused.
     fn on_applied(&mut self, applied: Applied, issued: Dot, env: &mut ReplicationEnv<'_>) -> Progress {
         match applied {
-            Applied::Refused(Refusal::Behind | Refusal::Reaped) if self.write.adds.is_none() => {
+            Applied::Refused(Refusal::Behind | Refusal::Reaped) if !self.write.mutation.is_increment() => {
                 self.catch_up(env)
             }
             Applied::Refused(Refusal::Register) if let Some(guard) = guard_of(&self.write, env) => {
@@ -202,7 +202,7 @@ impl Put {
                 Progress::Replaced
             }
             Applied::Refused(refusal) => {
-                if self.write.adds.is_some() {
+                if self.write.mutation.is_increment() {
                     env.additions.remove(self.write.operation);
                 }
                 self.refuse(problem_of(refusal, &env.node), env)
@@ -216,7 +216,7 @@ impl Put {
 
     /// Sends the local record, which now contains the write `dot`, to the other replicas.
     fn start_replicating(&mut self, record: Record, dot: Dot, env: &mut ReplicationEnv<'_>) -> Progress {
-        if self.write.adds.is_some() {
+        if self.write.mutation.is_increment() {
             env.additions.confirm(self.write.operation);
         }
         let pause = env.config.resend_after;
@@ -398,7 +398,9 @@ impl Put {
                 let (replies, context) = (read.finish(), std::mem::take(context));
                 self.on_read(replies, context, env)
             }
-            QuorumStatus::Impossible if self.write.attempt == 1 && self.write.context.is_some() => {
+            QuorumStatus::Impossible
+                if self.write.attempt == 1 && self.write.mutation.context().is_some() =>
+            {
                 let context = std::mem::take(context);
                 self.apply(context, None, ReapEpoch::default(), env)
             }
@@ -558,11 +560,13 @@ pub(super) fn issue(
         return Err((Outcome::NotApplied, Problem::new(Code::NotReady, message)));
     };
     env.node.out.push(Output::Notice(Notice::Issued(dot)));
-    let (value, operation, limits) = (write.value.clone(), write.operation, *env.limits);
+    let (value, adds) = match &write.mutation {
+        Mutation::Put { value, .. } | Mutation::PutIf { value, .. } => (Some(value.clone()), None),
+        Mutation::Delete { .. } | Mutation::DeleteIf { .. } => (None, None),
+        Mutation::Increment { by } => (None, Some(*by)),
+    };
+    let (operation, expires, limits) = (write.operation, write.expires(), *env.limits);
     let age = env.node.slots.age(&write.key, epoch);
-    // Based on the operation's start, so that all attempts get the same expiry time.
-    let expires = write.ttl.filter(|_| value.is_some()).map(|ttl| operation.started.plus(ttl));
-    let adds = write.adds;
     let change = Change::Put(PutChange { context, dot, value, operation, base, age, limits, expires, adds });
     env.node.update(DiskPurpose::Operation(request), &write.key, change);
     Ok(dot)

@@ -7,7 +7,7 @@ use prometheus::proto::MetricFamily;
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts};
 use starling_core::id::SessionId;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Outcome, Request, Write};
+use starling_core::wire::client::{Answer, Code, Mutation, Outcome, Request};
 
 /// The histogram's bucket bounds, in seconds.
 const BUCKETS: [f64; 16] =
@@ -68,14 +68,26 @@ impl RequestMetrics {
             Request::Read(_) => Operation::Get,
             // A direct read is counted only on the replica that sends the values.
             Request::DirectRead(read) if read.wants_values => Operation::Get,
-            Request::Write(Write { condition: Some(_), .. }) => Operation::Conditional,
-            Request::Write(Write { adds: Some(_), .. }) => Operation::Increment,
-            Request::Write(Write { value: Some(_), .. }) => Operation::Put,
-            Request::Write(_) => Operation::Delete,
+            Request::Write(write) => match write.mutation {
+                Mutation::Put { .. } => Operation::Put,
+                Mutation::Delete { .. } => Operation::Delete,
+                Mutation::Increment { .. } => Operation::Increment,
+                Mutation::PutIf { .. } | Mutation::DeleteIf { .. } => Operation::Conditional,
+            },
+            Request::InvalidWrite(write) if write.is_increment() => Operation::Increment,
+            Request::InvalidWrite(_) => Operation::Conditional,
             Request::ListKeys(_) => Operation::List,
             Request::PollChanges(_) => Operation::Watch,
             Request::Insert(_) => Operation::Insert,
-            _ => return,
+            Request::DirectRead(_)
+            | Request::Explain { .. }
+            | Request::ReadLocal(_)
+            | Request::Topology
+            | Request::Status
+            | Request::Admin(_)
+            | Request::Programs
+            | Request::Settings
+            | Request::Ring(_) => return,
         };
         self.in_flight.insert(id, (operation, now));
     }
@@ -88,16 +100,9 @@ impl RequestMetrics {
         }
         let (successes, quorum_failures, durations) = &self.series[operation as usize];
         durations.observe(now.since(began).as_secs_f64());
-        let problem = match answer {
-            Answer::Refused(problem) => Some(problem),
-            Answer::Read(read) => read.problem.as_ref(),
-            // A failed precondition is a normal result, not an error.
-            Answer::Written(written) if written.outcome != Outcome::Committed && written.found.is_none() => {
-                written.problem.as_ref()
-            }
-            _ => None,
-        };
-        let Some(problem) = problem else { return successes.inc() };
+        // A failed precondition is a normal result, not an error.
+        let is_decided = matches!(answer, Answer::Written(written) if written.outcome == Outcome::Committed || written.found.is_some());
+        let Some(problem) = answer.problem().filter(|_| !is_decided) else { return successes.inc() };
         self.results.with_label_values(&[LABELS[operation as usize], problem.code.name()]).inc();
         if matches!(problem.code, Code::Unavailable | Code::Timeout | Code::RecordLost) {
             quorum_failures.inc();

@@ -45,15 +45,11 @@ mod tests {
     fn reports_forward_loop_once() {
         let write = |attempt| Write {
             key: Bytes::from_static(b"k"),
-            value: None,
-            context: None,
+            mutation: starling_core::wire::client::Mutation::Delete { context: None },
             operation: OperationId { started: WallTime(1), nonce: 1 },
             attempt,
             w: Level::Majority,
             sloppy: false,
-            ttl: None,
-            adds: None,
-            condition: None,
         };
         let mut forward_counts = ForwardCounts::default();
         // Neither many attempts nor a few repeats count as a loop.

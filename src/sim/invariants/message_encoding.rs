@@ -2,36 +2,25 @@
 //! again.
 
 use starling_check::invariants::{Invariant, Violation};
-use starling_core::codec::{self, DecodeError};
-use starling_core::wire::envelope::{Frame, ProtocolVersion};
-use starling_core::wire::peer::PeerMessage;
+use starling_core::wire::envelope::ProtocolVersion;
+use starling_core::wire::peer::{PeerMessage, ReceivedMessage};
 
 /// Encodes a message for protocol version 2.
 #[must_use]
 pub fn encode(message: &PeerMessage) -> Vec<u8> {
-    let mut frame = Vec::new();
-    message.encode(ProtocolVersion::V2, &mut frame);
-    frame
-}
-
-fn decode(frame: &[u8]) -> Result<PeerMessage, DecodeError> {
-    match Frame::open(ProtocolVersion::V2, frame)? {
-        Frame::Version1(message) => codec::decode(message),
-        Frame::Added { kind, body, .. } => {
-            let unknown = || Err(DecodeError::new("unknown message kind"));
-            PeerMessage::decode_added(kind, body).unwrap_or_else(unknown)
-        }
-    }
+    message.to_bytes(ProtocolVersion::V2)
 }
 
 /// Checks the [encoded](encode) bytes of a message.
 #[must_use]
 pub fn check_message(message: &PeerMessage, bytes: &[u8]) -> Option<Violation> {
-    let evidence = match decode(bytes) {
-        Err(error) => format!("a message cannot be decoded ({error}): {message:?}"),
-        Ok(other) if other != *message => format!("{message:?} decodes as {other:?}"),
-        Ok(other) if encode(&other) != bytes => format!("{message:?} has two different encodings"),
-        Ok(_) => return None,
+    let evidence = match PeerMessage::decode(ProtocolVersion::V2, bytes) {
+        Ok(ReceivedMessage::Known(other)) if other != *message => format!("{message:?} decodes as {other:?}"),
+        Ok(ReceivedMessage::Known(other)) if encode(&other) != bytes => {
+            format!("{message:?} has two different encodings")
+        }
+        Ok(ReceivedMessage::Known(_)) => return None,
+        failure => format!("a message cannot be decoded ({failure:?}): {message:?}"),
     };
     Some(Violation::general(Invariant::Canonical, evidence))
 }

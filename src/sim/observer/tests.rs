@@ -51,15 +51,11 @@ impl Scene {
     fn writes(&mut self, host: usize, current: &Record, put: &Put) -> Record {
         let write = starling_core::wire::client::Write {
             key: KEY,
-            value: put.value.clone(),
-            context: None,
+            mutation: starling_core::wire::client::Mutation::plain(put.value.clone(), None),
             operation: put.operation,
             attempt: 1,
             w: Level::Majority,
             sloppy: false,
-            ttl: None,
-            adds: None,
-            condition: None,
         };
         let (session, id) = (SessionId(1), put.operation.nonce);
         self.happens(host, Input::Client { session, id, deadline_ms: 1, request: Request::Write(write) });
@@ -190,15 +186,11 @@ fn reports_write_both_coordinated_and_forwarded() {
     scene.writes(0, &Record::default(), &write);
     let ask = starling_core::wire::client::Write {
         key: KEY,
-        value: write.value.clone(),
-        context: None,
+        mutation: starling_core::wire::client::Mutation::plain(write.value.clone(), None),
         operation: write.operation,
         attempt: 1,
         w: Level::Majority,
         sloppy: false,
-        ttl: None,
-        adds: None,
-        condition: None,
     };
     let message = PeerMessage::Forward { request: RequestId(7), deadline_ms: 1, ask: Request::Write(ask) };
     scene.observer.sent(0, NodeId(2), Moment(1), &message, None);

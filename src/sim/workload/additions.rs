@@ -8,7 +8,7 @@ use starling_check::history::{ADDITIONS_MAX, Addition, Counter, History, Sum};
 use starling_core::causality::OperationId;
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Level, Outcome, Read, Request, Write};
+use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Read, Request, Write};
 
 use super::probe::Probe;
 use super::{ClientAction, ClusterView};
@@ -95,15 +95,11 @@ impl Adder {
         attempts.sent += 1;
         Request::Write(Write {
             key: history.counters[attempts.counter].key.clone(),
-            value: None,
-            context: None,
+            mutation: Mutation::Increment { by: attempts.addition.map_or(0, Counter::number) },
             operation: attempts.operation,
             attempt,
             w: Level::Majority,
             sloppy: false,
-            ttl: None,
-            adds: Some(attempts.addition.map_or(0, Counter::number)),
-            condition: None,
         })
     }
 
@@ -132,15 +128,11 @@ impl Adder {
 fn delete(key: Bytes, operation: OperationId) -> Request {
     Request::Write(Write {
         key,
-        value: None,
-        context: None,
+        mutation: Mutation::Delete { context: None },
         operation,
         attempt: 1,
         w: Level::Majority,
         sloppy: false,
-        ttl: None,
-        adds: None,
-        condition: None,
     })
 }
 

@@ -8,7 +8,7 @@ use starling_check::history::{ExpiringValue, History};
 use starling_core::causality::OperationId;
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Level, Outcome, Read, Request, Write};
+use starling_core::wire::client::{Answer, Level, Mutation, Outcome, Read, Request, Write};
 
 use super::probe::Probe;
 use super::{ClientAction, ClusterView};
@@ -45,15 +45,11 @@ impl Expirer {
         history.expiring.push(ExpiringValue { key: key.clone(), started, ttl, committed, reads });
         Request::Write(Write {
             key,
-            value: Some(Bytes::from_static(b"gone soon")),
-            context: None,
+            mutation: Mutation::Put { value: "gone soon".into(), context: None, ttl: Some(ttl) },
             operation: OperationId { started: cluster.time(host), nonce: self.rng.bits() },
             attempt: 1,
             w: Level::Majority,
             sloppy: false,
-            ttl: Some(ttl),
-            adds: None,
-            condition: None,
         })
     }
 }

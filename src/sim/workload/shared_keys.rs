@@ -125,7 +125,7 @@ impl Sharer {
     /// The hosts and requests of the next attempt.
     fn attempt(&mut self, pending: &mut Pending, cluster: &ClusterView<'_>) -> Vec<(usize, Request)> {
         pending.attempts += 1;
-        let is_increment = matches!(&pending.request, Request::Write(write) if write.adds.is_some());
+        let is_increment = matches!(&pending.request, Request::Write(write) if write.mutation.is_increment());
         // Like the client library, retry an increment on the same node as long as an attempt is in doubt.
         if pending.attempts > 1 && (!is_increment || pending.in_doubt.is_empty()) {
             pending.host = self.rng.index(cluster.hosts.len());

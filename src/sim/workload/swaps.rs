@@ -10,7 +10,9 @@ use starling_check::history::{
 use starling_core::causality::{Condition, ContextToken, OperationId};
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Level, Outcome, Read, ReadAnswer, Request, Write, Written};
+use starling_core::wire::client::{
+    Answer, Level, Mutation, Outcome, Read, ReadAnswer, Request, Write, Written,
+};
 
 use super::probe::Probe;
 use super::{ClientAction, ClusterView};
@@ -124,18 +126,12 @@ impl Swapper {
                 let operation = OperationId { started: Default::default(), nonce };
                 let expires = value.is_some() && self.uses_expiry && self.rng.chance(250);
                 let ttl = expires.then(|| Duration::from_millis(self.rng.between(200, TTL_MS_MAX)));
-                let write = Write {
-                    key,
-                    value: value.clone(),
-                    context,
-                    operation,
-                    attempt: 0,
-                    w: Level::Majority,
-                    sloppy: false,
-                    ttl,
-                    adds: None,
-                    condition: condition.map(Box::new),
+                let mutation = match condition {
+                    Some(condition) => Mutation::conditional(value.clone(), condition),
+                    None => Mutation::plain(value.clone(), context),
                 };
+                let (mutation, w) = (mutation.with_ttl(ttl), Level::Majority);
+                let write = Write { key, mutation, operation, attempt: 0, w, sloppy: false };
                 let expires = ttl.map(|ttl| now + ttl);
                 (RegisterAction::Write { expects, value, expires }, Request::Write(write))
             }
@@ -220,8 +216,13 @@ impl Swapper {
     fn written(&mut self, id: u64, written: Written, now: Moment, history: &mut History) {
         let Some(attempts) = &mut self.awaited else { return };
         // A blind put to a register is refused whatever the current value is.
-        let is_blind =
-            matches!(&attempts.request, Request::Write(Write { condition: None, context: None, .. }));
+        let is_blind = matches!(
+            &attempts.request,
+            Request::Write(Write {
+                mutation: Mutation::Put { context: None, .. } | Mutation::Delete { context: None },
+                ..
+            })
+        );
         match (written.outcome, written.found.filter(|_| !is_blind)) {
             (Outcome::Committed, None) => {
                 self.context = written.context;

@@ -11,7 +11,7 @@ use super::cluster::Cluster;
 use super::duplicates::Duplicates;
 use super::event_queue::Event;
 use super::scenario::Calls;
-use crate::trace::{About, Trace};
+use crate::trace::About;
 use crate::workload::{ClientAction, ClusterView, Profile, Task, Workload};
 
 /// The delay between a client and a node.
@@ -62,7 +62,7 @@ impl Clients {
             return calls.receive(cluster.now(), client, id, answer, &mut self.actions);
         }
         cluster.hash_event(b'a', client, id);
-        hash_answer(&mut cluster.trace, &answer);
+        cluster.trace.content(|out| answer.encode_payload(out));
         self.workload.answer(client, id, answer, &view(cluster), &mut self.actions);
     }
 
@@ -76,7 +76,7 @@ impl Clients {
                     #[cfg(test)]
                     let request = cluster.planted.alter_request(request);
                     cluster.hash_event(b'c', client, id);
-                    hash_request(&mut cluster.trace, &request);
+                    cluster.trace.content(|out| request.encode_payload(out));
                     cluster.trace.asked(cluster.now(), client, host, &request);
                     match duplicates.zombie_of_client(client) {
                         Some(zombie) => zombie.ask(cluster, client, id, deadline_ms, request),
@@ -129,32 +129,4 @@ fn send(cluster: &mut Cluster, client: usize, host: usize, id: u64, deadline_ms:
 /// Decides whether a request or response is lost.
 fn is_lost(cluster: &mut Cluster) -> bool {
     cluster.in_safety_phase && cluster.rng.chance(cluster.swarm.client_loss_per_mille)
-}
-
-fn hash_request(trace: &mut Trace, request: &Request) {
-    match request {
-        Request::PollChanges(ask) => trace.named_content(ask),
-        Request::Insert(ask) => trace.named_content(ask),
-        Request::ListKeys(ask) => trace.named_content(ask),
-        Request::DirectRead(read) => {
-            trace.content(read);
-        }
-        request => {
-            trace.content(request);
-        }
-    }
-}
-
-fn hash_answer(trace: &mut Trace, answer: &Answer) {
-    match answer {
-        Answer::Keys(listed) => trace.named_content(listed),
-        Answer::Inserted(inserted) => trace.named_content(inserted),
-        Answer::Changes(page) => trace.named_content(page),
-        Answer::Direct(reply) => {
-            trace.content(reply);
-        }
-        answer => {
-            trace.content(answer);
-        }
-    }
 }

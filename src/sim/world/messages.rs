@@ -12,7 +12,7 @@ use super::event_queue::Event;
 use crate::faults::FaultKind;
 use crate::host;
 use crate::invariants::message_encoding;
-use crate::trace::{About, SendOutcome, Trace, key_of};
+use crate::trace::{About, SendOutcome, key_of};
 
 /// The delay of a late duplicate. Often long enough for a tombstone to be garbage-collected.
 const ECHO_MS: (u64, u64) = (2_000, 90_000);
@@ -43,7 +43,7 @@ impl Connections {
         let arrivals = cluster.network.route(from, to, now, &mut cluster.rng);
         let [first, second] = if is_dropped { [None, None] } else { arrivals.0 };
         cluster.hash_event(b'm', from, to as u64);
-        hash_message(&mut cluster.trace, &message);
+        cluster.trace.content(|out| message.encode_payload(out));
         if cluster.counts.messages.is_multiple_of(DECODED_EVERY) {
             let bytes = message_encoding::encode(&message);
             cluster.checkers.report(message_encoding::check_message(&message, &bytes));
@@ -105,21 +105,4 @@ pub(super) fn admit_late_copy(cluster: &mut Cluster, to: usize, message: &PeerMe
         cluster.trace.line(cluster.now(), about, || format!("{} receives a late duplicate:", host::name(to)));
     }
     is_delivered
-}
-
-fn hash_message(trace: &mut Trace, message: &PeerMessage) {
-    match message {
-        PeerMessage::Ring(message) => trace.named_content(message),
-        PeerMessage::History(message) => trace.named_content(message),
-        PeerMessage::Keys(message) => trace.named_content(message),
-        PeerMessage::Insert(message) => {
-            trace.content(message);
-        }
-        PeerMessage::Equal(message) => {
-            trace.content(message);
-        }
-        message => {
-            trace.content(message);
-        }
-    }
 }

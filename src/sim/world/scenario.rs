@@ -329,21 +329,9 @@ impl ScenarioTarget for SimTarget {
 
     fn send(&mut self, number: usize, target_request: TargetRequest) {
         let (key, request) = match target_request.operation {
-            TargetOperation::Write { key, value, context, w, sloppy, ttl, adds, condition } => {
+            TargetOperation::Write { key, mutation, w, sloppy } => {
                 let operation = OperationId { started: WallTime(0), nonce: 0 };
-                let key_of_write = key.clone();
-                let write = Write {
-                    key: key_of_write,
-                    value,
-                    context,
-                    operation,
-                    attempt: 1,
-                    w,
-                    sloppy,
-                    ttl,
-                    adds,
-                    condition: condition.map(Box::new),
-                };
+                let write = Write { key: key.clone(), mutation, operation, attempt: 1, w, sloppy };
                 (key, Request::Write(write))
             }
             TargetOperation::Insert { key, value, w } => {

@@ -15,7 +15,7 @@ use starling::protocol::ring::view::SlotDigest;
 use starling::protocol::rng::Rng;
 use starling::protocol::wire::client::{Answer, AnswerFrame, ClientFrame, Request};
 use starling::protocol::wire::envelope::{self, Frame, Kind, ProtocolVersion};
-use starling::protocol::wire::peer::{Hello, PeerMessage};
+use starling::protocol::wire::peer::{Hello, PeerMessage, ReceivedMessage};
 use starling::transport::authority::Issued;
 use starling::transport::runtime::AsyncStd;
 use starling::transport::{CloseCode, Endpoint, EndpointOptions, Link, LinkError, Protocol};
@@ -260,11 +260,7 @@ fn unknown_peer_message_is_rejected_without_closing_the_link() {
     let endpoint = Endpoint::bind(any, &peer, options).unwrap();
     let frames = block_on(async {
         let mut link = endpoint.connect(target.address(), Protocol::Peer).await.unwrap();
-        let encode = |message: PeerMessage| {
-            let mut frame = Vec::new();
-            envelope::encode_version_1(ProtocolVersion::V2, &message, &mut frame);
-            frame
-        };
+        let encode = |message: PeerMessage| message.to_bytes(ProtocolVersion::V2);
         let name = Name::new("n2").unwrap();
         let hello = Hello { node: NodeId(2), name, cluster: None, incarnation: Incarnation(1) };
         link.sender.push(|out| out.extend_from_slice(&encode(PeerMessage::Hello(hello)))).unwrap();
@@ -272,8 +268,8 @@ fn unknown_peer_message_is_rejected_without_closing_the_link() {
         let (request, digest, key) = (RequestId(5), SlotDigest(0), Bytes::from_static(b"key"));
         let fetch = encode(PeerMessage::Fetch { request, digest, key, known: None });
         send_unknown(&mut link, &fetch, |frame| {
-            let message = envelope::decode_version_1(ProtocolVersion::V2, frame);
-            matches!(message, Ok(PeerMessage::Refused { request: RequestId(5), .. }))
+            let message = PeerMessage::decode(ProtocolVersion::V2, frame);
+            matches!(message, Ok(ReceivedMessage::Known(PeerMessage::Refused { request: RequestId(5), .. })))
         })
         .await
     });

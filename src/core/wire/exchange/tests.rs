@@ -3,11 +3,11 @@ use std::path::PathBuf;
 
 use super::*;
 use crate::causality::{Applied, Change, Dot, OperationId, Put, RecordAge};
-use crate::codec;
 use crate::config::Limits;
 use crate::id::Actor;
 use crate::time::{Timestamp, WallTime};
-use crate::wire::peer::PeerMessage;
+use crate::wire::envelope::ProtocolVersion::V1;
+use crate::wire::peer::{PeerMessage, ReceivedMessage};
 
 fn item() -> Item {
     let put = Put {
@@ -70,12 +70,12 @@ fn one_of_each() -> Vec<Exchange> {
 #[test]
 fn wire_bytes_equals_the_encoded_length() {
     for message in one_of_each() {
-        let bytes = codec::encode(&PeerMessage::Exchange(message.clone())).len() as u64;
+        let bytes = PeerMessage::Exchange(message.clone()).to_bytes(V1).len() as u64;
         let empty_list_of_entries = if let Exchange::Refused { .. } = message { 8 } else { 0 };
         assert_eq!(message.wire_bytes() + empty_list_of_entries, bytes, "{message:?}");
     }
     let busy = Exchange::Refused { id: QuestionId(1), reason: ExchangeRefusal::Busy };
-    assert_eq!(busy.wire_bytes(), codec::encode(&PeerMessage::Exchange(busy)).len() as u64);
+    assert_eq!(busy.wire_bytes(), PeerMessage::Exchange(busy).to_bytes(V1).len() as u64);
 }
 
 /// Pins the wire format, which must stay compatible with released nodes. `STARLING_BLESS=1` rewrites the
@@ -85,7 +85,8 @@ fn the_bytes_match_the_pinned_format() {
     let mut text =
         String::from("# One exchange message of each kind, a line each, as it travels between nodes.\n");
     for message in one_of_each() {
-        codec::encode(&PeerMessage::Exchange(message))
+        PeerMessage::Exchange(message)
+            .to_bytes(V1)
             .iter()
             .for_each(|byte| write!(text, "{byte:02x}").unwrap());
         text.push('\n');
@@ -100,6 +101,9 @@ fn the_bytes_match_the_pinned_format() {
     for (line, message) in lines.zip(one_of_each()) {
         let bytes: Vec<u8> =
             (0..line.len()).step_by(2).map(|at| u8::from_str_radix(&line[at..at + 2], 16).unwrap()).collect();
-        assert_eq!(codec::decode::<PeerMessage>(&bytes), Ok(PeerMessage::Exchange(message)));
+        assert_eq!(
+            PeerMessage::decode(V1, &bytes),
+            Ok(ReceivedMessage::Known(PeerMessage::Exchange(message)))
+        );
     }
 }

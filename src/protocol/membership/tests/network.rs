@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::codec;
 use starling_core::config::NodeConfig;
 use starling_core::id::{Incarnation, NodeId};
 use starling_core::ring::entry::Name;
 use starling_core::rng::Rng;
 use starling_core::time::{Moment, Now, WallTime};
 use starling_core::wire::client::Health;
+use starling_core::wire::envelope::ProtocolVersion::V1;
 use starling_core::wire::gossip::{GOSSIP_BYTES_MAX, Gossip};
-use starling_core::wire::peer::PeerMessage;
+use starling_core::wire::peer::{PeerMessage, ReceivedMessage};
 
 use super::super::testing::{address_of, entry_at};
 use super::super::{Effect, Membership, OwnBootRecord, PersistToken, Recovered};
@@ -270,9 +270,10 @@ impl Network {
     }
 
     fn transmit(&mut self, from: NodeId, to: Destination, message: Gossip) {
-        let bytes = codec::encode(&PeerMessage::Gossip(message.clone()));
+        let gossip = PeerMessage::Gossip(message.clone());
+        let bytes = gossip.to_bytes(V1);
         assert!(bytes.len() <= GOSSIP_BYTES_MAX, "{} bytes: {message:?}", bytes.len());
-        assert_eq!(codec::decode(&bytes), Ok(PeerMessage::Gossip(message.clone())));
+        assert_eq!(PeerMessage::decode(V1, &bytes), Ok(ReceivedMessage::Known(gossip)));
         self.bytes += bytes.len() as u64;
         self.messages += 1;
         let has_address =

@@ -5,16 +5,20 @@ use std::time::Duration;
 use starling_core::causality::{Condition, Record};
 use starling_core::consensus::Ballot;
 use starling_core::id::{Actor, NodeId, ReapEpoch};
-use starling_core::wire::client::{Answer, Code, Level, Outcome, Request, Write};
+use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Request, Write};
 use starling_core::wire::peer::PeerMessage;
 
 use crate::output::{Destination, Output};
 use crate::replication::harness::{
-    B, C, Harness, fetched, get, key, operation, outcome, put, written, written_answer,
+    B, C, Harness, fetched, get, key, operation, outcome, put_with, write_of, written, written_answer,
 };
 
+fn conditional(condition: Condition, value: &'static str) -> Write {
+    write_of(Mutation::PutIf { condition, value: value.into(), ttl: None })
+}
+
 fn put_if(condition: Condition, attempt: u32) -> Request {
-    Request::Write(Write { condition: Some(Box::new(condition)), attempt, ..put("new") })
+    Request::Write(Write { attempt, ..conditional(condition, "new") })
 }
 
 /// The records sent to `node`.
@@ -92,8 +96,10 @@ fn put_fails_early_if_a_replica_cannot_adopt_the_plain_value() {
 #[test]
 fn put_waits_for_the_requested_consistency_level() {
     let mut harness = Harness::new();
-    let condition = Some(Box::new(Condition::Absent));
-    let state = proposed(&mut harness, Request::Write(Write { condition, w: Level::All, ..put("new") }));
+    let state = proposed(
+        &mut harness,
+        Request::Write(Write { w: Level::All, ..conditional(Condition::Absent, "new") }),
+    );
     assert!(run_disk(&mut harness).is_empty() && harness.fetched_from(C, Some(&state)).is_empty());
     assert_eq!(written_answer(&harness.fetched_from(B, Some(&state))).acks.len(), 3);
 }
@@ -101,8 +107,7 @@ fn put_waits_for_the_requested_consistency_level() {
 #[test]
 fn writes_to_one_key_are_serialised_and_pass_their_result_to_the_next() {
     let other = |nonce| {
-        let write =
-            Write { condition: Some(Box::new(Condition::Absent)), operation: operation(nonce), ..put("b") };
+        let write = Write { operation: operation(nonce), ..conditional(Condition::Absent, "b") };
         Request::Write(write)
     };
     let mut harness = Harness::new();
@@ -171,7 +176,7 @@ fn put_with_a_context_replaces_a_register_unless_that_has_changed() {
     harness.fetched_from(C, Some(&first));
     let seen = harness.context(&first);
     let with_context = |nonce| {
-        Request::Write(Write { context: Some(seen.clone()), operation: operation(nonce), ..put("newer") })
+        Request::Write(Write { operation: operation(nonce), ..put_with(Some(seen.clone()), "newer") })
     };
     harness.send_request(with_context(2));
     let out: Vec<Output> = (0..3).flat_map(|_| run_disk(&mut harness)).collect();

@@ -1,10 +1,9 @@
 use std::time::Duration;
 
-use starling_core::codec;
 use starling_core::id::RequestId;
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Outcome, ReapCause, ReapWait, Request, Write};
+use starling_core::wire::client::{Answer, Code, Mutation, Outcome, ReapCause, ReapWait, Request, Write};
 use starling_core::wire::frame::RESPONSE_BYTES_MAX;
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 use starling_core::wire::reap::Reap;
@@ -38,8 +37,7 @@ fn stalled_node_limits_large_writes_until_earlier_writes_time_out_or_are_stuck()
         Request::Write(Write {
             key: keys.next().unwrap(),
             operation: operation(number),
-            value: value.clone(),
-            ..put("")
+            ..write_of(Mutation::plain(value.clone(), None))
         })
     };
     // The first batch times out. The later ones wait for replicas that never reply.
@@ -147,7 +145,9 @@ fn explain_omits_records_that_do_not_fit_in_the_response() {
         (held, left_out.map(|problem| problem.code).collect::<Vec<_>>()),
         (2, vec![Code::RecordTooLarge])
     );
-    assert!(codec::encode(answer).len() < RESPONSE_BYTES_MAX);
+    let mut bytes = Vec::new();
+    answer.encode_payload(&mut bytes);
+    assert!(bytes.len() < RESPONSE_BYTES_MAX);
 }
 
 #[test]

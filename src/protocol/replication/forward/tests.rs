@@ -5,8 +5,8 @@ use starling_core::ring::slot::Slot;
 use starling_core::wire::client::{Answer, Code, Outcome, Problem, Request, Write, Written};
 use starling_core::wire::peer::PeerRefusal;
 
-use super::refusal;
 use crate::replication::harness::*;
+use crate::replication::put::uncommitted;
 
 const D: NodeId = NodeId(4);
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
@@ -19,7 +19,7 @@ fn non_owner() -> (Harness, [NodeId; 3]) {
 }
 
 fn refused(code: Code) -> Answer {
-    refusal(&write(), Problem::new(code, "no"))
+    Answer::Written(uncommitted(Outcome::NotApplied, Problem::new(code, "no")))
 }
 
 fn write() -> Request {
@@ -258,7 +258,7 @@ fn replica_that_has_not_copied_its_slot_yet_coordinates_no_writes() {
 
 #[test]
 fn increment_goes_to_a_second_replica_only_after_the_first_has_refused_it() {
-    let addition = |attempt| Request::Write(Write { value: None, adds: Some(5), attempt, ..put("") });
+    let addition = |attempt| Request::Write(Write { attempt, ..increment(5) });
     let (mut harness, owners) = non_owner();
     let out = harness.send_request(addition(1));
     assert_eq!(out, [harness.forward(owners[0], TIMEOUT * 7 / 8, addition(1))]);
@@ -282,8 +282,7 @@ fn forwarded_increment_is_not_applied_locally_after_this_node_becomes_a_replica(
     // Late enough that this node cannot have received the increment before its last restart.
     harness.wait_for(Duration::from_secs(71));
     let operation = starling_core::causality::OperationId { started: harness.now.wall, nonce: 1 };
-    let addition =
-        |attempt| Request::Write(Write { value: None, adds: Some(5), attempt, operation, ..put("") });
+    let addition = |attempt| Request::Write(Write { attempt, operation, ..increment(5) });
     harness.send_request(addition(1));
     harness.change_ring(&[OWN, B, C]);
     let out = harness.send_request(addition(2));

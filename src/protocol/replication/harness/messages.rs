@@ -12,7 +12,9 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::time::{Timestamp, WallTime};
 use starling_core::wire::boot::LogProgress;
-use starling_core::wire::client::{Answer, Code, Level, Outcome, Read, ReadAnswer, Request, Write, Written};
+use starling_core::wire::client::{
+    Answer, Code, Level, Mutation, Outcome, Read, ReadAnswer, Request, Write, Written,
+};
 use starling_core::wire::digest_read::Equal;
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
@@ -159,25 +161,27 @@ pub(crate) fn operation(nonce: u64) -> OperationId {
     OperationId { started: WALL, nonce }
 }
 
-/// A majority put without a context.
+/// The first attempt of a majority write.
+pub(crate) fn write_of(mutation: Mutation) -> Write {
+    Write { key: key(), mutation, operation: operation(1), attempt: 1, w: Level::Majority, sloppy: false }
+}
+
+/// A put without a context.
 pub(crate) fn put(value: &'static str) -> Write {
-    Write {
-        key: key(),
-        value: Some(Bytes::from_static(value.as_bytes())),
-        context: None,
-        operation: operation(1),
-        attempt: 1,
-        w: Level::Majority,
-        sloppy: false,
-        ttl: None,
-        adds: None,
-        condition: None,
-    }
+    put_with(None, value)
+}
+
+pub(crate) fn put_with(context: Option<ContextToken>, value: &'static str) -> Write {
+    write_of(Mutation::Put { value: value.into(), context, ttl: None })
+}
+
+pub(crate) fn increment(by: i64) -> Write {
+    write_of(Mutation::Increment { by })
 }
 
 /// A delete without a context.
 pub(crate) fn delete() -> Write {
-    Write { value: None, ..put("") }
+    write_of(Mutation::Delete { context: None })
 }
 
 /// A majority read.

@@ -16,8 +16,7 @@ fn start(harness: &mut Harness, keys: &[&'static str], w: Level) -> Vec<Output> 
     let entries = keys.iter().map(|key| (Bytes::from(*key), Bytes::from("v"))).collect();
     let request = Request::Insert(Insert { entries, operation: operation(1), w });
     let origin = Origin::Client { session: SessionId(1), id: 1 };
-    let mut out =
-        harness.with_env(|coordinator, env| coordinator.start_on_all_slots(origin, request, TIMEOUT, env));
+    let mut out = harness.with_env(|coordinator, env| coordinator.start(origin, request, TIMEOUT, env));
     out.extend(harness.run_disk());
     out
 }

@@ -50,7 +50,7 @@ fn ask() -> ListKeys {
 fn start(harness: &mut Harness) -> Vec<Output> {
     let origin = Origin::Client { session: SessionId(1), id: 1 };
     harness.with_env(|coordinator, env| {
-        coordinator.start_on_all_slots(origin, Request::ListKeys(ask()), Duration::from_secs(5), env);
+        coordinator.start(origin, Request::ListKeys(ask()), Duration::from_secs(5), env);
     })
 }
 

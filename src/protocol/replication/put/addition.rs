@@ -111,7 +111,7 @@ impl Put {
         let State::Replicating { record, dot, .. } = &self.state else { return Progress::Pending };
         let Some(theirs) = reply.record else { return Progress::Pending };
         let is_register = theirs.is_register();
-        let is_gone = self.write.adds.is_some()
+        let is_gone = self.write.mutation.is_increment()
             && record.subtotal_of(dot.actor).is_some_and(|subtotal| theirs.is_dead(subtotal));
         if self.is_answered || !(is_gone || is_register) {
             return Progress::Pending;
@@ -123,9 +123,9 @@ impl Put {
         }
         if is_register {
             // The register's first state may or may not include this write. A retry will find out.
-            let problem = match self.write.adds {
-                Some(_) => Problem::new(Code::BadRequest, Refusal::Register.to_string()),
-                None => Problem::new(
+            let problem = match self.write.mutation.is_increment() {
+                true => Problem::new(Code::BadRequest, Refusal::Register.to_string()),
+                false => Problem::new(
                     Code::NotReady,
                     "the write raced with a conditional write to the same key; try again",
                 ),

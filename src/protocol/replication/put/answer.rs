@@ -33,12 +33,12 @@ impl Put {
             // Return the record's context only if there is no other value. Otherwise it would cover values
             // that this client has not read, and the client's next write would erase them. An increment never
             // gets it, because the client has not seen the sum.
-            let is_only_value = others == Some(0) && self.write.adds.is_none();
+            let is_only_value = others == Some(0) && !self.write.mutation.is_increment();
             planted!(ContextOfSiblings => let is_only_value = true);
             written.context = if is_only_value {
                 Some(env.keyring.seal(record.context(), &self.write.key))
             } else {
-                self.write.context.clone()
+                self.write.mutation.context().cloned()
             };
         }
         env.answer(self.origin, Answer::Written(written));

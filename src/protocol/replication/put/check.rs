@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use starling_core::causality::{Condition, ContextError, Guard, OPERATION_LIFETIME, VersionVector};
 use starling_core::ring::slot::Slot;
-use starling_core::wire::client::{Code, Outcome, Problem, Write};
+use starling_core::wire::client::{Code, Mutation, Outcome, Problem, Write};
 
 use crate::hints::fallback::FallbackNodes;
 use crate::local_node::LocalNode;
@@ -19,15 +19,7 @@ pub(in crate::replication) fn check(
 ) -> Result<VersionVector, (Outcome, Problem)> {
     let refused = |problem| (Outcome::NotApplied, problem);
     check_size(write, env).map_err(refused)?;
-    if write.adds.is_some() && (write.value.is_some() || write.context.is_some() || write.ttl.is_some()) {
-        let message = "an increment cannot have a value, a context or a TTL";
-        return Err(refused(Problem::new(Code::BadRequest, message)));
-    }
-    if write.condition.is_some() && (write.context.is_some() || write.adds.is_some()) {
-        let message = "a conditional write cannot have a context or be an increment";
-        return Err(refused(Problem::new(Code::BadRequest, message)));
-    }
-    let context = match &write.context {
+    let context = match write.mutation.context() {
         Some(token) => env.keyring.open(token, &write.key).map_err(|error| {
             let code = match error {
                 ContextError::AnotherKey => Code::ContextOfAnotherKey,
@@ -49,7 +41,7 @@ pub(in crate::replication) fn check(
 /// Refuses a key or value that exceeds the size limits.
 pub(in crate::replication) fn check_size(write: &Write, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
     check_key(&write.key, env.limits.key_bytes_max)?;
-    if let Some(value) = write.value.as_ref().filter(|value| value.len() > env.limits.value_bytes_max) {
+    if let Some(value) = write.mutation.value().filter(|value| value.len() > env.limits.value_bytes_max) {
         let message = format!(
             "the value has {} bytes; at most {} are allowed",
             value.len(),
@@ -98,13 +90,18 @@ pub(super) fn check_operation_is_remembered(
     Ok(())
 }
 
-/// The precondition that a plain write implies when the key is a register, or `None` if registers refuse it.
+/// The precondition of a write when the key is a register, or `None` if registers refuse the write.
 /// A put without a context would add a sibling, so it requires the key to be absent.
 pub(super) fn guard_of(write: &Write, env: &ReplicationEnv<'_>) -> Option<Guard> {
-    match &write.context {
-        _ if write.adds.is_some() => None,
-        Some(token) => env.keyring.open(token, &write.key).ok().map(Guard::Unchanged),
-        None if write.value.is_none() => Some(Guard::Nothing),
-        None => Some(Guard::Condition(Condition::Absent)),
+    match &write.mutation {
+        Mutation::Put { context: Some(token), .. } | Mutation::Delete { context: Some(token) } => {
+            env.keyring.open(token, &write.key).ok().map(Guard::Unchanged)
+        }
+        Mutation::Put { context: None, .. } => Some(Guard::Condition(Condition::Absent)),
+        Mutation::Delete { context: None } => Some(Guard::Nothing),
+        Mutation::PutIf { condition, .. } | Mutation::DeleteIf { condition } => {
+            Some(Guard::Condition(condition.clone()))
+        }
+        Mutation::Increment { .. } => None,
     }
 }

@@ -7,7 +7,7 @@ use starling_core::causality::{ContextToken, Dot, Refusal};
 use starling_core::id::{NodeId, ReapEpoch};
 use starling_core::ring::slot::Slot;
 use starling_core::time::{Timestamp, WallTime};
-use starling_core::wire::client::{Answer, Code, Level, Outcome, Request, Write, Written};
+use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Request, Write, Written};
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 use starling_core::wire::reap::ReapState;
 
@@ -239,9 +239,9 @@ fn invalid_write_is_refused_before_anything_is_logged() {
     let large = bytes::Bytes::from(vec![0; (1 << 20) + 1]);
     let future = WallTime(WALL.0 + 10_001);
     for (write, code) in [
-        (Write { context: Some(foreign), ..put("v") }, Code::ContextOfAnotherKey),
-        (Write { context: Some(damaged), ..put("v") }, Code::ContextDamaged),
-        (Write { value: Some(large.clone()), ..put("v") }, Code::ValueTooLarge),
+        (put_with(Some(foreign), "v"), Code::ContextOfAnotherKey),
+        (put_with(Some(damaged), "v"), Code::ContextDamaged),
+        (write_of(Mutation::plain(Some(large.clone()), None)), Code::ValueTooLarge),
         (Write { key: bytes::Bytes::new(), ..put("v") }, Code::BadKey),
         (Write { key: large.slice(..4_097), ..put("v") }, Code::BadKey),
         (
@@ -270,7 +270,7 @@ fn put_returns_the_record_context_only_when_there_is_no_other_sibling() {
 
     harness.wait_for(Duration::from_millis(1));
     let seen = harness.context(&other);
-    let second = Write { context: Some(seen.clone()), operation: operation(2), ..put("v2") };
+    let second = Write { operation: operation(2), ..put_with(Some(seen.clone()), "v2") };
     let dot = start_put(&mut harness, second);
     harness.sync_disk();
     let partly = written_answer(&harness.stored_by(B, dot.at));
@@ -278,7 +278,7 @@ fn put_returns_the_record_context_only_when_there_is_no_other_sibling() {
 
     harness.wait_for(Duration::from_millis(1));
     let all = Some(harness.context(&harness.stored()));
-    let dot = start_put(&mut harness, Write { context: all, operation: operation(3), ..put("v3") });
+    let dot = start_put(&mut harness, Write { operation: operation(3), ..put_with(all, "v3") });
     harness.sync_disk();
     let written = written_answer(&harness.stored_by(B, dot.at));
     assert_eq!((written.context, written.siblings), (Some(harness.context(&harness.stored())), 1));
@@ -306,7 +306,7 @@ fn put_reports_the_same_sibling_count_as_a_get() {
     let seen = written(5, Some("v1"));
     harness.records.insert(key(), seen.merged(&written(6, Some("v2"))));
     let context = Some(harness.context(&seen));
-    let dot = start_put(&mut harness, Write { context: context.clone(), ..delete() });
+    let dot = start_put(&mut harness, write_of(Mutation::Delete { context: context.clone() }));
     harness.sync_disk();
     let told = written_answer(&harness.stored_by(B, dot.at));
     assert_eq!(
@@ -464,7 +464,7 @@ fn coordinator_behind_the_clients_context_reads_a_majority_first() {
     let mut harness = Harness::new();
     let seen = written(7, Some("v1"));
     let context = Some(harness.context(&seen));
-    harness.send_request(Request::Write(Write { context: context.clone(), ..put("v2") }));
+    harness.send_request(Request::Write(put_with(context.clone(), "v2")));
     let out = harness.run_disk();
     assert_eq!(out, [harness.fetch(B)], "the local disk is read again too");
     harness.run_disk();
@@ -478,7 +478,7 @@ fn coordinator_behind_the_clients_context_reads_a_majority_first() {
     // A write with W = 1 succeeds even if no other replica can be read.
     let mut harness = Harness::new();
     harness.peers.unreachable = vec![B, C];
-    harness.send_request(Request::Write(Write { context, w: Level::One, ..put("v2") }));
+    harness.send_request(Request::Write(Write { w: Level::One, ..put_with(context, "v2") }));
     harness.run_disk();
     harness.run_disk();
     assert_eq!(written_answer(&harness.sync_disk()).outcome, Outcome::Committed);
@@ -489,7 +489,7 @@ fn coordinator_behind_the_clients_context_proceeds_if_other_replicas_become_unre
     let mut harness = Harness::new();
     let seen = written(7, Some("v1"));
     let context = Some(harness.context(&seen));
-    harness.send_request(Request::Write(Write { context, w: Level::One, ..put("v2") }));
+    harness.send_request(Request::Write(Write { w: Level::One, ..put_with(context, "v2") }));
     harness.run_disk();
     harness.run_disk();
     harness.peers.unreachable = vec![B, C];

@@ -7,7 +7,7 @@ use starling_check::history::shared_keys::{Replaces, SharedAction, SharedKey};
 use starling_core::causality::{Condition, OperationId};
 use starling_core::rng::Rng;
 use starling_core::time::{Moment, WallTime};
-use starling_core::wire::client::{DirectRead, Insert, Level, Read, ReadAnswer, Request, Write};
+use starling_core::wire::client::{DirectRead, Insert, Level, Mutation, Read, ReadAnswer, Request, Write};
 
 use super::CLIENTS;
 
@@ -76,45 +76,45 @@ pub(super) fn draw(
         return (SharedAction::Read { atomic }, request);
     };
     let (operation, w) = (OperationId { started: node_time, nonce: rng.bits() }, Level::Majority);
-    let (value, context, ttl, adds, condition) = Default::default();
-    let mut write =
-        Write { key, value, context, operation, attempt: 0, w, sloppy: false, ttl, adds, condition };
-    let replaces = match (feature, last_read) {
+    let write = |mutation| {
+        Request::Write(Write { key: key.clone(), mutation, operation, attempt: 0, w, sloppy: false })
+    };
+    let (condition, context, replaces) = match (feature, last_read) {
         (Feature::Increment, _) => {
-            return (
-                SharedAction::Increment,
-                Request::Write(Write { adds: Some(Counter::number(index)), ..write }),
-            );
+            return (SharedAction::Increment, write(Mutation::Increment { by: Counter::number(index) }));
         }
         (Feature::Insert, _) => {
-            let insert = Insert { entries: vec![(write.key, SharedKey::value(index))], operation, w };
+            let insert = Insert { entries: vec![(key, SharedKey::value(index))], operation, w };
             return (SharedAction::Put { replaces: Replaces::IfNew, expires: None }, Request::Insert(insert));
         }
         (Feature::CompareAndSet, _) => {
             let (condition, replaces) = draw_condition(last_read, rng);
-            write.condition = Some(Box::new(condition));
-            replaces
+            (Some(condition), None, replaces)
         }
         (_, Some(read)) if read.answer.context.is_some() && rng.chance(600) => {
-            write.context.clone_from(&read.answer.context);
-            Replaces::Context(read.index)
+            (None, read.answer.context.clone(), Replaces::Context(read.index))
         }
-        (Feature::Delete, _) => Replaces::Everything,
-        (Feature::Put | Feature::Expiry, _) => Replaces::Nothing,
+        (Feature::Delete, _) => (None, None, Replaces::Everything),
+        (Feature::Put | Feature::Expiry, _) => (None, None, Replaces::Nothing),
+    };
+    let mutation = |value| match condition {
+        Some(condition) => Mutation::conditional(value, condition),
+        None => Mutation::plain(value, context),
     };
     if feature == Feature::Delete || matches!(replaces, Replaces::IfUnchanged(_)) && rng.chance(200) {
-        return (SharedAction::Delete(replaces), Request::Write(write));
+        return (SharedAction::Delete(replaces), write(mutation(None)));
     }
+    let mut ttl = None;
     if feature == Feature::Expiry
         || features.contains(&Feature::Expiry) && feature != Feature::Put && rng.chance(400)
     {
         // Short TTLs expire while the key is in use. Long ones exceed the checker's allowance for clock
         // error.
         let longest_ms = if rng.chance(600) { 1_000 } else { 8_000 };
-        write.ttl = Some(Duration::from_millis(rng.between(50, longest_ms)));
+        ttl = Some(Duration::from_millis(rng.between(50, longest_ms)));
     }
-    let action = SharedAction::Put { replaces, expires: write.ttl.map(|ttl| now + ttl) };
-    (action, Request::Write(Write { value: Some(SharedKey::value(index)), ..write }))
+    let action = SharedAction::Put { replaces, expires: ttl.map(|ttl| now + ttl) };
+    (action, write(mutation(Some(SharedKey::value(index))).with_ttl(ttl)))
 }
 
 /// The feature of the next write; `None` for a read.

@@ -1,7 +1,7 @@
 //! A key that is rewritten while its coordinators are killed and restarted two thousand times.
 
 use starling_core::causality::ContextToken;
-use starling_core::wire::client::{Answer, Level, Outcome as Written};
+use starling_core::wire::client::{Answer, Level, Mutation, Outcome as Written};
 
 use super::*;
 
@@ -45,13 +45,9 @@ impl SimTarget {
             via,
             TargetOperation::Write {
                 key,
-                value,
-                context,
+                mutation: Mutation::plain(value, context),
                 w: Level::Majority,
                 sloppy: false,
-                ttl: None,
-                adds: None,
-                condition: None,
             },
         )
     }

@@ -1,13 +1,11 @@
 //! Tests for counter increments.
 
 use starling_core::causality::OperationId;
+use starling_core::wire::client_frame::{ClientFrame, ReceivedRequest};
+use starling_core::wire::envelope::{self, Kind, ProtocolVersion};
 
 use super::*;
 use crate::replication::additions::RecentAdditions;
-
-fn add(number: i64) -> Write {
-    Write { adds: Some(number), ..delete() }
-}
 
 fn sum(harness: &Harness) -> Vec<bytes::Bytes> {
     harness.stored().shown_at(WALL).values()
@@ -16,9 +14,9 @@ fn sum(harness: &Harness) -> Vec<bytes::Bytes> {
 #[test]
 fn retried_increment_is_applied_once_and_acknowledged_again() {
     let mut harness = Harness::new();
-    let dot = start_put(&mut harness, add(5));
+    let dot = start_put(&mut harness, increment(5));
     let record = harness.stored();
-    harness.send_request(Request::Write(Write { attempt: 2, ..add(5) }));
+    harness.send_request(Request::Write(Write { attempt: 2, ..increment(5) }));
     assert_eq!(harness.run_disk(), [harness.replicate(B, &record), harness.replicate(C, &record)]);
     assert_eq!(sum(&harness), ["5"]);
     harness.sync_disk();
@@ -30,13 +28,13 @@ fn retried_increment_is_applied_once_and_acknowledged_again() {
 #[test]
 fn retry_is_unknown_if_an_earlier_process_may_have_applied_it() {
     let mut harness = Harness::new();
-    let out = harness.send_request(Request::Write(Write { attempt: 2, ..add(5) }));
+    let out = harness.send_request(Request::Write(Write { attempt: 2, ..increment(5) }));
     assert_eq!(outcome(&out), (Outcome::Unknown, Some(Code::OperationExpired)));
     assert!(harness.disk_requests.is_empty());
     // By then, any increment from before the restart is too old to be retried.
     harness.wait_for(Duration::from_secs(71));
-    let operation = OperationId { started: harness.now.wall, ..add(5).operation };
-    start_put(&mut harness, Write { attempt: 2, operation, ..add(5) });
+    let operation = OperationId { started: harness.now.wall, ..increment(5).operation };
+    start_put(&mut harness, Write { attempt: 2, operation, ..increment(5) });
     assert_eq!(sum(&harness), ["5"]);
 }
 
@@ -49,7 +47,7 @@ fn forwarded_increment_is_compared_with_the_restart_in_node_time() {
         harness.additions = RecentAdditions::new(harness.now);
         let uptime = Duration::from_secs(30);
         harness.wait_for(uptime);
-        let started_at = |started| Write { operation: OperationId { started, nonce: 1 }, ..add(5) };
+        let started_at = |started| Write { operation: OperationId { started, nonce: 1 }, ..increment(5) };
         harness.receive_forwarded(B, 1, Request::Write(started_at(WALL)));
         assert!(harness.disk_requests.is_empty(), "the previous process may have applied it");
         harness.receive_forwarded(B, 2, Request::Write(started_at(WALL.plus(uptime))));
@@ -61,17 +59,17 @@ fn forwarded_increment_is_compared_with_the_restart_in_node_time() {
 #[test]
 fn retry_is_unknown_once_the_replicas_have_changed() {
     let mut harness = Harness::new();
-    start_put(&mut harness, add(5));
+    start_put(&mut harness, increment(5));
     harness.change_ring(&[OWN, B, C, NodeId(77)]);
     harness.run_disk();
-    let out = harness.send_request(Request::Write(Write { attempt: 2, ..add(5) }));
+    let out = harness.send_request(Request::Write(Write { attempt: 2, ..increment(5) }));
     assert_eq!(outcome(&out), (Outcome::Unknown, Some(Code::OperationExpired)));
 }
 
 #[test]
 fn increment_of_a_counter_deleted_elsewhere_is_undone_and_can_be_retried() {
     let mut harness = Harness::new();
-    start_put(&mut harness, add(5));
+    start_put(&mut harness, increment(5));
     // Another replica has a deletion that this node has missed.
     let deleted = overwritten(&harness.stored(), 9, None);
     let record = harness.stored();
@@ -80,18 +78,18 @@ fn increment_of_a_counter_deleted_elsewhere_is_undone_and_can_be_retried() {
     assert_eq!(harness.run_disk(), [], "a read of this node and C could still count the increment");
     assert_eq!(outcome(&harness.sync_disk()), (Outcome::NotApplied, Some(Code::NotReady)));
     assert_eq!(sum(&harness), [""; 0]);
-    start_put(&mut harness, add(5));
+    start_put(&mut harness, increment(5));
     assert_eq!(sum(&harness), ["5"]);
 }
 
 #[test]
 fn retry_is_unknown_once_its_partial_sum_is_deleted() {
     let mut harness = Harness::new();
-    start_put(&mut harness, add(5));
+    start_put(&mut harness, increment(5));
     // Repair brings a deletion that may have been committed before the increment started.
     let deleted = overwritten(&harness.stored(), 9, None);
     harness.records.insert(key(), deleted);
-    harness.send_request(Request::Write(Write { attempt: 2, ..add(5) }));
+    harness.send_request(Request::Write(Write { attempt: 2, ..increment(5) }));
     assert_eq!(outcome(&harness.run_disk()), (Outcome::Unknown, Some(Code::OperationExpired)));
 }
 
@@ -99,12 +97,30 @@ fn retry_is_unknown_once_its_partial_sum_is_deleted() {
 fn refused_increment_can_be_retried() {
     let mut harness = Harness::new();
     harness.records.insert(key(), written(5, Some("apples")));
-    harness.send_request(Request::Write(add(5)));
+    harness.send_request(Request::Write(increment(5)));
     assert_eq!(outcome(&harness.run_disk()), (Outcome::NotApplied, Some(Code::BadRequest)));
     harness.records.clear();
-    start_put(&mut harness, add(5));
+    start_put(&mut harness, increment(5));
     assert_eq!(sum(&harness), ["5"]);
-    let with_value = Write { value: Some("6".into()), ..add(5) };
-    let out = harness.send_request(Request::Write(with_value));
+}
+
+#[test]
+fn increment_with_a_value_is_refused_whether_or_not_it_was_forwarded() {
+    let (mut put_frame, mut frame) = (Vec::new(), Vec::new());
+    ClientFrame { id: 1, deadline_ms: 1_000, request: Request::Write(put("6")) }
+        .encode(ProtocolVersion::V1, &mut put_frame);
+    envelope::encode_added(Kind::ADDING, 1, &(bytes::Bytes::from(put_frame), 5), &mut frame);
+    let Ok(ReceivedRequest::Known(ClientFrame { request, .. })) =
+        ClientFrame::decode(ProtocolVersion::V2, &frame)
+    else {
+        panic!()
+    };
+    let mut harness = Harness::new();
+    let out = harness.send_request(request.clone());
     assert_eq!(outcome(&out), (Outcome::NotApplied, Some(Code::BadRequest)));
+    let refusal = Answer::Written(written_answer(&out));
+    let out = harness.receive_forwarded(B, 1, request);
+    assert!(
+        matches!(&out[..], [Output::Send { message: PeerMessage::Forwarded { answer, .. }, .. }] if *answer == refusal)
+    );
 }

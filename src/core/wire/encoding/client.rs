@@ -1,0 +1,257 @@
+//! The encoding of client requests and their responses.
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::extension::Extension;
+use super::write::{WriteV1, extension_of};
+use super::{Encoder, unknown_tag};
+use crate::codec::{self, DecodeError};
+use crate::time::WallTime;
+use crate::wire::client::{Answer, AnswerFrame, ClientFrame, ReadAnswer, Request, Written};
+use crate::wire::client_frame::ReceivedRequest;
+use crate::wire::envelope::{Frame, Kind, ProtocolVersion};
+
+/// The deadline of a request whose encoding has none.
+const NO_DEADLINE: u32 = u32::MAX;
+
+/// The body of an added request that has no fields yet.
+#[derive(Serialize)]
+struct Empty {}
+
+/// The body of an added request that needs a deadline.
+#[derive(Serialize, Deserialize)]
+struct WithDeadline<T> {
+    deadline_ms: u32,
+    request: T,
+}
+
+impl<H: Serialize> Encoder<'_, H> {
+    pub(super) fn request(self, request: &Request, deadline_ms: u32) {
+        match request {
+            Request::Write(write) => self.extended(0, &WriteV1::of(write), extension_of(&write.mutation)),
+            Request::InvalidWrite(write) => self.extended(0, &write.fields, Some(write.extension.clone())),
+            Request::Read(read) => self.v1(1, read),
+            Request::Explain { key } => self.v1(2, key),
+            Request::Topology => self.v1(3, &()),
+            Request::Status => self.v1(4, &()),
+            Request::Admin(request) => self.v1(5, request),
+            Request::Programs => self.named(Kind::PROGRAMS, &Empty {}),
+            Request::Settings => self.named(Kind::SETTINGS, &Empty {}),
+            Request::Ring(request) => self.named(Kind::RING_REQUEST, request),
+            Request::ReadLocal(request) => self.named(Kind::LOCAL_RECORD, request),
+            Request::ListKeys(request) => self.named_with_deadline(Kind::KEYS, request, deadline_ms),
+            Request::PollChanges(request) => self.named_with_deadline(Kind::CHANGES, request, deadline_ms),
+            Request::Insert(request) => self.named_with_deadline(Kind::INSERT, request, deadline_ms),
+            Request::DirectRead(request) => self.fixed(Kind::DIRECT_READ, request),
+        }
+    }
+
+    fn named_with_deadline(self, kind: Kind, request: &impl Serialize, deadline_ms: u32) {
+        match self.framing {
+            Some(_) => self.named(kind, &WithDeadline { deadline_ms, request }),
+            None => self.named(kind, request),
+        }
+    }
+
+    pub(super) fn answer(self, answer: &Answer) {
+        match answer {
+            Answer::Written(written) => {
+                self.extended(0, written, written.found.clone().map(Extension::Found))
+            }
+            Answer::Read(read) => self.extended(1, read, expiries_of(read)),
+            Answer::Explained(explanation) => self.v1(2, explanation),
+            Answer::Topology(topology) => self.v1(3, topology),
+            Answer::Status(status) => self.v1(4, status),
+            Answer::Admin(answer) => self.v1(5, answer),
+            Answer::Refused(problem) => self.v1(6, problem),
+            Answer::Programs(programs) => self.named(Kind::PROGRAMS, programs),
+            Answer::Settings(settings) => self.named(Kind::SETTINGS, settings),
+            Answer::Ring(ring) => self.named(Kind::RING_REQUEST, ring),
+            Answer::LocalRecord(record) => self.named(Kind::LOCAL_RECORD, record),
+            Answer::Keys(keys) => self.named(Kind::KEYS, keys),
+            Answer::Changes(page) => self.named(Kind::CHANGES, page),
+            Answer::Inserted(inserted) => self.named(Kind::INSERT, inserted),
+            Answer::Direct(reply) => self.fixed(Kind::DIRECT_READ, reply),
+        }
+    }
+}
+
+impl Request {
+    /// The lowest protocol version that can carry the request.
+    #[must_use]
+    pub fn since(&self) -> ProtocolVersion {
+        match self {
+            Request::Write(write) if extension_of(&write.mutation).is_some() => ProtocolVersion::V2,
+            Request::Write(_)
+            | Request::Read(_)
+            | Request::Explain { .. }
+            | Request::Topology
+            | Request::Status
+            | Request::Admin(_) => ProtocolVersion::V1,
+            Request::InvalidWrite(_)
+            | Request::Programs
+            | Request::Settings
+            | Request::Ring(_)
+            | Request::ReadLocal(_)
+            | Request::ListKeys(_)
+            | Request::PollChanges(_)
+            | Request::Insert(_)
+            | Request::DirectRead(_) => ProtocolVersion::V2,
+        }
+    }
+
+    /// Appends the request without its id, deadline, envelope or extension, for the simulator's trace hash.
+    pub fn encode_payload(&self, out: &mut Vec<u8>) {
+        Encoder::payload(out).request(self, NO_DEADLINE);
+    }
+}
+
+impl Answer {
+    /// Like [`Request::encode_payload`].
+    pub fn encode_payload(&self, out: &mut Vec<u8>) {
+        Encoder::payload(out).answer(self);
+    }
+}
+
+impl ClientFrame {
+    /// Appends the encoded frame to `out`. `version` must [support](Request::since) the request.
+    pub fn encode(&self, version: ProtocolVersion, out: &mut Vec<u8>) {
+        let encoder = Encoder::frame(version, self.id, out).with_header((self.id, self.deadline_ms));
+        encoder.request(&self.request, self.deadline_ms);
+    }
+
+    /// Decodes a frame received on a connection with the given protocol version.
+    pub fn decode(version: ProtocolVersion, frame: &[u8]) -> Result<ReceivedRequest, DecodeError> {
+        let decode_v1 = |message: &[u8], extension| {
+            let ((id, deadline_ms), rest) = codec::decode_header(message)?;
+            Ok(ReceivedRequest::Known(ClientFrame { id, deadline_ms, request: request_v1(rest, extension)? }))
+        };
+        let (kind, id, body) = match Frame::open(version, frame)? {
+            Frame::Version1(message) => return decode_v1(message, None),
+            Frame::Added { kind, number, body } => (kind, number, body),
+        };
+        let (request, deadline_ms) = match kind {
+            Kind::PROGRAMS => (Request::Programs, NO_DEADLINE),
+            Kind::SETTINGS => (Request::Settings, NO_DEADLINE),
+            Kind::RING_REQUEST => match codec::decode_named(body) {
+                Ok(request) => (Request::Ring(request), NO_DEADLINE),
+                // An unknown ring edit from a newer release must not close the connection.
+                Err(_) => return Ok(ReceivedRequest::Unknown { id }),
+            },
+            Kind::LOCAL_RECORD => (Request::ReadLocal(codec::decode_named(body)?), NO_DEADLINE),
+            Kind::KEYS => decode_with_deadline(body, Request::ListKeys)?,
+            Kind::CHANGES => decode_with_deadline(body, Request::PollChanges)?,
+            Kind::INSERT => decode_with_deadline(body, Request::Insert)?,
+            Kind::DIRECT_READ => (Request::DirectRead(codec::decode(body)?), NO_DEADLINE),
+            _ => match Extension::split(kind, body)? {
+                Some((message, extension)) => return decode_v1(&message, Some(extension)),
+                None => return Ok(ReceivedRequest::Unknown { id }),
+            },
+        };
+        Ok(ReceivedRequest::Known(ClientFrame { id, deadline_ms, request }))
+    }
+}
+
+impl AnswerFrame {
+    /// Appends the encoded frame to `out`.
+    pub fn encode(&self, version: ProtocolVersion, out: &mut Vec<u8>) {
+        Encoder::frame(version, self.id, out).with_header(self.id).answer(&self.answer);
+    }
+
+    /// Decodes a frame received on a connection with the given protocol version. Returns `None` for an
+    /// unknown kind, which cannot be the response to any request this client sent.
+    pub fn decode(version: ProtocolVersion, frame: &[u8]) -> Result<Option<AnswerFrame>, DecodeError> {
+        let decode_v1 = |message: &[u8], extension| {
+            let (id, rest) = codec::decode_header(message)?;
+            Ok(Some(AnswerFrame { id, answer: answer_v1(rest, extension)? }))
+        };
+        let (kind, id, body) = match Frame::open(version, frame)? {
+            Frame::Version1(message) => return decode_v1(message, None),
+            Frame::Added { kind, number, body } => (kind, number, body),
+        };
+        let answer = match kind {
+            Kind::PROGRAMS => Answer::Programs(codec::decode_named(body)?),
+            Kind::SETTINGS => Answer::Settings(codec::decode_named(body)?),
+            Kind::RING_REQUEST => Answer::Ring(codec::decode_named(body)?),
+            Kind::LOCAL_RECORD => Answer::LocalRecord(codec::decode_named(body)?),
+            Kind::KEYS => Answer::Keys(codec::decode_named(body)?),
+            Kind::CHANGES => Answer::Changes(codec::decode_named(body)?),
+            Kind::INSERT => Answer::Inserted(codec::decode_named(body)?),
+            Kind::DIRECT_READ => Answer::Direct(codec::decode(body)?),
+            _ => match Extension::split(kind, body)? {
+                Some((message, extension)) => return decode_v1(&message, Some(extension)),
+                None => return Ok(None),
+            },
+        };
+        Ok(Some(AnswerFrame { id, answer }))
+    }
+}
+
+fn decode_with_deadline<T: DeserializeOwned>(
+    body: &[u8],
+    variant: fn(T) -> Request,
+) -> Result<(Request, u32), DecodeError> {
+    codec::decode_named(body).map(|WithDeadline { deadline_ms, request }| (variant(request), deadline_ms))
+}
+
+/// Decodes the tag and fields of a version 1 request.
+pub(super) fn request_v1(bytes: &[u8], extension: Option<Extension>) -> Result<Request, DecodeError> {
+    let (tag, fields) = codec::decode_header(bytes)?;
+    match tag {
+        0 => codec::decode(fields).map(|write: WriteV1| write.into_request(extension)),
+        1 => codec::decode(fields).map(Request::Read),
+        2 => codec::decode(fields).map(|key| Request::Explain { key }),
+        3 => codec::decode(fields).map(|()| Request::Topology),
+        4 => codec::decode(fields).map(|()| Request::Status),
+        5 => codec::decode(fields).map(Request::Admin),
+        _ => Err(unknown_tag("request", tag)),
+    }
+}
+
+/// Decodes the tag and fields of a version 1 response. Ignores an extension that is meant for another message.
+pub(super) fn answer_v1(bytes: &[u8], extension: Option<Extension>) -> Result<Answer, DecodeError> {
+    let (tag, fields) = codec::decode_header(bytes)?;
+    Ok(match (tag, extension) {
+        (0, Some(Extension::Found(found))) => {
+            Answer::Written(Written { found: Some(found), ..codec::decode(fields)? })
+        }
+        (0, _) => Answer::Written(codec::decode(fields)?),
+        (1, Some(Extension::Expiry(ms))) => {
+            Answer::Read(ReadAnswer { expires: Some(WallTime(ms)), ..codec::decode(fields)? })
+        }
+        (1, Some(Extension::Expiries(expires, others_expire))) => {
+            Answer::Read(ReadAnswer { expires, others_expire, ..codec::decode(fields)? })
+        }
+        (1, _) => Answer::Read(codec::decode(fields)?),
+        (2, _) => Answer::Explained(codec::decode(fields)?),
+        (3, _) => Answer::Topology(codec::decode(fields)?),
+        (4, _) => Answer::Status(codec::decode(fields)?),
+        (5, _) => Answer::Admin(codec::decode(fields)?),
+        (6, _) => Answer::Refused(codec::decode(fields)?),
+        _ => return Err(unknown_tag("response", tag)),
+    })
+}
+
+fn expiries_of(read: &ReadAnswer) -> Option<Extension> {
+    if read.others_expire.is_empty() {
+        return read.expires.map(|at| Extension::Expiry(at.0));
+    }
+    Some(Extension::Expiries(read.expires, read.others_expire.clone()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::envelope;
+
+    #[test]
+    fn unknown_request_is_distinguished_from_garbage() {
+        let mut frame = Vec::new();
+        envelope::encode_added(Kind(999), 4, &"what a later version asks", &mut frame);
+        let unknown = ReceivedRequest::Unknown { id: 4 };
+        assert_eq!(ClientFrame::decode(ProtocolVersion::V2, &frame), Ok(unknown));
+        assert_eq!(AnswerFrame::decode(ProtocolVersion::V2, &frame), Ok(None));
+        assert!(ClientFrame::decode(ProtocolVersion::V1, &frame).is_err());
+    }
+}

@@ -1,0 +1,113 @@
+//! Fields that version 1 has no room for. Version 2 sends them alongside the encoded version 1 message.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::causality::Condition;
+use crate::codec::{self, DecodeError};
+use crate::time::WallTime;
+use crate::wire::client::ReadAnswer;
+use crate::wire::envelope::{self, Kind};
+
+/// The fields of a message that its version 1 encoding omits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Extension {
+    /// On a write, the TTL in milliseconds. On a response, the expiry time in milliseconds since the Unix
+    /// epoch.
+    Expiry(u64),
+    /// On a response with several values, the expiry time of the newest and of each of the others.
+    Expiries(Option<WallTime>, Vec<Option<WallTime>>),
+    /// On a write, the amount to increment a counter by.
+    Increment(i64),
+    /// On a write, the precondition and the TTL in milliseconds.
+    Condition(Condition, Option<u64>),
+    /// On the response to a conditional write, the state that failed the precondition.
+    Found(Box<ReadAnswer>),
+}
+
+/// The body of [`Kind::EXPIRING`].
+#[derive(Serialize, Deserialize)]
+struct Expiring {
+    message: Bytes,
+    /// `u64::MAX` if only `others` expire.
+    ms: u64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    others: Vec<Option<WallTime>>,
+}
+
+/// The body of [`Kind::ADDING`].
+#[derive(Serialize, Deserialize)]
+struct Adding {
+    message: Bytes,
+    number: i64,
+}
+
+/// The body of [`Kind::CONDITIONAL`]. Requests have a `condition`, and responses have `found`.
+#[derive(Default, Serialize, Deserialize)]
+struct Conditional {
+    message: Bytes,
+    #[serde(default)]
+    condition: Option<Condition>,
+    #[serde(default)]
+    ms: Option<u64>,
+    #[serde(default)]
+    found: Option<Bytes>,
+    #[serde(default)]
+    found_expires: Option<u64>,
+}
+
+impl Extension {
+    /// Appends a frame that holds the version 1 `message` and this extension.
+    pub(super) fn wrap(self, message: Bytes, number: u64, out: &mut Vec<u8>) {
+        match self {
+            Extension::Expiry(ms) => {
+                let body = Expiring { message, ms, others: Vec::new() };
+                envelope::encode_added(Kind::EXPIRING, number, &body, out);
+            }
+            Extension::Expiries(newest, others) => {
+                let body = Expiring { message, ms: newest.map_or(u64::MAX, |at| at.0), others };
+                envelope::encode_added(Kind::EXPIRING, number, &body, out);
+            }
+            Extension::Increment(by) => {
+                envelope::encode_added(Kind::ADDING, number, &Adding { message, number: by }, out);
+            }
+            Extension::Condition(condition, ms) => {
+                let body = Conditional { message, condition: Some(condition), ms, ..Conditional::default() };
+                envelope::encode_added(Kind::CONDITIONAL, number, &body, out);
+            }
+            Extension::Found(read) => {
+                let (found, found_expires) = (Some(codec::encode(&read).into()), read.expires.map(|at| at.0));
+                let body = Conditional { message, found, found_expires, ..Conditional::default() };
+                envelope::encode_added(Kind::CONDITIONAL, number, &body, out);
+            }
+        }
+    }
+
+    /// Splits a body into the version 1 message and its extension. Returns `None` if `kind` is not an
+    /// extension kind.
+    pub(super) fn split(kind: Kind, body: &[u8]) -> Result<Option<(Bytes, Extension)>, DecodeError> {
+        Ok(Some(match kind {
+            Kind::EXPIRING => match codec::decode_named(body)? {
+                Expiring { message, ms, others } if others.is_empty() => (message, Extension::Expiry(ms)),
+                Expiring { message, ms, others } => {
+                    (message, Extension::Expiries((ms < u64::MAX).then_some(WallTime(ms)), others))
+                }
+            },
+            Kind::ADDING => {
+                let Adding { message, number } = codec::decode_named(body)?;
+                (message, Extension::Increment(number))
+            }
+            Kind::CONDITIONAL => match codec::decode_named(body)? {
+                Conditional { message, condition: Some(condition), ms, .. } => {
+                    (message, Extension::Condition(condition, ms))
+                }
+                Conditional { message, found: Some(found), found_expires, .. } => {
+                    let found = ReadAnswer { expires: found_expires.map(WallTime), ..codec::decode(&found)? };
+                    (message, Extension::Found(Box::new(found)))
+                }
+                Conditional { .. } => return Err(DecodeError::new("a conditional message has no condition")),
+            },
+            _ => return Ok(None),
+        }))
+    }
+}

@@ -1,0 +1,199 @@
+//! The encoding of messages between nodes.
+
+use super::client::{answer_v1, request_v1};
+use super::extension::Extension;
+use super::{Encoder, unknown_tag};
+use crate::causality::Record;
+use crate::codec::{self, DecodeError};
+use crate::wire::envelope::{self, Frame, Kind, ProtocolVersion};
+use crate::wire::exchange::Exchange;
+use crate::wire::peer::{PeerMessage, ReceivedMessage};
+use crate::wire::program::Program;
+
+impl Encoder<'_, ()> {
+    fn peer_message(self, message: &PeerMessage) {
+        match message {
+            PeerMessage::Hello(hello) => self.v1(0, hello),
+            PeerMessage::Replicate { request, digest, epoch, actor, key, record } => {
+                self.v1(1, &(request, digest, epoch, actor, key, record));
+            }
+            PeerMessage::Stored { request, entry, progress } => self.v1(2, &(request, entry, progress)),
+            PeerMessage::Fetch { request, digest, key, known: Some(known) } if self.is_v2() => {
+                self.fixed(Kind::FETCH_UNLESS_EQUAL, &(request, digest, key, known));
+            }
+            PeerMessage::Fetch { request, digest, key, known: _ } => self.v1(3, &(request, digest, key)),
+            PeerMessage::Fetched { request, raised, committed, progress, record } => {
+                self.v1(4, &(request, raised, committed, progress, record));
+            }
+            PeerMessage::Refused { request, reason } => self.v1(5, &(request, reason)),
+            PeerMessage::Forward { request, deadline_ms, ask } => {
+                self.with_header((6_u32, request, deadline_ms)).request(ask, *deadline_ms);
+            }
+            PeerMessage::Forwarded { request, progress, answer } => {
+                self.with_header((7_u32, request, progress)).answer(answer);
+            }
+            PeerMessage::Gossip(gossip) => self.v1(8, gossip),
+            PeerMessage::Exchange(message) => self.v1(9, message),
+            PeerMessage::Reap(message) => self.v1(10, message),
+            PeerMessage::Hint { request, digest, epoch, target, key, record } => {
+                self.v1(11, &(request, digest, epoch, target, key, record));
+            }
+            PeerMessage::Hinted { request, progress } => self.v1(12, &(request, progress)),
+            PeerMessage::AskHints { request, slots } => self.v1(13, &(request, slots)),
+            PeerMessage::NoHints { request, slots } => self.v1(14, &(request, slots)),
+            PeerMessage::Ring(message) => self.named(Kind::RING, message),
+            PeerMessage::Keys(message) => self.named(Kind::KEYS, message),
+            PeerMessage::History(message) => self.named(Kind::CHANGES, message),
+            PeerMessage::Equal(equal) => self.fixed(Kind::EQUAL, equal),
+            PeerMessage::Insert(message) => self.fixed(Kind::INSERT, message),
+        }
+    }
+}
+
+impl PeerMessage {
+    /// The lowest protocol version that can carry the message.
+    #[must_use]
+    pub fn since(&self) -> ProtocolVersion {
+        let needs_v2 = match self {
+            PeerMessage::Forward { ask, .. } => return ask.since(),
+            PeerMessage::Replicate { record, .. } | PeerMessage::Hint { record, .. } => needs_v2(record),
+            PeerMessage::Fetched { record, .. } => record.as_ref().is_some_and(needs_v2),
+            PeerMessage::Exchange(
+                Exchange::Records { items, .. } | Exchange::PulledRecords { items, .. },
+            ) => items.iter().any(|item| needs_v2(&item.record)),
+            PeerMessage::Hello(_)
+            | PeerMessage::Stored { .. }
+            | PeerMessage::Fetch { .. }
+            | PeerMessage::Refused { .. }
+            | PeerMessage::Forwarded { .. }
+            | PeerMessage::Gossip(_)
+            | PeerMessage::Exchange(_)
+            | PeerMessage::Reap(_)
+            | PeerMessage::Hinted { .. }
+            | PeerMessage::AskHints { .. }
+            | PeerMessage::NoHints { .. } => false,
+            PeerMessage::Ring(_)
+            | PeerMessage::Keys(_)
+            | PeerMessage::History(_)
+            | PeerMessage::Equal(_)
+            | PeerMessage::Insert(_) => true,
+        };
+        if needs_v2 { ProtocolVersion::V2 } else { ProtocolVersion::V1 }
+    }
+
+    /// Appends the encoded message to `out`. `version` must [support](PeerMessage::since) it.
+    pub fn encode(&self, version: ProtocolVersion, out: &mut Vec<u8>) {
+        Encoder::frame(version, 0, out).peer_message(self);
+    }
+
+    /// Like [`encode`](PeerMessage::encode), but into a new buffer.
+    #[must_use]
+    pub fn to_bytes(&self, version: ProtocolVersion) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.encode(version, &mut bytes);
+        bytes
+    }
+
+    /// Appends the message without its envelope or extension, for the simulator's trace hash.
+    pub fn encode_payload(&self, out: &mut Vec<u8>) {
+        Encoder::payload(out).peer_message(self);
+    }
+
+    /// Decodes a frame received on a connection with the given protocol version. Fails only if the envelope or
+    /// a version 1 message is malformed.
+    pub fn decode(version: ProtocolVersion, frame: &[u8]) -> Result<ReceivedMessage, DecodeError> {
+        Ok(match Frame::open(version, frame)? {
+            Frame::Version1(message) => ReceivedMessage::Known(message_v1(message, None)?),
+            Frame::Added { kind, number, body } => {
+                added_message(kind, number, body).unwrap_or_else(ReceivedMessage::Undecodable)
+            }
+        })
+    }
+}
+
+impl Program {
+    /// Appends the encoded message to `out`. Requires protocol version 2.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        envelope::encode_added(Kind::PROGRAM, 0, self, out);
+    }
+}
+
+/// Whether the record has a TTL, a counter or a register, which version 1 nodes cannot decode.
+fn needs_v2(record: &Record) -> bool {
+    record.format() > 1
+}
+
+fn added_message(kind: Kind, number: u64, body: &[u8]) -> Result<ReceivedMessage, DecodeError> {
+    Ok(ReceivedMessage::Known(match kind {
+        Kind::UNSUPPORTED => return Ok(ReceivedMessage::Unsupported),
+        Kind::PROGRAM => return codec::decode_named(body).map(ReceivedMessage::Program),
+        Kind::RING => PeerMessage::Ring(codec::decode_named(body)?),
+        Kind::KEYS => PeerMessage::Keys(codec::decode_named(body)?),
+        Kind::CHANGES => PeerMessage::History(codec::decode_named(body)?),
+        Kind::FETCH_UNLESS_EQUAL => {
+            let (request, digest, key, known) = codec::decode(body)?;
+            PeerMessage::Fetch { request, digest, key, known: Some(known) }
+        }
+        Kind::EQUAL => PeerMessage::Equal(codec::decode(body)?),
+        Kind::INSERT => PeerMessage::Insert(codec::decode(body)?),
+        _ => match Extension::split(kind, body)? {
+            Some((message, extension)) => message_v1(&message, Some(extension))?,
+            None => return Ok(ReceivedMessage::Unknown { kind, number }),
+        },
+    }))
+}
+
+fn message_v1(bytes: &[u8], extension: Option<Extension>) -> Result<PeerMessage, DecodeError> {
+    let (tag, fields) = codec::decode_header(bytes)?;
+    Ok(match tag {
+        0 => PeerMessage::Hello(codec::decode(fields)?),
+        1 => {
+            let (request, digest, epoch, actor, key, record) = codec::decode(fields)?;
+            PeerMessage::Replicate { request, digest, epoch, actor, key, record }
+        }
+        2 => {
+            let (request, entry, progress) = codec::decode(fields)?;
+            PeerMessage::Stored { request, entry, progress }
+        }
+        3 => {
+            let (request, digest, key) = codec::decode(fields)?;
+            PeerMessage::Fetch { request, digest, key, known: None }
+        }
+        4 => {
+            let (request, raised, committed, progress, record) = codec::decode(fields)?;
+            PeerMessage::Fetched { request, raised, committed, progress, record }
+        }
+        5 => {
+            let (request, reason) = codec::decode(fields)?;
+            PeerMessage::Refused { request, reason }
+        }
+        6 => {
+            let ((request, deadline_ms), rest) = codec::decode_header(fields)?;
+            PeerMessage::Forward { request, deadline_ms, ask: request_v1(rest, extension)? }
+        }
+        7 => {
+            let ((request, progress), rest) = codec::decode_header(fields)?;
+            PeerMessage::Forwarded { request, progress, answer: answer_v1(rest, extension)? }
+        }
+        8 => PeerMessage::Gossip(codec::decode(fields)?),
+        9 => PeerMessage::Exchange(codec::decode(fields)?),
+        10 => PeerMessage::Reap(codec::decode(fields)?),
+        11 => {
+            let (request, digest, epoch, target, key, record) = codec::decode(fields)?;
+            PeerMessage::Hint { request, digest, epoch, target, key, record }
+        }
+        12 => {
+            let (request, progress) = codec::decode(fields)?;
+            PeerMessage::Hinted { request, progress }
+        }
+        13 => {
+            let (request, slots) = codec::decode(fields)?;
+            PeerMessage::AskHints { request, slots }
+        }
+        14 => {
+            let (request, slots) = codec::decode(fields)?;
+            PeerMessage::NoHints { request, slots }
+        }
+        _ => return Err(unknown_tag("message", tag)),
+    })
+}

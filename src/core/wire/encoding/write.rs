@@ -1,0 +1,97 @@
+//! The encoding of writes. Version 1 knows only puts and deletes, so every other [`Mutation`] is sent as one of
+//! those with an [`Extension`].
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::extension::Extension;
+use crate::causality::{ContextToken, OperationId};
+use crate::wire::client::{Code, Level, Mutation, Problem, Request, Write};
+
+/// The fields of a version 1 write.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct WriteV1 {
+    key: Bytes,
+    /// `None` is a delete.
+    value: Option<Bytes>,
+    context: Option<ContextToken>,
+    operation: OperationId,
+    attempt: u32,
+    w: Level,
+    sloppy: bool,
+}
+
+/// A received write whose fields contradict its extension, such as an increment with a value. Only the decoder
+/// can create one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InvalidWrite {
+    pub(super) fields: WriteV1,
+    pub(super) extension: Extension,
+}
+
+impl InvalidWrite {
+    /// Whether the write claims to be an increment. If not, it claims to be conditional.
+    #[must_use]
+    pub fn is_increment(&self) -> bool {
+        matches!(self.extension, Extension::Increment(_))
+    }
+
+    /// The error for the client.
+    #[must_use]
+    pub fn problem(&self) -> Problem {
+        let message = match self.is_increment() {
+            true => "an increment cannot have a value, a context or a TTL",
+            false => "a conditional write cannot have a context or be an increment",
+        };
+        Problem::new(Code::BadRequest, message)
+    }
+}
+
+impl WriteV1 {
+    pub(super) fn of(write: &Write) -> WriteV1 {
+        let &Write { ref key, ref mutation, operation, attempt, w, sloppy } = write;
+        let (value, context) = (mutation.value().cloned(), mutation.context().cloned());
+        WriteV1 { key: key.clone(), value, context, operation, attempt, w, sloppy }
+    }
+
+    /// Combines the fields with their extension. A TTL on a delete is ignored, and so is an extension that is
+    /// meant for responses.
+    pub(super) fn into_request(self, extension: Option<Extension>) -> Request {
+        let is_valid = match extension {
+            Some(Extension::Increment(_)) => self.value.is_none() && self.context.is_none(),
+            Some(Extension::Condition(..)) => self.context.is_none(),
+            Some(Extension::Expiry(_) | Extension::Expiries(..) | Extension::Found(_)) | None => true,
+        };
+        if !is_valid && let Some(extension) = extension {
+            return Request::InvalidWrite(Box::new(InvalidWrite { fields: self, extension }));
+        }
+        let WriteV1 { key, value, context, operation, attempt, w, sloppy } = self;
+        let mutation = match extension {
+            Some(Extension::Expiry(ms)) => {
+                Mutation::plain(value, context).with_ttl(Some(Duration::from_millis(ms)))
+            }
+            Some(Extension::Increment(by)) => Mutation::Increment { by },
+            Some(Extension::Condition(condition, ms)) => {
+                Mutation::conditional(value, condition).with_ttl(ms.map(Duration::from_millis))
+            }
+            Some(Extension::Expiries(..) | Extension::Found(_)) | None => Mutation::plain(value, context),
+        };
+        Request::Write(Write { key, mutation, operation, attempt, w, sloppy })
+    }
+}
+
+/// The part of a mutation that version 1 has no room for.
+pub(super) fn extension_of(mutation: &Mutation) -> Option<Extension> {
+    let millis = |ttl: Duration| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+    match mutation {
+        Mutation::Put { ttl, .. } => ttl.map(millis).map(Extension::Expiry),
+        Mutation::Delete { .. } => None,
+        Mutation::Increment { by } => Some(Extension::Increment(*by)),
+        Mutation::PutIf { condition, ttl, .. } => {
+            Some(Extension::Condition(condition.clone(), ttl.map(millis)))
+        }
+        Mutation::DeleteIf { condition } => Some(Extension::Condition(condition.clone(), None)),
+    }
+}

@@ -1,0 +1,135 @@
+//! Writes to a single key: puts, deletes, increments and conditional writes.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::client::Level;
+use super::feature::Feature;
+use crate::causality::{Condition, ContextToken, OperationId};
+use crate::time::WallTime;
+
+/// One attempt to change a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Write {
+    pub key: Bytes,
+    pub mutation: Mutation,
+    /// Identifies the operation across retries.
+    pub operation: OperationId,
+    /// The attempt number, starting at 1. An increment stays at 1 as long as every earlier attempt was *not
+    /// applied*. Any other retry of an increment must go to the same node, which deduplicates it.
+    pub attempt: u32,
+    /// How many replicas must store the write durably.
+    pub w: Level,
+    /// Sloppy quorum: whether a hint counts towards `w` in place of the replica it is meant for.
+    pub sloppy: bool,
+}
+
+impl Write {
+    /// When the written value expires. The TTL counts from the start of the operation, so that all attempts
+    /// get the same expiry time.
+    #[must_use]
+    pub fn expires(&self) -> Option<WallTime> {
+        self.mutation.ttl().map(|ttl| self.operation.started.plus(ttl))
+    }
+}
+
+/// What a write does to its key. A `context` is the causal context from a previous read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Mutation {
+    /// Replaces the values that the context covers. Without a context, the put is *blind* and adds a sibling.
+    Put { value: Bytes, context: Option<ContextToken>, ttl: Option<Duration> },
+    /// Deletes the values that the context covers. Without a context, the coordinator reads the key first and
+    /// deletes what it finds.
+    Delete { context: Option<ContextToken> },
+    /// Adds to a counter.
+    Increment { by: i64 },
+    /// Compare-and-set.
+    PutIf { condition: Condition, value: Bytes, ttl: Option<Duration> },
+    /// Compare-and-delete.
+    DeleteIf { condition: Condition },
+}
+
+impl Mutation {
+    /// A put of `value`, or a delete if it is `None`.
+    #[must_use]
+    pub fn plain(value: Option<Bytes>, context: Option<ContextToken>) -> Mutation {
+        match value {
+            Some(value) => Mutation::Put { value, context, ttl: None },
+            None => Mutation::Delete { context },
+        }
+    }
+
+    /// A conditional put of `value`, or a conditional delete if it is `None`.
+    #[must_use]
+    pub fn conditional(value: Option<Bytes>, condition: Condition) -> Mutation {
+        match value {
+            Some(value) => Mutation::PutIf { condition, value, ttl: None },
+            None => Mutation::DeleteIf { condition },
+        }
+    }
+
+    /// Sets the value's time to live. Has no effect on deletes and increments.
+    #[must_use]
+    pub fn with_ttl(mut self, new_ttl: Option<Duration>) -> Mutation {
+        match &mut self {
+            Mutation::Put { ttl, .. } | Mutation::PutIf { ttl, .. } => *ttl = new_ttl,
+            Mutation::Delete { .. } | Mutation::Increment { .. } | Mutation::DeleteIf { .. } => {}
+        }
+        self
+    }
+
+    #[must_use]
+    pub fn value(&self) -> Option<&Bytes> {
+        match self {
+            Mutation::Put { value, .. } | Mutation::PutIf { value, .. } => Some(value),
+            Mutation::Delete { .. } | Mutation::Increment { .. } | Mutation::DeleteIf { .. } => None,
+        }
+    }
+
+    #[must_use]
+    pub fn context(&self) -> Option<&ContextToken> {
+        match self {
+            Mutation::Put { context, .. } | Mutation::Delete { context } => context.as_ref(),
+            Mutation::Increment { .. } | Mutation::PutIf { .. } | Mutation::DeleteIf { .. } => None,
+        }
+    }
+
+    #[must_use]
+    pub fn ttl(&self) -> Option<Duration> {
+        match self {
+            Mutation::Put { ttl, .. } | Mutation::PutIf { ttl, .. } => *ttl,
+            Mutation::Delete { .. } | Mutation::Increment { .. } | Mutation::DeleteIf { .. } => None,
+        }
+    }
+
+    #[must_use]
+    pub fn is_conditional(&self) -> bool {
+        match self {
+            Mutation::PutIf { .. } | Mutation::DeleteIf { .. } => true,
+            Mutation::Put { .. } | Mutation::Delete { .. } | Mutation::Increment { .. } => false,
+        }
+    }
+
+    #[must_use]
+    pub fn is_increment(&self) -> bool {
+        matches!(self, Mutation::Increment { .. })
+    }
+
+    /// Whether this is a delete without a context.
+    #[must_use]
+    pub fn is_blind_delete(&self) -> bool {
+        matches!(self, Mutation::Delete { context: None })
+    }
+
+    /// The feature that all nodes must support, if any.
+    #[must_use]
+    pub fn feature(&self) -> Option<Feature> {
+        match self {
+            Mutation::Put { ttl, .. } => ttl.map(|_| Feature::Ttl),
+            Mutation::Delete { .. } => None,
+            Mutation::Increment { .. } => Some(Feature::Counters),
+            Mutation::PutIf { .. } | Mutation::DeleteIf { .. } => Some(Feature::ConditionalWrites),
+        }
+    }
+}
