@@ -1,6 +1,5 @@
 //! A client that increments, deletes and reads counters. Enabled for some seeds.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +9,7 @@ use starling_core::rng::Rng;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Read, Request, Write};
 
-use super::probe::Probe;
+use super::probe::{Attempts, Phase, Probe};
 use super::{ClientAction, ClusterView};
 
 /// Selects this client's independent random stream.
@@ -26,9 +25,7 @@ pub(super) struct Adder {
     rng: Rng,
     requests: u64,
     awaited: Option<Awaited>,
-    /// In the final phase, the next counter to read.
-    unread: Option<usize>,
-    is_stopped: bool,
+    phase: Phase,
 }
 
 /// The operation in flight.
@@ -37,12 +34,11 @@ enum Awaited {
     Read(usize, Moment),
     /// The counter's index. Deletes are not retried.
     Deletion(usize),
-    Addition(Attempts),
+    Addition(Increment),
 }
 
-/// The attempts of an increment. As in the client library, all attempts that may take effect go to the same
-/// node.
-struct Attempts {
+/// An increment. As in the client library, all attempts that may take effect go to the same node.
+struct Increment {
     /// The counter's index in the history.
     counter: usize,
     /// The increment's index. `None` for an increment by zero, which is not checked and only serves to fill
@@ -50,19 +46,15 @@ struct Attempts {
     addition: Option<usize>,
     host: usize,
     operation: OperationId,
-    /// The id of the first request.
-    first: u64,
-    /// The requests that may take effect.
-    in_doubt: BTreeSet<u64>,
-    sent: u32,
+    attempts: Attempts,
 }
 
 impl Adder {
     pub(super) fn new(seed: u64) -> Adder {
-        Adder { rng: Rng::from_number(seed), requests: 0, awaited: None, unread: None, is_stopped: false }
+        Adder { rng: Rng::from_number(seed), requests: 0, awaited: None, phase: Phase::Running }
     }
 
-    fn begin_addition(&mut self, cluster: &ClusterView<'_>, history: &mut History) -> Attempts {
+    fn begin_addition(&mut self, cluster: &ClusterView<'_>, history: &mut History) -> Increment {
         if history.counters.last().is_none_or(|counter| counter.additions.len() == ADDITIONS_MAX) {
             let key = Bytes::from(format!("counter {}", history.counters.len()));
             history.counters.push(Counter { key, ..Counter::default() });
@@ -74,52 +66,42 @@ impl Adder {
             additions.push(Addition { started: cluster.now, ..Addition::default() });
         }
         let host = self.rng.index(cluster.hosts.len());
-        Attempts {
+        Increment {
             counter,
             addition,
             host,
             operation: OperationId { started: cluster.time(host), nonce: self.rng.bits() },
-            first: self.requests + 1,
-            in_doubt: BTreeSet::new(),
-            sent: 0,
+            attempts: Attempts::default(),
         }
     }
 
     /// Builds the request for the next attempt.
-    fn attempt(&mut self, attempts: &mut Attempts, history: &History, hosts: usize) -> Request {
-        if attempts.in_doubt.is_empty() && attempts.sent > 0 {
-            attempts.host = self.rng.index(hosts);
+    fn attempt(&mut self, increment: &mut Increment, history: &History, hosts: usize) -> Request {
+        if increment.attempts.in_doubt() == 0 && increment.attempts.sent() > 0 {
+            increment.host = self.rng.index(hosts);
         }
-        let attempt = attempts.in_doubt.len() as u32 + 1;
-        attempts.in_doubt.insert(self.requests);
-        attempts.sent += 1;
+        increment.attempts.add(self.requests);
         Request::Write(Write {
-            key: history.counters[attempts.counter].key.clone(),
-            mutation: Mutation::Increment { by: attempts.addition.map_or(0, Counter::number) },
-            operation: attempts.operation,
-            attempt,
+            key: history.counters[increment.counter].key.clone(),
+            mutation: Mutation::Increment { by: increment.addition.map_or(0, Counter::number) },
+            operation: increment.operation,
+            attempt: increment.attempts.in_doubt(),
             w: Level::Majority,
             sloppy: false,
         })
     }
 
-    fn end(attempts: &Attempts, outcome: Outcome, now: Moment, history: &mut History) {
-        if let Some(addition) = attempts.addition {
-            let addition = &mut history.counters[attempts.counter].additions[addition];
+    fn end(increment: &Increment, outcome: Outcome, now: Moment, history: &mut History) {
+        if let Some(addition) = increment.addition {
+            let addition = &mut history.counters[increment.counter].additions[addition];
             (addition.outcome, addition.ended) = (outcome, now);
         }
     }
 
     /// Stops waiting for the current increment and records its outcome.
     fn give_up(&mut self, now: Moment, history: &mut History) {
-        if let Some(Awaited::Addition(attempts)) = self.awaited.take() {
-            let is_unknown = !attempts.in_doubt.is_empty();
-            Adder::end(
-                &attempts,
-                if is_unknown { Outcome::Unknown } else { Outcome::NotApplied },
-                now,
-                history,
-            );
+        if let Some(Awaited::Addition(increment)) = self.awaited.take() {
+            Adder::end(&increment, increment.attempts.outcome(), now, history);
         }
     }
 }
@@ -144,16 +126,17 @@ impl Probe for Adder {
         history: &mut History,
         actions: &mut Vec<ClientAction>,
     ) -> Option<Moment> {
-        if matches!(&self.awaited, Some(Awaited::Addition(attempts)) if attempts.sent >= ATTEMPTS_MAX) {
+        if matches!(&self.awaited, Some(Awaited::Addition(increment)) if increment.attempts.sent() >= ATTEMPTS_MAX)
+        {
             self.give_up(cluster.now, history);
         }
-        if self.is_stopped && self.unread.is_none() {
+        if self.phase == Phase::Stopped {
             return None;
         }
         self.requests += 1;
         let next = match self.awaited.take() {
-            Some(Awaited::Addition(attempts)) => Awaited::Addition(attempts),
-            _ if let Some(place) = self.unread => Awaited::Read(place, cluster.now),
+            Some(Awaited::Addition(increment)) => Awaited::Addition(increment),
+            _ if let Some(place) = self.phase.unread() => Awaited::Read(place, cluster.now),
             _ if !history.counters.is_empty() && self.rng.chance(300) => {
                 Awaited::Read(self.rng.index(history.counters.len()), cluster.now)
             }
@@ -163,12 +146,7 @@ impl Probe for Adder {
                 history.counters[place].deletions.push(deletion);
                 Awaited::Deletion(place)
             }
-            _ => {
-                self.requests -= 1;
-                let attempts = self.begin_addition(cluster, history);
-                self.requests += 1;
-                Awaited::Addition(attempts)
-            }
+            _ => Awaited::Addition(self.begin_addition(cluster, history)),
         };
         let (host, request, next) = match next {
             Awaited::Read(place, _) => {
@@ -181,9 +159,9 @@ impl Probe for Adder {
                 let operation = OperationId { started: cluster.time(host), nonce: self.rng.bits() };
                 (host, delete(history.counters[place].key.clone(), operation), next)
             }
-            Awaited::Addition(mut attempts) => {
-                let request = self.attempt(&mut attempts, history, cluster.hosts.len());
-                (attempts.host, request, Awaited::Addition(attempts))
+            Awaited::Addition(mut increment) => {
+                let request = self.attempt(&mut increment, history, cluster.hosts.len());
+                (increment.host, request, Awaited::Addition(increment))
             }
         };
         self.awaited = Some(next);
@@ -204,8 +182,7 @@ impl Probe for Adder {
                         values: read.values.into_iter().filter_map(|sibling| sibling.value).collect(),
                     };
                     history.counters[*place].sums.push(sum);
-                    let next = self.unread.map(|place| place + 1);
-                    self.unread = next.filter(|next| *next < history.counters.len());
+                    self.phase.advance(history.counters.len());
                 }
                 self.awaited = None;
             }
@@ -215,15 +192,15 @@ impl Probe for Adder {
                 }
                 self.awaited = None;
             }
-            (Some(Awaited::Addition(attempts)), Answer::Written(written)) if id >= attempts.first => {
+            (Some(Awaited::Addition(increment)), Answer::Written(written))
+                if increment.attempts.includes(id) =>
+            {
                 match written.outcome {
                     Outcome::Committed => {
-                        Adder::end(attempts, Outcome::Committed, now, history);
+                        Adder::end(increment, Outcome::Committed, now, history);
                         self.awaited = None;
                     }
-                    Outcome::NotApplied => {
-                        attempts.in_doubt.remove(&id);
-                    }
+                    Outcome::NotApplied => increment.attempts.not_applied(id),
                     Outcome::Unknown
                         if written.problem.is_some_and(|why| why.code == Code::OperationExpired) =>
                     {
@@ -239,14 +216,14 @@ impl Probe for Adder {
 
     fn begin_final_phase(&mut self, history: &mut History) {
         self.awaited = None;
-        self.unread = (!history.counters.is_empty()).then_some(0);
+        self.phase = Phase::final_reads(history.counters.len());
     }
 
     fn stop(&mut self) {
-        self.is_stopped = true;
+        self.phase = Phase::Stopped;
     }
 
     fn is_idle(&self) -> bool {
-        self.unread.is_none()
+        self.phase.unread().is_none()
     }
 }

@@ -10,7 +10,7 @@ use starling_core::rng::Rng;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Level, Mutation, Outcome, Read, Request, Write};
 
-use super::probe::Probe;
+use super::probe::{Phase, Probe};
 use super::{ClientAction, ClusterView};
 
 /// Selects this client's independent random stream.
@@ -27,15 +27,13 @@ pub(super) struct Expirer {
     requests: u64,
     /// The last request's value, as an index into the history, and when the request was sent.
     awaited: Option<(usize, Moment)>,
-    /// In the final phase, the next value to read.
-    unread: Option<usize>,
-    is_stopped: bool,
+    phase: Phase,
 }
 
 impl Expirer {
     pub(super) fn new(seed: u64) -> Expirer {
         let rng = Rng::from_number(seed);
-        Expirer { rng, requests: 0, awaited: None, unread: None, is_stopped: false }
+        Expirer { rng, requests: 0, awaited: None, phase: Phase::Running }
     }
 
     fn put(&mut self, host: usize, cluster: &ClusterView<'_>, history: &mut History) -> Request {
@@ -62,13 +60,13 @@ impl Probe for Expirer {
         history: &mut History,
         actions: &mut Vec<ClientAction>,
     ) -> Option<Moment> {
-        if self.is_stopped && self.unread.is_none() {
+        if self.phase == Phase::Stopped {
             return None;
         }
         self.requests += 1;
         let host = self.rng.index(cluster.hosts.len());
         let known = history.expiring.len();
-        let (place, request) = match self.unread {
+        let (place, request) = match self.phase.unread() {
             None if known == 0 || self.rng.chance(400) => (known, self.put(host, cluster, history)),
             unread => {
                 let place = unread.unwrap_or_else(|| self.rng.index(known));
@@ -89,8 +87,7 @@ impl Probe for Expirer {
             Answer::Written(written) if written.outcome == Outcome::Committed => value.committed = Some(now),
             Answer::Read(read) if read.available => {
                 value.reads.push((invoked, now, !read.values.is_empty()));
-                self.unread =
-                    self.unread.map(|place| place + 1).filter(|next| *next < history.expiring.len());
+                self.phase.advance(history.expiring.len());
             }
             _ => {}
         }
@@ -99,14 +96,14 @@ impl Probe for Expirer {
 
     fn begin_final_phase(&mut self, history: &mut History) {
         self.awaited = None;
-        self.unread = (!history.expiring.is_empty()).then_some(0);
+        self.phase = Phase::final_reads(history.expiring.len());
     }
 
     fn stop(&mut self) {
-        self.is_stopped = true;
+        self.phase = Phase::Stopped;
     }
 
     fn is_idle(&self) -> bool {
-        self.unread.is_none()
+        self.phase.unread().is_none()
     }
 }

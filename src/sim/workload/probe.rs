@@ -1,10 +1,12 @@
 //! Probes: clients that exercise specific features alongside the ordinary readers and writers. Each is
 //! enabled for some seeds.
 
+use std::collections::BTreeSet;
+
 use starling_check::history::History;
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
-use starling_core::wire::client::Answer;
+use starling_core::wire::client::{Answer, Outcome};
 
 use super::additions::Adder;
 use super::direct_reads::DirectReader;
@@ -68,4 +70,74 @@ pub(super) trait Probe: Send {
 
     /// Whether the client has no required operations left.
     fn is_idle(&self) -> bool;
+}
+
+/// The phase of a probe that ends the run by reading each of its keys, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    Running,
+    Stopped,
+    /// The final phase, with the index of the next key to read.
+    Reading(usize),
+}
+
+impl Phase {
+    /// Starts the final phase for a probe with this many keys.
+    pub(super) fn final_reads(keys: usize) -> Phase {
+        if keys > 0 { Phase::Reading(0) } else { Phase::Stopped }
+    }
+
+    /// In the final phase, the next key to read.
+    pub(super) fn unread(self) -> Option<usize> {
+        if let Phase::Reading(key) = self { Some(key) } else { None }
+    }
+
+    /// A read has succeeded. In the final phase, moves on to the next of `keys` keys.
+    pub(super) fn advance(&mut self, keys: usize) {
+        if let Phase::Reading(key) = *self {
+            *self = if key + 1 < keys { Phase::Reading(key + 1) } else { Phase::Stopped };
+        }
+    }
+}
+
+/// The requests that a probe has sent for one operation.
+#[derive(Debug, Default)]
+pub(super) struct Attempts {
+    first_id: Option<u64>,
+    sent: u32,
+    /// The ids of the requests that may take effect.
+    in_doubt: BTreeSet<u64>,
+}
+
+impl Attempts {
+    /// Records a request. Ids must increase.
+    pub(super) fn add(&mut self, id: u64) {
+        self.first_id.get_or_insert(id);
+        self.sent += 1;
+        self.in_doubt.insert(id);
+    }
+
+    /// Whether a response belongs to this operation, and not to an earlier one.
+    pub(super) fn includes(&self, id: u64) -> bool {
+        self.first_id.is_some_and(|first| id >= first)
+    }
+
+    /// Records that a request had no effect.
+    pub(super) fn not_applied(&mut self, id: u64) {
+        self.in_doubt.remove(&id);
+    }
+
+    pub(super) fn sent(&self) -> u32 {
+        self.sent
+    }
+
+    /// The number of requests that may take effect.
+    pub(super) fn in_doubt(&self) -> u32 {
+        self.in_doubt.len() as u32
+    }
+
+    /// The outcome if no further response arrives.
+    pub(super) fn outcome(&self) -> Outcome {
+        if self.in_doubt.is_empty() { Outcome::NotApplied } else { Outcome::Unknown }
+    }
 }

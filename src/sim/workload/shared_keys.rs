@@ -6,7 +6,6 @@
 
 mod choice;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,7 +21,7 @@ use starling_core::wire::insert::Insertion;
 
 use self::choice::{Feature, LastRead};
 use super::direct_reads::draw_majority;
-use super::probe::Probe;
+use super::probe::{Attempts, Phase, Probe};
 use super::{ClientAction, ClusterView};
 
 /// Selects these clients' independent random stream.
@@ -52,9 +51,7 @@ pub(super) struct Sharer {
     last_read: Option<LastRead>,
     /// Whether this client does the final reads.
     is_reader: bool,
-    /// In the final phase, the next key to read.
-    unread: Option<usize>,
-    is_stopped: bool,
+    phase: Phase,
 }
 
 /// The operation in flight.
@@ -64,10 +61,7 @@ struct Pending {
     index: usize,
     request: Request,
     host: usize,
-    first_request: u64,
-    attempts: u32,
-    /// The requests that may take effect.
-    in_doubt: BTreeSet<u64>,
+    attempts: Attempts,
     /// Whether a refusal has shown that further attempts are pointless.
     is_refused: bool,
     /// The replies to a direct read.
@@ -86,20 +80,19 @@ impl Sharer {
                 pending: None,
                 last_read: None,
                 is_reader: number == 0,
-                unread: None,
-                is_stopped: false,
+                phase: Phase::Running,
             })
         })
     }
 
     fn begin(&mut self, cluster: &ClusterView<'_>, history: &mut History) -> Pending {
         let host = self.rng.index(cluster.hosts.len());
-        let key = self.unread.unwrap_or_else(|| current_key(history, cluster.now));
+        let key = self.phase.unread().unwrap_or_else(|| current_key(history, cluster.now));
         // The planted-bug search fixes these clients' seed, so make the features depend on the rest of the
         // run too.
         let began = history.shared_keys[0].operations.first().map_or(cluster.now, |first| first.started);
         let shared = &mut history.shared_keys[key];
-        let (action, request) = if self.unread.is_some() {
+        let (action, request) = if self.phase.unread().is_some() {
             let read = Read { key: shared.key.clone(), r: Level::All, atomic: true };
             (SharedAction::Read { atomic: true }, Request::Read(read))
         } else {
@@ -114,9 +107,7 @@ impl Sharer {
             index: shared.operations.len() - 1,
             request,
             host,
-            first_request: self.requests + 1,
-            attempts: 0,
-            in_doubt: BTreeSet::new(),
+            attempts: Attempts::default(),
             is_refused: false,
             replies: Vec::new(),
         }
@@ -124,15 +115,15 @@ impl Sharer {
 
     /// The hosts and requests of the next attempt.
     fn attempt(&mut self, pending: &mut Pending, cluster: &ClusterView<'_>) -> Vec<(usize, Request)> {
-        pending.attempts += 1;
+        let (sent, in_doubt) = (pending.attempts.sent(), pending.attempts.in_doubt());
         let is_increment = matches!(&pending.request, Request::Write(write) if write.mutation.is_increment());
         // Like the client library, retry an increment on the same node as long as an attempt is in doubt.
-        if pending.attempts > 1 && (!is_increment || pending.in_doubt.is_empty()) {
+        if sent > 0 && (!is_increment || in_doubt == 0) {
             pending.host = self.rng.index(cluster.hosts.len());
         }
         match &mut pending.request {
-            Request::Write(write) if is_increment => write.attempt = pending.in_doubt.len() as u32 + 1,
-            Request::Write(write) => write.attempt = pending.attempts,
+            Request::Write(write) if is_increment => write.attempt = in_doubt + 1,
+            Request::Write(write) => write.attempt = sent + 1,
             Request::DirectRead(DirectRead { key, .. }) => {
                 let hosts = draw_majority(key, cluster, &mut self.rng).unwrap_or_default();
                 let read = |(place, host)| {
@@ -164,7 +155,7 @@ impl Sharer {
             values.filter_map(|(place, sibling)| Some((sibling.value.clone()?, expires(place).is_some())));
         history.shared_keys[key].operations[index].values = values.collect();
         self.last_read = Some(LastRead { key, index, answer });
-        self.unread = self.unread.map(|key| key + 1).filter(|next| *next < history.shared_keys.len());
+        self.phase.advance(history.shared_keys.len());
         self.end(Outcome::Committed, now, history);
     }
 
@@ -176,7 +167,7 @@ impl Sharer {
             // The replicas have committed to refusing all attempts.
             Outcome::Committed if written.found.is_some() => self.end(Outcome::NotApplied, now, history),
             Outcome::Committed => self.end(Outcome::Committed, now, history),
-            Outcome::NotApplied => _ = pending.in_doubt.remove(&id),
+            Outcome::NotApplied => pending.attempts.not_applied(id),
             Outcome::Unknown => {}
         }
     }
@@ -190,12 +181,7 @@ impl Sharer {
 
 impl Pending {
     fn may_retry(&self) -> bool {
-        matches!(self.request, Request::Write(_)) && self.attempts < ATTEMPTS_MAX && !self.is_refused
-    }
-
-    /// The outcome if no further response arrives.
-    fn outcome(&self) -> Outcome {
-        if self.in_doubt.is_empty() { Outcome::NotApplied } else { Outcome::Unknown }
+        matches!(self.request, Request::Write(_)) && self.attempts.sent() < ATTEMPTS_MAX && !self.is_refused
     }
 }
 
@@ -227,16 +213,16 @@ impl Probe for Sharer {
             self.rng = Rng::from_number(self.rng.bits() ^ cluster.now.0);
         }
         if let Some(pending) = self.pending.as_ref().filter(|pending| !pending.may_retry()) {
-            self.end(pending.outcome(), cluster.now, history);
+            self.end(pending.attempts.outcome(), cluster.now, history);
         }
         let mut pending = match self.pending.take() {
             Some(pending) => pending,
-            None if self.is_stopped && self.unread.is_none() => return None,
+            None if self.phase == Phase::Stopped => return None,
             None => self.begin(cluster, history),
         };
         for (host, request) in self.attempt(&mut pending, cluster) {
             self.requests += 1;
-            pending.in_doubt.insert(self.requests);
+            pending.attempts.add(self.requests);
             // The node's deadline outlasts the client's, so retries overlap with earlier attempts.
             let deadline_ms = 3 * PATIENCE.as_millis() as u32;
             actions.push(ClientAction::Ask { client, host, id: self.requests, deadline_ms, request });
@@ -246,11 +232,11 @@ impl Probe for Sharer {
     }
 
     fn answer(&mut self, id: u64, answer: Answer, now: Moment, history: &mut History) -> Option<Moment> {
-        let pending = self.pending.as_mut().filter(|pending| id >= pending.first_request)?;
+        let pending = self.pending.as_mut().filter(|pending| pending.attempts.includes(id))?;
         match answer {
             _ if matches!(pending.request, Request::DirectRead(_)) => {
                 pending.replies.push(answer);
-                if pending.replies.len() < pending.in_doubt.len() {
+                if pending.replies.len() < pending.attempts.sent() as usize {
                     return None;
                 }
                 if let Some(read) = agreed(std::mem::take(&mut pending.replies)) {
@@ -264,24 +250,32 @@ impl Probe for Sharer {
                 [Insertion::NotApplied] => self.end(Outcome::NotApplied, now, history),
                 _ => {}
             },
-            _ => _ = pending.in_doubt.remove(&id),
+            _ => pending.attempts.not_applied(id),
         }
-        if self.pending.as_ref().is_some_and(|pending| !pending.may_retry() && pending.in_doubt.is_empty()) {
+        if self
+            .pending
+            .as_ref()
+            .is_some_and(|pending| !pending.may_retry() && pending.attempts.in_doubt() == 0)
+        {
             self.end(Outcome::NotApplied, now, history);
         }
-        Some(if self.unread.is_some() { now + Duration::from_millis(10) } else { self.next_beat(now) })
+        Some(if self.phase.unread().is_some() {
+            now + Duration::from_millis(10)
+        } else {
+            self.next_beat(now)
+        })
     }
 
     fn begin_final_phase(&mut self, history: &mut History) {
         self.pending = None;
-        self.unread = (self.is_reader && !history.shared_keys.is_empty()).then_some(0);
+        self.phase = Phase::final_reads(if self.is_reader { history.shared_keys.len() } else { 0 });
     }
 
     fn stop(&mut self) {
-        self.is_stopped = true;
+        self.phase = Phase::Stopped;
     }
 
     fn is_idle(&self) -> bool {
-        self.unread.is_none()
+        self.phase.unread().is_none()
     }
 }

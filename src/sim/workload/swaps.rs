@@ -1,6 +1,5 @@
 //! Clients that read registers and update them with compare-and-set (CAS). Enabled for some seeds.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +13,7 @@ use starling_core::wire::client::{
     Answer, Level, Mutation, Outcome, Read, ReadAnswer, Request, Write, Written,
 };
 
-use super::probe::Probe;
+use super::probe::{Attempts, Phase, Probe};
 use super::{ClientAction, ClusterView};
 
 /// Selects these clients' independent random stream.
@@ -41,31 +40,25 @@ const OPERATIONS: usize = REGISTER_OPERATIONS_MAX - 2 * CLIENTS as usize;
 pub(super) struct Swapper {
     rng: Rng,
     requests: u64,
-    awaited: Option<Attempts>,
+    awaited: Option<Pending>,
     /// The last value and version that the client saw of the newest register.
     seen: Option<(Bytes, u64)>,
     /// The context of the last read or write.
     context: Option<ContextToken>,
-    /// In the final phase, the next register to read.
-    unread: Option<usize>,
-    is_stopped: bool,
+    phase: Phase,
     /// Whether some values expire.
     uses_expiry: bool,
 }
 
-/// The attempts of an operation.
-struct Attempts {
+/// The operation in flight.
+struct Pending {
     /// The index of the register in the history, and of the operation on the register.
     place: (usize, usize),
     request: Request,
     nonce: u64,
     /// The operation id, timestamped by the node that received the first attempt.
     operation: Option<OperationId>,
-    /// The id of the first request.
-    first: u64,
-    sent: u32,
-    /// The requests that may take effect.
-    in_doubt: BTreeSet<u64>,
+    attempts: Attempts,
     /// The key's current state, as reported by an attempt whose condition failed.
     found: Option<ReadAnswer>,
 }
@@ -80,40 +73,43 @@ impl Swapper {
                 awaited: None,
                 seen: None,
                 context: None,
-                unread: None,
-                is_stopped: false,
+                phase: Phase::Running,
                 uses_expiry,
             })
         })
     }
 
     /// Chooses the next operation.
-    fn begin(&mut self, now: Moment, history: &mut History) -> Attempts {
+    fn begin(&mut self, now: Moment, history: &mut History) -> Pending {
         let is_full = |register: &Register| register.operations.len() >= OPERATIONS;
         let mut action = None;
-        if self.unread.is_none() && history.registers.last().is_none_or(is_full) {
+        if self.phase.unread().is_none() && history.registers.last().is_none_or(is_full) {
             let key = Bytes::from(format!("register {}", history.registers.len()));
             history.registers.push(Register { key, ..Register::default() });
             self.seen = None;
         }
-        let register = self.unread.unwrap_or(history.registers.len() - 1);
+        let register = self.phase.unread().unwrap_or(history.registers.len() - 1);
         // Some registers start as plain values, or get a plain write while the first CAS is in flight.
         let is_plain = |operation: &RegisterOperation| {
             matches!(operation.action, RegisterAction::Write { expects: None, .. })
         };
         let begun = &history.registers[register].operations;
-        if self.unread.is_none() && begun.len() < 3 && !begun.iter().any(is_plain) && self.rng.chance(400) {
+        if self.phase.unread().is_none()
+            && begun.len() < 3
+            && !begun.iter().any(is_plain)
+            && self.rng.chance(400)
+        {
             action = Some((None, None, Some(self.value())));
         }
         let key = history.registers[register].key.clone();
-        if action.is_none() && self.unread.is_none() && self.rng.chance(650) {
+        if action.is_none() && self.phase.unread().is_none() && self.rng.chance(650) {
             action = Some(self.choose_write(&history.registers[register]));
         }
         let nonce = self.rng.bits();
         let (recorded, request) = match action {
             None => {
                 // The final reads bring all replicas up to date.
-                let r = if self.unread.is_some() { Level::All } else { Level::Majority };
+                let r = if self.phase.unread().is_some() { Level::All } else { Level::Majority };
                 (RegisterAction::Read, Request::Read(Read { key, r, atomic: true }))
             }
             Some((condition, context, value)) => {
@@ -143,14 +139,12 @@ impl Swapper {
             action: recorded,
             result: RegisterResult::Unknown,
         });
-        Attempts {
+        Pending {
             place: (register, operations.len() - 1),
             request,
             nonce,
             operation: None,
-            first: self.requests + 1,
-            sent: 0,
-            in_doubt: BTreeSet::new(),
+            attempts: Attempts::default(),
             found: None,
         }
     }
@@ -188,8 +182,8 @@ impl Swapper {
 
     /// Ends the current operation with this result.
     fn end(&mut self, result: RegisterResult, now: Moment, history: &mut History) {
-        let Some(attempts) = self.awaited.take() else { return };
-        let operation = &mut history.registers[attempts.place.0].operations[attempts.place.1];
+        let Some(pending) = self.awaited.take() else { return };
+        let operation = &mut history.registers[pending.place.0].operations[pending.place.1];
         match (&result, &operation.action) {
             (RegisterResult::Shown(values), _) => self.seen = values.last().cloned(),
             (RegisterResult::Done(version), RegisterAction::Write { value, .. }) => {
@@ -199,25 +193,23 @@ impl Swapper {
         }
         let is_known = result != RegisterResult::Unknown;
         (operation.result, operation.ended) = (result, if is_known { now } else { Moment::NEVER });
-        if let Some(unread) = self.unread
-            && is_known
-        {
-            self.unread = (unread + 1 < history.registers.len()).then_some(unread + 1);
+        if is_known {
+            self.phase.advance(history.registers.len());
         }
     }
 
     /// Stops waiting for the current operation and records what is known of its outcome.
     fn give_up(&mut self, now: Moment, history: &mut History) {
-        let is_unknown = self.awaited.as_ref().is_some_and(|attempts| !attempts.in_doubt.is_empty());
+        let is_unknown = self.awaited.as_ref().is_some_and(|pending| pending.attempts.in_doubt() > 0);
         let result = if is_unknown { RegisterResult::Unknown } else { RegisterResult::NotApplied };
         self.end(result, now, history);
     }
 
     fn written(&mut self, id: u64, written: Written, now: Moment, history: &mut History) {
-        let Some(attempts) = &mut self.awaited else { return };
+        let Some(pending) = &mut self.awaited else { return };
         // A blind put to a register is refused whatever the current value is.
         let is_blind = matches!(
-            &attempts.request,
+            &pending.request,
             Request::Write(Write {
                 mutation: Mutation::Put { context: None, .. } | Mutation::Delete { context: None },
                 ..
@@ -234,13 +226,13 @@ impl Swapper {
                 return self.end(shown(*found), now, history);
             }
             (Outcome::NotApplied, found) => {
-                attempts.in_doubt.remove(&id);
-                attempts.found = found.map(|found| *found).or(attempts.found.take());
+                pending.attempts.not_applied(id);
+                pending.found = found.map(|found| *found).or(pending.found.take());
             }
             (Outcome::Unknown, _) => {}
         }
-        if attempts.in_doubt.is_empty()
-            && let Some(found) = attempts.found.take()
+        if pending.attempts.in_doubt() == 0
+            && let Some(found) = pending.found.take()
         {
             self.context.clone_from(&found.context);
             self.end(shown(found), now, history);
@@ -296,31 +288,30 @@ impl Probe for Swapper {
             // The planted-bug search fixes these clients' seed, so mix in the time to vary them between runs.
             self.rng = Rng::from_number(self.rng.bits() ^ cluster.now.0);
         }
-        if self.awaited.as_ref().is_some_and(|attempts| attempts.sent >= ATTEMPTS_MAX) {
+        if self.awaited.as_ref().is_some_and(|pending| pending.attempts.sent() >= ATTEMPTS_MAX) {
             self.give_up(cluster.now, history);
         }
-        if self.awaited.is_none() && self.is_stopped && self.unread.is_none() {
+        if self.awaited.is_none() && self.phase == Phase::Stopped {
             return None;
         }
-        if self.awaited.is_none() && self.unread.is_none() && rests(history, cluster.now) {
+        if self.awaited.is_none() && self.phase.unread().is_none() && rests(history, cluster.now) {
             return Some(cluster.now + PATIENCE);
         }
-        let mut attempts = match self.awaited.take() {
-            Some(attempts) => attempts,
+        let mut pending = match self.awaited.take() {
+            Some(pending) => pending,
             None => self.begin(cluster.now, history),
         };
         self.requests += 1;
         let host = self.rng.index(cluster.hosts.len());
-        let nonce = attempts.nonce;
+        let nonce = pending.nonce;
         let operation =
-            *attempts.operation.get_or_insert_with(|| OperationId { started: cluster.time(host), nonce });
-        attempts.sent += 1;
-        if let Request::Write(write) = &mut attempts.request {
-            (write.operation, write.attempt) = (operation, attempts.sent);
+            *pending.operation.get_or_insert_with(|| OperationId { started: cluster.time(host), nonce });
+        pending.attempts.add(self.requests);
+        if let Request::Write(write) = &mut pending.request {
+            (write.operation, write.attempt) = (operation, pending.attempts.sent());
         }
-        attempts.in_doubt.insert(self.requests);
-        let request = attempts.request.clone();
-        self.awaited = Some(attempts);
+        let request = pending.request.clone();
+        self.awaited = Some(pending);
         // The node's deadline outlasts the client's, so retries overlap with earlier attempts.
         let deadline_ms = 3 * PATIENCE.as_millis() as u32;
         actions.push(ClientAction::Ask { client, host, id: self.requests, deadline_ms, request });
@@ -329,7 +320,7 @@ impl Probe for Swapper {
 
     fn answer(&mut self, id: u64, answer: Answer, now: Moment, history: &mut History) -> Option<Moment> {
         let pause = Duration::from_millis(self.rng.between(1, 250));
-        if self.awaited.as_ref().is_none_or(|attempts| id < attempts.first) {
+        if self.awaited.as_ref().is_none_or(|pending| !pending.attempts.includes(id)) {
             return None;
         }
         match answer {
@@ -347,14 +338,14 @@ impl Probe for Swapper {
         if self.awaited.is_some() {
             self.end(RegisterResult::Unknown, Moment::NEVER, history);
         }
-        self.unread = (!history.registers.is_empty()).then_some(0);
+        self.phase = Phase::final_reads(history.registers.len());
     }
 
     fn stop(&mut self) {
-        self.is_stopped = true;
+        self.phase = Phase::Stopped;
     }
 
     fn is_idle(&self) -> bool {
-        self.unread.is_none()
+        self.phase.unread().is_none()
     }
 }
