@@ -1,7 +1,9 @@
-//! Distinguishes leases from data, so that backup, restore, export and import never create or release one.
+//! Distinguishes leases from data, so that backup and export skip leases, and restore and import never write
+//! or overwrite one.
 //!
-//! A lease is a register with an expiring value `HOLDER (starling-lease) NONCE`. 0.2.0 clients omit the
-//! marker, so their leases can only be recognised by their shape, which ordinary data may have too.
+//! A lease is a register with an expiring value `HOLDER (starling-lease) NONCE`. Clients of version 0.2.0
+//! omit the `(starling-lease)` marker, so their leases can only be recognised by their shape, which ordinary
+//! data may have too.
 
 use starling_client::Lease;
 use starling_client::held_lease::before_nonce;

@@ -112,7 +112,7 @@ pub struct History {
     pub listings: Vec<Listing>,
     /// Whether a healthy cluster was asked to list all its keys and has not done so.
     pub owes_listing: bool,
-    /// What the watch reported. Set once the healed cluster has been polled for the final changes.
+    /// The watch's events. Set once the healed cluster has been polled for the final changes.
     pub watch: Option<watch::Watched>,
     /// Values with a TTL, each under its own key.
     pub expiring: Vec<ExpiringValue>,
@@ -142,7 +142,7 @@ pub struct History {
 pub struct Operation {
     pub client: u32,
     pub key: Bytes,
-    /// What the client requested.
+    /// The client's request.
     pub action: Action,
     /// When the first attempt was sent.
     pub invoked: Moment,
@@ -261,7 +261,7 @@ impl Listing {
     }
 }
 
-/// What an operation requests.
+/// The request of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// A put or a delete.
@@ -337,7 +337,7 @@ pub enum Ending {
     Equal,
 }
 
-/// What a read returned.
+/// The result of a read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
     /// The values and their dots.

@@ -55,7 +55,7 @@ pub struct DeletePrefixError {
     pub problem: Problem,
 }
 
-/// What happened to one listed key.
+/// The outcome for one listed key.
 enum KeyOutcome {
     Deleted,
     Lease,

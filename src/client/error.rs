@@ -45,7 +45,7 @@ pub enum ConnectError {
 pub struct SeedError {
     /// The seed's address.
     pub address: SocketAddr,
-    /// What went wrong: the seed's rejection message, a connection error or a timeout.
+    /// The cause: the seed's rejection message, a connection error or a timeout.
     pub said: String,
 }
 

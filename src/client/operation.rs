@@ -83,7 +83,7 @@ pub(super) trait Operation {
     }
 }
 
-/// What a response means for its operation.
+/// The effect of a response on its operation.
 pub(super) enum Interpretation<T> {
     Success(T),
     /// The attempt failed. Holds its effect on the store and the reason.

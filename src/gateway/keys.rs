@@ -63,7 +63,7 @@ impl Siblings {
     }
 }
 
-/// What a write replaces.
+/// The values that a write replaces.
 enum Basis {
     /// The key's current values.
     Current,

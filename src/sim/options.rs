@@ -32,7 +32,7 @@ pub struct Options {
     pub only_faults: Option<BTreeSet<u32>>,
     /// Whether to run twice and compare the traces. Default false.
     pub twice: bool,
-    /// What to record. Does not affect the run.
+    /// The events to record. Does not affect the run.
     pub recording: Recording,
     /// A planted bug, to prove that the checkers work. Tests only.
     #[cfg(test)]

@@ -52,7 +52,7 @@ pub struct Report {
     pub failure: Option<FailureTrace>,
     /// Each host's final record of the recorded key.
     pub(super) disk_contents: Vec<(usize, DiskContent)>,
-    /// What the clients did and saw.
+    /// The clients' operations and their results.
     pub history: History,
 }
 

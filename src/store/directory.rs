@@ -50,7 +50,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval between attempts to get the lock.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What to do about a directory that cannot be trusted.
+/// The advice in errors about a directory that cannot be trusted.
 const RECOVERY_ADVICE: &str = "Treat it as a lost disk: start the node with --recover to rebuild it from \
      the other replicas under the same name";
 

@@ -45,7 +45,7 @@ const OPEN_FILES_MAX: usize = 64;
 /// sled need a few more.
 const INODES_RESERVED: u64 = 1_024;
 
-/// What sled stores in place of a large record.
+/// The placeholder that sled stores for a large record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stub {
     hash: RecordHash,

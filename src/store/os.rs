@@ -5,7 +5,7 @@
 
 pub(super) use self::imp::*;
 
-/// What an unprivileged process can still allocate on a file system.
+/// The free space and inodes that an unprivileged process can use on a file system.
 pub(super) struct Available {
     pub(super) bytes: u64,
     /// `u64::MAX` if the file system has no limit.

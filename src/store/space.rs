@@ -13,11 +13,12 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How many free bytes to keep for each unflushed byte.
 const FLUSH_SPACE_FACTOR: u64 = 8;
 
-/// This much unflushed data is always allowed, because the space below the floor has room for it.
+/// This much unflushed data is always allowed, because flushing it fits in the disk space that the free-space
+/// floor reserves.
 const DEFERRED_BYTES_MIN: u64 = 16 << 20;
 
-/// Writes are refused below this many free inodes. The rest are kept for log segments, sled's snapshots and
-/// the next start.
+/// Writes are refused below this many free inodes. These last inodes are reserved for log segments, sled's
+/// snapshots and the files needed to restart.
 const INODE_FLOOR: u64 = 32;
 
 /// The result of the last query.

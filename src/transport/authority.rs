@@ -74,7 +74,7 @@ pub enum AuthorityError {
     Damaged {
         /// The CA's directory.
         dir: PathBuf,
-        /// What is wrong and how to fix it.
+        /// The problem, and how to fix it.
         problem: String,
     },
     /// A cluster, node or client name is invalid.

@@ -57,7 +57,7 @@ pub enum CredentialsError {
         role: FileRole,
         /// The file name, or a note that the text was given in memory.
         origin: String,
-        /// What is wrong and how to fix it.
+        /// The problem, and how to fix it.
         problem: String,
     },
     /// The private key does not match the certificate.
@@ -78,7 +78,7 @@ pub enum CredentialsError {
         chain: String,
         /// The CA file.
         ca: String,
-        /// What is wrong and how to fix it.
+        /// The problem, and how to fix it.
         problem: String,
     },
     /// The certificate has no valid Starling identity.
@@ -86,7 +86,7 @@ pub enum CredentialsError {
     Identity {
         /// The certificate file.
         chain: String,
-        /// What is wrong with the identity.
+        /// The reason why the identity is invalid.
         source: IdentityError,
     },
 }

@@ -93,7 +93,7 @@ pub enum ConnectError {
     TheirCertificate {
         /// The dialled address.
         address: SocketAddr,
-        /// What is wrong and how to fix it.
+        /// The problem, and how to fix it.
         problem: String,
     },
     /// The node does not accept this side's certificate.
@@ -101,7 +101,7 @@ pub enum ConnectError {
     OurCertificate {
         /// The dialled address.
         address: SocketAddr,
-        /// What is wrong and how to fix it.
+        /// The problem, and how to fix it.
         problem: String,
     },
     /// The certificates are valid, but the other side refused this link.
@@ -155,7 +155,7 @@ pub enum ConnectError {
     Broken {
         /// The dialled address.
         address: SocketAddr,
-        /// What happened.
+        /// A description of the failure.
         problem: String,
     },
 }

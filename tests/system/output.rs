@@ -123,7 +123,7 @@ fn lab_with_closed_output_exits_and_removes_its_directory() {
     assert_eq!(std::fs::read_dir(&temporary).unwrap().count(), 0);
 }
 
-/// Runs a command on a terminal, and returns its output up to its exit or the text `last`.
+/// Runs a command on a terminal, and returns its output once it exits or prints the string in `last`.
 fn on_a_terminal(command: &mut Command, last: &str) -> String {
     let terminal = nix::pty::openpty(None, None).unwrap();
     let side = || Stdio::from(terminal.slave.try_clone().unwrap());

@@ -81,7 +81,7 @@ impl RawEndpoint {
         self.endpoint.connect(to, "node.starling.internal").unwrap().await
     }
 
-    /// Connects, and exchanges greetings like a dialler.
+    /// Connects, and performs the client side of the transport handshake.
     pub(super) async fn connect_and_greet(&self, to: SocketAddr) -> (Connection, SendStream, RecvStream) {
         let connection = self.connection(to).await.unwrap();
         let (mut send, mut receive) = connection.open_bi().await.unwrap();

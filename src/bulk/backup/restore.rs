@@ -19,7 +19,7 @@ use crate::{Error, Progress};
 /// How many keys are reported by name for each kind of problem.
 const NAMED_KEYS_MAX: u64 = 10;
 
-/// What the restore does with a key.
+/// The restore's action for one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
     Equal,

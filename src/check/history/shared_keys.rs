@@ -29,7 +29,7 @@ pub struct SharedOperation {
     pub started: Moment,
     /// When the outcome was known; [`Moment::NEVER`] if it never was.
     pub ended: Moment,
-    /// What the client requested.
+    /// The client's request.
     pub action: SharedAction,
     /// A successful read is recorded as `Committed`, and a failed precondition as `NotApplied`.
     pub outcome: Outcome,
@@ -37,7 +37,7 @@ pub struct SharedOperation {
     pub values: Vec<(Bytes, bool)>,
 }
 
-/// What an operation on a shared key requests.
+/// The request of an operation on a shared key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SharedAction {
     /// A read through a coordinator, or a direct read.

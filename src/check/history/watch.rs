@@ -30,7 +30,7 @@ pub struct Report {
     pub state: KeyVersion,
 }
 
-/// What a watch has reported about one key.
+/// A watch's events for one key.
 #[derive(Clone, Debug, Default)]
 pub struct WatchedKey {
     /// The join of the contexts of all reports for this key.

@@ -1,6 +1,6 @@
-//! Invariant 31: a bulk insert must skip any key that was on a majority before the insert started. Otherwise
-//! the imported value would become a sibling, instead of replacing the old value through the import's
-//! fallback get and put.
+//! Invariant 31: a bulk insert must skip any key that was on a majority before the insert started. Imports
+//! rely on this: they overwrite skipped keys with a get and a put. Inserting such a key would create a
+//! sibling instead.
 
 use super::super::history::{History, IndexedWrite};
 use super::{Invariant, Violation, seconds};

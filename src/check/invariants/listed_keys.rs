@@ -2,7 +2,8 @@
 //! whose values have all been deleted.
 //!
 //! A key that is missing from a page covering its range counts as a read that found nothing, and is checked
-//! like any [regular read](super::regular_reads). Keys that the page marks as undecided are skipped.
+//! like any [regular read](super::regular_reads). Keys that the page flags as possibly deleted or expired
+//! (`undecided`) are skipped.
 
 use std::collections::BTreeSet;
 
@@ -120,7 +121,8 @@ fn feature_keys(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// The pages that state whether the key exists, each with what it states.
+/// The pages whose range includes the key, each paired with whether it lists the key. Skips pages that mark
+/// it `undecided`.
 fn answers<'a>(history: &'a History, key: &Bytes) -> Vec<(&'a Listing, bool)> {
     history.listings.iter().filter_map(|listing| Some((listing, listing.states(key)?))).collect()
 }
@@ -193,7 +195,7 @@ mod tests {
     use super::super::fixture::HistoryBuilder;
     use super::*;
 
-    /// The number of violations when an unbounded page includes the key, and when it omits it.
+    /// Violation counts for a listing of the whole key range: (key listed, key omitted).
     fn violations(history: &History, when: (u64, u64)) -> (usize, usize) {
         let key = history.operations[0].key.clone();
         let check_with = |keys: Vec<Bytes>, undecided: Vec<u32>| {

@@ -21,7 +21,8 @@ pub fn check(history: &History) -> Vec<Violation> {
 }
 
 fn problem(register: &Register) -> Option<Violation> {
-    // Failed reads carry no information, and the linearization must not rely on writes that were not applied.
+    // Drop failed reads, which carry no information, and writes reported as not applied, which must have no
+    // effect.
     let counts = |operation: &&RegisterOperation| match operation.result {
         RegisterResult::Done(_) | RegisterResult::Shown(_) => true,
         RegisterResult::Unknown => operation.action != RegisterAction::Read,

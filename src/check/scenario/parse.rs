@@ -39,7 +39,7 @@ pub struct ScenarioError {
     pub line: usize,
     /// 1-based column, in characters.
     pub column: usize,
-    /// What is wrong, and how to fix it.
+    /// The problem, and how to fix it.
     pub message: String,
 }
 

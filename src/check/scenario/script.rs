@@ -63,7 +63,7 @@ pub enum StepStart {
     Then,
 }
 
-/// What a step does.
+/// The action of a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StepAction {
     /// A node or network command, as at the lab's prompt.

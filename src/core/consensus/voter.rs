@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Ballot, Proposal, Request, Response};
 
-/// What one voter has promised and accepted in one decision.
+/// The state of one Paxos acceptor in one decision: its promise and its accepted value.
 ///
 /// # Contract
 /// The state must be durable before a reply is sent. A voter that forgets a promise or an accepted value can

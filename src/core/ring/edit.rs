@@ -112,7 +112,7 @@ pub fn apply(
     let mut leave = |node: NodeId, is_lost: bool| {
         match (is_lost, ring.members().contains(node)) {
             (true, true) => lost.push(node),
-            // It has left the ring, but was lost before it finished handing off its data.
+            // The node has already left the ring, but was lost during its handoff. Stop waiting for it.
             (true, false) if ring.is_retired(node) && !ring.is_released(node) => released.push(node),
             _ => {}
         }

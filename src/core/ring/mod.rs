@@ -18,17 +18,17 @@
 //!
 //! * [`Slot`] is one of the 16,384 equal ranges of the hash circle.
 //! * [`SlotSet`] is a set of slots.
-//! * [`RingMember`] is what placement knows about a node: its [`Zone`], its [`Weight`], and its *place*, the
-//!   value that is hashed.
+//! * [`RingMember`] is what placement knows about a node: its [`Zone`], its [`Weight`], and its *place*: the
+//!   id that rendezvous hashing uses for it, which a replacement node inherits.
 //! * [`Replicas`] is N, the replication factor.
 //! * [`Ring`] holds the replicas of every slot; `placement` explains how they are chosen.
 //! * [`Preference`] is an entry in a slot's preference list: its replicas, followed by the nodes that hold
 //!   hints for them.
 //!
-//! The key hash, the number of slots, the integer logarithm and the load caps together make up *placement
-//! version 1*. Nodes that computed any of them differently would disagree about the replicas of a slot. Tests
-//! therefore pin the results bit for bit, and any change requires a new placement version, chosen at
-//! bootstrap.
+//! The key hash, the number of slots, the fixed-point logarithm in the rendezvous score and the per-node load
+//! caps together make up *placement version 1*. Nodes that computed any of them differently would disagree
+//! about the replicas of a slot. Tests therefore pin the results bit for bit, and any change requires a new
+//! placement version, chosen at bootstrap.
 
 pub mod edit;
 pub mod entry;

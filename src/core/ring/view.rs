@@ -106,7 +106,7 @@ thread_local! {
     static VIEWS_IN_USE: RefCell<Vec<Weak<RingState>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// What a request needs to know about one slot.
+/// The routing information for one slot.
 #[derive(Clone, Copy, Debug)]
 pub struct SlotView<'a> {
     /// The slot described.

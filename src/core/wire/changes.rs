@@ -53,7 +53,8 @@ pub struct ChangePage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyChange {
     pub key: Bytes,
-    /// What a read would have returned. Its frozen encoding has no expiry times, so they are separate fields.
+    /// The result that a read would have returned. Its frozen encoding has no expiry times, so they are
+    /// separate fields.
     state: ReadAnswer,
     expires: Option<WallTime>,
     #[serde(default)]

@@ -93,7 +93,7 @@ impl TryFrom<Packed> for Explanation {
 pub struct Reaping {
     /// The node that drives tombstone GC for the slot: its first replica.
     pub driver: NodeId,
-    /// What the driver is waiting for, or the error that prevented asking it.
+    /// The reason why the driver is waiting, or the error that prevented asking it.
     pub wait: Result<ReapWait, Problem>,
 }
 

@@ -97,7 +97,7 @@ pub enum FaultError {
     InboundOnlyCutOrLoss,
 }
 
-/// What happens to one datagram.
+/// The fate of one datagram on a faulty link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
     /// Dropped because the link is cut.

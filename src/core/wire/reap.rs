@@ -88,7 +88,7 @@ pub enum Reap {
 /// Why a slot's tombstones have not been garbage-collected, and when the next attempt is due.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReapWait {
-    /// What is holding up garbage collection.
+    /// The reason why garbage collection is delayed.
     pub cause: ReapCause,
     /// Milliseconds until the next attempt.
     pub again_in_ms: u64,

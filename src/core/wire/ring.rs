@@ -73,7 +73,7 @@ pub enum RingMessage {
     },
     /// Reply to `Join`.
     Wait {
-        /// What admission is waiting for.
+        /// The reason why the node has not been admitted yet.
         reason: RingWait,
     },
     /// Offers leftover records from slots the sender no longer owns. The sender deletes each record once all
@@ -109,7 +109,7 @@ pub enum OfferAnswer {
     Unknown,
 }
 
-/// What the next step of a ring change is waiting for.
+/// The reason why the next step of a ring change has not started.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RingWait {
     /// Waiting a few seconds, so that nodes that arrive close together are admitted in one change.

@@ -49,7 +49,7 @@ pub struct RingAnswer {
     pub ring: VersionedRing,
     /// The node that the sender believes leads ring changes.
     pub leader: Option<NodeId>,
-    /// What the next step is waiting for, if the sender is the leader.
+    /// The reason why the next step has not started, if the sender is the leader.
     #[serde(default)]
     pub waits_for: Option<RingWait>,
 }

@@ -44,7 +44,7 @@ const LOCAL_HEALTH_MAX: u32 = 3;
 /// partitioned or the only survivor, but must eventually reach a verdict.
 const ISOLATED_HEALTH_MAX: u32 = 2;
 
-/// What to do about an unresponsive member.
+/// The next action for an unresponsive member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DetectorAction {
     /// Ask other members to ping it.

@@ -44,7 +44,7 @@ impl HeardCandidates {
 pub(super) struct FoundingDiagnosis {
     /// Pairs of candidates that cannot reach each other although both reach a third, and since when.
     disconnected_pairs: BTreeMap<(NodeId, NodeId), Moment>,
-    /// What the node is waiting for, and since when.
+    /// The reason why the node is waiting, and since when.
     waits: Option<(String, Moment)>,
     /// The last reason that was logged.
     reported: String,
@@ -101,7 +101,7 @@ impl Founding {
         disconnected_pairs
     }
 
-    /// What prevents the current candidates from bootstrapping, and how to fix it.
+    /// The problem that keeps the current candidates from bootstrapping, and how to fix it.
     fn obstacle(&self, now: Moment) -> Option<String> {
         let size = usize::from(self.found?);
         if self.excluded_by.is_some() {
@@ -118,7 +118,7 @@ impl Founding {
             .then(|| messages::disconnected(&pairs[..pairs.len().min(REPORTED_PAIRS_MAX)], pairs.len()))
     }
 
-    /// What bootstrap is waiting for, as text for operators.
+    /// Explains to the operator why bootstrap has not finished.
     pub(super) fn waiting_for(&self, now: Moment) -> String {
         let missing = self.missing(now);
         match self.obstacle(now) {

@@ -13,7 +13,7 @@ const OUTSTANDING_PINGS_MAX: usize = 4;
 /// doubles up to this limit.
 const BACKOFF_PERIODS_MAX: u32 = 16;
 
-/// What this node's own pings show about one member.
+/// One member's reachability, according to this node's own pings.
 #[derive(Clone, Debug, Default)]
 struct Link {
     /// True from an ack until pings have gone unanswered for `ack_timeout`.

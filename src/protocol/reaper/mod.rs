@@ -215,7 +215,7 @@ impl Reaper {
         self.candidates.len()
     }
 
-    /// What a slot's next round is waiting for. Only meaningful on the driver.
+    /// The reason why a slot's next round has not started. Only meaningful on the driver.
     #[must_use]
     pub fn wait(&self, slot: Slot, now: Moment) -> ReapWait {
         let (cause, again_at) = match self.candidates.get(&slot) {

@@ -79,7 +79,7 @@ enum Kind {
     LongContext,
 }
 
-/// What the driver has to do next.
+/// The driver's next action.
 #[derive(Debug)]
 pub(super) enum Step {
     /// Wait for a reply or a deadline.

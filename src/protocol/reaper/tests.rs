@@ -107,7 +107,7 @@ impl Owners {
         }
     }
 
-    /// What a slot's next round is waiting for.
+    /// The reason why a slot's next round has not started.
     fn cause(&self, at: usize, slot: Slot) -> ReapCause {
         self.owners[at].reaper.wait(slot, self.now).cause
     }

@@ -60,7 +60,7 @@ pub(super) struct RestartCheck {
     ask_at: Moment,
 }
 
-/// What the confirmations received so far permit.
+/// The actions that the confirmations received so far permit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// Nothing: more replies are needed, or the check is over.

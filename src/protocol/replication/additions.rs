@@ -44,7 +44,7 @@ pub(super) struct Execution {
     pub(super) is_made: bool,
 }
 
-/// What this node knows about earlier attempts of an increment.
+/// This node's record of earlier attempts of an increment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Memory {
     /// An attempt was executed here.

@@ -92,7 +92,7 @@ pub enum Event {
     ReapWaitReceived {
         /// The GC driver.
         from: NodeId,
-        /// What the round waits for.
+        /// The reason why the round has not started.
         wait: ReapWait,
     },
     /// A replica, which may be this node, returned a page of keys.

@@ -69,7 +69,7 @@ pub struct ChangeLeader {
     newcomers: BTreeMap<NodeId, (Moment, Moment)>,
     /// Pending operator edits, with the time each was last requested.
     edits: Vec<(RingEdit, Moment)>,
-    /// What the next step is waiting for.
+    /// The reason why the next step has not started.
     waits_for: Option<RingWait>,
     /// The current ring version, if this node is its leader.
     leading: Option<RingVersion>,
@@ -117,7 +117,7 @@ impl ChangeLeader {
         self.waits_for = None;
     }
 
-    /// What the next step is waiting for, if this node is the leader.
+    /// The reason why the next step has not started, if this node is the leader.
     #[must_use]
     pub fn waits_for(&self) -> Option<&RingWait> {
         self.waits_for.as_ref()
@@ -251,7 +251,8 @@ impl ChangeLeader {
         }
     }
 
-    /// What the new replicas are waiting for: a missing source, or else the first of them that is not done.
+    /// The reason why the new replicas are not ready: a missing source, or else the first of them that is not
+    /// done.
     fn first_not_done(&self, env: &LeaderEnv<'_>) -> Option<RingWait> {
         let node = env.ring.next_members()?.ids().find(|node| !self.is_done(*node, env))?;
         missing_owner(env).or_else(|| Some(self.why_not_done(node, env, RingWait::Copying)))

@@ -41,7 +41,7 @@ pub(in super::super) struct DiskContent {
     due: Option<u64>,
 }
 
-/// What happened to a message when it was sent.
+/// The outcome of sending a message.
 pub(in super::super) enum SendOutcome {
     Arrives(Moment),
     Lost,

@@ -26,7 +26,7 @@ pub(in super::super) struct Inspection {
 /// Decides whether a key and its value prove that the database contains the last checkpoint.
 pub(in super::super) type Covers<'a> = &'a dyn Fn(&[u8], &[u8]) -> bool;
 
-/// What a scan of the log has found.
+/// The results of a log scan.
 #[derive(Default)]
 struct Findings {
     /// The positions of unreadable bytes that are followed by readable ones.

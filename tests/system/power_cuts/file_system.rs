@@ -9,7 +9,7 @@ use starling::protocol::rng::Rng;
 
 use super::journal::{Call, Change};
 
-/// What a power cut does to the changes that were not synced.
+/// The effect of a power cut on the changes that were not synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Loss {
     /// All are kept, as after `kill -9`.

@@ -17,8 +17,8 @@ fn second(number: usize) -> Moment {
     Moment(number as u64 * 1_000_000)
 }
 
-/// A key with these committed operations. The reads return `results` in order, where each value is the sum of
-/// the writes with the given indexes.
+/// Builds a key on which all `actions` committed. `results[n]` lists the siblings that the nth read returns.
+/// Each sibling is given as the indexes of the actions whose numbers add up to its value.
 fn key(actions: &[SharedAction], results: &[&[&[usize]]]) -> SharedKey {
     let number = |index: &usize| match actions[*index] {
         INCREMENT => Counter::number(*index),

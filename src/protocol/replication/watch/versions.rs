@@ -21,7 +21,7 @@ pub(super) struct KeyVersions {
     pub(super) before: BTreeMap<NodeId, Record>,
 }
 
-/// What a page reports for one key.
+/// A page's entry for one key.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Report {
     /// The states, oldest first.
