@@ -11,7 +11,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use encoding_rs::{DecoderResult, UTF_8, UTF_16BE, UTF_16LE};
 use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, poll};
 
 use super::zstd_frames::ZstdFrames;
 use crate::Error;
@@ -199,7 +198,7 @@ impl Read for InterruptibleFile {
         // At the end of a file there is nothing to interrupt.
         let is_read = self.length > 0 && self.read.get() >= self.length;
         while is_read || !self.interrupted.load(Ordering::Relaxed) {
-            let ready = poll(&mut [PollFd::new(file, PollFlags::POLLIN)], POLL_MS);
+            let ready = wait_for_input(file);
             // The read reports any other error.
             if !matches!(ready, Ok(0) | Err(Errno::EINTR)) {
                 let count = self.file.read(out)?;
@@ -209,6 +208,28 @@ impl Read for InterruptibleFile {
         }
         Err(std::io::Error::other("interrupted"))
     }
+}
+
+/// Waits for up to [`POLL_MS`]. Returns zero if the file is not readable yet.
+#[cfg(target_os = "linux")]
+fn wait_for_input(file: BorrowedFd<'_>) -> Result<i32, Errno> {
+    use nix::poll::{PollFd, PollFlags, poll};
+    poll(&mut [PollFd::new(file, PollFlags::POLLIN)], POLL_MS)
+}
+
+/// Uses `select`, because `poll` on macOS supports no devices and misses the end of a named pipe.
+#[cfg(target_os = "macos")]
+fn wait_for_input(file: BorrowedFd<'_>) -> Result<i32, Errno> {
+    use std::os::fd::AsRawFd;
+
+    use nix::sys::select::{FD_SETSIZE, FdSet, select};
+    use nix::sys::time::{TimeVal, TimeValLike};
+    if file.as_raw_fd() as usize >= FD_SETSIZE {
+        return Err(Errno::EINVAL);
+    }
+    let mut files = FdSet::new();
+    files.insert(file);
+    select(None, &mut files, None, None, &mut TimeVal::milliseconds(POLL_MS.into()))
 }
 
 /// Transcodes a stream to UTF-8.

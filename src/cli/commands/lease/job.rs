@@ -7,8 +7,9 @@ use nix::sys::signal::Signal::{self, SIGCONT, SIGHUP, SIGKILL, SIGTERM, SIGUSR1,
 use nix::sys::signal::{kill, killpg};
 use nix::unistd::{Pid, getpgrp};
 use starling_client::Lease;
+use starling_lab::process_table::Process;
 
-use super::processes::{Descendants, Process};
+use super::processes::Descendants;
 use super::signals::Received;
 use super::watchdog::{Report, Watchdog};
 use super::{GRACE_DEFAULT, LeaseArgs, POLL_INTERVAL};
@@ -60,6 +61,7 @@ impl<'a> Job<'a> {
 
     /// Waits for up to [`POLL_INTERVAL`]. Returns false once the watchdog has exited.
     pub(super) fn poll(&mut self) -> bool {
+        self.watchdog.tree.track();
         let now = Instant::now();
         if self.kill_at.is_some_and(|at| at <= now) {
             self.descendants().signal(SIGKILL);
@@ -100,7 +102,7 @@ impl<'a> Job<'a> {
             (SIGHUP, None) => self.stop(SIGTERM),
             // The command has received this Ctrl-C already, and may well keep running.
             _ if is_from_terminal && self.args.foreground => {
-                let is_missed = |process: &Process| process.group != getpgrp() || process.ignores(signal);
+                let is_missed = |process: &Process| process.group != getpgrp() || process.may_ignore(signal);
                 self.missed = self.descendants().processes.into_iter().filter(is_missed).collect();
                 self.is_stopping = true;
             }
@@ -119,7 +121,11 @@ impl<'a> Job<'a> {
 
     fn on_report(&mut self, report: &Report) {
         match *report {
-            Report::Started { pid } => self.command = Some(Pid::from_raw(pid)),
+            Report::Started { pid } => {
+                let command = Pid::from_raw(pid);
+                self.watchdog.tree.add_group(command);
+                self.command = Some(command);
+            }
             Report::Exited { code } => {
                 (self.command, self.exit_code) = (None, Some(code));
                 self.linger_notice_at = Some(Instant::now() + LINGER_NOTICE_AFTER);
@@ -138,7 +144,7 @@ impl<'a> Job<'a> {
         // A suspended process cannot handle the signal.
         descendants.signal(SIGCONT);
         // Shells start background processes with SIGINT and SIGQUIT ignored.
-        let is_missed = |process: &Process| signal != SIGTERM && process.ignores(signal);
+        let is_missed = |process: &Process| signal != SIGTERM && process.may_ignore(signal);
         self.missed = descendants.processes.into_iter().filter(is_missed).collect();
         self.is_stopping = true;
         if let Some(grace) = self.args.grace {
@@ -162,11 +168,11 @@ impl<'a> Job<'a> {
         self.kill_at = self.kill_at.into_iter().chain(Instant::now().checked_add(grace)).min();
     }
 
-    fn descendants(&self) -> Descendants {
-        Descendants::of(self.watchdog.pid)
+    fn descendants(&mut self) -> Descendants {
+        self.watchdog.tree.descendants()
     }
 
-    fn name_lingering_processes(&self) {
+    fn name_lingering_processes(&mut self) {
         let processes = self.descendants().processes;
         let name = |process: &Process| format!("{} (pid {})", process.name.escape_debug(), process.pid);
         let mut names = Vec::from_iter(processes.iter().take(NAMED_PROCESSES_MAX).map(name));

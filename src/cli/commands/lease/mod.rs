@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 use starling_client::{Acquired, Client, Code, Found, Lease, WriteError};
+use starling_lab::process_table::Process;
 use starling_text::{parse_ttl, parse_wait};
 
 use self::job::Job;
@@ -93,7 +94,7 @@ impl LeaseArgs {
     }
 
     fn hold(&self) -> CommandResult {
-        if !processes::is_proc_usable() {
+        if !Process::is_table_readable() {
             return Err(Failure::failed(
                 "cannot supervise a job without /proc: mount it for this PID namespace",
             ));

@@ -1,89 +1,105 @@
-//! Finds and signals the descendants of a process, using `/proc`.
+//! Finds and signals the descendants of a process.
+//!
+//! On Linux the root is a child subreaper (see `PR_SET_CHILD_SUBREAPER` in prctl(2)), so orphans remain its
+//! descendants. On macOS they are reparented to launchd. There we scan the process table periodically, and
+//! remember the descendants and their process groups. An orphan is missed only if it has left those groups
+//! and its parent has exited before a scan sees it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
+use std::time::{Duration, Instant};
 
-use nix::sys::signal::{Signal, kill, killpg};
+use nix::errno::Errno;
+use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
+use starling_lab::process_table::Process;
 
-/// A process, as `/proc/PID/stat` describes it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Process {
-    pub(super) pid: Pid,
-    pub(super) name: String,
-    parent: Pid,
-    pub(super) group: Pid,
-    /// The start time, in clock ticks since boot. Distinguishes processes that reuse a PID.
-    pub(super) started: u64,
-    /// A bit mask of the signals that it ignores.
-    ignored: u64,
+const HAS_SUBREAPERS: bool = cfg!(target_os = "linux");
+
+/// How often the process table is scanned on systems without subreapers.
+const SCAN_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Makes this process adopt its orphaned descendants, if the system supports that.
+pub(super) fn become_subreaper() -> std::io::Result<()> {
+    #[cfg(target_os = "linux")]
+    nix::sys::prctl::set_child_subreaper(true)?;
+    Ok(())
 }
 
-impl Process {
-    pub(super) fn find(pid: Pid) -> Option<Process> {
-        Process::parse(&String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/stat")).ok()?))
+/// Tracks the descendants of a process.
+pub(super) struct ProcessTree {
+    pub(super) root: Pid,
+    /// Without subreapers: the PID and start time of each descendant at the last scan.
+    seen: BTreeSet<(Pid, u64)>,
+    /// Without subreapers: the process groups that descendants have created.
+    groups: BTreeSet<Pid>,
+    scanned_at: Instant,
+}
+
+impl ProcessTree {
+    pub(super) fn new(root: Pid) -> ProcessTree {
+        ProcessTree { root, seen: BTreeSet::new(), groups: BTreeSet::new(), scanned_at: Instant::now() }
     }
 
-    fn parse(stat: &str) -> Option<Process> {
-        // The name may contain spaces and parentheses.
-        let (head, rest) = stat.rsplit_once(") ")?;
-        let (pid, name) = head.split_once(" (")?;
-        let fields = Vec::from_iter(rest.split(' '));
-        // Numbered as in proc_pid_stat(5).
-        let field = |number: usize| fields.get(number - 3);
-        Some(Process {
-            pid: Pid::from_raw(pid.parse().ok()?),
-            name: name.to_owned(),
-            parent: Pid::from_raw(field(4)?.parse().ok()?),
-            group: Pid::from_raw(field(5)?.parse().ok()?),
-            started: field(22)?.parse().ok()?,
-            ignored: field(33)?.parse().ok()?,
-        })
-    }
-
-    pub(super) fn ignores(&self, signal: Signal) -> bool {
-        self.ignored >> (signal as i32 - 1) & 1 == 1
-    }
-
-    /// Sends a signal, unless the process has exited.
-    pub(super) fn signal(&self, signal: Signal) {
-        if Process::find(self.pid).is_some_and(|current| current.started == self.started) {
-            let _ = kill(self.pid, signal);
+    /// Remembers the process group of a descendant that may exit before the next scan.
+    pub(super) fn add_group(&mut self, leader: Pid) {
+        if !HAS_SUBREAPERS {
+            self.groups.insert(leader);
         }
     }
+
+    /// Scans the process table if that is due. Must be called regularly.
+    pub(super) fn track(&mut self) {
+        if !HAS_SUBREAPERS && self.scanned_at.elapsed() >= SCAN_INTERVAL {
+            self.descendants();
+        }
+    }
+
+    /// Whether a remembered descendant is still running. Always false with subreapers, where `wait` tells.
+    pub(super) fn has_orphans(&self) -> bool {
+        let runs =
+            |&(pid, started): &(Pid, u64)| Process::find(pid).is_some_and(|found| found.started == started);
+        self.groups.iter().any(group_exists) || self.seen.iter().any(runs)
+    }
+
+    pub(super) fn descendants(&mut self) -> Descendants {
+        self.groups.retain(group_exists);
+        let (mut processes, mut children) = (Vec::new(), BTreeMap::<Pid, Vec<Process>>::new());
+        for process in Process::all() {
+            if self.seen.contains(&(process.pid, process.started)) || self.groups.contains(&process.group) {
+                processes.push(process);
+            } else {
+                children.entry(process.parent).or_default().push(process);
+            }
+        }
+        let mut parents = Vec::from_iter(processes.iter().map(|process| process.pid).chain([self.root]));
+        while let Some(parent) = parents.pop() {
+            let found = children.remove(&parent).unwrap_or_default();
+            parents.extend(found.iter().map(|process| process.pid));
+            processes.extend(found);
+        }
+        if !HAS_SUBREAPERS {
+            self.seen = processes.iter().map(|process| (process.pid, process.started)).collect();
+            let leaders = processes.iter().filter(|process| process.pid == process.group);
+            self.groups.extend(leaders.map(|process| process.group));
+            self.scanned_at = Instant::now();
+        }
+        let shared_groups = children.values().flatten().map(|process| process.group).collect();
+        Descendants { processes, shared_groups }
+    }
 }
 
-/// Whether `/proc` is mounted, and belongs to this PID namespace.
-pub(super) fn is_proc_usable() -> bool {
-    fs::read_link("/proc/self").is_ok_and(|pid| pid.as_os_str() == Pid::this().to_string().as_str())
+fn group_exists(group: &Pid) -> bool {
+    killpg(*group, None) != Err(Errno::ESRCH)
 }
 
 /// A snapshot of the descendants of a process.
 pub(super) struct Descendants {
-    /// Parents come before their children.
     pub(super) processes: Vec<Process>,
     /// Process groups that also contain processes which are not descendants.
     shared_groups: BTreeSet<Pid>,
 }
 
 impl Descendants {
-    pub(super) fn of(root: Pid) -> Descendants {
-        let pids = fs::read_dir("/proc").into_iter().flatten().flatten();
-        let pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse().ok().map(Pid::from_raw));
-        let mut children: BTreeMap<Pid, Vec<Process>> = BTreeMap::new();
-        for process in pids.filter_map(Process::find) {
-            children.entry(process.parent).or_default().push(process);
-        }
-        let (mut processes, mut parents) = (Vec::new(), vec![root]);
-        while let Some(parent) = parents.pop() {
-            let found = children.remove(&parent).unwrap_or_default();
-            parents.extend(found.iter().map(|process| process.pid));
-            processes.extend(found);
-        }
-        let shared_groups = children.values().flatten().map(|process| process.group).collect();
-        Descendants { processes, shared_groups }
-    }
-
     /// Sends a signal to each descendant once. Whole process groups are signalled where possible, which also
     /// reaches children that were forked after the snapshot.
     pub(super) fn signal(&self, signal: Signal) {
@@ -95,19 +111,5 @@ impl Descendants {
                 let _ = killpg(process.group, signal);
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn stat_line_with_parentheses_in_the_name_is_parsed() {
-        let stat = "7 (a) S 1 (b) S 5 6 6 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0 99 0 0 0 0 0 0 0 0 0 0 2 0 0\n";
-        let process = Process::parse(stat).unwrap();
-        assert_eq!((process.parent.as_raw(), process.group.as_raw(), process.started), (5, 6, 99));
-        assert_eq!(process.name, "a) S 1 (b");
-        assert!(process.ignores(Signal::SIGINT) && !process.ignores(Signal::SIGHUP));
     }
 }

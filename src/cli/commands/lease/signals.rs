@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use nix::libc::SI_KERNEL;
 use nix::sys::signal::SigSet;
 use nix::sys::signal::Signal::{self, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2};
-use nix::sys::signalfd::{SfdFlags, SignalFd};
-use nix::unistd::Pid;
 
-use super::processes::Process;
+use self::queue::Queue;
 
-pub(super) struct Signals(SignalFd);
+/// Signals that the caller ignores, as `nohup` does, stay ignored.
+const FORWARDED: [Signal; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
+
+pub(super) struct Signals(Queue);
 
 pub(super) struct Received {
     pub(super) signal: Signal,
@@ -21,32 +21,86 @@ pub(super) struct Received {
 impl Signals {
     /// Must be called before the first thread is spawned, because threads inherit the signal mask.
     pub(super) fn catch(is_foreground: bool) -> std::io::Result<Signals> {
-        // Signals that the caller ignores, as `nohup` does, stay ignored.
-        let this = Process::find(Pid::this());
-        let is_ignored = |signal: &Signal| this.as_ref().is_some_and(|this| this.ignores(*signal));
-        let forwarded = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
-        let forwarded = SigSet::from_iter(forwarded.into_iter().filter(|signal| !is_ignored(signal)));
-        forwarded.thread_block()?;
         if !is_foreground {
             // Ctrl-Z would suspend the renewals but not the job.
             SigSet::from(SIGTSTP).thread_block()?;
         }
         // If the caller ignores SIGCHLD, the kernel discards exit statuses. Installing a handler undoes that.
         signal_hook::flag::register(SIGCHLD as i32, Arc::default())?;
-        Ok(Signals(SignalFd::with_flags(&forwarded, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?))
+        Queue::open().map(Signals)
     }
 
     /// Drains the pending signals.
     pub(super) fn pending(&self) -> impl Iterator<Item = Received> {
-        std::iter::from_fn(|| {
-            let info = self.0.read_signal().ok()??;
-            let signal = Signal::try_from(info.ssi_signo as i32).ok()?;
-            Some(Received { signal, is_from_terminal: info.ssi_code == SI_KERNEL })
-        })
+        std::iter::from_fn(|| self.0.pop())
     }
 
     /// Drains the pending signals, and returns whether one of them cancels the wait for the lease.
     pub(super) fn is_cancelled(&self) -> bool {
         self.pending().any(|received| !matches!(received.signal, SIGUSR1 | SIGUSR2))
+    }
+}
+
+#[cfg(target_os = "linux")]
+mod queue {
+    use nix::libc::SI_KERNEL;
+    use nix::sys::signal::{SigSet, Signal};
+    use nix::sys::signalfd::{SfdFlags, SignalFd};
+    use nix::unistd::Pid;
+    use starling_lab::process_table::Process;
+
+    use super::{FORWARDED, Received};
+
+    pub(super) struct Queue(SignalFd);
+
+    impl Queue {
+        pub(super) fn open() -> std::io::Result<Queue> {
+            // Linux queues a blocked signal even if it is ignored.
+            let this = Process::find(Pid::this());
+            let is_ignored = |signal: &Signal| this.as_ref().is_some_and(|this| this.may_ignore(*signal));
+            let signals = SigSet::from_iter(FORWARDED.into_iter().filter(|signal| !is_ignored(signal)));
+            signals.thread_block()?;
+            Ok(Queue(SignalFd::with_flags(&signals, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?))
+        }
+
+        pub(super) fn pop(&self) -> Option<Received> {
+            let info = self.0.read_signal().ok()??;
+            let signal = Signal::try_from(info.ssi_signo as i32).ok()?;
+            Some(Received { signal, is_from_terminal: info.ssi_code == SI_KERNEL })
+        }
+    }
+}
+
+#[cfg(target_os = "macos")]
+mod queue {
+    use std::fs::File;
+    use std::sync::mpsc::{Receiver, channel};
+
+    use nix::sys::signal::{SigSet, Signal};
+    use nix::unistd::{getpgrp, tcgetpgrp};
+
+    use super::{FORWARDED, Received};
+
+    pub(super) struct Queue(Receiver<Signal>);
+
+    impl Queue {
+        pub(super) fn open() -> std::io::Result<Queue> {
+            // macOS discards an ignored signal even if it is blocked.
+            let signals = SigSet::from_iter(FORWARDED);
+            signals.thread_block()?;
+            let (sender, receiver) = channel();
+            std::thread::spawn(
+                move || while signals.wait().ok().is_none_or(|signal| sender.send(signal).is_ok()) {},
+            );
+            Ok(Queue(receiver))
+        }
+
+        pub(super) fn pop(&self) -> Option<Received> {
+            let signal = self.0.try_recv().ok()?;
+            // `sigwait` does not name the sender. Assume the terminal whenever it could have sent the signal.
+            let is_from_terminal = matches!(signal, Signal::SIGINT | Signal::SIGQUIT)
+                && File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(terminal) == Ok(getpgrp()));
+            Some(Received { signal, is_from_terminal })
+        }
     }
 }

@@ -5,32 +5,30 @@
 //!                ◀──reports────
 //! ```
 //!
-//! It is a child subreaper (see `PR_SET_CHILD_SUBREAPER` in prctl(2)), so no descendant escapes it through `setsid` or a
-//! double fork, and it exits when the last one has. It kills them all if `starling lease` dies, or is suspended until the
-//! lease expires.
+//! It [tracks](super::processes) the command's descendants, including orphans, and exits when the last one has. It
+//! kills them all if `starling lease` dies, or is suspended until the lease expires.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, IsTerminal, PipeWriter, Read, Write, stdin};
 use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread::{sleep, spawn};
-use std::time::Duration;
 
-use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
-use nix::sys::prctl::set_child_subreaper;
 use nix::sys::signal::{SigSet, Signal};
-use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
+use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::{Pid, close, setpgid};
+use rustix::process::{WaitOptions, wait};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use starling_client::Lease;
+use starling_lab::process_table::Process;
 use starling_text::to_line;
 
-use super::processes::{Descendants, Process};
+use super::processes::{ProcessTree, become_subreaper};
 use super::{LeaseArgs, POLL_INTERVAL};
 use crate::executor::THREADS_VARIABLE;
 use crate::failure::{CommandResult, Failure};
@@ -55,8 +53,9 @@ pub(super) enum Report {
 /// The parent's handle to the watchdog process.
 pub(super) struct Watchdog {
     child: Child,
-    pub(super) pid: Pid,
-    /// The process start time, in clock ticks since boot.
+    /// The processes of the job.
+    pub(super) tree: ProcessTree,
+    /// The process start time.
     started: u64,
     deadlines: PipeWriter,
     /// Disconnects when the watchdog exits.
@@ -67,7 +66,7 @@ impl Watchdog {
     /// Starts a watchdog, which starts the command.
     pub(super) fn start(args: &LeaseArgs, lease: &Lease) -> io::Result<Watchdog> {
         // If the watchdog is killed, its descendants are reparented to this process.
-        set_child_subreaper(true)?;
+        become_subreaper()?;
         let ((deadline_reader, deadlines), (reports, report_writer)) = (io::pipe()?, io::pipe()?);
         fcntl(&deadline_reader, FcntlArg::F_SETFD(FdFlag::empty()))?;
         fcntl(&report_writer, FcntlArg::F_SETFD(FdFlag::empty()))?;
@@ -88,7 +87,7 @@ impl Watchdog {
         let child = command.arg("--").args(&args.command).spawn()?;
         let pid = Pid::from_raw(child.id().cast_signed());
         let started = Process::find(pid).map_or(0, |process| process.started);
-        Ok(Watchdog { child, pid, started, deadlines, reports: receive(reports) })
+        Ok(Watchdog { child, tree: ProcessTree::new(pid), started, deadlines, reports: receive(reports) })
     }
 
     /// Extends the deadline after a renewal.
@@ -105,8 +104,9 @@ impl Watchdog {
         if self.child.wait().is_ok_and(|status| status.success()) {
             return true;
         }
+        self.tree.root = Pid::this();
         loop {
-            let mut orphans = Descendants::of(Pid::this()).processes;
+            let mut orphans = self.tree.descendants().processes;
             // Older children are inherited from a shell that ran `exec starling lease`.
             orphans.retain(|process| process.started >= self.started);
             if orphans.is_empty() {
@@ -143,18 +143,21 @@ impl WatchdogArgs {
     fn watch(&self) -> io::Result<()> {
         let deadlines = adopt(self.deadlines, false)?;
         let mut reports = adopt(self.reports, true)?;
-        set_child_subreaper(true)?;
+        become_subreaper()?;
         if uptime_ms()? >= self.deadline {
             send(&mut reports, &Report::Expired);
             return Ok(());
         }
         let Some(command) = self.spawn(&mut reports)? else { return Ok(()) };
+        let mut tree = ProcessTree::new(Pid::this());
+        tree.add_group(command);
         let mut command = Some(command);
         let (deadlines, mut deadline) = (receive(deadlines), self.deadline);
         let mut is_killing = false;
-        while reap(&mut command, &mut reports) {
+        while reap(&mut command, &mut reports) || tree.has_orphans() {
+            tree.track();
             if is_killing {
-                Descendants::of(Pid::this()).signal(Signal::SIGKILL);
+                tree.descendants().signal(Signal::SIGKILL);
                 sleep(POLL_INTERVAL);
                 continue;
             }
@@ -171,7 +174,7 @@ impl WatchdogArgs {
     }
 
     /// Starts the command. Returns `None` after reporting that it cannot be run.
-    fn spawn(&self, reports: &mut File) -> io::Result<Option<Child>> {
+    fn spawn(&self, reports: &mut File) -> io::Result<Option<Pid>> {
         let (program, arguments) = self.command.split_first().ok_or(ErrorKind::InvalidInput)?;
         let mut command = Command::new(program);
         if !self.foreground {
@@ -180,11 +183,11 @@ impl WatchdogArgs {
         // The command inherits our signal mask and, with `--foreground`, our process group. Once it is
         // spawned, signals meant for the job must not reach the watchdog.
         SigSet::empty().thread_set_mask()?;
-        let spawned = command.args(arguments).spawn();
+        let spawned = command.args(arguments).spawn().map(|child| child.id().cast_signed());
         SigSet::all().thread_set_mask()?;
         setpgid(Pid::this(), Pid::this())?;
         match &spawned {
-            Ok(child) => send(reports, &Report::Started { pid: child.id().cast_signed() }),
+            &Ok(pid) => send(reports, &Report::Started { pid }),
             Err(error) => {
                 eprintln!("starling: cannot run {}: {error}", program.to_string_lossy());
                 send(
@@ -193,33 +196,33 @@ impl WatchdogArgs {
                 );
             }
         }
-        Ok(spawned.ok())
+        Ok(spawned.ok().map(Pid::from_raw))
     }
 }
 
 /// Reaps the children that have exited, and reports the exit code of the command. Returns whether any are left.
-fn reap(command: &mut Option<Child>, reports: &mut File) -> bool {
+fn reap(command: &mut Option<Pid>, reports: &mut File) -> bool {
     loop {
-        // Only peek: nix cannot decode a death by a real-time signal, so std has to reap the command.
-        let pid = match waitid(Id::All, WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT) {
-            Ok(WaitStatus::StillAlive) => return true,
-            Err(Errno::ECHILD) => return false,
-            exited => exited.ok().and_then(|status| status.pid()),
+        // nix's `waitpid` cannot decode a death by a real-time signal.
+        let (pid, status) = match wait(WaitOptions::NOHANG) {
+            Ok(Some(exited)) => exited,
+            Err(rustix::io::Errno::CHILD) => return false,
+            Ok(None) | Err(_) => return true,
         };
-        if let Some(Ok(Some(status))) = command.as_mut().map(Child::try_wait) {
-            *command = None;
-            let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default());
+        if command.take_if(|command| command.as_raw() == pid.as_raw_nonzero().get()).is_some() {
+            let code =
+                status.exit_status().unwrap_or_else(|| 128 + status.terminating_signal().unwrap_or_default());
             send(reports, &Report::Exited { code: u8::try_from(code).unwrap_or(1) });
-        } else {
-            let _ = waitpid(pid, Some(WaitPidFlag::WNOHANG));
         }
     }
 }
 
 /// Takes ownership of an inherited pipe, so that the command does not inherit it too.
 fn adopt(fd: RawFd, is_for_writing: bool) -> io::Result<File> {
-    let pipe =
-        File::options().read(!is_for_writing).write(is_for_writing).open(format!("/proc/self/fd/{fd}"))?;
+    let dir = if cfg!(target_os = "linux") { "/proc/self/fd" } else { "/dev/fd" };
+    let pipe = File::options().read(!is_for_writing).write(is_for_writing).open(format!("{dir}/{fd}"))?;
+    // On macOS the open is a `dup`, so do not rely on its `O_CLOEXEC`.
+    fcntl(&pipe, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC))?;
     close(fd)?;
     Ok(pipe)
 }
@@ -247,10 +250,7 @@ fn deadline_of(lease: &Lease) -> io::Result<u64> {
 
 /// A clock that both processes share, and that keeps running while the machine is suspended.
 fn uptime_ms() -> io::Result<u64> {
-    let text = fs::read_to_string("/proc/uptime")?;
-    let seconds = text.split(' ').next().and_then(|seconds| seconds.parse().ok());
-    let uptime = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    uptime
-        .map(|uptime| uptime.as_millis() as u64)
-        .ok_or_else(|| io::Error::other("cannot parse /proc/uptime"))
+    let uptime =
+        starling_client::clock::uptime().ok_or_else(|| io::Error::other("cannot read the uptime"))?;
+    Ok(uptime.as_millis() as u64)
 }

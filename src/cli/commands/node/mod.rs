@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_lite::future::block_on;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use starling_gateway::Gateway;
 use starling_server::config::{HttpSettings, JoinMode, LogFormat, LogSettings, Settings};
 use starling_server::{NodeHandle, Observer, Recovery, ServerOptions};
@@ -146,6 +147,16 @@ fn parse_join_mode(text: &str) -> Result<JoinMode, String> {
     }
 }
 
+/// The default connection limits assume 1,024 open files, as on Linux. macOS starts programs with a soft limit of 256.
+fn raise_open_file_limit() {
+    const OPEN_FILES_MIN: u64 = 1_024;
+    if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE)
+        && soft < OPEN_FILES_MIN
+    {
+        let _ = setrlimit(Resource::RLIMIT_NOFILE, hard.min(OPEN_FILES_MIN), hard);
+    }
+}
+
 impl NodeArgs {
     /// Runs the node until it is told to stop.
     pub(crate) fn run(self) -> CommandResult {
@@ -153,6 +164,7 @@ impl NodeArgs {
         // harmless.
         #[cfg(target_os = "linux")]
         let _ = nix::sys::prctl::set_thp_disable(true);
+        raise_open_file_limit();
         let exit_with_stdin = self.exit_with_stdin;
         let sources = self.sources();
         let (settings, config) = sources.load().map_err(Failure::Failed)?;
