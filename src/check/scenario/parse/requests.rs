@@ -39,7 +39,8 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
     let columns: Vec<usize> = words.left.as_slice().iter().map(|word| word.column).collect();
     let texts = words.rest();
     let Operation { action, key, options } = parse_scenario_step(grammar, &texts).map_err(|error| {
-        words.error(columns.get(error.word).copied().unwrap_or(words.end), &error.message)
+        let message = error.message.replace(&format!("{} has", grammar.name), &format!("{} has", verb.text));
+        words.error(columns.get(error.word).copied().unwrap_or(words.end), &message)
     })?;
 
     let invalid = |message: &str| words.error(verb.column, message);
