@@ -87,6 +87,15 @@ impl<'a> LocalSlots<'a> {
     }
 }
 
+/// What operations have observed about other members. The node passes it on to the components that react.
+#[derive(Debug, Default)]
+pub struct PeerReports {
+    /// Replicas that missed a write, each with the key's slot. Anti-entropy compares these slots first.
+    pub missed_writes: Vec<(NodeId, Slot)>,
+    /// Members that seemed reachable but did not reply in time. The failure detector probes them promptly.
+    pub unresponsive: Vec<NodeId>,
+}
+
 /// The node's state, borrowed for the duration of one input.
 pub struct LocalNode<'a> {
     /// The node's id.
@@ -106,8 +115,8 @@ pub struct LocalNode<'a> {
     pub peers: &'a dyn Peers,
     /// Matches disk replies to the requests that wait for them.
     pub disk: &'a mut DiskTracker,
-    /// Replicas that missed a write, each with the key's slot. Anti-entropy repairs these slots.
-    pub missed_writes: &'a mut Vec<(NodeId, Slot)>,
+    /// Collects observations about other members.
+    pub reports: &'a mut PeerReports,
     /// Collects the node's outputs, in execution order.
     pub out: &'a mut Vec<Output>,
 }
@@ -140,8 +149,15 @@ impl LocalNode<'_> {
     /// Reports to anti-entropy that a replica missed a write. Duplicate reports within one input are dropped.
     pub fn report_missed_write(&mut self, owner: NodeId, key: &[u8]) {
         let missed = (owner, Slot::of_key(key));
-        if !self.missed_writes.contains(&missed) {
-            self.missed_writes.push(missed);
+        if !self.reports.missed_writes.contains(&missed) {
+            self.reports.missed_writes.push(missed);
+        }
+    }
+
+    /// Reports a node that seemed reachable but did not reply in time.
+    pub fn report_unresponsive(&mut self, node: NodeId) {
+        if !self.reports.unresponsive.contains(&node) {
+            self.reports.unresponsive.push(node);
         }
     }
 

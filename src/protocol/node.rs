@@ -33,10 +33,8 @@ use std::net::SocketAddr;
 use starling_core::causality::Keyring;
 use starling_core::codec;
 use starling_core::config::NodeConfig;
-use starling_core::consensus::BallotIssuer;
 use starling_core::id::{Actor, ClusterId, Incarnation, NodeId};
 use starling_core::ring::entry::Entry;
-use starling_core::ring::slot::Slot;
 use starling_core::ring::view::RingView;
 use starling_core::rng::Rng;
 use starling_core::time::{Moment, Now};
@@ -47,20 +45,15 @@ use crate::disk_tracker::{DiskPurpose, DiskTracker};
 use crate::hints::holders::HintHolders;
 use crate::hints::store::HintStore;
 use crate::input::Input;
-use crate::local_node::{LocalNode, LocalSlots};
+use crate::local_node::{LocalNode, LocalSlots, PeerReports};
 use crate::membership::Membership;
 use crate::output::{Notice, Output};
 use crate::peers::Peers;
 use crate::reaper::Reaper;
 use crate::recovery::Recovery;
-use crate::replication::additions::RecentAdditions;
 use crate::replication::coordinator::Coordinator;
-use crate::replication::dot_issuer::DotIssuer;
 use crate::replication::env::ReplicationEnv;
-use crate::replication::insert::replica::PendingAcks;
-use crate::replication::latency::Latency;
-use crate::replication::read_affinity::ReadAffinity;
-use crate::replication::staleness::Staleness;
+use crate::replication::state::{ReadState, WriteState};
 use crate::ring_change::{Agreement, ChangeLeader, SavedRing, Synchronisation};
 use crate::slots::reap::ReapTable;
 use crate::slots::table::SlotTable;
@@ -107,16 +100,8 @@ pub struct Node {
     view: Option<RingView>,
     /// The client operations in flight that this node coordinates.
     coordinator: Coordinator,
-    /// Issues the dots (actor and timestamp) that identify this node's writes.
-    dot_issuer: DotIssuer,
-    /// Issues the ballots for registers.
-    ballots: BallotIssuer,
-    /// Recently executed increments, for deduplicating retries.
-    additions: RecentAdditions,
-    /// Tracks the read latency of replicas.
-    latency: Latency,
-    read_affinity: ReadAffinity,
-    insert_acks: PendingAcks,
+    writes: WriteState,
+    reads: ReadState,
     /// Matches disk replies and log syncs to the requests that wait for them.
     disk_tracker: DiskTracker,
     /// Tracks which local slots are readable, and rebuilds the others.
@@ -129,12 +114,7 @@ pub struct Node {
     hint_holders: HintHolders,
     /// The hints that this node holds for other nodes.
     hints: HintStore,
-    /// Members that did not reply to an operation in time. The failure detector probes them after the next
-    /// deadline.
-    unresponsive: Vec<NodeId>,
-    /// Replicas that missed a write during the current input, each with the key's slot. They are passed to
-    /// anti-entropy after each input, which compares those slots first.
-    missed_writes: Vec<(NodeId, Slot)>,
+    reports: PeerReports,
     counts: Counts,
     rng: Rng,
 }
@@ -167,7 +147,6 @@ struct Counts {
     fetched: u64,
     /// How often the node has replaced its actor.
     actor_changes: u64,
-    staleness: Staleness,
 }
 
 impl Node {
@@ -202,10 +181,10 @@ impl Node {
             Input::Reconfigure(config) => self.reconfigure(now, *config),
             Input::Stop => self.on_stop(now, out),
         }
-        for (node, slot) in self.missed_writes.drain(..) {
+        for (node, slot) in self.reports.missed_writes.drain(..) {
             self.antientropy.missed(node, slot);
         }
-        if self.dot_issuer.is_doubted() {
+        if self.writes.dots.is_doubted() {
             self.replace_actor(out);
         }
         if self.run_state == RunState::Stopping && self.coordinator.is_empty() && self.disk_tracker.is_empty()
@@ -259,7 +238,7 @@ impl Node {
     /// The actor under which the node currently issues dots.
     #[must_use]
     pub fn actor(&self) -> Actor {
-        self.dot_issuer.actor()
+        self.writes.dots.actor()
     }
 
     /// The cluster's id, once the cluster is bootstrapped.
@@ -342,7 +321,7 @@ impl Node {
         if now.monotonic >= self.ring_change_deadline() {
             self.tick_ring_change(now, out);
         }
-        for node in std::mem::take(&mut self.unresponsive) {
+        for node in std::mem::take(&mut self.reports.unresponsive) {
             self.membership.probe_soon(now, node);
         }
     }
@@ -386,7 +365,7 @@ impl Node {
         self.counts.actor_changes += 1;
         out.push(Output::Notice(Notice::Amnesia));
         let actor = Actor(self.rng.bits());
-        self.dot_issuer.replace(actor);
+        self.writes.dots.replace(actor);
         let start = Start { incarnation: self.incarnation, actor };
         let entries = vec![(MetaKey::Start, Some(codec::encode(&start).into()))];
         self.disk_tracker.ask(DiskPurpose::Start(actor), DiskRequest::Meta { entries }, out);
@@ -401,7 +380,7 @@ impl Node {
     ) -> Option<(&'a mut Coordinator, ReplicationEnv<'a>)> {
         let node = LocalNode {
             id: self.membership.own().id,
-            actor: self.dot_issuer.actor(),
+            actor: self.writes.dots.actor(),
             now,
             log_progress: self.membership.progress(),
             requests_max: self.config.replication.requests_max,
@@ -413,7 +392,7 @@ impl Node {
             },
             peers: &self.membership,
             disk: &mut self.disk_tracker,
-            missed_writes: &mut self.missed_writes,
+            reports: &mut self.reports,
             out,
         };
         let env = ReplicationEnv {
@@ -425,14 +404,8 @@ impl Node {
                 founding: &self.membership.cluster()?.secret,
                 configured: &self.config.secrets,
             },
-            dots: &mut self.dot_issuer,
-            ballots: &mut self.ballots,
-            additions: &mut self.additions,
-            staleness: &mut self.counts.staleness,
-            latency: &mut self.latency,
-            read_affinity: &mut self.read_affinity,
-            insert_acks: &mut self.insert_acks,
-            unresponsive: &mut self.unresponsive,
+            writes: &mut self.writes,
+            reads: &mut self.reads,
             hint_holders: &mut self.hint_holders,
             repair_budget: self.antientropy.budget_mut(),
             reap_rounds: &self.reaper,

@@ -173,7 +173,7 @@ impl Node {
                 | Applied::Changed { amnesia: true, .. }
         );
         if is_amnesia {
-            self.dot_issuer.doubt();
+            self.writes.dots.doubt();
         }
         match purpose {
             Some(DiskPurpose::Operation(request)) => {
@@ -189,7 +189,7 @@ impl Node {
                 }
             }
             Some(DiskPurpose::Insert { number, place }) => {
-                if let Some((lsn, waiter)) = self.insert_acks.on_merged(number, place, lsn, &applied) {
+                if let Some((lsn, waiter)) = self.writes.insert_acks.on_merged(number, place, lsn, &applied) {
                     self.wait_for_sync(now, lsn, waiter, out);
                 }
             }
@@ -276,7 +276,7 @@ impl Node {
                 }
             }
             SyncWaiter::Start(actor) => {
-                self.dot_issuer.became_durable(actor);
+                self.writes.dots.became_durable(actor);
                 if self.run_state == RunState::Starting {
                     self.run_state = RunState::Running;
                     out.push(Output::Notice(Notice::Started));

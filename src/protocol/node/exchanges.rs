@@ -68,11 +68,11 @@ impl Node {
                 Effect::Merge { token, key, record, epoch } => {
                     // As with any record from another node, its timestamps advance the local clock.
                     if let Some(newest) = record.siblings().iter().map(|sibling| sibling.dot.at).max() {
-                        self.dot_issuer.observe(newest, now.wall);
+                        self.writes.dots.observe(newest, now.wall);
                     }
                     let slot = Slot::of_key(&key);
                     let age = RecordAge { read: epoch, committed: self.reap_table.newest(slot).committed };
-                    let change = Change::Merge { record, own: self.dot_issuer.actor(), age };
+                    let change = Change::Merge { record, own: self.writes.dots.actor(), age };
                     let request = DiskRequest::Update { slot, key, change };
                     self.disk_tracker.ask(DiskPurpose::Exchange(token.0), request, out);
                 }

@@ -78,7 +78,7 @@ impl Node {
     ) -> Option<HintsEnv<'a>> {
         let node = LocalNode {
             id: self.membership.own().id,
-            actor: self.dot_issuer.actor(),
+            actor: self.writes.dots.actor(),
             now,
             log_progress: self.membership.progress(),
             requests_max: self.config.replication.requests_max,
@@ -90,7 +90,7 @@ impl Node {
             },
             peers: &self.membership,
             disk: &mut self.disk_tracker,
-            missed_writes: &mut self.missed_writes,
+            reports: &mut self.reports,
             out,
         };
         Some(HintsEnv {

@@ -119,7 +119,7 @@ impl Node {
             view,
             epochs: &mut self.reap_table,
             peers: &self.membership,
-            writing: self.dot_issuer.actor(),
+            writing: self.writes.dots.actor(),
             available_at,
             obstacle: &obstacle,
             out: &mut effects,

@@ -53,7 +53,7 @@ impl Node {
                 Effect::ReplaceActor => {
                     planted!(ActorKept => continue);
                     // An actor that is not durable yet has issued no dots.
-                    if self.dot_issuer.has_issued() {
+                    if self.writes.dots.has_issued() {
                         self.replace_actor(out);
                     }
                 }

@@ -69,7 +69,7 @@ impl Node {
         let Ok(founders) = cluster.founders.ring_members() else { return };
         let first = VersionedRing::founded(founders);
         let saved = std::mem::take(&mut self.saved_ring);
-        let actor = self.dot_issuer.actor();
+        let actor = self.writes.dots.actor();
         let rng = Rng::from_number(actor.0);
         self.agreement = Some(Agreement::new(self.id(), first, saved, actor, rng));
     }
@@ -124,7 +124,7 @@ impl Node {
         if view.is_changing()
             && !is_copying
             && self.synchronisation.is_gaining()
-            && self.dot_issuer.has_issued()
+            && self.writes.dots.has_issued()
         {
             self.replace_actor(out);
         }

@@ -7,7 +7,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use starling_core::codec;
 use starling_core::config::NodeConfig;
-use starling_core::consensus::BallotIssuer;
 use starling_core::id::{Actor, Incarnation, Lsn, NodeId, Place};
 use starling_core::ring::entry::{Entry, Name, Phase, Stage};
 use starling_core::rng::Rng;
@@ -19,16 +18,13 @@ use crate::antientropy::AntiEntropy;
 use crate::disk_tracker::{DiskPurpose, DiskTracker};
 use crate::hints::holders::HintHolders;
 use crate::hints::store::HintStore;
+use crate::local_node::PeerReports;
 use crate::membership::{Membership, OwnBootRecord, Recovered};
 use crate::output::{Notice, Output};
 use crate::reaper::Reaper;
 use crate::recovery::Recovery;
-use crate::replication::additions::RecentAdditions;
 use crate::replication::coordinator::Coordinator;
-use crate::replication::dot_issuer::DotIssuer;
-use crate::replication::insert::replica::PendingAcks;
-use crate::replication::latency::Latency;
-use crate::replication::read_affinity::ReadAffinity;
+use crate::replication::state::{ReadState, WriteState};
 use crate::ring_change::{ChangeLeader, SavedRing, Synchronisation};
 use crate::slots::reap::ReapTable;
 use crate::slots::table::SlotTable;
@@ -265,12 +261,8 @@ impl Node {
             next_wait_notice: Moment::default(),
             view: None,
             coordinator: Coordinator::new(&mut rng),
-            dot_issuer: DotIssuer::new(start.actor),
-            ballots: BallotIssuer::for_registers(start.actor),
-            additions: RecentAdditions::new(now),
-            latency: Latency::default(),
-            read_affinity: ReadAffinity::default(),
-            insert_acks: PendingAcks::default(),
+            writes: WriteState::new(start.actor, now),
+            reads: ReadState::default(),
             disk_tracker,
             recovery: Recovery::new(slots),
             antientropy,
@@ -278,8 +270,7 @@ impl Node {
             reap_table,
             hint_holders,
             hints,
-            unresponsive: Vec::new(),
-            missed_writes: Vec::new(),
+            reports: PeerReports::default(),
             counts: Counts::default(),
             rng,
             config,

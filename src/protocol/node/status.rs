@@ -166,9 +166,9 @@ impl Node {
             ("slots_refilling", self.slots_to_rebuild() as u64),
             ("slots_synchronising", self.antientropy.unsynchronised().len() as u64),
             ("slots_without_quorum", self.slots_without_quorum()),
-            ("staleness_reads_compared", self.counts.staleness.compared),
-            ("staleness_reads_stale", self.counts.staleness.stale),
-            ("staleness_reads_unanswered", self.counts.staleness.unanswered),
+            ("staleness_reads_compared", self.reads.staleness.compared),
+            ("staleness_reads_stale", self.reads.staleness.stale),
+            ("staleness_reads_unanswered", self.reads.staleness.unanswered),
             ("writes", self.counts.writes),
         ];
         let unsynchronised = self.antientropy.unsynchronised();

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use starling_core::causality::{Applied, OperationId, Record, RecordAge};
 use starling_core::id::{Lsn, ReapEpoch, RequestId, SessionId};
 use starling_core::ring::entry::Name;
+use starling_core::ring::slot::Slot;
 use starling_core::time::{Timestamp, WallTime};
 use starling_core::wire::client::{
     Answer, Code, Health, Level, Mutation, Outcome, Problem, Read, Request, Write,
@@ -207,11 +208,11 @@ fn start_sends_nothing_until_incarnation_is_durable() {
 #[test]
 fn every_start_raises_the_incarnation_and_picks_a_new_actor() {
     let mut harness = Harness::serving();
-    let (first, actor) = (harness.node.id(), harness.node.dot_issuer.actor());
+    let (first, actor) = (harness.node.id(), harness.node.actor());
     harness.run_disk();
     let (again, out) = Harness::start(harness.meta.clone(), 2);
     assert_eq!((again.node.id(), again.node.incarnation()), (first, Incarnation(2)));
-    assert_ne!(again.node.dot_issuer.actor(), actor);
+    assert_ne!(again.node.actor(), actor);
     assert_eq!(out.len(), 1);
 }
 
@@ -325,7 +326,7 @@ fn actor_is_replaced_when_wall_clock_jumps_back() {
     let mut harness = Harness::serving();
     harness.request(put(1));
     harness.run_disk();
-    let actor = harness.node.dot_issuer.actor();
+    let actor = harness.node.actor();
     harness.now.wall = WallTime(WALL.0 - 60_000);
     let request = match put(2) {
         Request::Write(write) => {
@@ -336,7 +337,7 @@ fn actor_is_replaced_when_wall_clock_jumps_back() {
     let out = harness.request(request.clone());
     assert!(out.contains(&Output::Notice(Notice::Amnesia)));
     assert_eq!(outcome(&out[..1]), Outcome::NotApplied);
-    assert_ne!(harness.node.dot_issuer.actor(), actor);
+    assert_ne!(harness.node.actor(), actor);
     harness.execute();
     assert_eq!(outcome(&harness.request(request.clone())), Outcome::NotApplied);
     harness.sync();
@@ -347,7 +348,7 @@ fn actor_is_replaced_when_wall_clock_jumps_back() {
 #[test]
 fn actor_is_replaced_once_for_a_record_with_unknown_local_dots() {
     let mut harness = Harness::serving();
-    let (key, actor) = (Bytes::from_static(b"k"), harness.node.dot_issuer.actor());
+    let (key, actor) = (Bytes::from_static(b"k"), harness.node.actor());
     let digest = harness.node.ring_view().unwrap().slot(Slot::of_key(&key)).digest;
     let forgotten = starling_core::causality::Put {
         context: Default::default(),
@@ -373,7 +374,7 @@ fn actor_is_replaced_once_for_a_record_with_unknown_local_dots() {
     harness.handle(Input::Peer { from: PEER, message: message.clone() });
     let out = harness.run_disk();
     assert!(out.contains(&Output::Notice(Notice::Amnesia)));
-    assert_ne!(harness.node.dot_issuer.actor(), actor);
+    assert_ne!(harness.node.actor(), actor);
     harness.handle(Input::Peer { from: PEER, message });
     assert!(!harness.run_disk().contains(&Output::Notice(Notice::Amnesia)));
     assert!(sends_anything(&harness.handle(fetch(0))));
@@ -389,11 +390,11 @@ fn corrupt_slot_is_closed_and_announced_before_its_corrupt_records_are_dropped()
     let mut harness = Harness::serving();
     harness.request(put(1));
     harness.run_disk();
-    let (actor, slot) = (harness.node.dot_issuer.actor(), Slot::of_key(b"k"));
+    let (actor, slot) = (harness.node.actor(), Slot::of_key(b"k"));
     let before = harness.node.ring_view().unwrap().slot(slot).digest;
     let out = find_damage(&mut harness, slot);
     assert!(out.contains(&Output::Notice(Notice::DamageFound { slots: 1, why: DamageKind::Damaged })));
-    assert_ne!(harness.node.dot_issuer.actor(), actor, "the actor is replaced before the next dot");
+    assert_ne!(harness.node.actor(), actor, "the actor is replaced before the next dot");
     assert_eq!(harness.node.slots().status(slot), SlotStatus::Closed);
     let keys = |disk: &[(Ticket, DiskRequest)]| -> Vec<MetaKey> {
         let entries = disk.iter().filter_map(|(_, request)| match request {

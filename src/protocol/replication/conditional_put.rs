@@ -130,7 +130,7 @@ impl ConditionalPut {
         if !env.node.slots.votes_for(&self.write.key) {
             return self.read(env);
         }
-        let pause = env.latency.p95().max(env.config.hedge_min);
+        let pause = env.reads.latency.p95().max(env.config.hedge_min);
         self.asked = env.node.now.monotonic;
         self.state = State::Looking(self.asked + pause);
         env.node.read_for_operation(self.request, &self.write.key);
@@ -231,7 +231,7 @@ impl ConditionalPut {
                     let bring = |owner: &NodeId| get::bring_up_to_date(*owner, &self.write.key, &record, env);
                     replies.stale.iter().for_each(bring);
                 }
-                let pause = env.latency.p95() * self.rereads.min(REREADS_MAX);
+                let pause = env.reads.latency.p95() * self.rereads.min(REREADS_MAX);
                 self.state = State::Waiting(env.node.now.monotonic + pause);
                 return Progress::Pending;
             }

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use starling_core::causality::{Keyring, Record};
 use starling_core::config::{CLOCK_SKEW_MAX, Limits, ReplicationConfig};
-use starling_core::consensus::BallotIssuer;
 use starling_core::id::{Actor, Incarnation, NodeId, ReapEpoch, RequestId, SessionId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
@@ -11,12 +10,7 @@ use starling_core::wire::client::{Answer, Code, Problem};
 use starling_core::wire::peer::PeerMessage;
 use starling_core::wire::reap::ReapWait;
 
-use super::additions::RecentAdditions;
-use super::dot_issuer::DotIssuer;
-use super::insert::replica::PendingAcks;
-use super::latency::Latency;
-use super::read_affinity::ReadAffinity;
-use super::staleness::Staleness;
+use super::state::{ReadState, WriteState};
 use crate::hints::holders::HintHolders;
 use crate::local_node::LocalNode;
 use crate::output::Output;
@@ -59,22 +53,10 @@ pub struct ReplicationEnv<'a> {
     pub limits: &'a Limits,
     /// The secrets that sign and verify context tokens.
     pub keyring: Keyring<'a>,
-    /// Issues the dots of this node's writes.
-    pub dots: &'a mut DotIssuer,
-    /// Issues the ballots for registers.
-    pub ballots: &'a mut BallotIssuer,
-    /// Recently executed increments, for deduplicating retries.
-    pub additions: &'a mut RecentAdditions,
-    /// Tracks the read latency of replicas.
-    pub latency: &'a mut Latency,
-    /// The replicas that reads in the current batch have contacted.
-    pub read_affinity: &'a mut ReadAffinity,
-    /// Bulk insert acknowledgements that are waiting for the local disk.
-    pub insert_acks: &'a mut PendingAcks,
-    /// Statistics on stale single-replica reads.
-    pub staleness: &'a mut Staleness,
-    /// Nodes that seemed reachable but did not reply in time. The failure detector probes them promptly.
-    pub unresponsive: &'a mut Vec<NodeId>,
+    /// The state that all writes share.
+    pub writes: &'a mut WriteState,
+    /// The state that all reads share.
+    pub reads: &'a mut ReadState,
     /// The durable list of nodes that may hold hints for this node's slots.
     pub hint_holders: &'a mut HintHolders,
     /// Limits the rate of read repair.
@@ -96,13 +78,6 @@ impl ReplicationEnv<'_> {
     #[must_use]
     pub fn recheck_at(&self) -> Moment {
         self.node.now.monotonic + self.config.resend_after
-    }
-
-    /// Reports a node that seemed reachable but did not reply in time.
-    pub fn report_unresponsive(&mut self, node: NodeId) {
-        if !self.unresponsive.contains(&node) {
-            self.unresponsive.push(node);
-        }
     }
 
     /// Sends the response to a request.

@@ -52,7 +52,7 @@ impl Forward {
         env: &mut ReplicationEnv<'_>,
     ) -> Option<Forward> {
         if let Some(write) = operation.increment() {
-            env.additions.add(write.operation, Memory::PassedOn, env.node.now.monotonic);
+            env.writes.increments.add(write.operation, Memory::PassedOn, env.node.now.monotonic);
         }
         // Long enough for the replica to resend its own messages once.
         let pause = env.config.resend_after * 4;
@@ -183,7 +183,7 @@ impl Forward {
         if let Some(write) = self.operation.increment()
             && answer.is_refusal()
         {
-            env.additions.remove(write.operation);
+            env.writes.increments.remove(write.operation);
         }
         env.answer(self.origin, answer);
         Progress::Done

@@ -139,7 +139,7 @@ impl Get {
             State::Confirming(Box::new(RegisterProposer::confirm(request, key, (record, epoch), env)), from)
         } else if self.rereads < REREADS_MAX {
             self.rereads += 1;
-            State::Waiting(env.node.now.monotonic + env.latency.p95() * self.rereads)
+            State::Waiting(env.node.now.monotonic + env.reads.latency.p95() * self.rereads)
         } else {
             let proposer = RegisterProposer::start(request, key, None, record.promised(), env);
             State::Confirming(Box::new(proposer), from)
@@ -334,7 +334,7 @@ impl Operation for Get {
     fn handle(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> Progress {
         match (&mut self.state, event) {
             (State::WritingBack { newest, .. }, Event::Stored { from, entry }) => {
-                if env.dots.accepts_ack(*newest, entry) {
+                if env.writes.dots.accepts_ack(*newest, entry) {
                     self.on_stored(from, env)
                 } else {
                     Progress::Pending

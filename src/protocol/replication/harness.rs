@@ -11,7 +11,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::causality::{ClusterSecret, Keyring, Record, Refusal};
 use starling_core::config::{ExchangeConfig, HintConfig, Limits, ReplicationConfig};
-use starling_core::consensus::BallotIssuer;
 use starling_core::id::{Actor, ClusterId, Incarnation, Lsn, NodeId, Place, RequestId, SessionId};
 use starling_core::ring::entry::{Entry, Name, Phase, Stage};
 use starling_core::ring::member::{RingMember, Weight, Zone};
@@ -30,20 +29,16 @@ use starling_core::wire::reap::{Reap, ReapCause, ReapWait};
 use starling_core::wire::ring::RingMessage;
 
 pub(super) use self::messages::*;
-use super::additions::RecentAdditions;
 use super::coordinator::{Coordinator, Event};
-use super::dot_issuer::DotIssuer;
 use super::env::{DrivenReapRounds, Origin, ReplicationEnv};
-use super::insert::replica::PendingAcks;
-use super::latency::Latency;
-use super::read_affinity::ReadAffinity;
 use super::replica;
+use super::state::{ReadState, WriteState};
 use crate::disk_tracker::{DiskTracker, EqualReply, Reply};
 use crate::hints::env::HintsEnv;
 use crate::hints::holders::HintHolders;
 use crate::hints::store::{self, HintStore, IncomingHint};
 use crate::hints::{comparison, replay, scan};
-use crate::local_node::{LocalNode, LocalSlots, RecordAtEpoch};
+use crate::local_node::{LocalNode, LocalSlots, PeerReports, RecordAtEpoch};
 use crate::output::{Notice, Output};
 use crate::peers::Peers;
 use crate::repair_budget::RepairBudget;
@@ -133,25 +128,19 @@ pub(super) struct Harness {
     pub(super) config: ReplicationConfig,
     pub(super) limits: Limits,
     pub(super) view: RingView,
-    pub(super) staleness: super::staleness::Staleness,
     pub(super) secret: ClusterSecret,
     pub(super) peers: TestPeers,
     pub(super) slot_table: SlotTable,
-    pub(super) dots: DotIssuer,
+    pub(super) writes: WriteState,
+    pub(super) reads: ReadState,
     pub(super) disk_tracker: DiskTracker,
-    ballots: BallotIssuer,
-    pub(super) additions: RecentAdditions,
-    pub(super) latency: Latency,
-    read_affinity: ReadAffinity,
-    insert_acks: PendingAcks,
     pub(super) hint_holders: HintHolders,
     pub(super) hints: HintStore,
     pub(super) hint_config: HintConfig,
     pub(super) reap_epochs: ReapTable,
     pub(super) gained: SlotSet,
     pub(super) repair_budget: RepairBudget,
-    pub(super) unresponsive: Vec<NodeId>,
-    pub(super) missed_writes: Vec<(NodeId, Slot)>,
+    pub(super) reports: PeerReports,
     pub(super) coordinator: Coordinator,
     /// The records on the disk.
     pub(super) records: BTreeMap<Bytes, Record>,
@@ -187,7 +176,7 @@ macro_rules! local_node {
     ($harness:expr, $out:expr) => {
         LocalNode {
             id: OWN,
-            actor: $harness.dots.actor(),
+            actor: $harness.writes.dots.actor(),
             now: $harness.now,
             log_progress: LogProgress::default(),
             requests_max: $harness.config.requests_max,
@@ -199,7 +188,7 @@ macro_rules! local_node {
             },
             peers: &$harness.peers,
             disk: &mut $harness.disk_tracker,
-            missed_writes: &mut $harness.missed_writes,
+            reports: &mut $harness.reports,
             out: $out,
         }
     };
@@ -247,32 +236,26 @@ impl Harness {
 
     /// A node in a ring of these members, which need not contain it.
     pub(super) fn with_members(members: &[NodeId]) -> Harness {
-        let mut dots = DotIssuer::new(ACTOR);
-        dots.became_durable(ACTOR);
+        let mut writes = WriteState::new(ACTOR, Now::default());
+        writes.dots.became_durable(ACTOR);
         Harness {
             now: Now { monotonic: Moment(1_000_000), wall: WALL },
             config: ReplicationConfig::default(),
             limits: Limits::default(),
             view: view(members, 0),
-            staleness: Default::default(),
             secret: ClusterSecret::draw(&mut Rng::from_number(1)),
             peers: TestPeers::default(),
             slot_table: SlotTable::default(),
-            dots,
+            writes,
+            reads: ReadState::default(),
             disk_tracker: DiskTracker::default(),
-            ballots: BallotIssuer::for_registers(ACTOR),
-            additions: RecentAdditions::new(Now::default()),
-            latency: Latency::default(),
-            read_affinity: ReadAffinity::default(),
-            insert_acks: PendingAcks::default(),
             hint_holders: HintHolders::default(),
             hints: HintStore::default(),
             hint_config: HintConfig::default(),
             reap_epochs: ReapTable::default(),
             gained: SlotSet::new(),
             repair_budget: RepairBudget::new(&ExchangeConfig::default()),
-            unresponsive: Vec::new(),
-            missed_writes: Vec::new(),
+            reports: PeerReports::default(),
             coordinator: Coordinator::new(&mut Rng::from_number(1)),
             records: BTreeMap::new(),
             damaged_keys: Vec::new(),
@@ -297,15 +280,9 @@ impl Harness {
             config: &self.config,
             limits: &self.limits,
             directory: Default::default(),
-            staleness: &mut self.staleness,
             keyring: Keyring { founding: &self.secret, configured: &[] },
-            dots: &mut self.dots,
-            ballots: &mut self.ballots,
-            additions: &mut self.additions,
-            latency: &mut self.latency,
-            read_affinity: &mut self.read_affinity,
-            insert_acks: &mut self.insert_acks,
-            unresponsive: &mut self.unresponsive,
+            writes: &mut self.writes,
+            reads: &mut self.reads,
             hint_holders: &mut self.hint_holders,
             repair_budget: &mut self.repair_budget,
             reap_rounds: &YoungTombstones,

@@ -176,7 +176,7 @@ impl BulkInsert {
             (State::Replicating, InsertReply::Stored(stored)) => {
                 for (place, stored) in self.asked.remove(&from).into_iter().flatten().zip(stored) {
                     let Entry { quorum, dot, .. } = &mut self.entries[place];
-                    let is_proof = dot.is_some_and(|dot| env.dots.accepts_ack(dot, stored));
+                    let is_proof = dot.is_some_and(|dot| env.writes.dots.accepts_ack(dot, stored));
                     planted!(InsertCountsRefusals => let is_proof = true);
                     if is_proof { quorum.accept(from) } else { quorum.decline(from) }
                 }
@@ -265,7 +265,7 @@ impl Operation for BulkInsert {
                 self.asked
                     .keys()
                     .filter(|owner| **owner != own)
-                    .for_each(|owner| env.report_unresponsive(*owner));
+                    .for_each(|owner| env.node.report_unresponsive(*owner));
                 return self.answer(env);
             }
             // Quorums that are already complete were reached under one digest, so they still count.

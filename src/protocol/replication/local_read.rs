@@ -41,7 +41,7 @@ impl Operation for LocalRead {
                         refused(Code::RecordTooLarge, "its record is too large for a response")
                     }
                     record => Answer::LocalRecord(LocalRecord {
-                        actor: env.dots.actor(),
+                        actor: env.writes.dots.actor(),
                         record: record.map(|record| codec::encode(&record).into()),
                     }),
                 }

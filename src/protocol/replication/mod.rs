@@ -46,6 +46,7 @@ mod receiver;
 mod register;
 pub mod replica;
 pub mod staleness;
+pub mod state;
 #[cfg(test)]
 mod tests;
 mod turns;

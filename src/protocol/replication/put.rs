@@ -203,7 +203,7 @@ impl Put {
             }
             Applied::Refused(refusal) => {
                 if self.write.mutation.is_increment() {
-                    env.additions.remove(self.write.operation);
+                    env.writes.increments.remove(self.write.operation);
                 }
                 self.refuse(problem_of(refusal, &env.node), env)
             }
@@ -217,7 +217,7 @@ impl Put {
     /// Sends the local record, which now contains the write `dot`, to the other replicas.
     fn start_replicating(&mut self, record: Record, dot: Dot, env: &mut ReplicationEnv<'_>) -> Progress {
         if self.write.mutation.is_increment() {
-            env.additions.confirm(self.write.operation);
+            env.writes.increments.confirm(self.write.operation);
         }
         let pause = env.config.resend_after;
         self.state = State::Replicating {
@@ -378,7 +378,7 @@ impl Put {
                 quorum
                     .unanswered()
                     .filter(|owner| *owner != own)
-                    .for_each(|owner| env.report_unresponsive(owner));
+                    .for_each(|owner| env.node.report_unresponsive(owner));
                 if !self.is_answered {
                     self.replicate(env);
                 }
@@ -450,7 +450,7 @@ impl Operation for Put {
             (State::Replicating { .. }, Event::Logged) => self.on_stored(env.node.id, env),
             (State::Replicating { dot, .. }, Event::Stored { from, entry }) => {
                 // Only an entry that covers the dot proves that the replica has merged the write.
-                let is_proof = env.dots.accepts_ack(*dot, entry);
+                let is_proof = env.writes.dots.accepts_ack(*dot, entry);
                 planted!(AckUnchecked => let is_proof = true);
                 if is_proof { self.on_stored(from, env) } else { Progress::Pending }
             }
@@ -554,7 +554,7 @@ pub(super) fn issue(
     env: &mut ReplicationEnv<'_>,
 ) -> Result<Dot, (Outcome, Problem)> {
     check_operation_is_remembered(write, env)?;
-    let Some(dot) = env.dots.issue(env.node.now.wall) else {
+    let Some(dot) = env.writes.dots.issue(env.node.now.wall) else {
         let message =
             "the node is switching to a new actor id and cannot coordinate writes for a moment; try again";
         return Err((Outcome::NotApplied, Problem::new(Code::NotReady, message)));

@@ -116,7 +116,7 @@ impl QuorumRead {
             known: None,
             replies: SmallVec::new(),
             outdated: Vec::new(),
-            hedge_at: now + env.latency.p95().max(env.config.hedge_min),
+            hedge_at: now + env.reads.latency.p95().max(env.config.hedge_min),
             resend_at: now + env.config.resend_after,
             pause: env.config.resend_after,
         })
@@ -166,7 +166,7 @@ impl QuorumRead {
             && !self.replies.iter().any(|(node, _)| *node == from)
         {
             if from != env.node.id {
-                env.latency.record(env.node.now.monotonic.since(*at));
+                env.reads.latency.record(env.node.now.monotonic.since(*at));
             }
             if from == env.node.id && !env.node.slots.votes_for(&self.key) {
                 // The local slot became unreadable while the disk read was in flight.
@@ -256,7 +256,7 @@ impl QuorumRead {
             for owner in self.quorum.unanswered() {
                 // The local disk never loses requests, so it needs no resend.
                 if owner != env.node.id && self.was_asked(owner) && env.node.can_reach(owner) {
-                    env.report_unresponsive(owner);
+                    env.node.report_unresponsive(owner);
                     self.ask(owner, None, env);
                 }
             }
@@ -320,10 +320,10 @@ impl QuorumRead {
         let is_next = |owner: &NodeId| !self.was_asked(*owner) && env.node.can_reach(*owner);
         let mut owners: Owners = self.quorum.unanswered().filter(is_next).collect();
         let now = env.node.now.monotonic;
-        owners.sort_by_key(|owner| (*owner != env.node.id, !env.read_affinity.has_batch(*owner, now)));
+        owners.sort_by_key(|owner| (*owner != env.node.id, !env.reads.affinity.has_batch(*owner, now)));
         for owner in owners.into_iter().take(count) {
             self.asked.push((owner, now));
-            env.read_affinity.record(owner, now);
+            env.reads.affinity.record(owner, now);
             self.ask(owner, known, env);
         }
     }

@@ -179,7 +179,7 @@ impl RegisterProposer {
         let round = Timestamp::at(self.begun).0;
         planted!(BallotsBeginAnew => let round = 0);
         let ahead_max = Timestamp::at(WallTime::default().plus(AHEAD_MAX)).0;
-        self.ballot = env.ballots.issue_from(round, ahead_max, self.highest_seen);
+        self.ballot = env.writes.ballots.issue_from(round, ahead_max, self.highest_seen);
         self.begin_phase(Phase::Preparing { replies: Vec::new() }, env);
     }
 
@@ -411,7 +411,7 @@ impl RegisterProposer {
             self.quorum
                 .unanswered()
                 .filter(|owner| *owner != own)
-                .for_each(|owner| env.report_unresponsive(owner));
+                .for_each(|owner| env.node.report_unresponsive(owner));
             self.send(env);
         }
         Step::Pending

@@ -51,7 +51,7 @@ pub(super) fn admit_record(
         return Err(PeerRefusal::Refilling);
     }
     if let Some(newest) = record.siblings().iter().map(|sibling| sibling.dot.at).max() {
-        env.dots.observe(newest, env.node.now.wall);
+        env.writes.dots.observe(newest, env.node.now.wall);
     }
     Ok(())
 }

@@ -45,10 +45,10 @@ impl StalenessCheck {
         started: WallTime,
         env: &mut ReplicationEnv<'_>,
     ) -> Option<StalenessCheck> {
-        env.staleness.due += env.config.staleness_sample_per_mille;
-        env.staleness.due = env.staleness.due.checked_sub(1_000)?;
+        env.reads.staleness.due += env.config.staleness_sample_per_mille;
+        env.reads.staleness.due = env.reads.staleness.due.checked_sub(1_000)?;
         let read = QuorumRead::start(request, key, Level::Majority, env);
-        let read = read.inspect_err(|_| env.staleness.unanswered += 1).ok()?;
+        let read = read.inspect_err(|_| env.reads.staleness.unanswered += 1).ok()?;
         let shown = shown.cloned().unwrap_or_default();
         let deadline = env.node.now.monotonic + env.config.resend_after.saturating_mul(4);
         Some(StalenessCheck { read, shown, started, deadline })
@@ -68,11 +68,11 @@ impl Operation for StalenessCheck {
         let is_over = matches!(event, Event::RingChanged { .. }) || env.node.now.monotonic >= self.deadline;
         match if is_over { QuorumStatus::Impossible } else { self.read.on_event(event, env) } {
             QuorumStatus::Pending => return Progress::Pending,
-            QuorumStatus::Impossible => env.staleness.unanswered += 1,
+            QuorumStatus::Impossible => env.reads.staleness.unanswered += 1,
             QuorumStatus::Reached => {
                 let is_stale = self.read.finish().record.is_some_and(|record| self.lacked_write_of(&record));
-                env.staleness.compared += 1;
-                env.staleness.stale += u64::from(is_stale);
+                env.reads.staleness.compared += 1;
+                env.reads.staleness.stale += u64::from(is_stale);
             }
         }
         Progress::Done

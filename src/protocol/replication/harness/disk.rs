@@ -154,7 +154,7 @@ impl Harness {
                     replica::on_replicated(from, request, (actor, slot, subtotal), lsn, applied, env);
                 }),
                 DiskPurpose::Insert { number, place } => {
-                    let ack = self.insert_acks.on_merged(number, place, lsn, &applied);
+                    let ack = self.writes.insert_acks.on_merged(number, place, lsn, &applied);
                     ready.extend(ack.and_then(|(lsn, waiter)| self.disk_tracker.wait(lsn, waiter)));
                     Vec::new()
                 }

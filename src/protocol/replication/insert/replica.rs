@@ -91,8 +91,8 @@ pub fn on_replicate(
     records: Vec<InsertedRecord>,
     env: &mut ReplicationEnv<'_>,
 ) {
-    env.insert_acks.last_number += 1;
-    let (number, stored) = (env.insert_acks.last_number, vec![Timestamp::default(); records.len()]);
+    env.writes.insert_acks.last_number += 1;
+    let (number, stored) = (env.writes.insert_acks.last_number, vec![Timestamp::default(); records.len()]);
     let mut unmerged = 0;
     for (place, InsertedRecord { digest, epoch, key, record }) in records.into_iter().enumerate() {
         if admit_record(digest, &key, &record, env).is_ok() {
@@ -104,7 +104,7 @@ pub fn on_replicate(
         return send(from, request, InsertReply::Stored(stored), env);
     }
     let ack = PendingAck { to: from, request, actor, stored, unmerged, lsn: Lsn::default() };
-    env.insert_acks.by_number.insert(number, ack);
+    env.writes.insert_acks.by_number.insert(number, ack);
 }
 
 /// Sends a reply. The data that it depends on must already be durable.

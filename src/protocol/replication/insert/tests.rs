@@ -143,7 +143,7 @@ fn put_that_repeats_an_unknown_insert_takes_its_dot() {
     harness.sync_disk();
     assert_eq!(harness.refused_by(B, PeerRefusal::Overloaded), []);
     assert_eq!(outcomes(&harness.wait_for(TIMEOUT)), "?");
-    assert_eq!(harness.unresponsive, [C]);
+    assert_eq!(harness.reports.unresponsive, [C]);
     harness.send_request(Request::Write(Write { attempt: 2, ..put("v") }));
     harness.run_disk();
     harness.fetched_from(B, None);

@@ -33,9 +33,9 @@ pub(super) fn start(
     let slot = env.node.slots.of_key(&write.key);
     let (slot, digest) = (slot.slot, slot.digest);
     let now = env.node.now.monotonic;
-    match env.additions.find(write.operation, now) {
+    match env.writes.increments.find(write.operation, now) {
         Memory::Executed(Execution { dot, digest: before, .. }) => {
-            if before != digest || dot.actor != env.dots.actor() {
+            if before != digest || dot.actor != env.writes.dots.actor() {
                 return Err(forgotten());
             }
             let epoch = env.node.slots.read_epoch(slot);
@@ -48,14 +48,14 @@ pub(super) fn start(
         // This may be a duplicate of a message that the node handled before it restarted.
         Memory::Forgotten
             if matches!(origin, Origin::Peer { .. })
-                && env.additions.may_be_older(write.operation, now, env.node.node_time()) =>
+                && env.writes.increments.may_be_older(write.operation, now, env.node.node_time()) =>
         {
             Err(forgotten())
         }
         Memory::Nothing | Memory::Forgotten => {
             let dot = issue(request, write, VersionVector::new(), None, ReapEpoch::default(), env)?;
             let execution = Execution { dot, digest, is_made: false };
-            env.additions.add(write.operation, Memory::Executed(execution), now);
+            env.writes.increments.add(write.operation, Memory::Executed(execution), now);
             Ok(State::Applying { issued: dot })
         }
     }
@@ -80,7 +80,7 @@ impl Put {
     /// Handles the local record that should include an earlier attempt.
     pub(super) fn on_recalled(&mut self, applied: Applied, env: &mut ReplicationEnv<'_>) -> Progress {
         let State::Recalling { dot } = self.state else { return Progress::Pending };
-        let memory = env.additions.find(self.write.operation, env.node.now.monotonic);
+        let memory = env.writes.increments.find(self.write.operation, env.node.now.monotonic);
         let (outcome, problem) = match (memory, applied) {
             (
                 Memory::Executed(Execution { dot: made, is_made: true, .. }),
@@ -168,7 +168,7 @@ impl Put {
         if withdrawal.quorum.status() != QuorumStatus::Reached {
             return Progress::Pending;
         }
-        env.additions.remove(self.write.operation);
+        env.writes.increments.remove(self.write.operation);
         let message = "the counter was concurrently deleted or replaced; try again";
         self.refuse(Problem::new(Code::NotReady, message), env)
     }

@@ -99,9 +99,9 @@ fn ack_below_the_dot_or_above_the_last_issued_timestamp_does_not_count() {
     let dot = start_put(&mut harness, put("v1"));
     harness.sync_disk();
     assert_eq!(harness.stored_by(B, Timestamp(dot.at.0 - 1)), []);
-    assert!(!harness.dots.is_doubted());
+    assert!(!harness.writes.dots.is_doubted());
     assert_eq!(harness.stored_by(C, Timestamp(dot.at.0 + 1)), []);
-    assert!(harness.dots.is_doubted());
+    assert!(harness.writes.dots.is_doubted());
 }
 
 #[test]
@@ -109,9 +109,9 @@ fn ack_for_a_replaced_actor_still_counts() {
     let mut harness = Harness::new();
     let dot = start_put(&mut harness, put("v1"));
     harness.sync_disk();
-    harness.dots.replace(OTHER);
+    harness.writes.dots.replace(OTHER);
     assert_eq!(outcome(&harness.stored_by(B, dot.at)), (Outcome::Committed, None));
-    assert!(!harness.dots.is_doubted());
+    assert!(!harness.writes.dots.is_doubted());
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn record_is_resent_only_to_replicas_that_have_not_replied() {
     assert_eq!(harness.wait_for(Duration::from_millis(499)), []);
     assert_eq!(harness.wait_for(Duration::from_millis(1)), again);
     // The failure detector is notified too.
-    assert_eq!(harness.unresponsive, [C]);
+    assert_eq!(harness.reports.unresponsive, [C]);
 }
 
 #[test]
@@ -445,7 +445,7 @@ fn unreadable_replica_coordinates_puts_unless_its_slot_is_closed() {
 #[test]
 fn put_is_not_applied_while_the_actor_is_being_replaced() {
     let mut harness = Harness::new();
-    harness.dots.doubt();
+    harness.writes.dots.doubt();
     let out = harness.send_request(Request::Write(put("v1")));
     assert_eq!(outcome(&out), (Outcome::NotApplied, Some(Code::NotReady)));
     assert!(harness.disk_requests.is_empty());
@@ -456,7 +456,7 @@ fn unreachable_replica_is_reported_as_having_missed_the_write() {
     let mut harness = Harness::new();
     harness.peers.unreachable.push(C);
     start_put(&mut harness, put("v1"));
-    assert_eq!(harness.missed_writes, [(C, Slot::of_key(&key()))]);
+    assert_eq!(harness.reports.missed_writes, [(C, Slot::of_key(&key()))]);
 }
 
 #[test]

@@ -61,9 +61,9 @@ fn record_with_future_timestamps_is_merged() {
     harness.receive(B, replicate(&harness, &record));
     harness.run_disk();
     assert_eq!(harness.stored(), record);
-    let issued = harness.dots.issue(harness.now.wall).unwrap();
+    let issued = harness.writes.dots.issue(harness.now.wall).unwrap();
     assert!(issued.at < Timestamp::at(WallTime(WALL.0 + 500)));
-    assert!(harness.dots.issue(harness.now.wall).is_some());
+    assert!(harness.writes.dots.issue(harness.now.wall).is_some());
 }
 
 #[test]

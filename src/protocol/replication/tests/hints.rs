@@ -304,12 +304,12 @@ fn write_is_reported_as_missed_when_no_fallback_node_keeps_a_hint() {
     harness.run_disk();
     harness.sync_disk();
     hinted_by(&mut harness, first);
-    assert_eq!(harness.missed_writes, [], "the fallback node keeps a hint");
+    assert_eq!(harness.reports.missed_writes, [], "the fallback node keeps a hint");
 
     harness.peers.unreachable = vec![C, first, second];
     harness.send_request(Request::Write(Write { operation: operation(2), ..put("v2") }));
     harness.run_disk();
-    assert_eq!(harness.missed_writes, [(C, slot)]);
+    assert_eq!(harness.reports.missed_writes, [(C, slot)]);
 
     let mut harness = coordinator();
     harness.peers.unreachable = vec![C];
@@ -319,9 +319,9 @@ fn write_is_reported_as_missed_when_no_fallback_node_keeps_a_hint() {
     harness.refused_by(first, PeerRefusal::Overloaded);
     harness.run_disk();
     harness.sync_disk();
-    assert_eq!(harness.missed_writes, []);
+    assert_eq!(harness.reports.missed_writes, []);
     harness.refused_by(second, PeerRefusal::DiskFull);
-    assert_eq!(harness.missed_writes, [(C, slot)]);
+    assert_eq!(harness.reports.missed_writes, [(C, slot)]);
 }
 
 #[test]

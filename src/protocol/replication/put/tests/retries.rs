@@ -9,8 +9,8 @@ fn retry_reads_a_majority_and_adopts_the_dot_of_an_earlier_attempt() {
     let earlier = first.stored();
 
     let mut harness = Harness::new();
-    harness.dots = DotIssuer::new(OTHER);
-    harness.dots.became_durable(OTHER);
+    harness.writes.dots = DotIssuer::new(OTHER);
+    harness.writes.dots.became_durable(OTHER);
     assert_eq!(harness.send_request(Request::Write(Write { attempt: 2, ..put("v1") })), [harness.fetch(B)]);
     assert_eq!(harness.run_disk(), []);
     assert!(harness.records.is_empty());

@@ -1,0 +1,49 @@
+//! The state that outlives a single operation.
+
+use starling_core::consensus::BallotIssuer;
+use starling_core::id::Actor;
+use starling_core::time::Now;
+
+use super::additions::RecentAdditions;
+use super::dot_issuer::DotIssuer;
+use super::insert::replica::PendingAcks;
+use super::latency::Latency;
+use super::read_affinity::ReadAffinity;
+use super::staleness::Staleness;
+
+/// The state that all writes on a node share.
+#[derive(Debug)]
+pub struct WriteState {
+    /// Issues the dots (actor and timestamp) that identify this node's writes.
+    pub dots: DotIssuer,
+    /// Issues the ballots for registers.
+    pub ballots: BallotIssuer,
+    /// Recently executed increments, for deduplicating retries.
+    pub increments: RecentAdditions,
+    /// Bulk insert acknowledgements that are waiting for the local disk.
+    pub insert_acks: PendingAcks,
+}
+
+impl WriteState {
+    /// The state of a node that starts at `now` and writes as `actor`.
+    #[must_use]
+    pub fn new(actor: Actor, now: Now) -> WriteState {
+        WriteState {
+            dots: DotIssuer::new(actor),
+            ballots: BallotIssuer::for_registers(actor),
+            increments: RecentAdditions::new(now),
+            insert_acks: PendingAcks::default(),
+        }
+    }
+}
+
+/// What a node has learned from the reads that it coordinated.
+#[derive(Debug, Default)]
+pub struct ReadState {
+    /// Tracks the read latency of replicas.
+    pub latency: Latency,
+    /// The replicas that reads in the current batch have contacted.
+    pub affinity: ReadAffinity,
+    /// Statistics on stale single-replica reads.
+    pub staleness: Staleness,
+}
