@@ -42,7 +42,7 @@ use starling_core::wire::peer::Hello;
 
 use crate::antientropy::AntiEntropy;
 use crate::disk_tracker::{DiskPurpose, DiskTracker};
-use crate::hints::holders::HintHolders;
+use crate::hints::HintedHandoff;
 use crate::hints::store::HintStore;
 use crate::input::Input;
 use crate::local_node::{LocalNode, LocalSlots, PeerReports};
@@ -54,7 +54,7 @@ use crate::recovery::Recovery;
 use crate::replication::coordinator::Coordinator;
 use crate::replication::env::ReplicationEnv;
 use crate::replication::state::{ReadState, WriteState};
-use crate::ring_change::{Agreement, ChangeLeader, SavedRing, Synchronisation};
+use crate::ring_change::{RingManager, Synchronisation};
 use crate::slots::reap::ReapTable;
 use crate::slots::table::SlotTable;
 use crate::storage::op::{DiskRequest, MetaKey};
@@ -83,19 +83,10 @@ pub struct Node {
     next_deadline: Moment,
     pause_detector: PauseDetector,
     membership: Membership,
-    /// Consensus on ring versions; `None` until the node knows a bootstrapped cluster.
-    agreement: Option<Agreement>,
-    /// The persisted state that `agreement` resumes from.
-    saved_ring: SavedRing,
+    /// The ring version in effect, and the work towards the next one.
+    ring: RingManager,
     /// This node's share of the work in a ring change.
     synchronisation: Synchronisation,
-    /// Drives ring changes through their stages while this node is the leader.
-    ring_leader: ChangeLeader,
-    /// Whether the node asks to join the ring when it owns no slots.
-    wants_to_join: bool,
-    next_join_at: Moment,
-    /// When the node may next report why it owns no slots.
-    next_wait_notice: Moment,
     /// The replicas of every slot; `None` until the node knows a bootstrapped cluster.
     view: Option<RingView>,
     /// The client operations in flight that this node coordinates.
@@ -110,10 +101,7 @@ pub struct Node {
     reaper: Reaper,
     /// The GC epochs of this node's slots.
     reap_table: ReapTable,
-    /// The nodes that may hold hints for this node's slots.
-    hint_holders: HintHolders,
-    /// The hints that this node holds for other nodes.
-    hints: HintStore,
+    handoff: HintedHandoff,
     reports: PeerReports,
     counts: Counts,
     rng: Rng,
@@ -166,7 +154,9 @@ impl Node {
                 self.on_peer(now, from, message, out);
                 self.tell_ring_version(from, answers_from, out);
             }
-            Input::ProposeRing(next) => self.propose_ring(now, next, out),
+            Input::ProposeRing(next) => {
+                self.with_ring(now, out, |ring, env, effects| ring.propose(next, env, effects))
+            }
             Input::Client { session, id, deadline_ms, request } => {
                 let time_left = self.pause_detector.time_left(now.monotonic, deadline_ms);
                 self.on_client(now, session, id, time_left, request, out);
@@ -219,7 +209,7 @@ impl Node {
             .min(self.antientropy.next_deadline())
             .min(self.hints_deadline())
             .min(self.reaper_deadline())
-            .min(self.agreement_deadline())
+            .min(self.ring.agreement_deadline())
             .min(self.ring_change_deadline())
     }
 
@@ -268,7 +258,7 @@ impl Node {
     /// The hints that the node holds for unreachable replicas.
     #[must_use]
     pub fn hints(&self) -> &HintStore {
-        &self.hints
+        &self.handoff.store
     }
 
     /// Whether the node serves requests.
@@ -315,8 +305,8 @@ impl Node {
             });
         }
         self.with_recovery(now, out, |recovery, env, effects| recovery.tick(now.monotonic, env, effects));
-        if now.monotonic >= self.agreement_deadline() {
-            self.with_agreement(now, out, |agreement, effects| agreement.tick(now.monotonic, effects));
+        if now.monotonic >= self.ring.agreement_deadline() {
+            self.with_ring(now, out, RingManager::tick_agreement);
         }
         if now.monotonic >= self.ring_change_deadline() {
             self.tick_ring_change(now, out);
@@ -406,7 +396,7 @@ impl Node {
             },
             writes: &mut self.writes,
             reads: &mut self.reads,
-            hint_holders: &mut self.hint_holders,
+            hint_holders: &mut self.handoff.holders,
             repair_budget: self.antientropy.budget_mut(),
             reap_rounds: &self.reaper,
         };

@@ -25,3 +25,68 @@ pub mod holders;
 pub mod replay;
 pub mod scan;
 pub mod store;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use starling_core::codec::DecodeError;
+use starling_core::id::NodeId;
+use starling_core::ring::version::VersionedRing;
+use starling_core::ring::view::RingView;
+use starling_core::time::Moment;
+
+use self::holders::HintHolders;
+use self::store::HintStore;
+use crate::storage::op::MetaKey;
+
+/// Both sides of hinted handoff on one node.
+#[derive(Debug, Default)]
+pub struct HintedHandoff {
+    /// The hints that this node holds for other nodes.
+    pub store: HintStore,
+    /// The nodes that may hold hints for this node's slots.
+    pub holders: HintHolders,
+}
+
+impl HintedHandoff {
+    /// Reads the metadata entries of hinted handoff; other keys are ignored.
+    pub fn parse(meta: &BTreeMap<MetaKey, Bytes>) -> Result<HintedHandoff, DecodeError> {
+        Ok(HintedHandoff { holders: HintHolders::parse(meta)?, store: HintStore::parse(meta)? })
+    }
+
+    /// Seeds the request ids with a random number, so that replies to an earlier run are not mistaken for
+    /// replies to this one.
+    pub fn number_from(&mut self, number: u64) {
+        self.store.number_from(number);
+        self.holders.number_from(number);
+    }
+
+    /// When the next replay, scan or poll is due.
+    #[must_use]
+    pub fn next_deadline(&self) -> Moment {
+        self.store.next_deadline().min(self.holders.next_deadline())
+    }
+
+    /// Adapts to a new ring version, whose placement is `view`. Returns the entries for the disk to write.
+    pub fn on_ring_change(
+        &mut self,
+        own: NodeId,
+        ring: &VersionedRing,
+        view: &RingView,
+        before: Option<&RingView>,
+    ) -> Vec<(MetaKey, Option<Bytes>)> {
+        let mut entries = self.store.on_ring_change(own, view, before);
+        self.holders.ignore_earlier_answers();
+        if view.is_changing() {
+            // Nodes gain and lose copies of these slots during the change. Treat every member as a hint
+            // holder, so that no tombstone is collected until each has confirmed that it holds no leftover
+            // records.
+            let mut slots = view.changed_slots();
+            slots.retain(|slot| view.ring().owns(own, slot) || view.next_owners(slot).contains(&own));
+            entries.push(self.holders.suspect_members(&slots, view));
+        } else {
+            entries.extend(self.holders.release(|node| ring.is_released(node)));
+        }
+        entries
+    }
+}

@@ -292,21 +292,19 @@ impl Node {
                 self.with_reaper(now, out, |reaper, env| reaper.on_durable(token, env));
             }
             SyncWaiter::Ring(token) => {
-                let (token, progress) = (ring_change::PersistToken(token), self.membership.progress());
-                self.with_agreement(now, out, |agreement, effects| {
-                    agreement.persisted(now.monotonic, token, progress, effects);
-                });
+                let token = ring_change::PersistToken(token);
+                self.with_ring(now, out, |ring, env, effects| ring.persisted(token, env, effects));
             }
             SyncWaiter::Synchronised(number) => self.synchronisation.saved(number),
             SyncWaiter::Mended(slot) => {
                 if self.view.as_ref().is_some_and(|view| !view.is_holder(self.id(), slot)) {
-                    self.hints.on_mended(slot);
+                    self.handoff.store.on_mended(slot);
                 }
                 self.tell_recovery(now, recovery::Event::MendDurable(slot), out);
             }
             SyncWaiter::SlotTable => self.tell_recovery(now, recovery::Event::SlotsDurable, out),
             SyncWaiter::Register(slot, holder, request) => {
-                self.hint_holders.confirm(slot, holder);
+                self.handoff.holders.confirm(slot, holder);
                 self.tell_operation(now, request, Event::Registered(holder), out);
             }
             SyncWaiter::Hinted { .. } | SyncWaiter::RemoveHint(_) => {

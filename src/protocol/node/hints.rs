@@ -18,7 +18,7 @@ impl Node {
         if !self.is_serving() || !self.may_keep_hints() {
             return Moment::NEVER;
         }
-        self.hints.next_deadline().min(self.hint_holders.next_deadline())
+        self.handoff.next_deadline()
     }
 
     /// Whether the node may accept hints and report which ones it holds. The members must confirm its data
@@ -97,8 +97,8 @@ impl Node {
             node,
             config: &self.config.hints,
             repair_budget: self.antientropy.budget_mut(),
-            store: &mut self.hints,
-            holders: &mut self.hint_holders,
+            store: &mut self.handoff.store,
+            holders: &mut self.handoff.holders,
         })
     }
 }

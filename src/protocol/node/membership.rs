@@ -62,10 +62,10 @@ impl Node {
 
     /// Recomputes the ring view, and notifies the other components if it changed.
     pub(super) fn update_ring(&mut self, now: Now, out: &mut Vec<Output>) {
-        self.begin_agreement();
+        self.ring.begin(&self.membership, self.actor());
         self.end_if_released(out);
         // If no view can be built, keep the current one: operations in flight need it to finish.
-        let Some(view) = self.present_view() else { return };
+        let Some(view) = self.ring.build_view(&self.membership) else { return };
         if self.view.as_ref() == Some(&view) {
             // Most entry changes, such as new addresses, affect neither placement nor digests.
             return self.tell_recovery(now, Event::MembersChanged, out);

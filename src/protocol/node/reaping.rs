@@ -96,7 +96,7 @@ impl Node {
         let Some(view) = &self.view else { return };
         let mut effects = Vec::new();
         let available_at = self.antientropy.budget_mut().available_at(now.monotonic);
-        let (hint_holders, slots) = (&self.hint_holders, self.recovery.slots());
+        let (hint_holders, slots) = (&self.handoff.holders, self.recovery.slots());
         let obstacle = |slot: Slot| {
             planted!(ReapsDuringChanges if view.is_changing() => return None);
             if view.is_changing() {

@@ -11,10 +11,9 @@ use crate::storage::op::{DiskRequest, MetaKey};
 impl Node {
     /// The recovery state machine and the node state that it reads.
     pub(super) fn recovery(&mut self) -> (&mut Recovery, RecoveryEnv<'_>) {
-        let given_up = self.ring().into_iter().flat_map(|ring| ring.given_up().iter().copied());
         let env = RecoveryEnv {
             is_ring_known: !self.has_forgotten_votes(),
-            given_up: given_up.chain(self.ring_leader.given_up()).collect(),
+            given_up: self.ring.given_up().collect(),
             is_serving: self.is_serving(),
             config: &self.config,
             membership: &self.membership,
@@ -72,7 +71,7 @@ impl Node {
                 }
                 Effect::SuspectHintHolders(slots) => {
                     if let Some(view) = &self.view {
-                        let entries = vec![self.hint_holders.suspect_members(&slots, view)];
+                        let entries = vec![self.handoff.holders.suspect_members(&slots, view)];
                         self.disk_tracker.ask(
                             DiskPurpose::RemoveHintHolders,
                             DiskRequest::Meta { entries },

@@ -16,8 +16,7 @@ use thiserror::Error;
 use super::{Counts, Node, PauseDetector, RunState};
 use crate::antientropy::AntiEntropy;
 use crate::disk_tracker::{DiskPurpose, DiskTracker};
-use crate::hints::holders::HintHolders;
-use crate::hints::store::HintStore;
+use crate::hints::HintedHandoff;
 use crate::local_node::PeerReports;
 use crate::membership::{Membership, OwnBootRecord, Recovered};
 use crate::output::{Notice, Output};
@@ -25,7 +24,7 @@ use crate::reaper::Reaper;
 use crate::recovery::Recovery;
 use crate::replication::coordinator::Coordinator;
 use crate::replication::state::{ReadState, WriteState};
-use crate::ring_change::{ChangeLeader, SavedRing, Synchronisation};
+use crate::ring_change::{RingManager, SavedRing, Synchronisation};
 use crate::slots::reap::ReapTable;
 use crate::slots::table::SlotTable;
 use crate::storage::op::{DiskRequest, MetaKey};
@@ -81,8 +80,7 @@ pub enum StartError {
 struct DurableState {
     recovered: Recovered,
     slots: SlotTable,
-    hint_holders: HintHolders,
-    hints: HintStore,
+    handoff: HintedHandoff,
     reap_table: ReapTable,
     ring: SavedRing,
     synchronisation: Synchronisation,
@@ -148,22 +146,13 @@ impl Node {
             slots.close_until_confirmed();
         }
         let unreadable = |error: codec::DecodeError| StartError::Unreadable(error.to_string());
-        let hint_holders = HintHolders::parse(meta).map_err(unreadable)?;
-        let hints = HintStore::parse(meta).map_err(unreadable)?;
+        let handoff = HintedHandoff::parse(meta).map_err(unreadable)?;
         let reap_table = ReapTable::parse(meta).map_err(unreadable)?;
         let synchronisation = Synchronisation::parse(meta).map_err(unreadable)?;
         let is_newcomer = recovered.cluster.is_none() || meta.contains_key(&MetaKey::Newcomer);
         let wants_to_join = config.joins && is_newcomer;
-        let state = DurableState {
-            recovered,
-            slots,
-            hint_holders,
-            hints,
-            reap_table,
-            ring,
-            synchronisation,
-            wants_to_join,
-        };
+        let state =
+            DurableState { recovered, slots, handoff, reap_table, ring, synchronisation, wants_to_join };
         Ok(Node::assemble(config, start, (own, boot_record), state, disk_tracker, now, rng))
     }
 
@@ -230,19 +219,9 @@ impl Node {
         mut rng: Rng,
     ) -> Node {
         let id = own.id;
-        let DurableState {
-            recovered,
-            slots,
-            mut hint_holders,
-            mut hints,
-            reap_table,
-            ring,
-            synchronisation,
-            wants_to_join,
-        } = state;
-        let number = rng.bits();
-        hints.number_from(number);
-        hint_holders.number_from(number);
+        let DurableState { recovered, slots, mut handoff, reap_table, ring, synchronisation, wants_to_join } =
+            state;
+        handoff.number_from(rng.bits());
         let membership = Membership::new(&config, own, boot_record, recovered, rng.fork());
         let antientropy = AntiEntropy::new(id, &config.exchange, rng.fork());
         Node {
@@ -252,13 +231,8 @@ impl Node {
             next_deadline: Moment::NEVER,
             pause_detector: PauseDetector::default(),
             membership,
-            agreement: None,
-            saved_ring: ring,
+            ring: RingManager::new(id, ring, wants_to_join),
             synchronisation,
-            ring_leader: ChangeLeader::default(),
-            wants_to_join,
-            next_join_at: Moment::default(),
-            next_wait_notice: Moment::default(),
             view: None,
             coordinator: Coordinator::new(&mut rng),
             writes: WriteState::new(start.actor, now),
@@ -268,8 +242,7 @@ impl Node {
             antientropy,
             reaper: Reaper::new(id, &config.reap, rng.bits()),
             reap_table,
-            hint_holders,
-            hints,
+            handoff,
             reports: PeerReports::default(),
             counts: Counts::default(),
             rng,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::{Entry, Stage};
 use starling_core::ring::slot::Slot;
-use starling_core::ring::version::{RingStage, RingVersion, VersionedRing};
+use starling_core::ring::version::{RingStage, VersionedRing};
 use starling_core::time::Now;
 use starling_core::wire::client::{Status, Topology};
 
@@ -35,7 +35,7 @@ impl Node {
             requests: self.coordinator.len(),
             disk_waiters: self.disk_tracker.len(),
             members: self.membership.entries().count(),
-            hint_bytes: self.hints.bytes(),
+            hint_bytes: self.handoff.store.bytes(),
         }
     }
 
@@ -94,7 +94,7 @@ impl Node {
 
     pub(super) fn topology(&self, now: Now) -> Topology {
         let (mut members, mut version) = (self.membership.members(), self.membership.version());
-        if let Some(ring) = self.ring().filter(|ring| ring.version() > RingVersion::FIRST) {
+        if let Some(ring) = self.ring.changed() {
             // Both versions only increase, so their sum changes whenever either does.
             version += ring.version().0;
             members.retain(|member| !ring.is_released(member.entry.id));
@@ -114,7 +114,7 @@ impl Node {
     #[must_use]
     pub fn status(&self, now: Now) -> Status {
         let slots_owned = self.view.as_ref().map_or(0, |view| view.ring().load(self.id()));
-        let (exchange, hints) = (self.antientropy.counts(), self.hints.counts());
+        let (exchange, hints) = (self.antientropy.counts(), self.handoff.store.counts());
         let budget = self.antientropy.budget();
         let (repairs, (keys_per_second, bytes_per_second)) = (budget.read_repairs(), budget.rates());
         let (reaping, recovery) = (self.reaper.counts(), self.recovery.counts());
@@ -133,10 +133,10 @@ impl Node {
             ("exchange_rounds_equal", exchange.rounds_equal),
             ("exchange_slots_compared", exchange.slots_compared),
             ("exchange_slots_differing", self.antientropy.slots_differing()),
-            ("hint_bytes", self.hints.bytes()),
-            ("hint_holders_registered", self.hint_holders.len() as u64),
-            ("hint_slots_to_scan", self.hints.slots_left() as u64),
-            ("hints", self.hints.len() as u64),
+            ("hint_bytes", self.handoff.store.bytes()),
+            ("hint_holders_registered", self.handoff.holders.len() as u64),
+            ("hint_slots_to_scan", self.handoff.store.slots_left() as u64),
+            ("hints", self.handoff.store.len() as u64),
             ("hints_delivered", hints.delivered),
             ("hints_refused", hints.refused),
             ("read_repairs", repairs.done),
@@ -154,8 +154,8 @@ impl Node {
             ("records_replicated_from_peers", self.counts.replicated),
             ("repair_bytes_charged", budget.bytes_charged()),
             ("repair_bytes_per_second", bytes_per_second),
-            ("repair_debt_bytes", self.antientropy.debt_bytes() + self.hints.bytes_to_move()),
-            ("repair_debt_keys", self.antientropy.debt_keys() + self.hints.len() as u64),
+            ("repair_debt_bytes", self.antientropy.debt_bytes() + self.handoff.store.bytes_to_move()),
+            ("repair_debt_keys", self.antientropy.debt_keys() + self.handoff.store.len() as u64),
             ("repair_keys_per_second", keys_per_second),
             ("repair_rate_per_mille", self.antientropy.ease_per_mille()),
             ("ring_changing", u64::from(self.ring().is_some_and(|ring| *ring.stage() != RingStage::Stable))),

@@ -54,6 +54,10 @@ pub enum Effect {
     /// This node can vote again after losing its disk, even if it restarts. It is now known never to have
     /// taken part in a version later than its latest.
     VoteRestored,
+    /// Log a warning for the operator.
+    Warn(String),
+    /// This node cannot join, because this member already has its name. The process must exit.
+    NameTaken(NodeId),
 }
 
 /// One node's part in choosing and distributing ring versions.

@@ -8,10 +8,13 @@
 //! * [`Agreement`] runs Paxos among the members of each version to choose the next one, and distributes the
 //!   result to every node.
 //! * [`ChangeLeader`] polls the nodes and proposes each step once they are ready for it.
+//! * [`RingManager`] owns both on each node, and asks to join while the node is outside the ring.
 //! * [`Synchronisation`] tracks the data that one node must fetch before it is ready.
 
 mod agreement;
+mod joiner;
 mod leader;
+mod manager;
 #[cfg(feature = "planted-bugs")]
 mod planted;
 mod synchronisation;
@@ -20,4 +23,5 @@ mod tests;
 
 pub use agreement::{Agreement, Effect, PersistToken, SavedRing};
 pub use leader::{ChangeLeader, LeaderEnv};
+pub use manager::{RingEnv, RingManager};
 pub use synchronisation::Synchronisation;

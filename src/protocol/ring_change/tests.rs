@@ -99,7 +99,7 @@ impl Cluster {
                         self.violation = Some(format!("two rings of one version: {first:?} and {ring:?}"));
                     }
                 }
-                Effect::VoteRestored => {}
+                Effect::VoteRestored | Effect::Warn(_) | Effect::NameTaken(_) => {}
             }
         }
     }

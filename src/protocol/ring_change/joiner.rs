@@ -1,0 +1,100 @@
+//! A node that is outside the ring: it asks to join, and tells its operator what it is waiting for.
+
+use std::time::Duration;
+
+use starling_core::id::NodeId;
+use starling_core::ring::entry::{Entry, Name, Phase, Stage};
+use starling_core::ring::version::VersionedRing;
+use starling_core::time::Moment;
+use starling_core::wire::ring::{RingMessage, RingWait};
+
+use super::Effect;
+use crate::membership::Membership;
+
+/// How often a node outside the ring asks to join, or polls for newer ring versions.
+const JOIN_EVERY: Duration = Duration::from_secs(1);
+
+/// How often a node outside the ring reports what it is waiting for.
+const WAIT_NOTICE_EVERY: Duration = Duration::from_secs(60);
+
+/// How many members it asks. The first of them is the leader, unless this node is wrong about who is down.
+const ASKED_TO_JOIN: usize = 3;
+
+/// The timers of a node that is not part of the ring.
+#[derive(Debug)]
+pub(super) struct Joiner {
+    /// Whether the node asks to join. Otherwise it only follows the ring versions.
+    wants_to_join: bool,
+    next_request_at: Moment,
+    next_notice_at: Moment,
+}
+
+impl Joiner {
+    pub(super) fn new(wants_to_join: bool) -> Joiner {
+        Joiner { wants_to_join, next_request_at: Moment::default(), next_notice_at: Moment::default() }
+    }
+
+    pub(super) fn next_deadline(&self, own: NodeId, ring: &VersionedRing) -> Moment {
+        if ring.concerns(own) { Moment::NEVER } else { self.next_request_at }
+    }
+
+    /// Asks some members to let this node join, or for newer ring versions. Returns the member that already
+    /// has this node's name, if that prevents it from joining.
+    pub(super) fn tick(
+        &mut self,
+        now: Moment,
+        ring: &VersionedRing,
+        has_forgotten_votes: bool,
+        membership: &Membership,
+        out: &mut Vec<Effect>,
+    ) -> Option<NodeId> {
+        let own = membership.own();
+        self.next_request_at = now + JOIN_EVERY;
+        let may_join = !ring.is_retired(own.id);
+        let asks_to_join = self.wants_to_join && may_join;
+        if asks_to_join && let Some(member) = namesake(membership, ring, &own.name) {
+            return Some(member);
+        }
+        if !self.wants_to_join && may_join && !has_forgotten_votes {
+            self.on_wait(now, &RingWait::Command, membership, out);
+        }
+        // Use the gossiped entries: the members of this node's ring version may all have left since.
+        let is_active = |entry: &&Entry| entry.phase.stage == Stage::Active;
+        let active = membership.entries().filter(is_active).map(|entry| entry.id);
+        let others = active.filter(|node| *node != own.id && !membership.is_gone(*node));
+        let version = ring.version();
+        let message =
+            if asks_to_join { RingMessage::Join { version } } else { RingMessage::Newest { version } };
+        out.extend(others.take(ASKED_TO_JOIN).map(|to| Effect::Send { to, message: message.clone() }));
+        None
+    }
+
+    /// Tells the operator why this node stores no slots yet.
+    pub(super) fn on_wait(
+        &mut self,
+        now: Moment,
+        reason: &RingWait,
+        membership: &Membership,
+        out: &mut Vec<Effect>,
+    ) {
+        let is_brief = matches!(reason, RingWait::FurtherNewcomers | RingWait::Copying(_));
+        if !is_brief && now >= self.next_notice_at {
+            // The operator configured this behaviour, so one notice is enough.
+            let is_wanted = *reason == RingWait::Command;
+            self.next_notice_at = if is_wanted { Moment::NEVER } else { now + WAIT_NOTICE_EVERY };
+            let name = |node| membership.name(node).map_or_else(|| node.to_string(), ToString::to_string);
+            let text = format!("this node serves requests, but stores no slots yet: {}", reason.text(name));
+            out.push(Effect::Warn(text));
+        }
+    }
+}
+
+/// The ring member with this name. Retired entries are skipped, because a new node may have an old ring
+/// version whose members have since left.
+pub(super) fn namesake(membership: &Membership, ring: &VersionedRing, name: &Name) -> Option<NodeId> {
+    let has_name = |member: &NodeId| {
+        let entry = membership.entry(*member);
+        entry.is_some_and(|entry| entry.name == *name && entry.phase < Phase::RETIRED)
+    };
+    ring.members().ids().find(has_name)
+}

@@ -1,0 +1,295 @@
+//! Combines a node's roles in ring changes: voter, leader and joining node.
+
+use starling_core::id::{Actor, NodeId};
+use starling_core::ring::edit::{self, BadEdit, RingEdit};
+use starling_core::ring::entry::{Entry, Phase};
+use starling_core::ring::member::RingMember;
+use starling_core::ring::version::{BadRingChange, RingVersion, VersionedRing};
+use starling_core::ring::view::RingView;
+use starling_core::rng::Rng;
+use starling_core::time::Moment;
+use starling_core::wire::client::Health;
+use starling_core::wire::ring::{RingMessage, RingWait};
+use starling_core::wire::ring_request::{EDITS_MAX, RingAnswer, RingRequest};
+
+use super::agreement::Agreement;
+use super::joiner::{Joiner, namesake};
+use super::leader::{ChangeLeader, LeaderEnv};
+use super::{Effect, PersistToken, SavedRing};
+use crate::membership::Membership;
+
+/// The node state that ring changes read while handling one input.
+pub struct RingEnv<'a> {
+    /// The current monotonic time.
+    pub now: Moment,
+    /// The members and their health.
+    pub membership: &'a Membership,
+    /// Whether this node may vote and propose; see
+    /// [`Node::is_ring_confirmed`](crate::node::Node::is_ring_confirmed).
+    pub is_confirmed: bool,
+}
+
+/// Owns the ring version in effect on a node, and everything that leads to the next one. It does no I/O; the
+/// caller executes its [`Effect`]s.
+#[derive(Debug)]
+pub struct RingManager {
+    own: NodeId,
+    /// Consensus on ring versions; `None` until the node knows a bootstrapped cluster.
+    agreement: Option<Agreement>,
+    /// The persisted state that `agreement` resumes from.
+    saved: SavedRing,
+    leader: ChangeLeader,
+    joiner: Joiner,
+}
+
+impl RingManager {
+    /// Creates the state at startup. `wants_to_join` says whether the node asks to join while it is outside
+    /// the ring.
+    #[must_use]
+    pub fn new(own: NodeId, saved: SavedRing, wants_to_join: bool) -> RingManager {
+        RingManager {
+            own,
+            agreement: None,
+            saved,
+            leader: ChangeLeader::default(),
+            joiner: Joiner::new(wants_to_join),
+        }
+    }
+
+    /// Starts the ring agreement, once the initial members are known.
+    pub fn begin(&mut self, membership: &Membership, actor: Actor) {
+        let Some(cluster) = membership.cluster().filter(|_| self.agreement.is_none()) else { return };
+        let Ok(founders) = cluster.founders.ring_members() else { return };
+        let (first, saved) = (VersionedRing::founded(founders), std::mem::take(&mut self.saved));
+        self.agreement = Some(Agreement::new(self.own, first, saved, actor, Rng::from_number(actor.0)));
+    }
+
+    /// The ring version in effect; `None` until the node belongs to a cluster.
+    #[must_use]
+    pub fn current(&self) -> Option<&VersionedRing> {
+        self.agreement.as_ref().map(Agreement::newest)
+    }
+
+    /// The ring version in effect, if the ring has changed since bootstrap.
+    #[must_use]
+    pub fn changed(&self) -> Option<&VersionedRing> {
+        self.current().filter(|ring| ring.version() > RingVersion::FIRST)
+    }
+
+    /// Computes the placement under the version in effect; `None` until all initial members are known.
+    #[must_use]
+    pub fn build_view(&self, membership: &Membership) -> Option<RingView> {
+        let cluster = membership.cluster()?;
+        let Some(ring) = self.changed() else {
+            return RingView::build(cluster.id, cluster.replicas, &membership.founders());
+        };
+        let amnesia = |node| membership.durable_amnesia_of(node);
+        Some(RingView::of_version(cluster.id, cluster.replicas, ring, amnesia))
+    }
+
+    /// Whether the node has lost its disk and has not yet recovered its Paxos promises.
+    #[must_use]
+    pub fn has_forgotten_votes(&self) -> bool {
+        self.agreement.as_ref().map_or(self.saved.has_forgotten, Agreement::has_forgotten_votes)
+    }
+
+    /// Whether the node has a proposal in flight.
+    #[must_use]
+    pub fn is_proposing(&self) -> bool {
+        self.agreement.as_ref().is_some_and(Agreement::is_proposing)
+    }
+
+    /// The members that an operator has declared lost, in the ring or in a pending edit.
+    pub fn given_up(&self) -> impl Iterator<Item = NodeId> {
+        let in_ring = self.current().into_iter().flat_map(|ring| ring.given_up().iter().copied());
+        in_ring.chain(self.leader.given_up())
+    }
+
+    /// The down nodes that never joined the ring and whose name now belongs to a member. Such a node lost its
+    /// disk and came back with a new id.
+    #[must_use]
+    pub fn replaced_nodes(&self, membership: &Membership) -> Vec<NodeId> {
+        let Some(ring) = self.changed() else { return Vec::new() };
+        let is_replaced = |entry: &&Entry| {
+            has_never_joined(ring, entry, membership.health(entry.id))
+                && namesake(membership, ring, &entry.name).is_some()
+        };
+        membership.entries().filter(is_replaced).map(|entry| entry.id).collect()
+    }
+
+    /// Reports that the node has started to use a new version.
+    pub fn on_new_version(&mut self) {
+        self.leader.on_new_version();
+    }
+
+    /// When to call [`tick_agreement`](RingManager::tick_agreement).
+    #[must_use]
+    pub fn agreement_deadline(&self) -> Moment {
+        self.agreement.as_ref().map_or(Moment::NEVER, Agreement::next_deadline)
+    }
+
+    /// Runs the timers of the agreement.
+    pub fn tick_agreement(&mut self, env: &RingEnv<'_>, out: &mut Vec<Effect>) {
+        if let Some(agreement) = &mut self.agreement {
+            agreement.tick(env.now, out);
+        }
+    }
+
+    /// When to call [`tick_change`](RingManager::tick_change).
+    #[must_use]
+    pub fn change_deadline(&self) -> Moment {
+        let Some(ring) = self.current() else { return Moment::NEVER };
+        self.joiner.next_deadline(self.own, ring).min(self.leader.next_deadline(ring))
+    }
+
+    /// Asks to join, or advances the ring change if this node is the leader. `is_done` says whether this node
+    /// has finished its own work for the version of `view`.
+    pub fn tick_change(&mut self, view: &RingView, is_done: bool, env: &RingEnv<'_>, out: &mut Vec<Effect>) {
+        let Some(agreement) = &self.agreement else { return };
+        let (own, ring, now, membership) = (self.own, agreement.newest(), env.now, env.membership);
+        if now >= self.joiner.next_deadline(own, ring)
+            && let Some(member) =
+                self.joiner.tick(now, ring, agreement.has_forgotten_votes(), membership, out)
+        {
+            return out.push(Effect::NameTaken(member));
+        }
+        if view.version() != ring.version() || now < self.leader.next_deadline(ring) {
+            return;
+        }
+        self.leader.on_progress(now, own, view.version(), is_done);
+        let (next, questions) = self.leader.tick(&LeaderEnv {
+            now,
+            own,
+            ring,
+            view,
+            is_reachable: &|node| membership.is_reachable(node),
+            is_gone: &|node| membership.is_gone(node),
+            newcomer: &|node| newcomer(membership, ring, node),
+        });
+        out.extend(questions.into_iter().map(|(to, message)| Effect::Send { to, message }));
+        if let Some(next) = next {
+            self.propose(next, env, out);
+        }
+    }
+
+    /// Handles a message from another node.
+    pub fn handle(&mut self, from: NodeId, message: RingMessage, env: &RingEnv<'_>, out: &mut Vec<Effect>) {
+        match &message {
+            RingMessage::Wait { reason } => return self.joiner.on_wait(env.now, reason, env.membership, out),
+            RingMessage::Request { .. } if !env.is_confirmed => return,
+            RingMessage::Join { .. } => self.on_join(env.now, from, out),
+            RingMessage::Progress { version, is_done, .. } => {
+                self.leader.on_progress(env.now, from, *version, *is_done);
+            }
+            _ => {}
+        }
+        if let Some(agreement) = &mut self.agreement {
+            agreement.handle(env.now, from, message, out);
+        }
+    }
+
+    /// Records a node's request to join, and tells it what the change is waiting for.
+    fn on_join(&mut self, now: Moment, from: NodeId, out: &mut Vec<Effect>) {
+        self.leader.on_join(now, from);
+        let Some(ring) = self.current().filter(|ring| !ring.concerns(from)) else { return };
+        let on_hold = ring.is_on_hold(from).then_some(RingWait::OnHold);
+        if let Some(reason) = on_hold.or_else(|| self.leader.waits_for().cloned()) {
+            out.push(Effect::Send { to: from, message: RingMessage::Wait { reason } });
+        }
+    }
+
+    /// Reports that the write with this token is durable.
+    pub fn persisted(&mut self, token: PersistToken, env: &RingEnv<'_>, out: &mut Vec<Effect>) {
+        if let Some(agreement) = &mut self.agreement {
+            agreement.persisted(env.now, token, env.membership.progress(), out);
+        }
+    }
+
+    /// Proposes the next ring version.
+    pub fn propose(&mut self, next: VersionedRing, env: &RingEnv<'_>, out: &mut Vec<Effect>) {
+        if let Some(agreement) = self.agreement.as_mut().filter(|_| env.is_confirmed) {
+            let given_up: Vec<NodeId> = self.leader.given_up().collect();
+            agreement.propose(env.now, next, &given_up, out);
+        }
+    }
+
+    /// Answers an operator's request about `ring`, the version in effect. The leader also accepts the
+    /// request's edits, or returns why they are invalid.
+    pub fn on_request(
+        &mut self,
+        ring: VersionedRing,
+        request: RingRequest,
+        env: &RingEnv<'_>,
+        out: &mut Vec<Effect>,
+    ) -> Result<RingAnswer, String> {
+        let leader = ChangeLeader::of(&ring, self.own, |node| env.membership.is_gone(node));
+        if leader == Some(self.own) && !request.is_question() {
+            let is_cancel = request.cancel == Some(ring.version());
+            self.accept_edits(env.now, &ring, request, env.membership)?;
+            if is_cancel && let Some(next) = ring.call_off() {
+                self.leader.forget_edits();
+                self.propose(next, env, out);
+            }
+        }
+        Ok(RingAnswer { ring, leader, waits_for: self.leader.waits_for().cloned() })
+    }
+
+    fn accept_edits(
+        &mut self,
+        now: Moment,
+        ring: &VersionedRing,
+        request: RingRequest,
+        membership: &Membership,
+    ) -> Result<(), String> {
+        if request.edits.len() > EDITS_MAX {
+            return Err(format!("a request can contain at most {EDITS_MAX} ring changes"));
+        }
+        let mut given_up = request.edits.iter().filter_map(RingEdit::given_up);
+        if let Some(node) = given_up.find(|node| membership.is_reachable(*node)) {
+            let name = membership.name(node).map_or_else(|| node.to_string(), ToString::to_string);
+            let message = format!(
+                "{name} is running, so it cannot be removed as lost; use `starling members leave {name}`"
+            );
+            return Err(message);
+        }
+        match edit::apply(ring, &request.edits, |node| newcomer(membership, ring, node)) {
+            Ok(Some(_)) | Err(BadEdit::Change(BadRingChange::UnderWay))
+                if !ring.was_called_off_since(request.since) =>
+            {
+                self.leader.on_edits(now, request.edits);
+            }
+            Ok(_) | Err(BadEdit::Change(BadRingChange::UnderWay)) => {}
+            Err(error) => return Err(error.to_string()),
+        }
+        Ok(())
+    }
+}
+
+/// Whether a node is down and has never been in the ring. The ring may list a member before its gossiped
+/// entry says so.
+fn has_never_joined(ring: &VersionedRing, entry: &Entry, health: Option<Health>) -> bool {
+    let is_down = matches!(health, Some(Health::Down | Health::Stopped));
+    is_down && entry.phase < Phase::FOUNDED && !ring.concerns(entry.id)
+}
+
+/// The placement data for a joining node; `None` if it may not join.
+fn newcomer(membership: &Membership, ring: &VersionedRing, node: NodeId) -> Option<RingMember> {
+    let entry = membership.entry(node).filter(|_| !ring.is_retired(node))?;
+    namesake(membership, ring, &entry.name).is_none().then(|| RingMember::from(entry))
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_core::ring::version::RingMembers;
+
+    use super::*;
+    use crate::membership::testing::entry;
+
+    #[test]
+    fn ring_member_with_a_stale_entry_counts_as_joined() {
+        let ring = VersionedRing::founded(RingMembers::new(vec![RingMember::new(NodeId(1))]).unwrap());
+        assert!(!has_never_joined(&ring, &entry(1), Some(Health::Down)));
+        assert!(has_never_joined(&ring, &entry(2), Some(Health::Down)));
+        assert!(!has_never_joined(&ring, &entry(2), Some(Health::Suspect)));
+    }
+}
