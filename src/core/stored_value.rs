@@ -30,9 +30,9 @@ pub struct Damaged;
 impl StoredValue {
     /// Encodes and checksums a record. The log and the store use the same bytes.
     #[must_use]
-    pub fn seal(key: &[u8], record: &Record) -> StoredValue {
+    pub fn encode(key: &[u8], record: &Record) -> StoredValue {
         let mut bytes = Vec::new();
-        seal_into(key, record, &mut bytes);
+        encode_into(key, record, &mut bytes);
         StoredValue(bytes.into())
     }
 
@@ -78,8 +78,8 @@ impl StoredValue {
     }
 }
 
-/// Like [`StoredValue::seal`], but overwrites an existing buffer.
-pub fn seal_into(key: &[u8], record: &Record, bytes: &mut Vec<u8>) {
+/// Like [`StoredValue::encode`], but overwrites an existing buffer.
+pub fn encode_into(key: &[u8], record: &Record, bytes: &mut Vec<u8>) {
     bytes.clear();
     bytes.reserve_exact(PREFIX + record.encoded_len() as usize);
     bytes.resize(PREFIX, VERSION);

@@ -60,7 +60,7 @@ pub enum DiskPurpose {
         /// Its request id.
         request: RequestId,
         /// For each record, whether this node can give an authoritative reply.
-        can_say: Vec<bool>,
+        is_authoritative: Vec<bool>,
     },
     /// The coordinator of a bulk insert, which may be this node, asks which keys are absent.
     Probe {
@@ -69,7 +69,7 @@ pub enum DiskPurpose {
         /// The coordinator's request id.
         request: RequestId,
         /// For each key, whether this node's reply counts towards the quorum.
-        votes: Vec<bool>,
+        is_readable: Vec<bool>,
     },
     /// A record of a bulk insert that another node coordinates.
     Insert {
@@ -111,7 +111,7 @@ pub enum DiskPurpose {
     /// Persists the [slot table](crate::slots::table::SlotTable).
     SlotTable,
     /// Drops the corrupt records of a slot, so that the slot can be rebuilt.
-    Mend(Slot),
+    DropCorrupt(Slot),
     /// Adds a node to a slot's durable [hint-holder list](crate::hints::holders::HintHolders). The
     /// operation sends the hint once the entry is durable.
     Register(Slot, NodeId, RequestId),
@@ -255,8 +255,8 @@ pub enum SyncWaiter {
     Ring(u64),
     /// This node has done its part in a ring change; see [`DiskPurpose::Synchronised`].
     Synchronised(u64),
-    /// Recovery waits for the removal of a slot's corrupt records; see [`DiskPurpose::Mend`].
-    Mended(Slot),
+    /// Recovery waits for the removal of a slot's corrupt records; see [`DiskPurpose::DropCorrupt`].
+    CorruptDropped(Slot),
     /// Recovery waits for the slot table; see [`DiskPurpose::SlotTable`].
     SlotTable,
     /// An operation waits for its entry in the hint-holder list; see [`DiskPurpose::Register`].

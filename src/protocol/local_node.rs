@@ -59,12 +59,12 @@ impl<'a> LocalSlots<'a> {
         self.statuses.status(Slot::of_key(key))
     }
 
-    /// Whether the local replica of a key is *readable* ("votes"), meaning that it counts towards read
+    /// Whether the local replica of a key is *readable*, meaning that it counts towards read
     /// quorums. It is not readable while it may be missing records that this node has acknowledged.
     #[must_use]
-    pub fn votes_for(&self, key: &[u8]) -> bool {
-        planted!(VotelessAnswers => return true);
-        self.status_of(key) == SlotStatus::Votes
+    pub fn is_readable(&self, key: &[u8]) -> bool {
+        planted!(UnreadableAnswers => return true);
+        self.status_of(key) == SlotStatus::Readable
     }
 
     /// The GC epoch to attach to records read locally: the latest round that this node has durably agreed to.

@@ -86,8 +86,8 @@ pub enum Notice {
     },
     /// A new ring version has taken effect.
     Ring(Box<VersionedRing>),
-    /// Progress of a rebuild ("refill") that has been running for more than ten seconds.
-    Refilling {
+    /// Progress of a rebuild that has been running for more than ten seconds.
+    Rebuilding {
         /// Slots that are not yet readable.
         slots_left: usize,
         /// Records rebuilt so far.
@@ -98,7 +98,7 @@ pub enum Notice {
         left_for: Option<Duration>,
     },
     /// Recovery is complete: all of the node's slots are readable again, and it can vote on ring changes.
-    Whole {
+    Rebuilt {
         /// The number of records rebuilt.
         records: u64,
         /// The time since the first slot became unreadable.

@@ -432,11 +432,11 @@ impl Driver {
                      (replicas = 1), restart the node with --accept-loss to serve the remaining records"
                 );
             }
-            Notice::Refilling { slots_left, records, per_second, left_for } => {
+            Notice::Rebuilding { slots_left, records, per_second, left_for } => {
                 let seconds_left = left_for.map(|span| span.as_secs());
                 tracing::info!(slots_left, records, per_second, seconds_left, "rebuilding slots");
             }
-            Notice::Whole { records, took } => {
+            Notice::Rebuilt { records, took } => {
                 tracing::info!(
                     records,
                     ms = took.as_millis() as u64,

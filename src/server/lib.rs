@@ -3,7 +3,7 @@
 //! ```text
 //!  peers ──┐                       ┌──▶ peers      one QUIC connection per pair of nodes
 //!  clients ┼──▶ driver ─▶ Node ─▶ ─┼──▶ clients    the responses to a batch of requests are sent together
-//!  timer ──┤      ▲                └──▶ disk ─▶ log thread, store thread ("feeder")
+//!  timer ──┤      ▲                └──▶ disk ─▶ log thread, store thread
 //!  disk ───┘      └── one lock, one executor thread
 //! ```
 

@@ -55,8 +55,8 @@ pub(super) struct Disk {
     is_rotten: bool,
     #[cfg(test)]
     sums: planted_faults::Sums,
-    /// The probability that a sync is followed by a memtable flush ("feed").
-    pub(super) feed_per_mille: u32,
+    /// The probability that a sync is followed by a memtable flush.
+    pub(super) flush_per_mille: u32,
     /// Whether the disk refuses writes because it is full.
     pub(super) is_full: bool,
     /// If set, caps the number of keys that a listing returns.
@@ -101,8 +101,8 @@ pub(super) enum CrashOutcome {
 }
 
 impl Disk {
-    /// An empty disk that flushes the memtable after a sync with probability `feed_per_mille`.
-    pub(super) fn new(feed_per_mille: u32, rng: &mut Rng) -> Disk {
+    /// An empty disk that flushes the memtable after a sync with probability `flush_per_mille`.
+    pub(super) fn new(flush_per_mille: u32, rng: &mut Rng) -> Disk {
         Disk {
             log: LogId(rng.bits()),
             segments: Vec::new(),
@@ -118,7 +118,7 @@ impl Disk {
             is_rotten: false,
             #[cfg(test)]
             sums: planted_faults::Sums::default(),
-            feed_per_mille,
+            flush_per_mille,
             is_full: false,
             page_keys: None,
         }
@@ -153,9 +153,9 @@ impl Disk {
         let meta = engine.meta().clone();
         self.durable_start = meta.get(&MetaKey::Start).cloned();
         self.durable_boot_records = owned(boot_records(&meta));
-        // A new segment starts with a seal entry, which lets recovery distinguish a torn tail from a
+        // A new segment starts with an end marker, which lets recovery distinguish a torn tail from a
         // truncated log.
-        self.append(Group::seal_at(end).seal(self.name()));
+        self.append(Group::end_marker(end).finish(self.name()));
         self.content = Content::Open(Box::new(engine));
         Ok(meta)
     }
@@ -216,8 +216,8 @@ impl Disk {
                 continue;
             }
             let asked = request.slot_and_key().map(|(slot, _)| slot);
-            if let DiskRequest::Mend { slot } = &request {
-                self.suspect_slots.mended(*slot);
+            if let DiskRequest::DropCorrupt { slot } = &request {
+                self.suspect_slots.corrupt_dropped(*slot);
             }
             let compared = match &request {
                 DiskRequest::Compare { records } => records.iter().map(|(key, _)| key.clone()).collect(),
@@ -302,7 +302,7 @@ impl Disk {
             self.begin_segment(synced);
         }
         let begin = self.segments.last().map_or(0, |segment| segment.bytes.len());
-        self.append(group.seal(self.name()));
+        self.append(group.finish(self.name()));
         self.writing = Some(Writing { through, begin, start, boot_records });
         Some(through)
     }
@@ -329,11 +329,11 @@ impl Disk {
             self.free_buffers.extend(gone.map(|segment| segment.bytes));
         }
         // The store lags behind the log by a random number of entries.
-        if rng.chance(self.feed_per_mille) {
-            self.feed(rng.between(1, 200) as usize)?;
+        if rng.chance(self.flush_per_mille) {
+            self.flush_batch(rng.between(1, 200) as usize)?;
         }
         let Content::Open(engine) = &mut self.content else { return Ok(replies) };
-        let low_water = engine.fed_through();
+        let low_water = engine.flushed_through();
         // Only checkpoints that free a segment are worth writing.
         let is_due = self.segments.len() > 2 && self.segments[0].through <= low_water;
         if self.checkpoint.is_none() && is_due {
@@ -351,13 +351,13 @@ impl Disk {
     }
 
     /// Flushes up to `entries_max` synced entries to the store. Returns whether there were any.
-    fn feed(&mut self, entries_max: usize) -> Result<bool, String> {
+    fn flush_batch(&mut self, entries_max: usize) -> Result<bool, String> {
         let Content::Open(engine) = &mut self.content else { return Ok(false) };
-        let Some(feed) = engine.take_feed(entries_max) else { return Ok(false) };
+        let Some(flush_batch) = engine.take_flush_batch(entries_max) else { return Ok(false) };
         #[cfg(test)]
-        let feed = planted_faults::merged(feed, engine.store());
-        feed.write_to(engine.store_mut()).map_err(|error| error.to_string())?;
-        engine.fed(feed);
+        let flush_batch = planted_faults::merged(flush_batch, engine.store());
+        flush_batch.write_to(engine.store_mut()).map_err(|error| error.to_string())?;
+        engine.flushed(flush_batch);
         #[cfg(test)]
         planted_faults::flushed(engine);
         Ok(true)
@@ -365,7 +365,7 @@ impl Disk {
 
     /// Flushes all synced entries to the store.
     pub(super) fn catch_up(&mut self) -> Result<(), String> {
-        while self.feed(200)? {}
+        while self.flush_batch(200)? {}
         Ok(())
     }
 
@@ -463,7 +463,7 @@ impl Disk {
             is_rotten: self.is_rotten,
             #[cfg(test)]
             sums: planted_faults::Sums::default(),
-            feed_per_mille: self.feed_per_mille,
+            flush_per_mille: self.flush_per_mille,
             is_full: false,
             page_keys: self.page_keys,
         };

@@ -17,7 +17,7 @@ pub use kind::{FAULT_KINDS, FaultKind};
 pub(super) use shapes::both_ways;
 
 /// The default probability that a sync is followed by a memtable flush.
-const FEED_PER_MILLE: u32 = 300;
+const FLUSH_PER_MILLE: u32 = 300;
 
 /// The faults of one run: their kinds, frequency and severity.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub struct Swarm {
     pub echo_per_mille: u32,
     /// The probability that a sync is followed by a memtable flush. If it is low, the store lags far behind
     /// the log.
-    pub feed_per_mille: u32,
+    pub flush_per_mille: u32,
     /// The longest duration of a sync.
     pub sync_max: Duration,
     /// The probability that a client request or response is lost.
@@ -175,7 +175,7 @@ impl Swarm {
             crash_after_durable_per_mille: 0,
             lost_disk_per_mille: 0,
             echo_per_mille: 0,
-            feed_per_mille: FEED_PER_MILLE,
+            flush_per_mille: FLUSH_PER_MILLE,
             sync_max: Duration::from_millis(2),
             client_loss_per_mille: 0,
         }
@@ -227,8 +227,8 @@ impl Swarm {
         swarm.client_loss_per_mille = hardness(FaultKind::ClientLoss, &[10, 100], 0) as u32;
         swarm.lost_disk_per_mille = hardness(FaultKind::LostDisk, &[50, 150, 300], 0) as u32;
         swarm.echo_per_mille = hardness(FaultKind::Echo, &[2, 20, 100], 0) as u32;
-        let feed = u64::from(FEED_PER_MILLE);
-        swarm.feed_per_mille = hardness(FaultKind::Sync, &[feed, feed / 10, 1], feed) as u32;
+        let flush = u64::from(FLUSH_PER_MILLE);
+        swarm.flush_per_mille = hardness(FaultKind::Sync, &[flush, flush / 10, 1], flush) as u32;
         conditions.reorders = kinds.contains(&FaultKind::Reorder);
         swarm.single_kinds = kinds.iter().copied().filter(|kind| !kind.is_condition()).collect();
         swarm.kinds = kinds;

@@ -149,7 +149,8 @@ impl Hosts {
     /// Whether a host's replica of a slot counts towards read quorums.
     pub(super) fn is_readable(&self, index: usize, slot: Slot) -> bool {
         let host = &self.hosts[index];
-        !host.needs_rebuild && host.node().is_some_and(|node| node.slots().status(slot) == SlotStatus::Votes)
+        !host.needs_rebuild
+            && host.node().is_some_and(|node| node.slots().status(slot) == SlotStatus::Readable)
     }
 
     /// A member's newest entry, if enough of the other nodes are available to report it.

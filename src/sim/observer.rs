@@ -100,7 +100,7 @@ enum DiskOperation {
     Remove,
     Reap,
     Compact,
-    Mend,
+    DropCorrupt,
     Put { write: ExecutedWrite, base: Option<RecordSummary>, operation: OperationId },
 }
 
@@ -259,7 +259,7 @@ impl Observer {
             | DiskRequest::ReadHash { .. }
             | DiskRequest::ReadMany { .. }
             | DiskRequest::Compare { .. } => return,
-            DiskRequest::Mend { slot } => return self.slot_discarded(host, ticket, *slot),
+            DiskRequest::DropCorrupt { slot } => return self.slot_discarded(host, ticket, *slot),
         };
         let key = self.number(key);
         self.hosts[host].pending.push_back((ticket, key, requested));
@@ -338,7 +338,9 @@ impl Observer {
             | DiskReply::ReadMany { .. }
             | DiskReply::Compared { .. }
             | DiskReply::DamageFound { .. } => return,
-            DiskReply::Mended { ticket, lsn, .. } => return self.mended(host, *ticket, *lsn),
+            DiskReply::CorruptDropped { ticket, lsn, .. } => {
+                return self.corrupt_dropped(host, *ticket, *lsn);
+            }
         };
         let observed = &mut self.hosts[host];
         let Some((_, key, requested)) = observed.pending.pop_front_if(|(other, ..)| *other == ticket) else {
@@ -423,7 +425,7 @@ impl Observer {
                     | DiskOperation::Remove
                     | DiskOperation::Reap
                     | DiskOperation::Compact
-                    | DiskOperation::Mend => return,
+                    | DiskOperation::DropCorrupt => return,
                     DiskOperation::Merge(merged) => (None, vec![merged]),
                     DiskOperation::Put { write, base, .. } => {
                         ((!is_adopted).then_some(write), base.into_iter().collect())

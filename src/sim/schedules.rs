@@ -85,7 +85,7 @@ pub(super) enum Trigger {
     /// The disk of this host garbage-collected the key.
     Reaped(usize),
     /// This host has finished rebuilding its lost records.
-    Refilled(usize),
+    Rebuilt(usize),
     /// This host's ring is in the preparing stage of a change.
     Prepares(usize),
     /// This host's ring is in the joint stage of a change.
@@ -123,7 +123,7 @@ pub(super) const SCHEDULES: [(&str, Schedule); 17] = [
     ("a write with an unknown outcome becomes visible", unanswered_write),
     ("a key is recreated after tombstone GC", repair::reap_and_recreate),
     ("a hint is delivered after a delete", repair::late_hint),
-    ("a replica rebuilds, then another one crashes", repair::refilled_owner),
+    ("a replica rebuilds, then another one crashes", repair::rebuilt_owner),
     ("a replica restarts from a stale backup", repair::old_copy),
 ];
 

@@ -287,8 +287,8 @@ fn show_exchange(exchange: &Exchange) -> String {
         Exchange::Refused { id, reason } => format!("refused anti-entropy #{} {reason:?}", id.0),
         Exchange::Nudge { slots } => format!("nudge about {slots:?}"),
         Exchange::CompareSlots { id, slots, .. } => format!("compare slots #{} {} slots", id.0, slots.len()),
-        Exchange::SlotsCompared { id, differing, voteless, .. } => {
-            format!("slots compared #{} {} differ, {} not readable", id.0, differing.len(), voteless.len())
+        Exchange::SlotsCompared { id, differing, voteless: unreadable, .. } => {
+            format!("slots compared #{} {} differ, {} not readable", id.0, differing.len(), unreadable.len())
         }
         Exchange::PullRecords { id, slot, held, .. } => {
             format!("pull #{} slot {slot}, {} held", id.0, held.len())
@@ -444,7 +444,9 @@ pub(super) fn show_disk_reply(reply: &DiskReply) -> String {
         }
         DiskReply::History { .. } => "disk: reads the change history".to_owned(),
         DiskReply::ReadMany { found, .. } => format!("disk: read {} keys", found.len()),
-        DiskReply::Mended { dropped, .. } => format!("disk: dropped {dropped} corrupt records from a slot"),
+        DiskReply::CorruptDropped { dropped, .. } => {
+            format!("disk: dropped {dropped} corrupt records from a slot")
+        }
         DiskReply::DamageFound { slots, why } => {
             let wrong = match why {
                 DamageKind::Damaged => "unreadable record",

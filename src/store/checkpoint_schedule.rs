@@ -22,7 +22,7 @@ pub(super) struct CheckpointSchedule {
     /// Set when a checkpoint is due: the LSN that it must cover.
     pub(super) wanted: Option<Lsn>,
     /// Whether the store has been written since the last checkpoint began.
-    pub(super) is_fed_since: bool,
+    pub(super) is_flushed_since: bool,
     /// The store is durable up to this LSN, but the log entry that records it is not synced yet.
     pub(super) unconfirmed_low_water: Option<Lsn>,
     /// Whether a checkpoint is due as soon as replay finishes.
@@ -39,7 +39,7 @@ impl CheckpointSchedule {
             last: now,
             entry,
             wanted: None,
-            is_fed_since: false,
+            is_flushed_since: false,
             unconfirmed_low_water: None,
             after_replay,
         }

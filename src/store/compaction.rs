@@ -174,11 +174,11 @@ impl Compaction {
         self.is_running().then_some(self.due)
     }
 
-    /// The next step, if one is due. The store has all entries up to `fed_through` and holds about `live`
+    /// The next step, if one is due. The store has all entries up to `flushed_through` and holds about `live`
     /// bytes.
     pub(super) fn next(
         &mut self,
-        fed_through: Lsn,
+        flushed_through: Lsn,
         live: u64,
         now: Instant,
         options: &DiskOptions,
@@ -207,7 +207,7 @@ impl Compaction {
                 let last = (next + (slots - 1)).min(SLOTS - 1);
                 return Some(NextStep::Compare(Slot::new(next).ok()?, Slot::new(last).ok()?));
             }
-            Phase::Switching => CompactionTask::Switch(fed_through),
+            Phase::Switching => CompactionTask::Switch(flushed_through),
             Phase::RemovingOld => CompactionTask::RemoveOld,
             Phase::Aborting => CompactionTask::Abort,
         };

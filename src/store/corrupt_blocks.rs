@@ -29,7 +29,7 @@ impl Disk {
                 tracing::error!(blocks = found.len(), "found corrupt blocks in the store");
                 // The copy would be missing their contents.
                 self.compaction.abort(std::time::Instant::now());
-            } else if self.feeder_busy_since.is_some() {
+            } else if self.store_busy_since.is_some() {
                 break;
             } else {
                 self.engine.store().remove_lost_blocks()?;

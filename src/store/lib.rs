@@ -12,8 +12,8 @@
 //! A request is executed in memory and gets an immediate *applied* reply. The log thread then syncs the group
 //! of entries that contains it (*durable*), while new entries collect in the next group.
 //!
-//! New records stay in the memtable until it fills up or a checkpoint is due. The store thread (the "feeder")
-//! then flushes the latest record of each key to the store, in batches ("feeds").
+//! New records stay in the memtable until it fills up or a checkpoint is due. The store thread
+//! then flushes the latest record of each key to the store, in batches.
 //!
 //! The store thread also checks the store against the per-slot sums in the log. It first covers the slots
 //! that the warm-up at startup did not reach (*verification*), then cycles slowly through all of them
@@ -27,8 +27,6 @@ mod checkpoint_schedule;
 mod compaction;
 mod corrupt_blocks;
 mod directory;
-mod feeder;
-mod feeder_jobs;
 mod large_records;
 mod log;
 mod opening;
@@ -40,6 +38,8 @@ mod sled;
 mod sled_files;
 mod space;
 mod start;
+mod store_jobs;
+mod store_thread;
 mod stores;
 mod warm_up;
 mod worker;
@@ -68,11 +68,11 @@ use self::checkpoint_schedule::CheckpointSchedule;
 use self::compaction::{Compaction, CompactionEvent};
 use self::directory::{Directory, Failure};
 pub use self::directory::{LOST_FOLDER_PREFIX, OpenError, is_node_file};
-use self::feeder::{Comparison, FeederJob, StoreSize, WhichStore};
 pub use self::options::DiskOptions;
 use self::scrub::Scrub;
 use self::sled::{SledStore, disk_usage};
 use self::space::FreeSpace;
+use self::store_thread::{Comparison, StoreJob, StoreSize, WhichStore};
 use self::worker::{Event, Worker, WriterJob};
 
 /// How long closing waits for the memtable flush. Service managers kill a process that takes much longer.
@@ -91,16 +91,16 @@ pub struct Poisoned(pub String);
 pub struct Disk {
     // Drop order matters: first the threads, then sled, then the directory lock.
     writer: Worker<WriterJob>,
-    feeder: Worker<FeederJob>,
+    store_thread: Worker<StoreJob>,
     engine: Engine<SledStore>,
     events: Receiver<Event>,
     directory: Directory,
     options: DiskOptions,
     /// When the thread got its current job; `None` while it is idle.
     writer_busy_since: Option<Instant>,
-    feeder_busy_since: Option<Instant>,
+    store_busy_since: Option<Instant>,
     /// When the idle store thread will report [`Event::Idle`], unless it gets a job first.
-    feeder_sleeps_until: Option<Instant>,
+    store_sleeps_until: Option<Instant>,
     checkpoints: CheckpointSchedule,
     scrub: Scrub,
     compaction: Compaction,
@@ -108,14 +108,14 @@ pub struct Disk {
     /// a busy node.
     prefers_maintenance: bool,
     suspect_slots: SuspectSlots,
-    /// [`DiskRequest::Mend`] requests (drop a slot's corrupt records) waiting for the store thread to go
+    /// [`DiskRequest::DropCorrupt`] requests (drop a slot's corrupt records) waiting for the store thread to go
     /// idle.
-    pending_mends: VecDeque<(Ticket, Slot)>,
+    pending_drops: VecDeque<(Ticket, Slot)>,
     store_size: Arc<StoreSize>,
     space: FreeSpace,
     progress_logged_at: Instant,
-    /// The number of end markers synced; see [`Group::seal_at`].
-    seals_synced: u64,
+    /// The number of end markers synced; see [`Group::end_marker`].
+    end_markers_synced: u64,
     /// Set while closing, to flush the memtable however small it is.
     is_closing: bool,
     poisoned: Option<Poisoned>,
@@ -150,9 +150,9 @@ impl Disk {
             replies.push(DiskReply::KeysListed { ticket, lsn: Lsn(0), page: None });
             return Ok(());
         }
-        if let DiskRequest::Mend { slot } = request {
-            self.pending_mends.push_back((ticket, slot));
-            return self.run_pending_mends(replies);
+        if let DiskRequest::DropCorrupt { slot } = request {
+            self.pending_drops.push_back((ticket, slot));
+            return self.run_pending_drops(replies);
         }
         self.directory.raise_format(request.format()).map_err(|error| self.poison(error.to_string()))?;
         let listed = if let DiskRequest::List { slot, .. } = request { Some(slot) } else { None };
@@ -207,14 +207,14 @@ impl Disk {
         self.check_space();
     }
 
-    /// Executes pending `Mend` requests if the store thread is idle. The slot must not change in the store
+    /// Executes pending `DropCorrupt` requests if the store thread is idle. The slot must not change in the store
     /// while they run.
-    fn run_pending_mends(&mut self, replies: &mut Vec<DiskReply>) -> Result<(), Poisoned> {
-        while self.feeder_busy_since.is_none()
-            && let Some((ticket, slot)) = self.pending_mends.pop_front()
+    fn run_pending_drops(&mut self, replies: &mut Vec<DiskReply>) -> Result<(), Poisoned> {
+        while self.store_busy_since.is_none()
+            && let Some((ticket, slot)) = self.pending_drops.pop_front()
         {
-            self.suspect_slots.mended(slot);
-            let request = DiskRequest::Mend { slot };
+            self.suspect_slots.corrupt_dropped(slot);
+            let request = DiskRequest::DropCorrupt { slot };
             self.engine.submit(ticket, request, replies).map_err(|StoreError(reason)| self.poison(reason))?;
         }
         Ok(())
@@ -233,10 +233,10 @@ impl Disk {
             self.writer_busy_since = Some(Instant::now());
             self.writer.send(WriterJob::Write(group));
         }
-        if self.feeder_busy_since.is_none() {
-            match self.next_feeder_job() {
-                Some(job) => self.start_feeder_job(job),
-                None => self.let_feeder_sleep(),
+        if self.store_busy_since.is_none() {
+            match self.next_store_job() {
+                Some(job) => self.start_store_job(job),
+                None => self.let_store_thread_sleep(),
             }
         }
     }
@@ -255,7 +255,7 @@ impl Disk {
             self.check_space();
         }
         self.handle_corrupt_blocks()?;
-        self.run_pending_mends(replies)?;
+        self.run_pending_drops(replies)?;
         self.suspect_slots.report_new(replies);
         self.dispatch_jobs();
         Ok(())
@@ -287,30 +287,30 @@ impl Disk {
         let step = Duration::from_secs(1);
         let is_drained = |disk: &Disk| {
             let engine = &disk.engine;
-            engine.synced_through() == engine.last() && engine.fed_through() == engine.last()
+            engine.synced_through() == engine.last() && engine.flushed_through() == engine.last()
         };
         let begun = Instant::now();
-        while !is_drained(&self) || self.feeder_busy_since.is_some() || self.compaction.is_running() {
+        while !is_drained(&self) || self.store_busy_since.is_some() || self.compaction.is_running() {
             if begun.elapsed() > CLOSING_FLUSH_MAX && self.durable() == self.engine.last() {
-                return self.seal();
+                return self.write_end_marker();
             }
             self.compaction.abort(Instant::now());
             self.wait(step, &mut replies)?;
         }
         if self.is_dirty() {
             self.begin_checkpoint();
-            while self.feeder_busy_since.is_some() || self.checkpoints.unconfirmed_low_water.is_some() {
+            while self.store_busy_since.is_some() || self.checkpoints.unconfirmed_low_water.is_some() {
                 self.wait(step, &mut replies)?;
             }
         }
-        self.seal()
+        self.write_end_marker()
     }
 
     /// Closes a fully synced log by writing an end marker.
-    fn seal(mut self) -> Result<(), Poisoned> {
-        let seals_synced = self.seals_synced;
-        self.writer.send(WriterJob::Seal(Group::seal_at(self.engine.synced_through())));
-        while self.seals_synced == seals_synced {
+    fn write_end_marker(mut self) -> Result<(), Poisoned> {
+        let end_markers_synced = self.end_markers_synced;
+        self.writer.send(WriterJob::WriteEndMarker(Group::end_marker(self.engine.synced_through())));
+        while self.end_markers_synced == end_markers_synced {
             self.wait(Duration::from_secs(1), &mut Vec::new())?;
         }
         Ok(())
@@ -330,8 +330,8 @@ impl Disk {
 
     /// The LSN up to which the store has all log entries.
     #[must_use]
-    pub fn fed_through(&self) -> Lsn {
-        self.engine.fed_through()
+    pub fn flushed_through(&self) -> Lsn {
+        self.engine.flushed_through()
     }
 
     /// Record count and content sum of each slot, including unsynced updates.
@@ -349,7 +349,7 @@ impl Disk {
 
     /// The memory used by unsynced log entries and the memtable.
     fn backlog_bytes(&self) -> u64 {
-        self.engine.unfed_bytes() + self.engine.unsynced_bytes()
+        self.engine.unflushed_bytes() + self.engine.unsynced_bytes()
     }
 
     /// Slots that do not match their sums in the log, or that contain a corrupt record. They are found by the
@@ -390,7 +390,7 @@ impl Disk {
             ("disk_scrub_passes", self.scrub.passes),
             ("disk_scrubbed_bytes", self.scrub.bytes),
             ("live_bytes", self.store_size.live_bytes.load(Ordering::Relaxed)),
-            ("memtable_bytes", self.engine.unfed_bytes()),
+            ("memtable_bytes", self.engine.unflushed_bytes()),
         ]
     }
 
@@ -415,28 +415,28 @@ impl Disk {
                     self.writer.send(WriterJob::Free { low_water, history_floor });
                 }
             }
-            Event::Sealed => self.seals_synced += 1,
-            Event::Fed(feed) => {
-                self.feeder_busy_since = None;
-                self.engine.fed(feed);
+            Event::EndMarkerSynced => self.end_markers_synced += 1,
+            Event::Flushed(flush_batch) => {
+                self.store_busy_since = None;
+                self.engine.flushed(flush_batch);
                 if !self.engine.is_replayed() && self.progress_logged_at.elapsed() >= Duration::from_secs(1) {
                     self.progress_logged_at = Instant::now();
-                    let left_bytes = self.engine.unfed_bytes();
+                    let left_bytes = self.engine.unflushed_bytes();
                     tracing::info!(left_bytes, "replaying the log into the store");
                 }
             }
             Event::Checkpointed(through) => {
-                self.feeder_busy_since = None;
+                self.store_busy_since = None;
                 self.checkpoints.entry = self.engine.checkpoint(through);
                 self.checkpoints.unconfirmed_low_water = Some(through);
                 self.consider_compaction();
             }
             Event::Verified(comparison) => {
-                self.feeder_busy_since = None;
+                self.store_busy_since = None;
                 self.on_verified(&comparison);
             }
             Event::Compacted(event) => {
-                self.feeder_busy_since = None;
+                self.store_busy_since = None;
                 let disk_bytes = self.store_size.disk_bytes.load(Ordering::Relaxed);
                 self.compaction.on_event(&event, disk_bytes, Instant::now(), &self.options);
                 if let CompactionEvent::Switched(store) = event {
@@ -444,7 +444,7 @@ impl Disk {
                     drop(self.engine.change_store(store));
                 }
             }
-            Event::Idle => self.feeder_sleeps_until = None,
+            Event::Idle => self.store_sleeps_until = None,
             Event::Failed(reason) => {
                 self.poison(reason);
             }
@@ -506,7 +506,7 @@ impl Disk {
     }
 
     fn check_stall(&mut self) -> Result<(), Poisoned> {
-        for (thread, since) in [("log", self.writer_busy_since), ("store", self.feeder_busy_since)] {
+        for (thread, since) in [("log", self.writer_busy_since), ("store", self.store_busy_since)] {
             if since.is_some_and(|since| since.elapsed() > self.options.stall_limit) {
                 return Err(self.poison(format!(
                     "the {thread} thread has not responded for {:?}",
@@ -529,7 +529,7 @@ impl Disk {
         }
         self.engine.store().abandon(&reason);
         self.writer.abandon();
-        self.feeder.abandon();
+        self.store_thread.abandon();
         self.poisoned.get_or_insert(Poisoned(reason)).clone()
     }
 }

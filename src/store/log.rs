@@ -147,7 +147,7 @@ impl FoundLog {
         let FoundLog { folder, log, closed, spares, .. } = self;
         let mut log = SegmentedLog { folder, log, segment_bytes, current, closed, spares, new_spare: None };
         log.release_spares()?;
-        log.append(Group::seal_at(self.end))?;
+        log.append(Group::end_marker(self.end))?;
         // The log's directory itself may be new.
         log.folder.parent().map_or(Ok(()), sync_folder)?;
         Ok(log)
@@ -162,7 +162,7 @@ impl SegmentedLog {
             self.roll(length)?;
         }
         let through = group.through();
-        let bytes = group.seal(SegmentName { log: self.log, generation: self.current.generation });
+        let bytes = group.finish(SegmentName { log: self.log, generation: self.current.generation });
         let segment = &mut self.current;
         segment.file.append(&bytes)?;
         segment.last = through;

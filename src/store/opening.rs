@@ -79,7 +79,7 @@ pub(super) fn open(stores: &Stores, expected: &Expected, cache_bytes: u64) -> Re
     let exists = db.try_exists().map_err(|source| OpenError::io("read", &db, source))?;
     if !exists && *low_water > Lsn(0) {
         // Opening would create an empty store, which the next start would mistake for the real one.
-        return Err(Untrusted::StoreBehindCheckpoint { fed: Lsn(0), low_water: *low_water }.into());
+        return Err(Untrusted::StoreBehindCheckpoint { flushed: Lsn(0), low_water: *low_water }.into());
     }
     if exists {
         if *last_failure == Some(Failure::Store) {
@@ -171,7 +171,7 @@ fn copy(damaged: &Path, store: &mut SledStore, expected: &Expected) -> Result<u6
     })?;
     records += store.adopt_blocks(batch)? as u64;
     if applied > expected.end {
-        return Err(Untrusted::LogBehindStore { end: expected.end, fed: applied }.into());
+        return Err(Untrusted::LogBehindStore { end: expected.end, flushed: applied }.into());
     }
     // Replay the log from the low-water mark, even if the corrupt store had later entries.
     store.replace(&[], expected.low_water)?;

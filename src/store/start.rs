@@ -13,12 +13,12 @@ use starling_protocol::storage::suspect_slots::SuspectSlots;
 use super::checkpoint_schedule::CheckpointSchedule;
 use super::compaction::Compaction;
 use super::directory::{Directory, OpenError};
-use super::feeder::{self, StoreSize};
 use super::large_records::LargeRecords;
 use super::log::FoundLog;
 use super::opening::{self, Expected, OpenedStore};
 use super::scrub::Scrub;
 use super::space::FreeSpace;
+use super::store_thread::{self, StoreSize};
 use super::stores::Stores;
 use super::worker::{self, Reporter};
 use super::{Disk, DiskOptions};
@@ -83,32 +83,33 @@ impl Disk {
         let store_size = Arc::new(StoreSize::default());
         let large = LargeRecords::open(path, options.large_record_bytes)
             .map_err(|source| OpenError::io("list the large records of", path, source))?;
-        let feeder = feeder::start(stores, number, store, large, &options, Arc::clone(&store_size), reporter);
-        let feeder = feeder.map_err(no_thread)?;
+        let store_thread =
+            store_thread::start(stores, number, store, large, &options, Arc::clone(&store_size), reporter);
+        let store_thread = store_thread.map_err(no_thread)?;
         let now = Instant::now();
         let entry = if must_replay { Lsn(0) } else { engine.last() };
         // If the log is empty, the store has never had a record, so there is nothing to verify.
         let scrub = Scrub::new(!must_replay, options.scrub_bytes_per_second, now);
         let mut disk = Disk {
             writer,
-            feeder,
+            store_thread,
             engine,
             events,
             directory,
             options,
             writer_busy_since: None,
-            feeder_busy_since: None,
-            feeder_sleeps_until: None,
+            store_busy_since: None,
+            store_sleeps_until: None,
             checkpoints: CheckpointSchedule::new(now, entry, must_replay),
             scrub,
             compaction: Compaction::new(now),
             prefers_maintenance: false,
             suspect_slots,
-            pending_mends: VecDeque::new(),
+            pending_drops: VecDeque::new(),
             store_size,
             space: FreeSpace::new(now),
             progress_logged_at: now,
-            seals_synced: 0,
+            end_markers_synced: 0,
             is_closing: false,
             poisoned: None,
         };

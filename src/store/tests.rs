@@ -148,10 +148,10 @@ fn checkpoints_keep_the_log_short() {
             overwrite(&mut disk, key(number), 1_000 * (round + 1) + number, &value(round));
         }
         let last = disk.engine.last();
-        wait_until(&mut disk, |disk| disk.durable() >= last && disk.engine.fed_through() >= last);
+        wait_until(&mut disk, |disk| disk.durable() >= last && disk.engine.flushed_through() >= last);
     }
     wait_until(&mut disk, |disk| {
-        disk.checkpoints.unconfirmed_low_water.is_none() && disk.feeder_busy_since.is_none()
+        disk.checkpoints.unconfirmed_low_water.is_none() && disk.store_busy_since.is_none()
     });
     disk.close().unwrap();
     let log_bytes: u64 = fs::read_dir(folder.path().join("log"))
@@ -203,7 +203,7 @@ fn full_disk_accepts_deletes_and_returns_their_space() {
     for number in 0..100 {
         update(&mut disk, key(number), put(number + 1, Some(&[1; 20_000])));
     }
-    wait_until(&mut disk, |disk| disk.fed_through() >= Lsn(100));
+    wait_until(&mut disk, |disk| disk.flushed_through() >= Lsn(100));
     let allocated = || fs::metadata(folder.path().join("store/blocks")).unwrap().blocks() * 512;
     assert!(allocated() >= 2_000_000);
     disk.reconfigure(&DiskOptions { free_space_floor: u64::MAX, ..small_options() });

@@ -13,7 +13,7 @@ use starling_core::ring::slot::Slot;
 use starling_protocol::storage::store::StoreError;
 
 use super::Disk;
-use super::feeder::FeederJob;
+use super::store_thread::StoreJob;
 
 /// The interval between progress log messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -48,6 +48,6 @@ impl Disk {
                 sizes.push((slot, bytes));
             }
         }
-        self.feeder.send(FeederJob::SkipInVerification(sizes));
+        self.store_thread.send(StoreJob::SkipInVerification(sizes));
     }
 }

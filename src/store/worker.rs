@@ -1,4 +1,4 @@
-//! Code shared by the two disk threads, the log writer and the [store thread](super::feeder). The log writer
+//! Code shared by the two disk threads, the log writer and the [store thread](super::store_thread). The log writer
 //! itself is also defined here.
 //!
 //! Each thread runs its jobs in order and reports each result. A failure or panic is reported and stops the
@@ -12,13 +12,13 @@ use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 use starling_core::id::Lsn;
-use starling_protocol::storage::engine::Feed;
+use starling_protocol::storage::engine::FlushBatch;
 use starling_protocol::storage::log::Group;
 
 use super::compaction::CompactionEvent;
-use super::feeder::Comparison;
 use super::log::SegmentedLog;
 use super::sled::panic_message;
+use super::store_thread::Comparison;
 
 /// A log that has been idle for this long deletes its surplus spare files.
 const LOG_IDLE_AFTER: Duration = Duration::from_secs(30);
@@ -28,7 +28,7 @@ pub(super) enum WriterJob {
     /// Write and sync a group.
     Write(Group),
     /// Write and sync an end marker.
-    Seal(Group),
+    WriteEndMarker(Group),
     /// Free the segments below a low-water mark.
     Free { low_water: Lsn, history_floor: Lsn },
 }
@@ -38,9 +38,9 @@ pub(super) enum Event {
     /// A group is synced.
     Synced(Lsn),
     /// An end marker is synced.
-    Sealed,
+    EndMarkerSynced,
     /// A flush batch was written to the store.
-    Fed(Feed),
+    Flushed(FlushBatch),
     /// The store is durable up to this position.
     Checkpointed(Lsn),
     /// A range of slots was verified.
@@ -143,9 +143,9 @@ pub(super) fn writer(mut log: SegmentedLog, reporter: Reporter) -> io::Result<Wo
                     log.append(group).map_err(log_failed)?;
                     reporter.report(Event::Synced(through));
                 }
-                WriterJob::Seal(group) => {
+                WriterJob::WriteEndMarker(group) => {
                     log.append(group).map_err(log_failed)?;
-                    reporter.report(Event::Sealed);
+                    reporter.report(Event::EndMarkerSynced);
                 }
                 WriterJob::Free { low_water, history_floor } => {
                     log.free(low_water, history_floor).map_err(log_failed)?

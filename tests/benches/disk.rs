@@ -101,7 +101,7 @@ fn measure_throughput(value_bytes: usize, in_flight: usize) {
         }
         replies.clear();
         if measured.is_none() && begun.elapsed() >= WARM_UP {
-            measured = Some((Instant::now(), cpu_time(), disk.fed_through().0));
+            measured = Some((Instant::now(), cpu_time(), disk.flushed_through().0));
         }
         if measured.is_some_and(|(begun, ..)| begun.elapsed() >= MEASURED) {
             break;
@@ -109,7 +109,7 @@ fn measure_throughput(value_bytes: usize, in_flight: usize) {
     }
     let Some((begun, cpu, applied)) = measured else { return };
     let (seconds, cpu) = (begun.elapsed().as_secs_f64(), cpu_time() - cpu);
-    let applied = disk.fed_through().0 - applied;
+    let applied = disk.flushed_through().0 - applied;
     latencies.sort_unstable();
     let at = |share: usize| latencies.get(latencies.len() * share / 1_000).copied().unwrap_or_default();
     println!(

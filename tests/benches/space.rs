@@ -150,9 +150,9 @@ impl Churn {
         self.waiting.push_back((lsn, begun));
     }
 
-    fn wait_until_fed(&mut self) {
+    fn wait_until_flushed(&mut self) {
         self.wait_for_capacity(1);
-        self.run_until(|disk| disk.fed_through() >= disk.durable());
+        self.run_until(|disk| disk.flushed_through() >= disk.durable());
     }
 
     fn run_until(&mut self, done: impl Fn(&Disk) -> bool) {
@@ -227,12 +227,12 @@ fn churn(keys: u64, rounds: u64, value_bytes: usize, removes: bool, options: Dis
     for round in 0..=rounds {
         let begun = Instant::now();
         (0..keys).for_each(|number| churn.write(number, value_bytes));
-        churn.wait_until_fed();
+        churn.wait_until_flushed();
         churn.print_row(&format!("round {round}, written"), live, keys, begun);
         if removes {
             let begun = Instant::now();
             (0..keys).for_each(|number| churn.remove(number));
-            churn.wait_until_fed();
+            churn.wait_until_flushed();
             churn.print_row(&format!("round {round}, removed"), 0, keys, begun);
         }
     }

@@ -72,7 +72,7 @@ impl Keyring<'_> {
 
     /// See [`ContextToken::seal`].
     #[must_use]
-    pub fn seal(&self, context: &VersionVector, key: &[u8]) -> ContextToken {
+    pub fn sign(&self, context: &VersionVector, key: &[u8]) -> ContextToken {
         ContextToken::seal(context, key, self.secrets().next().unwrap_or(self.founding))
     }
 

@@ -55,12 +55,12 @@ pub enum Effect {
         epoch: ReapEpoch,
     },
     /// The rebuild made progress.
-    Refilled {
+    Rebuilt {
         /// Slots for which enough other replicas have confirmed the new amnesia generation and sent their GC
         /// epochs.
         fenced: Vec<Slot>,
         /// Slots that have been copied from enough other replicas.
-        refilled: Vec<Slot>,
+        rebuilt: Vec<Slot>,
     },
 }
 

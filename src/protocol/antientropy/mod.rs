@@ -17,14 +17,14 @@
 //! A missing record is never interpreted as a deletion, so a replica that has lost data cannot erase it
 //! elsewhere.
 //!
-//! This module also rebuilds lost slots and copies slots during ring changes; see `refill`.
+//! This module also rebuilds lost slots and copies slots during ring changes; see `rebuild`.
 
 pub mod env;
 mod initiator;
 mod listing;
-mod refill;
-mod refill_sender;
-mod refill_source;
+mod rebuild;
+mod rebuild_sender;
+mod rebuild_source;
 mod responder;
 mod schedule;
 #[cfg(test)]
@@ -50,9 +50,9 @@ use starling_core::wire::exchange::{Exchange, ExchangeRefusal, Item, QuestionId,
 use self::env::ExchangeEnv;
 pub use self::env::{Counts, Effect, Token};
 use self::initiator::{ExchangeResult, Initiator};
-use self::refill::Refill;
-use self::refill_sender::RefillSenders;
-use self::refill_source::SlotComparison;
+use self::rebuild::Rebuild;
+use self::rebuild_sender::RebuildSenders;
+use self::rebuild_source::SlotComparison;
 use self::responder::{RangeComparison, Responder};
 use self::schedule::ExchangeSchedule;
 use self::tree::SlotSums;
@@ -84,8 +84,8 @@ pub struct AntiEntropy {
     /// Comparisons of multi-slot ranges that are waiting for the local sums. They transfer no records, so
     /// this node accepts them even during another session.
     range_comparisons: BTreeMap<Token, RangeComparison>,
-    refill: Refill,
-    refill_senders: RefillSenders,
+    rebuild: Rebuild,
+    rebuild_senders: RebuildSenders,
     /// Records that are waiting for the local disk to merge them.
     merges_in_flight: usize,
     /// The last number used for a request to a peer or to the disk.
@@ -106,8 +106,8 @@ impl AntiEntropy {
             initiator: None,
             responder: None,
             range_comparisons: BTreeMap::new(),
-            refill: Refill::default(),
-            refill_senders: RefillSenders::default(),
+            rebuild: Rebuild::default(),
+            rebuild_senders: RebuildSenders::default(),
             merges_in_flight: 0,
             // Start at a random number, so that a reply to a request from before a restart matches nothing in
             // this run.
@@ -123,7 +123,7 @@ impl AntiEntropy {
         self.initiator.take_if(|initiator| changed.contains(&initiator.peer()));
         self.responder.take_if(|responder| changed.contains(&responder.initiator_node()));
         self.range_comparisons.retain(|_, comparison| !changed.contains(&comparison.initiator_node));
-        self.refill.on_ring_change(now, self.own, view, self.schedule.shared_with_peers());
+        self.rebuild.on_ring_change(now, self.own, view, self.schedule.shared_with_peers());
         self.next_reachability_check = self.next_reachability_check.min(now);
     }
 
@@ -138,32 +138,32 @@ impl AntiEntropy {
         self.schedule.missed(node, slot);
     }
 
-    /// Sets the slots that are not readable on this node (`voteless`), and the subset to rebuild from the
+    /// Sets the slots that are not readable on this node (`unreadable`), and the subset to rebuild from the
     /// other replicas (`wanted`).
-    pub fn refill(&mut self, now: Moment, voteless: SlotSet, wanted: SlotSet) {
-        self.refill.set_slots(now, voteless, wanted);
+    pub fn rebuild(&mut self, now: Moment, unreadable: SlotSet, wanted: SlotSet) {
+        self.rebuild.set_slots(now, unreadable, wanted);
     }
 
-    /// Sets the slots to [synchronise](refill) under the current ring version.
+    /// Sets the slots to [synchronise](rebuild) under the current ring version.
     pub fn synchronise(&mut self, now: Moment, slots: SlotSet) {
-        self.refill.synchronise(now, slots);
+        self.rebuild.synchronise(now, slots);
     }
 
     /// The slots that are still to be synchronised.
     #[must_use]
     pub fn unsynchronised(&self) -> &SlotSet {
-        self.refill.unsynchronised()
+        self.rebuild.unsynchronised()
     }
 
     /// The number of slots still to be copied, and the number of records received for that since startup.
     #[must_use]
-    pub fn refilling(&self) -> (usize, u64) {
-        (self.refill.slots_left(), self.refill.records)
+    pub fn rebuilding(&self) -> (usize, u64) {
+        (self.rebuild.slots_left(), self.rebuild.records)
     }
 
     /// Abandons all sessions, at shutdown.
     pub fn halt(&mut self) {
-        self.refill_senders.clear();
+        self.rebuild_senders.clear();
         self.initiator = None;
         self.responder = None;
         self.range_comparisons.clear();
@@ -178,12 +178,12 @@ impl AntiEntropy {
         }
         let initiator = match (&self.initiator, &self.responder) {
             (Some(initiator), _) => initiator.due(),
-            (None, None) if !self.refill.is_pulling() => self.schedule.due(),
+            (None, None) if !self.rebuild.is_pulling() => self.schedule.due(),
             (None, _) => Moment::NEVER,
         };
         let responder = self.responder.as_ref().map_or(Moment::NEVER, Responder::due);
-        let refill = self.refill.due(|node| self.schedule.is_reachable(node));
-        self.next_reachability_check.min(initiator).min(responder).min(refill)
+        let rebuild = self.rebuild.due(|node| self.schedule.is_reachable(node));
+        self.next_reachability_check.min(initiator).min(responder).min(rebuild)
     }
 
     /// Runs the timers that are due. Early calls are harmless.
@@ -209,8 +209,8 @@ impl AntiEntropy {
             }
         }
         self.with_initiator(now, out, |initiator, env| initiator.on_deadline(env));
-        self.with_refill(now, out, |refill, schedule, _, env| {
-            refill.tick(|node| schedule.is_reachable(node), env)
+        self.with_rebuild(now, out, |rebuild, schedule, _, env| {
+            rebuild.tick(|node| schedule.is_reachable(node), env)
         });
         self.begin(now, out);
     }
@@ -218,7 +218,7 @@ impl AntiEntropy {
     /// Starts a session with the peer that is due, unless the node is busy.
     fn begin(&mut self, now: Moment, out: &mut Vec<Effect>) {
         // Rebuilding lost slots takes priority.
-        if self.initiator.is_some() || self.responder.is_some() || self.refill.is_pulling() {
+        if self.initiator.is_some() || self.responder.is_some() || self.rebuild.is_pulling() {
             return;
         }
         let Some(peer) = self.schedule.next(now) else { return };
@@ -271,15 +271,15 @@ impl AntiEntropy {
         self.responder = Some(responder);
     }
 
-    fn with_refill(
+    fn with_rebuild(
         &mut self,
         now: Moment,
         out: &mut Vec<Effect>,
-        act: impl FnOnce(&mut Refill, &ExchangeSchedule, Salt, &mut ExchangeEnv<'_>),
+        act: impl FnOnce(&mut Rebuild, &ExchangeSchedule, Salt, &mut ExchangeEnv<'_>),
     ) {
-        let salt = if self.refill.slots_left() > 0 { Salt(self.rng.bits()) } else { Salt::default() };
-        let AntiEntropy { refill, schedule, budget, counts, next, .. } = self;
-        act(refill, schedule, salt, &mut ExchangeEnv { now, budget, counts, next, out });
+        let salt = if self.rebuild.slots_left() > 0 { Salt(self.rng.bits()) } else { Salt::default() };
+        let AntiEntropy { rebuild, schedule, budget, counts, next, .. } = self;
+        act(rebuild, schedule, salt, &mut ExchangeEnv { now, budget, counts, next, out });
     }
 
     /// Handles a message from another replica.
@@ -330,8 +330,8 @@ impl AntiEntropy {
                 let Some(shared) = self.shared_slots_agreed(now, from, id, digest, peers, out) else {
                     return;
                 };
-                let AntiEntropy { refill_senders, budget, counts, next, .. } = self;
-                refill_senders.compare_slots(
+                let AntiEntropy { rebuild_senders, budget, counts, next, .. } = self;
+                rebuild_senders.compare_slots(
                     from,
                     id,
                     salt,
@@ -344,30 +344,30 @@ impl AntiEntropy {
                 let Some(shared) = self.shared_slots_agreed(now, from, id, digest, peers, out) else {
                     return;
                 };
-                let AntiEntropy { refill, refill_senders, budget, counts, next, .. } = self;
+                let AntiEntropy { rebuild, rebuild_senders, budget, counts, next, .. } = self;
                 let mut env = ExchangeEnv { now, budget, counts, next, out };
-                if refill.slot_status(slot) == SlotStatus::Closed || !shared.has(slot) {
-                    RefillSenders::decline(from, id, &mut env);
+                if rebuild.slot_status(slot) == SlotStatus::Closed || !shared.has(slot) {
+                    RebuildSenders::decline(from, id, &mut env);
                 } else {
-                    refill_senders.pull(from, id, salt, slot, after, held, &mut env);
+                    rebuild_senders.pull(from, id, salt, slot, after, held, &mut env);
                 }
             }
-            Exchange::SlotsCompared { id, differing, voteless, closed, epochs: _ } => {
-                self.with_refill(now, out, |refill, _, _, env| {
+            Exchange::SlotsCompared { id, differing, voteless: unreadable, closed, epochs: _ } => {
+                self.with_rebuild(now, out, |rebuild, _, _, env| {
                     let comparison =
-                        SlotComparison { differing: &differing, voteless: &voteless, closed: &closed };
-                    refill.on_slots_compared(from, id, comparison, env);
+                        SlotComparison { differing: &differing, unreadable: &unreadable, closed: &closed };
+                    rebuild.on_slots_compared(from, id, comparison, env);
                 });
             }
             Exchange::PulledRecords { id, items, next, is_whole } => {
                 let mut merges_in_flight = 0;
-                self.with_refill(now, out, |refill, _, _, env| {
-                    merges_in_flight = refill.on_records_pulled(from, id, items, next, is_whole, env);
+                self.with_rebuild(now, out, |rebuild, _, _, env| {
+                    merges_in_flight = rebuild.on_records_pulled(from, id, items, next, is_whole, env);
                 });
                 self.merges_in_flight += merges_in_flight;
             }
             Exchange::Refused { id, reason } => {
-                self.refill.on_refused(from, id, now);
+                self.rebuild.on_refused(from, id, now);
                 self.with_initiator_for(now, from, out, |initiator, _| initiator.on_refused(id, &reason));
             }
             Exchange::Nudge { slots } => self.schedule.on_nudge(now, from, slots),
@@ -424,7 +424,9 @@ impl AntiEntropy {
             .responder
             .as_ref()
             .is_some_and(|other| other.initiator_node() != initiator_node && !other.is_expired(now));
-        answers || self.refill.is_pulling() || self.initiator.as_ref().is_some_and(Initiator::is_transferring)
+        answers
+            || self.rebuild.is_pulling()
+            || self.initiator.as_ref().is_some_and(Initiator::is_transferring)
     }
 
     fn on_compare(&mut self, now: Moment, question: RangeComparison, out: &mut Vec<Effect>) {
@@ -494,12 +496,12 @@ impl AntiEntropy {
     }
 
     fn on_sums(&mut self, now: Moment, token: Token, sums: SlotSums, out: &mut Vec<Effect>) {
-        if self.refill_senders.awaits(token) {
-            let AntiEntropy { refill, refill_senders, budget, counts, next, .. } = self;
+        if self.rebuild_senders.awaits(token) {
+            let AntiEntropy { rebuild, rebuild_senders, budget, counts, next, .. } = self;
             let env = &mut ExchangeEnv { now, budget, counts, next, out };
-            return refill_senders.on_sums(token, &sums, |slot| refill.slot_status(slot), env);
+            return rebuild_senders.on_sums(token, &sums, |slot| rebuild.slot_status(slot), env);
         }
-        self.with_refill(now, out, |refill, _, salt, env| refill.on_sums(token, &sums, salt, env));
+        self.with_rebuild(now, out, |rebuild, _, salt, env| rebuild.on_sums(token, &sums, salt, env));
         if let Some(comparison) = self.range_comparisons.remove(&token) {
             let differing = comparison.differing_ranges(&sums);
             let (initiator_node, id) = (comparison.initiator_node, comparison.id);
@@ -516,11 +518,11 @@ impl AntiEntropy {
     }
 
     fn on_page(&mut self, now: Moment, token: Token, page: Option<Page>, out: &mut Vec<Effect>) {
-        if self.refill_senders.awaits(token) {
-            let AntiEntropy { refill_senders, budget, counts, next, .. } = self;
-            refill_senders.on_page(token, page, &mut ExchangeEnv { now, budget, counts, next, out });
-        } else if self.refill.awaits(token) {
-            self.with_refill(now, out, |refill, _, salt, env| refill.on_page(token, page, salt, env));
+        if self.rebuild_senders.awaits(token) {
+            let AntiEntropy { rebuild_senders, budget, counts, next, .. } = self;
+            rebuild_senders.on_page(token, page, &mut ExchangeEnv { now, budget, counts, next, out });
+        } else if self.rebuild.awaits(token) {
+            self.with_rebuild(now, out, |rebuild, _, salt, env| rebuild.on_page(token, page, salt, env));
         } else if self.responder.as_ref().is_some_and(|responder| responder.awaits(token)) {
             self.with_responder(now, out, |responder, env| responder.on_page(token, page, env));
         } else {
@@ -529,10 +531,10 @@ impl AntiEntropy {
     }
 
     fn on_read(&mut self, now: Moment, token: Token, found: Vec<(Bytes, Stored)>, out: &mut Vec<Effect>) {
-        if self.refill_senders.awaits(token) {
-            let AntiEntropy { refill, refill_senders, budget, counts, next, .. } = self;
+        if self.rebuild_senders.awaits(token) {
+            let AntiEntropy { rebuild, rebuild_senders, budget, counts, next, .. } = self;
             let env = &mut ExchangeEnv { now, budget, counts, next, out };
-            refill_senders.on_read(token, found, |slot| refill.slot_status(slot), env);
+            rebuild_senders.on_read(token, found, |slot| rebuild.slot_status(slot), env);
         } else if self.responder.as_ref().is_some_and(|responder| responder.awaits(token)) {
             self.with_responder(now, out, |responder, env| responder.on_read(token, found, env));
         } else {
@@ -543,7 +545,7 @@ impl AntiEntropy {
     /// Handles the result of merging another replica's record.
     pub fn on_merged(&mut self, now: Moment, token: Token, applied: Applied, out: &mut Vec<Effect>) {
         self.merges_in_flight = self.merges_in_flight.saturating_sub(1);
-        self.with_refill(now, out, |refill, _, _, env| refill.on_merged(token, &applied, env));
+        self.with_rebuild(now, out, |rebuild, _, _, env| rebuild.on_merged(token, &applied, env));
         self.with_initiator(now, out, |initiator, env| initiator.on_merged(token, applied, env));
         self.begin(now, out);
     }

@@ -3,7 +3,7 @@
 mod bytes;
 mod convergence;
 mod faults;
-mod refills;
+mod rebuilds;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -78,7 +78,7 @@ struct Host {
     fenced: BTreeSet<Slot>,
     /// The slots that are still being rebuilt.
     lost: SlotSet,
-    refilled: BTreeSet<Slot>,
+    rebuilt: BTreeSet<Slot>,
     ticket: u64,
 }
 
@@ -121,9 +121,9 @@ impl Host {
         while let Some(group) = self.engine.take_group() {
             self.engine.synced(group.through(), &mut Vec::new());
         }
-        while let Some(feed) = self.engine.take_feed(10_000) {
-            feed.write_to(self.engine.store_mut()).unwrap();
-            self.engine.fed(feed);
+        while let Some(flush_batch) = self.engine.take_flush_batch(10_000) {
+            flush_batch.write_to(self.engine.store_mut()).unwrap();
+            self.engine.flushed(flush_batch);
         }
     }
 
@@ -231,7 +231,7 @@ impl World {
                 untrusted: BTreeSet::new(),
                 fenced: BTreeSet::new(),
                 lost: SlotSet::new(),
-                refilled: BTreeSet::new(),
+                rebuilt: BTreeSet::new(),
                 ticket: 0,
             });
         }
@@ -273,15 +273,15 @@ impl World {
         for effect in effects {
             match effect {
                 Effect::Send { to, message } => self.send(from, to, message),
-                Effect::Refilled { fenced, refilled } => {
+                Effect::Rebuilt { fenced, rebuilt } => {
                     let host = &mut self.hosts[from];
                     host.fenced.extend(fenced);
-                    if !refilled.is_empty() {
+                    if !rebuilt.is_empty() {
                         // As on a real node, rebuilt slots become readable.
-                        host.lost.subtract(&refilled.iter().copied().collect());
-                        host.exchanges.refill(self.now, host.lost.clone(), host.lost.clone());
+                        host.lost.subtract(&rebuilt.iter().copied().collect());
+                        host.exchanges.rebuild(self.now, host.lost.clone(), host.lost.clone());
                     }
-                    host.refilled.extend(refilled);
+                    host.rebuilt.extend(rebuilt);
                 }
                 Effect::Merge { token, key, record, epoch } => {
                     let host = &mut self.hosts[from];

@@ -66,7 +66,7 @@ impl HintedWrite<'_> {
     /// Returns whether the replicas would accept this record from a hint holder. If not, either leaves the
     /// write to anti-entropy or rereads the record from the local store.
     pub fn prepare(&self, node: &mut LocalNode<'_>) -> bool {
-        if node.slots.status_of(self.key) != SlotStatus::Votes {
+        if node.slots.status_of(self.key) != SlotStatus::Readable {
             // While its slot is unreadable, this node may not know the latest GC epochs. Replicas would
             // refuse the hint as garbage-collected, even though they never had the record.
             self.unreachable.iter().for_each(|owner| node.report_missed_write(*owner, self.key));

@@ -212,7 +212,7 @@ impl HintStore {
 
     /// Rescans a slot after the disk has dropped its corrupt records and recounted it. The earlier scan
     /// trusted the old count, and may have missed records.
-    pub fn on_mended(&mut self, slot: Slot) {
+    pub fn on_corrupt_dropped(&mut self, slot: Slot) {
         self.scan.resume([slot]);
     }
 

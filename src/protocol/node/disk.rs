@@ -75,14 +75,14 @@ impl Node {
                 let purpose = self.disk_tracker.take_purpose(ticket);
                 let Some((_, mut env)) = self.replication(now, out) else { return };
                 match purpose {
-                    Some(DiskPurpose::Offer { from, request, can_say }) => {
-                        replica::on_compared((from, request), &can_say, &is_equal, lsn, &mut env);
+                    Some(DiskPurpose::Offer { from, request, is_authoritative }) => {
+                        replica::on_compared((from, request), &is_authoritative, &is_equal, lsn, &mut env);
                     }
-                    Some(DiskPurpose::Probe { from, request, votes }) => {
+                    Some(DiskPurpose::Probe { from, request, is_readable }) => {
                         self.wait_for_sync(
                             now,
                             lsn,
-                            insert::replica::probed(from, request, &votes, &is_equal),
+                            insert::replica::probed(from, request, &is_readable, &is_equal),
                             out,
                         );
                     }
@@ -138,11 +138,11 @@ impl Node {
                     }
                 }
             }
-            DiskReply::Mended { ticket, lsn, dropped } => {
+            DiskReply::CorruptDropped { ticket, lsn, dropped } => {
                 self.membership.on_own_write(lsn);
-                if let Some(DiskPurpose::Mend(slot)) = self.disk_tracker.take_purpose(ticket) {
-                    self.tell_recovery(now, recovery::Event::Mended { slot, dropped }, out);
-                    self.wait_for_sync(now, lsn, SyncWaiter::Mended(slot), out);
+                if let Some(DiskPurpose::DropCorrupt(slot)) = self.disk_tracker.take_purpose(ticket) {
+                    self.tell_recovery(now, recovery::Event::CorruptDropped { slot, dropped }, out);
+                    self.wait_for_sync(now, lsn, SyncWaiter::CorruptDropped(slot), out);
                 }
             }
             DiskReply::DamageFound { slots, why } => {
@@ -296,11 +296,11 @@ impl Node {
                 self.with_ring(now, out, |ring, env, effects| ring.persisted(token, env, effects));
             }
             SyncWaiter::Synchronised(number) => self.synchronisation.saved(number),
-            SyncWaiter::Mended(slot) => {
+            SyncWaiter::CorruptDropped(slot) => {
                 if self.view.as_ref().is_some_and(|view| !view.is_holder(self.id(), slot)) {
-                    self.handoff.store.on_mended(slot);
+                    self.handoff.store.on_corrupt_dropped(slot);
                 }
-                self.tell_recovery(now, recovery::Event::MendDurable(slot), out);
+                self.tell_recovery(now, recovery::Event::DropDurable(slot), out);
             }
             SyncWaiter::SlotTable => self.tell_recovery(now, recovery::Event::SlotsDurable, out),
             SyncWaiter::Register(slot, holder, request) => {

@@ -59,8 +59,8 @@ impl Node {
                     self.stamp(&mut message);
                     self.send(to, PeerMessage::Exchange(message), out);
                 }
-                Effect::Refilled { fenced, refilled } => {
-                    self.tell_recovery(now, Event::Refilled { fenced, refilled }, out);
+                Effect::Rebuilt { fenced, rebuilt } => {
+                    self.tell_recovery(now, Event::Rebuilt { fenced, rebuilt }, out);
                 }
                 Effect::Disk { token, request } => {
                     self.disk_tracker.ask(DiskPurpose::Exchange(token.0), request, out);

@@ -102,7 +102,7 @@ impl Node {
             if view.is_changing() {
                 return Some(Obstacle::Busy);
             }
-            if slots.status(slot) != SlotStatus::Votes {
+            if slots.status(slot) != SlotStatus::Readable {
                 return Some(Obstacle::Untrusted);
             }
             planted!(HintsAreNoObstacle => return None);

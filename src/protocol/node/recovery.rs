@@ -18,7 +18,7 @@ impl Node {
             config: &self.config,
             membership: &self.membership,
             view: self.view.as_ref(),
-            records_refilled: self.antientropy.refilling().1,
+            records_rebuilt: self.antientropy.rebuilding().1,
         };
         (&mut self.recovery, env)
     }
@@ -66,8 +66,12 @@ impl Node {
                     });
                     self.recovery.generation_raised(generation);
                 }
-                Effect::Mend(slot) => {
-                    self.disk_tracker.ask(DiskPurpose::Mend(slot), DiskRequest::Mend { slot }, out);
+                Effect::DropCorrupt(slot) => {
+                    self.disk_tracker.ask(
+                        DiskPurpose::DropCorrupt(slot),
+                        DiskRequest::DropCorrupt { slot },
+                        out,
+                    );
                 }
                 Effect::SuspectHintHolders(slots) => {
                     if let Some(view) = &self.view {
@@ -79,8 +83,8 @@ impl Node {
                         );
                     }
                 }
-                Effect::Refill { without_vote, refillable } => {
-                    self.antientropy.refill(now.monotonic, without_vote, refillable);
+                Effect::Rebuild { unreadable, rebuildable } => {
+                    self.antientropy.rebuild(now.monotonic, unreadable, rebuildable);
                 }
                 Effect::AskMembers(members) => {
                     self.with_membership(now, out, |membership, effects| {

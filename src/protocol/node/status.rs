@@ -70,8 +70,8 @@ impl Node {
                 "the node can reach only {reached} of {members} members, which is not a majority"
             ));
         }
-        let without_vote = self.recovery.slots().without_vote();
-        let slots = without_vote.iter().filter(|slot| view.slot(*slot).is_owner(self.id())).count();
+        let unreadable = self.recovery.slots().unreadable();
+        let slots = unreadable.iter().filter(|slot| view.slot(*slot).is_owner(self.id())).count();
         if slots > 0 {
             return Some(format!(
                 "{slots} of the node's slots have yet to be confirmed by, or rebuilt from, the other \
@@ -150,7 +150,7 @@ impl Node {
             ("reads", self.counts.reads),
             ("records_dropped", recovery.records_dropped),
             ("records_fetched_for_peers", self.counts.fetched),
-            ("records_refilled", self.antientropy.refilling().1),
+            ("records_refilled", self.antientropy.rebuilding().1),
             ("records_replicated_from_peers", self.counts.replicated),
             ("repair_bytes_charged", budget.bytes_charged()),
             ("repair_bytes_per_second", bytes_per_second),
@@ -162,7 +162,7 @@ impl Node {
             ("ring_version", self.ring().map_or(0, |ring| ring.version().0)),
             ("ring_vote_lost", u64::from(self.has_forgotten_votes())),
             ("slots_doubted", recovery.slots_damaged),
-            ("slots_refilled", recovery.slots_refilled),
+            ("slots_refilled", recovery.slots_rebuilt),
             ("slots_refilling", self.slots_to_rebuild() as u64),
             ("slots_synchronising", self.antientropy.unsynchronised().len() as u64),
             ("slots_without_quorum", self.slots_without_quorum()),
@@ -192,8 +192,8 @@ impl Node {
         if let Some(view) = &self.view {
             // The set also contains slots that this node is not a replica of, until their corrupt records
             // have been dropped.
-            let without_vote = slots.without_vote();
-            status.add_dirty(without_vote.iter().filter(|slot| view.slot(*slot).is_owner(self.id())));
+            let unreadable = slots.unreadable();
+            status.add_dirty(unreadable.iter().filter(|slot| view.slot(*slot).is_owner(self.id())));
         }
         status
     }

@@ -131,7 +131,7 @@ impl Harness {
                     lsn: Lsn(0),
                     is_equal: smallvec::smallvec![false; records.len()],
                 },
-                DiskRequest::Mend { .. } => DiskReply::Mended { ticket, lsn, dropped: 0 },
+                DiskRequest::DropCorrupt { .. } => DiskReply::CorruptDropped { ticket, lsn, dropped: 0 },
             };
             out.extend(self.handle(Input::Disk(reply)));
         }
@@ -410,13 +410,13 @@ fn corrupt_slot_is_closed_and_announced_before_its_corrupt_records_are_dropped()
         0,
         "the new generation is not announced before it is durable"
     );
-    assert!(!harness.disk.iter().any(|(_, request)| matches!(request, DiskRequest::Mend { .. })));
+    assert!(!harness.disk.iter().any(|(_, request)| matches!(request, DiskRequest::DropCorrupt { .. })));
     harness.sync();
     assert_eq!(harness.node.membership().own().amnesia, 1);
     assert_ne!(harness.node.ring_view().unwrap().slot(slot).digest, before);
-    assert!(harness.disk.iter().any(|(_, request)| matches!(request, DiskRequest::Mend { .. })));
+    assert!(harness.disk.iter().any(|(_, request)| matches!(request, DiskRequest::DropCorrupt { .. })));
     harness.run_disk();
-    assert_eq!(harness.node.slots().status(slot), SlotStatus::Refilling);
+    assert_eq!(harness.node.slots().status(slot), SlotStatus::Rebuilding);
     // Corruption found after the corrupt records were dropped is a new loss.
     assert!(!find_damage(&mut harness, slot).is_empty());
     assert_eq!(harness.node.slots().status(slot), SlotStatus::Closed);
@@ -434,9 +434,10 @@ fn gc_states_of_peers_are_adopted_only_for_unreadable_slots() {
     find_damage(&mut harness, lost);
     harness.run_disk();
     let of_others = ReapState { raised: ReapEpoch(3), committed: ReapEpoch(2), ..ReapState::default() };
-    let (differing, voteless, closed) = Default::default();
+    let (differing, unreadable, closed) = Default::default();
     let epochs = vec![(lost, of_others), (whole, of_others)];
-    let weighed = Exchange::SlotsCompared { id: QuestionId(1), differing, voteless, closed, epochs };
+    let weighed =
+        Exchange::SlotsCompared { id: QuestionId(1), differing, voteless: unreadable, closed, epochs };
     harness.handle(Input::Peer { from: PEER, message: PeerMessage::Exchange(weighed) });
     assert_eq!(harness.node.reap_table.newest(lost), of_others);
     assert_eq!(
@@ -459,7 +460,7 @@ fn corrupt_slot_with_no_other_replica_is_readable_only_if_loss_is_accepted() {
         let slot = Slot::of_key(b"k");
         find_damage(&mut harness, slot);
         harness.run_disk();
-        let standing = if accepts { SlotStatus::Votes } else { SlotStatus::Refilling };
+        let standing = if accepts { SlotStatus::Readable } else { SlotStatus::Rebuilding };
         assert_eq!(harness.node.slots().status(slot), standing);
         let read = Read { key: Bytes::from_static(b"k"), r: Level::One, atomic: false };
         harness.request(Request::Read(read));
@@ -472,7 +473,7 @@ fn loss_can_be_accepted_at_a_later_start() {
     let slot = Slot::of_key(b"k");
     find_damage(&mut harness, slot);
     harness.run_disk();
-    for (accepts, status) in [(false, SlotStatus::Refilling), (true, SlotStatus::Votes)] {
+    for (accepts, status) in [(false, SlotStatus::Rebuilding), (true, SlotStatus::Readable)] {
         let (mut restarted, out) = Harness::start(harness.meta.clone(), 7);
         restarted.node.config.accept_loss = accepts;
         restarted.collect(out);

@@ -15,7 +15,7 @@
 //! decides when they change: it consumes [events](Event) and emits [effects](Effect), which the node executes
 //! in order.
 
-mod refill_progress;
+mod rebuild_progress;
 mod restart_check;
 
 use std::time::Duration;
@@ -28,8 +28,8 @@ use starling_core::ring::slot_set::SlotSet;
 use starling_core::ring::view::RingView;
 use starling_core::time::Moment;
 
-use self::refill_progress::RefillProgress;
-pub use self::refill_progress::{RING_VOTE_LOST, slots_to_rebuild};
+use self::rebuild_progress::RebuildProgress;
+pub use self::rebuild_progress::{RING_VOTE_LOST, slots_to_rebuild};
 use self::restart_check::{RestartCheck, Verdict};
 use crate::membership::Membership;
 use crate::output::Notice;
@@ -58,7 +58,7 @@ pub struct RecoveryEnv<'a> {
     /// Whether the node is serving. Until it is, recovery neither raises a generation nor contacts members.
     pub is_serving: bool,
     /// Records received for rebuilds since startup.
-    pub records_refilled: u64,
+    pub records_rebuilt: u64,
 }
 
 /// An input to the recovery state machine.
@@ -71,15 +71,15 @@ pub enum Event {
         /// The kind of corruption.
         why: DamageKind,
     },
-    /// The disk has applied [`Effect::Mend`] in memory and added it to the next log group.
-    Mended {
+    /// The disk has applied [`Effect::DropCorrupt`] in memory and added it to the next log group.
+    CorruptDropped {
         /// The affected slot.
         slot: Slot,
         /// The number of corrupt records dropped.
         dropped: u64,
     },
     /// The removal of the slot's corrupt records is durable.
-    MendDurable(Slot),
+    DropDurable(Slot),
     /// The disk has applied [`Effect::SaveSlots`] in memory and added it to the next log group.
     SlotsSaved,
     /// The saved slot table is durable.
@@ -92,11 +92,11 @@ pub enum Event {
     /// The ring vote that was lost with the disk is durably restored.
     RingVoteRestored,
     /// The rebuild made progress.
-    Refilled {
+    Rebuilt {
         /// Slots for which enough other replicas have seen the new generation and sent their GC epochs.
         fenced: Vec<Slot>,
         /// Slots that have been completely rebuilt.
-        refilled: Vec<Slot>,
+        rebuilt: Vec<Slot>,
     },
     /// A member has confirmed that this node's data directory is not stale.
     DirectoryConfirmed(NodeId),
@@ -116,17 +116,17 @@ pub enum Effect {
     SaveSlots(Option<Bytes>),
     /// Raise the amnesia generation, and pass the new one to [`Recovery::generation_raised`].
     RaiseGeneration,
-    /// Drop the corrupt records of a slot, then report [`Event::Mended`] and [`Event::MendDurable`].
-    Mend(Slot),
+    /// Drop the corrupt records of a slot, then report [`Event::CorruptDropped`] and [`Event::DropDurable`].
+    DropCorrupt(Slot),
     /// The hint-holder lists of these slots were lost with the disk, so assume that any other member may hold
     /// hints for them.
     SuspectHintHolders(SlotSet),
     /// Rebuild slots from the other replicas.
-    Refill {
+    Rebuild {
         /// The slots that are not readable on this node.
-        without_vote: SlotSet,
+        unreadable: SlotSet,
         /// The subset that can be rebuilt now.
-        refillable: SlotSet,
+        rebuildable: SlotSet,
     },
     /// Ask these members whether the data directory is stale.
     AskMembers(Vec<NodeId>),
@@ -144,7 +144,7 @@ pub struct Counts {
     /// Slots in which corruption was found.
     pub slots_damaged: u64,
     /// Slots rebuilt.
-    pub slots_refilled: u64,
+    pub slots_rebuilt: u64,
 }
 
 /// The states of this node's slots, and the work in progress to make them all readable again.
@@ -159,7 +159,7 @@ pub struct Recovery {
     /// Whether [`Effect::SuspectHintHolders`] has been emitted since startup.
     are_holders_suspected: bool,
     restart_check: RestartCheck,
-    progress: Option<RefillProgress>,
+    progress: Option<RebuildProgress>,
     counts: Counts,
 }
 
@@ -227,16 +227,16 @@ impl Recovery {
                     self.act_on_slots(now, env, out);
                 }
             }
-            Event::Mended { slot, dropped } => {
+            Event::CorruptDropped { slot, dropped } => {
                 self.counts.records_dropped += dropped;
-                self.slots.apply(slot, SlotEvent::MendLogged);
+                self.slots.apply(slot, SlotEvent::DropLogged);
             }
-            Event::MendDurable(slot) => {
-                self.slots.apply(slot, SlotEvent::MendDurable);
+            Event::DropDurable(slot) => {
+                self.slots.apply(slot, SlotEvent::DropDurable);
                 // The lost record may have been a hint. If this node is not a replica, there is nothing to
                 // rebuild.
                 self.release_unowned(env);
-                planted!(VoteBeforeTheRefill => self.slots.apply(slot, SlotEvent::Refilled));
+                planted!(ReadableBeforeRebuild => self.slots.apply(slot, SlotEvent::Rebuilt));
                 self.act_on_slots(now, env, out);
             }
             Event::SlotsSaved => {
@@ -260,14 +260,14 @@ impl Recovery {
                 self.on_members_change(now, env, out);
                 self.check_directory(now, env, out);
             }
-            Event::Refilled { fenced, refilled } => {
-                planted!(VoteBeforeTheRefill => let refilled = fenced.clone());
-                for slot in fenced.iter().chain(&refilled) {
+            Event::Rebuilt { fenced, rebuilt } => {
+                planted!(ReadableBeforeRebuild => let rebuilt = fenced.clone());
+                for slot in fenced.iter().chain(&rebuilt) {
                     self.slots.apply(*slot, SlotEvent::Fenced);
                 }
                 let whole =
-                    refilled.iter().filter(|slot| self.slots.apply(**slot, SlotEvent::Refilled)).count();
-                self.counts.slots_refilled += whole as u64;
+                    rebuilt.iter().filter(|slot| self.slots.apply(**slot, SlotEvent::Rebuilt)).count();
+                self.counts.slots_rebuilt += whole as u64;
                 self.act_on_slots(now, env, out);
             }
             Event::DirectoryConfirmed(by) => {
@@ -281,7 +281,7 @@ impl Recovery {
 
     /// Runs the timers that are due; see [`next_deadline`](Recovery::next_deadline).
     pub fn tick(&mut self, now: Moment, env: &RecoveryEnv<'_>, out: &mut Vec<Effect>) {
-        if now >= self.refill_deadline(env) {
+        if now >= self.rebuild_deadline(env) {
             self.report_progress(now, env, out);
             self.raise_if_due(now, env, out);
         }
@@ -295,7 +295,7 @@ impl Recovery {
     /// When to call [`tick`](Recovery::tick) at the latest.
     #[must_use]
     pub fn next_deadline(&self, env: &RecoveryEnv<'_>) -> Moment {
-        self.refill_deadline(env).min(self.restart_check.next_deadline(&self.slots, env))
+        self.rebuild_deadline(env).min(self.restart_check.next_deadline(&self.slots, env))
     }
 
     /// Reports the generation that the node raised in response to [`Effect::RaiseGeneration`].
@@ -321,7 +321,7 @@ impl Recovery {
             for slot in
                 raise.slots.iter().filter(|slot| self.slots.apply(*slot, SlotEvent::GenerationDurable))
             {
-                out.push(Effect::Mend(slot));
+                out.push(Effect::DropCorrupt(slot));
             }
         }
         self.act_on_slots(now, env, out);
@@ -341,7 +341,7 @@ impl Recovery {
         let Some(view) = env.view.filter(|_| env.config.accept_loss) else { return };
         let incomplete = self.slots.incomplete();
         for slot in incomplete.iter().filter(|slot| view.slot(*slot).read_set().len() == 1) {
-            self.slots.apply(slot, SlotEvent::Refilled);
+            self.slots.apply(slot, SlotEvent::Rebuilt);
         }
     }
 
@@ -355,8 +355,8 @@ impl Recovery {
             self.is_saving = true;
             out.push(Effect::SaveSlots(bytes));
         }
-        let (without_vote, refillable) = (self.slots.without_vote(), self.slots.refillable());
-        out.push(Effect::Refill { without_vote, refillable });
+        let (unreadable, rebuildable) = (self.slots.unreadable(), self.slots.rebuildable());
+        out.push(Effect::Rebuild { unreadable, rebuildable });
         self.report_progress(now, env, out);
         self.raise_if_due(now, env, out);
     }
@@ -375,9 +375,9 @@ impl Recovery {
         }
     }
 
-    fn refill_deadline(&self, env: &RecoveryEnv<'_>) -> Moment {
+    fn rebuild_deadline(&self, env: &RecoveryEnv<'_>) -> Moment {
         let raise_at = if self.can_raise(env) { self.next_raise_at } else { Moment::NEVER };
-        self.progress.as_ref().map_or(Moment::NEVER, RefillProgress::next_report).min(raise_at)
+        self.progress.as_ref().map_or(Moment::NEVER, RebuildProgress::next_report).min(raise_at)
     }
 
     /// Reports the progress of a long rebuild to operators.
@@ -393,10 +393,10 @@ impl Recovery {
                 out.extend(progress.warn_of_lost_vote(now).map(Effect::Notice));
             }
             Some(progress) => {
-                out.extend(progress.report(now, slots_left, env.records_refilled).map(Effect::Notice));
+                out.extend(progress.report(now, slots_left, env.records_rebuilt).map(Effect::Notice));
             }
             None if slots_left > 0 || is_vote_lost => {
-                self.progress = Some(RefillProgress::begin(now, slots_left, env.records_refilled));
+                self.progress = Some(RebuildProgress::begin(now, slots_left, env.records_rebuilt));
             }
             None => {}
         }
@@ -407,7 +407,7 @@ impl Recovery {
     fn report_end(&mut self, now: Moment, env: &RecoveryEnv<'_>, out: &mut Vec<Effect>) {
         let is_whole = self.slots.incomplete().is_empty() && !self.is_saving && env.is_ring_known;
         if let Some(progress) = self.progress.take_if(|_| is_whole) {
-            out.push(Effect::Notice(progress.end(now, env.records_refilled)));
+            out.push(Effect::Notice(progress.end(now, env.records_rebuilt)));
         }
     }
 

@@ -37,7 +37,7 @@ impl Harness {
             is_ring_known: true,
             given_up: Vec::new(),
             is_serving: true,
-            records_refilled: 0,
+            records_rebuilt: 0,
         };
         (env, &mut self.recovery)
     }
@@ -47,7 +47,7 @@ impl Harness {
         let (now, mut effects) = (self.now, Vec::new());
         let (env, recovery) = self.env_and_recovery();
         recovery.handle(now, event, &env, &mut effects);
-        effects.retain(|effect| !matches!(effect, Effect::Refill { .. }));
+        effects.retain(|effect| !matches!(effect, Effect::Rebuild { .. }));
         effects
     }
 
@@ -98,15 +98,15 @@ fn corruption_is_persisted_and_announced_before_records_are_dropped_and_rebuilt(
     harness.recovery.generation_raised(1);
     assert_eq!(harness.handle(Event::MembersChanged), [], "the generation is not durable yet");
     harness.membership = membership(&harness.config, 1);
-    assert_eq!(harness.handle(Event::MembersChanged), [Effect::Mend(slot(1))]);
-    assert_eq!(harness.handle(Event::Mended { slot: slot(1), dropped: 3 }), []);
-    assert!(matches!(harness.handle(Event::MendDurable(slot(1)))[..], [Effect::SaveSlots(Some(_))]));
-    assert_eq!(harness.recovery.slots().status(slot(1)), SlotStatus::Refilling);
+    assert_eq!(harness.handle(Event::MembersChanged), [Effect::DropCorrupt(slot(1))]);
+    assert_eq!(harness.handle(Event::CorruptDropped { slot: slot(1), dropped: 3 }), []);
+    assert!(matches!(harness.handle(Event::DropDurable(slot(1)))[..], [Effect::SaveSlots(Some(_))]));
+    assert_eq!(harness.recovery.slots().status(slot(1)), SlotStatus::Rebuilding);
     harness.handle(Event::SlotsSaved);
-    let refilled = Event::Refilled { fenced: Vec::new(), refilled: vec![slot(1)] };
-    assert_eq!(harness.handle(refilled), [Effect::SaveSlots(None)]);
-    let counts = Counts { records_dropped: 3, slots_damaged: 1, slots_refilled: 1 };
-    assert_eq!((harness.stage(1), harness.recovery.counts()), (RecoveryStage::Whole, counts));
+    let rebuilt = Event::Rebuilt { fenced: Vec::new(), rebuilt: vec![slot(1)] };
+    assert_eq!(harness.handle(rebuilt), [Effect::SaveSlots(None)]);
+    let counts = Counts { records_dropped: 3, slots_damaged: 1, slots_rebuilt: 1 };
+    assert_eq!((harness.stage(1), harness.recovery.counts()), (RecoveryStage::Intact, counts));
 }
 
 #[test]
@@ -120,12 +120,15 @@ fn slots_corrupted_within_the_minimum_interval_share_the_next_generation() {
         assert_eq!(harness.handle(Event::SlotsSaved), []);
     }
     harness.membership = membership(&harness.config, 1);
-    assert_eq!(harness.handle(Event::MembersChanged), [Effect::Mend(slot(1))]);
+    assert_eq!(harness.handle(Event::MembersChanged), [Effect::DropCorrupt(slot(1))]);
     assert_eq!(harness.next_deadline(), harness.now + RAISE_PAUSE);
     assert_eq!(harness.tick(), []);
     harness.now = harness.next_deadline();
     assert_eq!(harness.tick(), [Effect::RaiseGeneration]);
     harness.recovery.generation_raised(2);
     harness.membership = membership(&harness.config, 2);
-    assert_eq!(harness.handle(Event::MembersChanged), [Effect::Mend(slot(2)), Effect::Mend(slot(3))]);
+    assert_eq!(
+        harness.handle(Event::MembersChanged),
+        [Effect::DropCorrupt(slot(2)), Effect::DropCorrupt(slot(3))]
+    );
 }

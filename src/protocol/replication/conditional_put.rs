@@ -127,7 +127,7 @@ impl ConditionalPut {
     }
 
     fn begin(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
-        if !env.node.slots.votes_for(&self.write.key) {
+        if !env.node.slots.is_readable(&self.write.key) {
             return self.read(env);
         }
         let pause = env.reads.latency.p95().max(env.config.hedge_min);
@@ -252,7 +252,7 @@ impl ConditionalPut {
                 // has not read. Its context must not be returned.
                 let is_newest = matches!(record.siblings(), [only] if only.dot == dot);
                 planted!(ContextOfLaterStates => let is_newest = true);
-                let context = is_newest.then(|| env.keyring.seal(record.context(), &self.write.key));
+                let context = is_newest.then(|| env.keyring.sign(record.context(), &self.write.key));
                 let written = Written {
                     outcome: Outcome::Committed,
                     context: context.or_else(|| self.write.mutation.context().cloned()),

@@ -79,14 +79,14 @@ pub fn on_durable(pending: PendingDirectRead, found: HashedRecord, env: &mut Rep
 /// Returns the slot's view if a client may count this node towards a majority. During the joint stage of a
 /// ring change a read needs two majorities, which only coordinators handle.
 fn countable<'a>(slot: Slot, node: &LocalNode<'a>) -> Option<SlotView<'a>> {
-    let votes = node.slots.statuses.status(slot) == SlotStatus::Votes;
+    let is_readable = node.slots.statuses.status(slot) == SlotStatus::Readable;
     let slot = node.slots.view.slot(slot);
     let is_owner = slot.is_owner(node.id);
     let is_joint = slot.quorum_sets().nth(1).is_some();
     planted!(StrangersReadDirectly => let is_owner = true);
-    planted!(VotelessReadDirectly => let votes = true);
+    planted!(UnreadableReadDirectly => let is_readable = true);
     planted!(JointSlotsReadDirectly => let is_joint = false);
-    (is_owner && votes && !is_joint).then_some(slot)
+    (is_owner && is_readable && !is_joint).then_some(slot)
 }
 
 fn respond(session: SessionId, id: u64, reply: Option<DirectReply>, env: &mut ReplicationEnv<'_>) {

@@ -50,10 +50,10 @@ impl Explain {
         for owner in &owners {
             if *owner != env.node.id {
                 env.node.send(*owner, PeerMessage::Fetch { request, digest, key: key.clone(), known: None });
-            } else if env.node.slots.votes_for(&key) {
+            } else if env.node.slots.is_readable(&key) {
                 env.node.read_for_operation(request, &key);
             } else {
-                replies.push((*owner, Err(refilling())));
+                replies.push((*owner, Err(rebuilding())));
             }
         }
         // Finish slightly before the client's deadline, so that the response arrives in time.
@@ -145,7 +145,7 @@ impl Operation for Explain {
                     PeerRefusal::NotReady => Problem::new(Code::NotReady, "it is not serving"),
                     PeerRefusal::Overloaded => Problem::new(Code::Overloaded, "it is overloaded"),
                     PeerRefusal::DiskFull => Problem::new(Code::DiskFull, "its disk is nearly full"),
-                    PeerRefusal::Refilling => refilling(),
+                    PeerRefusal::Refilling => rebuilding(),
                     PeerRefusal::Lost | PeerRefusal::Reaped => {
                         Problem::new(Code::RecordLost, "its record is corrupt")
                     }
@@ -188,7 +188,7 @@ fn limit_record_bytes(replicas: &mut [ReplicaView]) {
     }
 }
 
-fn refilling() -> Problem {
+fn rebuilding() -> Problem {
     Problem::new(
         Code::RecordLost,
         "it has lost data in this slot and is rebuilding it from the other replicas",

@@ -470,7 +470,7 @@ pub(super) fn shown(
         available: true,
         values,
         deleted: record.is_some_and(Record::is_tombstone),
-        context: record.map(|record| env.keyring.seal(record.context(), key)),
+        context: record.map(|record| env.keyring.sign(record.context(), key)),
         replies,
         problem: None,
         expires,

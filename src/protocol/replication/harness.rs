@@ -447,7 +447,7 @@ impl Harness {
         let slot = Slot::of_key(&key());
         self.slot_table.apply(slot, SlotEvent::DamageFound);
         if !is_closed {
-            for event in [SlotEvent::GenerationDurable, SlotEvent::MendLogged, SlotEvent::MendDurable] {
+            for event in [SlotEvent::GenerationDurable, SlotEvent::DropLogged, SlotEvent::DropDurable] {
                 self.slot_table.apply(slot, event);
             }
         }

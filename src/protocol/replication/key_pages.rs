@@ -29,7 +29,7 @@ pub fn read(
         return Err(PeerRefusal::OtherRing(Vec::new()));
     }
     let owns = |slot: Slot| slots.view.slot(slot).is_owner(env.node.id);
-    if slots.statuses.without_vote().iter().any(owns) {
+    if slots.statuses.unreadable().iter().any(owns) {
         return Err(PeerRefusal::Refilling);
     }
     if env.node.is_disk_behind() {

@@ -95,7 +95,7 @@ impl QuorumRead {
     ) -> Result<QuorumRead, Problem> {
         let slot = env.node.slots.of_key(key);
         let mut quorum = Quorum::of_reads(&slot, level);
-        if !env.node.slots.votes_for(key) {
+        if !env.node.slots.is_readable(key) {
             quorum.decline(env.node.id);
         }
         if !quorum.is_possible(|owner| env.node.can_reach(owner)) {
@@ -168,7 +168,7 @@ impl QuorumRead {
             if from != env.node.id {
                 env.reads.latency.record(env.node.now.monotonic.since(*at));
             }
-            if from == env.node.id && !env.node.slots.votes_for(&self.key) {
+            if from == env.node.id && !env.node.slots.is_readable(&self.key) {
                 // The local slot became unreadable while the disk read was in flight.
                 self.quorum.decline(from);
                 self.ask_more(1, env);

@@ -192,7 +192,7 @@ impl RegisterProposer {
         self.pause = env.config.resend_after;
         self.resend_at = env.node.now.monotonic + self.pause;
         let (record, epoch) = self.message(env);
-        if env.node.slots.votes_for(&self.key) && env.node.slots.of_key(&self.key).is_owner(env.node.id) {
+        if env.node.slots.is_readable(&self.key) && env.node.slots.of_key(&self.key).is_owner(env.node.id) {
             let record = RecordAtEpoch { record, epoch };
             env.node.merge(DiskPurpose::Operation(self.request), &self.key, record);
         }
@@ -374,7 +374,7 @@ impl RegisterProposer {
     /// Counts the oldest pending local reply, which is now durable.
     fn on_logged(&mut self, env: &mut ReplicationEnv<'_>) -> Step {
         match self.unsynced.pop_front() {
-            Some(reply) if env.node.slots.votes_for(&self.key) => self.on_reply(env.node.id, reply, env),
+            Some(reply) if env.node.slots.is_readable(&self.key) => self.on_reply(env.node.id, reply, env),
             Some(_) => self.decline(env.node.id, env),
             None => Step::Pending,
         }
@@ -429,7 +429,7 @@ fn voters(key: &Bytes, level: Level, env: &ReplicationEnv<'_>) -> Quorum {
     let owners = slot.read_set().len();
     let is_more = level.of(owners) > Level::Majority.of(owners);
     let mut quorum = Quorum::of_writes(&slot, if is_more { level } else { Level::Majority });
-    if !env.node.slots.votes_for(key) {
+    if !env.node.slots.is_readable(key) {
         quorum.decline(env.node.id);
     }
     quorum

@@ -117,9 +117,9 @@ fn send_register(
     env: &mut ReplicationEnv<'_>,
 ) {
     // A node that has lost data may have lost a promise.
-    let votes = env.node.slots.statuses.status(slot) == SlotStatus::Votes;
-    planted!(CorruptReplicaVotes => let votes = true);
-    if !votes {
+    let is_readable = env.node.slots.statuses.status(slot) == SlotStatus::Readable;
+    planted!(CorruptReplicaVotes => let is_readable = true);
+    if !is_readable {
         return env.node.send(from, PeerMessage::Refused { request, reason: PeerRefusal::Refilling });
     }
     let reply = env.node.slots.reply(slot, Some(record));
@@ -130,37 +130,38 @@ fn send_register(
 
 /// Handles a former replica's offer of leftover records by comparing their hashes with the local records.
 pub fn on_offer(from: NodeId, request: RequestId, records: Vec<OfferedRecord>, env: &mut ReplicationEnv<'_>) {
-    let can_say = |record: &OfferedRecord| {
+    let is_authoritative = |record: &OfferedRecord| {
         let is_closed = env.node.slots.status_of(&record.key) == SlotStatus::Closed;
         !is_closed && check_request(record.digest, &record.key, &env.node).is_ok()
     };
-    let can_say = records.iter().map(can_say).collect();
+    let is_authoritative = records.iter().map(is_authoritative).collect();
     let records = records.into_iter().map(|record| (record.key, record.hash)).collect();
-    env.node.ask_disk(DiskPurpose::Offer { from, request, can_say }, DiskRequest::Compare { records });
+    env.node
+        .ask_disk(DiskPurpose::Offer { from, request, is_authoritative }, DiskRequest::Compare { records });
 }
 
 /// Handles the disk's comparison of offered records. The reply waits until the local records are durable,
 /// because the former replica will then delete its copies.
 pub fn on_compared(
     (from, request): (NodeId, RequestId),
-    can_say: &[bool],
+    is_authoritative: &[bool],
     is_equal: &[bool],
     lsn: Lsn,
     env: &mut ReplicationEnv<'_>,
 ) {
-    let answer = |(can_say, is_equal): (&bool, &bool)| match (can_say, is_equal) {
+    let answer = |(is_authoritative, is_equal): (&bool, &bool)| match (is_authoritative, is_equal) {
         (false, _) => OfferAnswer::Unknown,
         (true, true) => OfferAnswer::Held,
         (true, false) => OfferAnswer::Lacking,
     };
-    let answers = can_say.iter().zip(is_equal).map(answer).collect();
+    let answers = is_authoritative.iter().zip(is_equal).map(answer).collect();
     if let Some(waiter) = env.node.disk.wait(lsn, SyncWaiter::Compared { to: from, request, answers }) {
         on_durable(waiter, env);
     }
 }
 
 /// Handles a coordinator's read, provided that the slot is
-/// [readable](crate::local_node::LocalSlots::votes_for). If the coordinator sent a hash, the disk
+/// [readable](crate::local_node::LocalSlots::is_readable). If the coordinator sent a hash, the disk
 /// first compares only the hashes.
 pub fn on_fetch(
     from: NodeId,
@@ -170,8 +171,8 @@ pub fn on_fetch(
     known: Option<RecordHash>,
     env: &mut ReplicationEnv<'_>,
 ) {
-    let votes = |()| if env.node.slots.votes_for(key) { Ok(()) } else { Err(PeerRefusal::Refilling) };
-    match (check_request(digest, key, &env.node).and_then(votes), known) {
+    let is_readable = |()| if env.node.slots.is_readable(key) { Ok(()) } else { Err(PeerRefusal::Refilling) };
+    match (check_request(digest, key, &env.node).and_then(is_readable), known) {
         (Ok(()), None) => env.node.read(DiskPurpose::Fetch { from, request, slot: Slot::of_key(key) }, key),
         (Ok(()), Some(known)) => {
             let fetch = FetchUnlessEqual { request, digest, key: key.clone(), known };

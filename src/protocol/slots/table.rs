@@ -3,21 +3,20 @@
 //! Quorums only work if replicas remember what they have acknowledged. A node that has lost a record breaks
 //! that assumption, so it must stop counting towards read quorums for the slot. It raises its *amnesia
 //! generation*, which changes the digest of all its slots and so invalidates its earlier acknowledgements,
-//! and rebuilds the slot from the other replicas. Only then is the slot *readable* again (identifiers say
-//! that the node *votes* for it).
+//! and rebuilds the slot from the other replicas. Only then is the slot *readable* again.
 //!
 //! A slot moves through these [stages](RecoveryStage) in response to events (`·` means no change):
 //!
-//! | event | `Whole` | `Damaged` | `Announced` | `Mended` | `Refilling` |
+//! | event | `Intact` | `Damaged` | `Announced` | `CorruptDropped` | `Rebuilding` |
 //! | --- | --- | --- | --- | --- | --- |
 //! | `DamageFound`: the disk reports corruption | `Damaged` | · | · | `Damaged` | `Damaged` |
 //! | `GenerationDurable`: a new generation covers the loss | · | `Announced` | · | · | · |
-//! | `MendLogged`: corrupt records were dropped | · | · | `Mended` | · | · |
-//! | `MendDurable` | · | · | · | `Refilling` | · |
-//! | `Refilled`: rebuilt, and the slot is not closed | · | · | · | · | `Whole` |
-//! | `NotOwned`: this node is not a replica | · | · | · | · | `Whole` |
+//! | `DropLogged`: corrupt records were dropped | · | · | `CorruptDropped` | · | · |
+//! | `DropDurable` | · | · | · | `Rebuilding` | · |
+//! | `Rebuilt`: rebuilt, and the slot is not closed | · | · | · | · | `Intact` |
+//! | `NotOwned`: this node is not a replica | · | · | · | · | `Intact` |
 //!
-//! A restart resets `Announced` and `Mended` to `Damaged`, since the generation may not have become durable.
+//! A restart resets `Announced` and `CorruptDropped` to `Damaged`, since the generation may not have become durable.
 //! The other stages survive a restart.
 //!
 //! Two conditions close a slot regardless of its stage:
@@ -31,9 +30,9 @@
 //!
 //! | [status](SlotStatus) | stage | reads | writes |
 //! | --- | --- | --- | --- |
-//! | `Votes` | `Whole` | served | merged and acknowledged |
-//! | `Refilling` | `Refilling` | refused: a missing record does not mean that the key is absent | merged and acknowledged: new writes are safe here |
-//! | `Closed` | `Damaged`, `Announced`, `Mended`, or either condition | refused | refused: an acknowledgement could not be trusted |
+//! | `Readable` | `Intact` | served | merged and acknowledged |
+//! | `Rebuilding` | `Rebuilding` | refused: a missing record does not mean that the key is absent | merged and acknowledged: new writes are safe here |
+//! | `Closed` | `Damaged`, `Announced`, `CorruptDropped`, or either condition | refused | refused: an acknowledgement could not be trusted |
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -49,9 +48,9 @@ const VERSION: u8 = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SlotStatus {
     /// Readable: serves reads and writes.
-    Votes,
+    Readable,
     /// Being rebuilt: merges and acknowledges writes, but refuses reads.
-    Refilling,
+    Rebuilding,
     /// Temporarily refuses both reads and writes.
     Closed,
 }
@@ -61,17 +60,17 @@ pub enum SlotStatus {
 pub enum RecoveryStage {
     /// The slot holds every record that the node has acknowledged.
     #[default]
-    Whole,
+    Intact,
     /// Records were lost, and no durable amnesia generation covers the loss yet.
     Damaged,
     /// The new generation is durable and is being gossiped to the other replicas. The disk has been asked to
     /// drop the corrupt records.
     Announced,
-    /// The corrupt records were dropped ("mended"), but that is not durable yet.
-    Mended,
-    /// All remaining records are intact. The missing ones are being rebuilt ("refilled") from the other
+    /// The corrupt records were dropped, but that is not durable yet.
+    CorruptDropped,
+    /// All remaining records are intact. The missing ones are being rebuilt from the other
     /// replicas.
-    Refilling,
+    Rebuilding,
 }
 
 /// An event that changes the state of a slot.
@@ -82,11 +81,11 @@ pub enum SlotEvent {
     /// An amnesia generation raised after the corruption was found is now durable.
     GenerationDurable,
     /// The disk has dropped the corrupt records from memory and added that change to the next log group.
-    MendLogged,
+    DropLogged,
     /// That log group is synced.
-    MendDurable,
+    DropDurable,
     /// The slot has been rebuilt from the other replicas.
-    Refilled,
+    Rebuilt,
     /// This node is not a replica of the slot, so there is nothing to rebuild.
     NotOwned,
     /// An old process of this node can no longer reach a quorum of the slot's replicas, and this node has
@@ -101,7 +100,7 @@ pub enum SlotEvent {
 pub struct SlotState {
     /// How far the slot has recovered from a loss.
     pub stage: RecoveryStage,
-    /// An old process of this node might still be serving the slot. Never true in stage `Whole`.
+    /// An old process of this node might still be serving the slot. Never true in stage `Intact`.
     pub is_unfenced: bool,
     /// The members have not yet confirmed that the data directory is up to date.
     pub is_unconfirmed: bool,
@@ -113,26 +112,28 @@ impl SlotState {
     pub fn status(self) -> SlotStatus {
         match self.stage {
             _ if self.is_unfenced || self.is_unconfirmed => SlotStatus::Closed,
-            RecoveryStage::Whole => SlotStatus::Votes,
-            RecoveryStage::Refilling => SlotStatus::Refilling,
-            RecoveryStage::Damaged | RecoveryStage::Announced | RecoveryStage::Mended => SlotStatus::Closed,
+            RecoveryStage::Intact => SlotStatus::Readable,
+            RecoveryStage::Rebuilding => SlotStatus::Rebuilding,
+            RecoveryStage::Damaged | RecoveryStage::Announced | RecoveryStage::CorruptDropped => {
+                SlotStatus::Closed
+            }
         }
     }
 
     /// The state after an event, according to the tables in the [module documentation](self).
     #[must_use]
     pub fn after(mut self, event: SlotEvent) -> SlotState {
-        use RecoveryStage::{Announced, Damaged, Mended, Refilling, Whole};
+        use RecoveryStage::{Announced, CorruptDropped, Damaged, Intact, Rebuilding};
         self.stage = match (event, self.stage) {
-            (SlotEvent::DamageFound, Whole | Mended | Refilling) => Damaged,
+            (SlotEvent::DamageFound, Intact | CorruptDropped | Rebuilding) => Damaged,
             (SlotEvent::GenerationDurable, Damaged) => Announced,
-            (SlotEvent::MendLogged, Announced) => Mended,
-            (SlotEvent::MendDurable, Mended) => Refilling,
-            (SlotEvent::Refilled, Refilling) if self.status() == SlotStatus::Refilling => Whole,
-            (SlotEvent::NotOwned, Refilling) => Whole,
+            (SlotEvent::DropLogged, Announced) => CorruptDropped,
+            (SlotEvent::DropDurable, CorruptDropped) => Rebuilding,
+            (SlotEvent::Rebuilt, Rebuilding) if self.status() == SlotStatus::Rebuilding => Intact,
+            (SlotEvent::NotOwned, Rebuilding) => Intact,
             (_, unchanged) => unchanged,
         };
-        self.is_unfenced &= event != SlotEvent::Fenced && self.stage != Whole;
+        self.is_unfenced &= event != SlotEvent::Fenced && self.stage != Intact;
         self.is_unconfirmed &= !matches!(event, SlotEvent::Confirmed | SlotEvent::NotOwned);
         self
     }
@@ -141,8 +142,8 @@ impl SlotState {
     /// corrupt ones, and whether it is unfenced. Unless the corrupt records were dropped durably, the slot
     /// restarts as `Damaged`, because the generation may not have become durable.
     fn durable(self) -> (bool, bool, bool) {
-        let is_whole = self.stage == RecoveryStage::Whole;
-        (!is_whole, !is_whole && self.stage != RecoveryStage::Refilling, self.is_unfenced)
+        let is_whole = self.stage == RecoveryStage::Intact;
+        (!is_whole, !is_whole && self.stage != RecoveryStage::Rebuilding, self.is_unfenced)
     }
 }
 
@@ -152,8 +153,8 @@ impl SlotState {
 pub struct SlotTable {
     damaged: SlotSet,
     announced: SlotSet,
-    mended: SlotSet,
-    refilling: SlotSet,
+    corrupt_dropped: SlotSet,
+    rebuilding: SlotSet,
     unfenced: SlotSet,
     unconfirmed: SlotSet,
     /// Whether the table needs writing since the last call to [`save`](SlotTable::save).
@@ -163,10 +164,10 @@ pub struct SlotTable {
 /// The on-disk form of a [`SlotTable`].
 #[derive(Serialize, Deserialize)]
 struct StoredTable {
-    /// The slots that are not `Whole`. The other sets are subsets of this one.
+    /// The slots that are not `Intact`. The other sets are subsets of this one.
     incomplete: SlotSet,
     /// The slots that may contain corrupt records.
-    unmended: SlotSet,
+    awaiting_drop: SlotSet,
     unfenced: SlotSet,
 }
 
@@ -185,8 +186,8 @@ impl SlotTable {
     /// The table for a node that is recovering from a lost disk.
     #[must_use]
     pub fn lost() -> SlotTable {
-        let (refilling, unfenced) = (SlotSet::all(), SlotSet::all());
-        SlotTable { refilling, unfenced, is_unsaved: true, ..SlotTable::default() }
+        let (rebuilding, unfenced) = (SlotSet::all(), SlotSet::all());
+        SlotTable { rebuilding, unfenced, is_unsaved: true, ..SlotTable::default() }
     }
 
     /// Loads the stored table. `bytes` is `None` if no slot is recovering.
@@ -194,18 +195,18 @@ impl SlotTable {
         let Some(bytes) = bytes else { return Ok(SlotTable::default()) };
         match bytes.split_first() {
             Some((&VERSION, rest)) => {
-                let StoredTable { incomplete, unmended, unfenced } =
+                let StoredTable { incomplete, awaiting_drop, unfenced } =
                     codec::decode(rest).map_err(SlotTableError::Damaged)?;
-                let mut refilling = incomplete;
-                refilling.subtract(&unmended);
-                Ok(SlotTable { damaged: unmended, refilling, unfenced, ..SlotTable::default() })
+                let mut rebuilding = incomplete;
+                rebuilding.subtract(&awaiting_drop);
+                Ok(SlotTable { damaged: awaiting_drop, rebuilding, unfenced, ..SlotTable::default() })
             }
             other => Err(SlotTableError::Version(other.map(|(version, _)| *version))),
         }
     }
 
     /// Encodes the table if it needs writing, and returns `None` otherwise. `Some(None)` means that every
-    /// slot is `Whole` and the stored table can be deleted.
+    /// slot is `Intact` and the stored table can be deleted.
     pub fn save(&mut self) -> Option<Option<Bytes>> {
         if !std::mem::take(&mut self.is_unsaved) {
             return None;
@@ -214,11 +215,11 @@ impl SlotTable {
         if incomplete.is_empty() {
             return Some(None);
         }
-        let mut unmended = incomplete.clone();
-        unmended.subtract(&self.refilling);
+        let mut awaiting_drop = incomplete.clone();
+        awaiting_drop.subtract(&self.rebuilding);
         let mut bytes = vec![VERSION];
         codec::encode_into(
-            &StoredTable { incomplete, unmended, unfenced: self.unfenced.clone() },
+            &StoredTable { incomplete, awaiting_drop, unfenced: self.unfenced.clone() },
             &mut bytes,
         );
         Some(Some(bytes.into()))
@@ -230,12 +231,12 @@ impl SlotTable {
         let stages = [
             (&self.damaged, RecoveryStage::Damaged),
             (&self.announced, RecoveryStage::Announced),
-            (&self.mended, RecoveryStage::Mended),
-            (&self.refilling, RecoveryStage::Refilling),
+            (&self.corrupt_dropped, RecoveryStage::CorruptDropped),
+            (&self.rebuilding, RecoveryStage::Rebuilding),
         ];
         let stage = stages.into_iter().find(|(slots, _)| slots.contains(slot));
         SlotState {
-            stage: stage.map_or(RecoveryStage::Whole, |(_, stage)| stage),
+            stage: stage.map_or(RecoveryStage::Intact, |(_, stage)| stage),
             is_unfenced: self.unfenced.contains(slot),
             is_unconfirmed: self.unconfirmed.contains(slot),
         }
@@ -260,8 +261,8 @@ impl SlotTable {
         let sets = [
             (&mut self.damaged, after.stage == RecoveryStage::Damaged),
             (&mut self.announced, after.stage == RecoveryStage::Announced),
-            (&mut self.mended, after.stage == RecoveryStage::Mended),
-            (&mut self.refilling, after.stage == RecoveryStage::Refilling),
+            (&mut self.corrupt_dropped, after.stage == RecoveryStage::CorruptDropped),
+            (&mut self.rebuilding, after.stage == RecoveryStage::Rebuilding),
             (&mut self.unfenced, after.is_unfenced),
             (&mut self.unconfirmed, after.is_unconfirmed),
         ];
@@ -283,17 +284,17 @@ impl SlotTable {
     /// Applies [`SlotEvent::NotOwned`] to the slots for which `is_owned` is false.
     pub fn release_unowned(&mut self, is_owned: impl Fn(Slot) -> bool) {
         let mut affected = self.unconfirmed.clone();
-        affected.unite(&self.refilling);
+        affected.unite(&self.rebuilding);
         for slot in affected.iter().filter(|slot| !is_owned(*slot)) {
             self.apply(slot, SlotEvent::NotOwned);
         }
     }
 
-    /// The slots that have lost records: all whose stage is not `Whole`.
+    /// The slots that have lost records: all whose stage is not `Intact`.
     #[must_use]
     pub fn incomplete(&self) -> SlotSet {
-        let mut incomplete = self.refilling.clone();
-        for slots in [&self.damaged, &self.announced, &self.mended] {
+        let mut incomplete = self.rebuilding.clone();
+        for slots in [&self.damaged, &self.announced, &self.corrupt_dropped] {
             incomplete.unite(slots);
         }
         incomplete
@@ -319,7 +320,7 @@ impl SlotTable {
 
     /// The slots that are not readable: the incomplete and the unconfirmed ones.
     #[must_use]
-    pub fn without_vote(&self) -> SlotSet {
+    pub fn unreadable(&self) -> SlotSet {
         let mut slots = self.incomplete();
         slots.unite(&self.unconfirmed);
         slots
@@ -328,8 +329,8 @@ impl SlotTable {
     /// The slots that can be rebuilt now. This includes unfenced slots, which must not acknowledge writes but
     /// can safely fetch records.
     #[must_use]
-    pub fn refillable(&self) -> SlotSet {
-        let mut slots = self.refilling.clone();
+    pub fn rebuildable(&self) -> SlotSet {
+        let mut slots = self.rebuilding.clone();
         slots.subtract(&self.unconfirmed);
         slots
     }

@@ -14,12 +14,12 @@ use starling_core::causality::{Applied, Change, KeyState, Record, RecordHash, Re
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
-use starling_core::stored_value::{StoredValue, claimed_hash, seal_into};
+use starling_core::stored_value::{StoredValue, claimed_hash, encode_into};
 
 pub use self::comparison::Verification;
 use self::lookup::{Current, Expectation};
 use super::cache::RecordCache;
-pub use super::feed::Feed;
+pub use super::flush_batch::FlushBatch;
 use super::history::ChangeHistory;
 use super::key_filter::KeyFilter;
 use super::log::{Checkpoint, Entry, Group, Scan, Untrusted};
@@ -45,11 +45,11 @@ const SEALED_KEPT_BYTES_MAX: usize = 64 << 10;
 /// 1. [`submit`](Engine::submit) executes a request immediately and replies *applied*.
 /// 2. [`take_group`](Engine::take_group) returns the next group to write and sync, one at a time. Then
 ///    [`synced`](Engine::synced) replies *durable*. A failed sync is never retried; the node stops.
-/// 3. When the memtable is [large enough](Engine::unfed_bytes), flush it. [`take_feed`](Engine::take_feed)
-///    returns the next batch ("feed") for the store, one at a time and from synced entries only. Call
-///    [`fed`](Engine::fed) once it is written.
-/// 4. Submit `Mend` only while no batch is in flight.
-/// 5. Periodically, with no batch in flight, call `Store::replace(&[], engine.fed_through())`,
+/// 3. When the memtable is [large enough](Engine::unflushed_bytes), flush it. [`take_flush_batch`](Engine::take_flush_batch)
+///    returns the next batch for the store, one at a time and from synced entries only. Call
+///    [`flushed`](Engine::flushed) once it is written.
+/// 4. Submit `DropCorrupt` only while no batch is in flight.
+/// 5. Periodically, with no batch in flight, call `Store::replace(&[], engine.flushed_through())`,
 ///    `Store::checkpoint` and then [`checkpoint`](Engine::checkpoint). Once that entry is synced, segments
 ///    that end at or before the low-water mark can be freed.
 ///
@@ -73,17 +73,17 @@ pub struct Engine<S> {
     last_removal: Lsn,
     history: ChangeHistory,
     /// Scratch buffer for encoding records, reused so that it stays in the CPU cache.
-    sealed: Vec<u8>,
+    encoded: Vec<u8>,
     /// Groups waiting to be written. The last one still accepts entries.
     groups: VecDeque<Group>,
     /// The last LSN and the size in bytes of the group being written.
     in_flight: Option<(Lsn, usize)>,
     /// The largest recent group size, decaying by an eighth with each group.
     recent_group_bytes: usize,
-    is_feeding: bool,
+    is_batch_in_flight: bool,
     last: Lsn,
     synced: Lsn,
-    fed: Lsn,
+    flushed: Lsn,
     recovered: Lsn,
     /// Slots that have been checked against their sums since startup.
     verified: SlotSet,
@@ -109,14 +109,14 @@ impl<S: Store> Engine<S> {
             key_filter: KeyFilter::default(),
             last_removal: Lsn(0),
             history: std::mem::take(&mut scan.history),
-            sealed: Vec::new(),
+            encoded: Vec::new(),
             groups: VecDeque::new(),
             in_flight: None,
             recent_group_bytes: 0,
-            is_feeding: false,
+            is_batch_in_flight: false,
             last: scan.end,
             synced: scan.end,
-            fed: Lsn(0),
+            flushed: Lsn(0),
             recovered: scan.end,
             verified: SlotSet::new(),
             refusing: None,
@@ -128,20 +128,20 @@ impl<S: Store> Engine<S> {
         if first.0 > low_water.0 + 1 {
             return Err(Untrusted::Beheaded { first, needed: Lsn(low_water.0 + 1) }.into());
         }
-        let fed = engine.store.through()?;
-        if fed > end {
-            return Err(Untrusted::LogBehindStore { end, fed }.into());
+        let flushed = engine.store.through()?;
+        if flushed > end {
+            return Err(Untrusted::LogBehindStore { end, flushed }.into());
         }
-        if fed < low_water {
-            return Err(Untrusted::StoreBehindCheckpoint { fed, low_water }.into());
+        if flushed < low_water {
+            return Err(Untrusted::StoreBehindCheckpoint { flushed, low_water }.into());
         }
-        engine.fed = low_water;
+        engine.flushed = low_water;
         engine.meta = checkpoint.meta.into_iter().collect();
         engine.sums = checkpoint.sums.into_iter().collect();
         for (lsn, entry) in scan.entries {
             engine.replay(lsn, entry, checkpointed_at);
         }
-        engine.count_others_as_fed();
+        engine.count_others_as_flushed();
         Ok(engine)
     }
 
@@ -158,7 +158,7 @@ impl<S: Store> Engine<S> {
                 return;
             }
             Entry::Checkpoint(_) => return,
-            Entry::Mended { slot, sum } => {
+            Entry::CorruptDropped { slot, sum } => {
                 if lsn > checkpointed_at {
                     self.sums.set(slot, sum);
                 }
@@ -172,7 +172,7 @@ impl<S: Store> Engine<S> {
         if lsn > checkpointed_at {
             self.sums.change(slot, old, value.as_ref().map_or(RecordHash(0), StoredValue::hash));
         }
-        if lsn > self.fed {
+        if lsn > self.flushed {
             let value = value.as_ref().map(|value| &value.as_bytes()[..]);
             self.memtable.insert(slot, &key, value, state, Version { lsn, old }, || None);
         }
@@ -232,9 +232,9 @@ impl<S: Store> Engine<S> {
                 self.replace_meta(entries);
                 DiskReply::MetaApplied { ticket, lsn }
             }
-            DiskRequest::Mend { slot } => {
-                let (lsn, dropped) = self.mend(slot)?;
-                DiskReply::Mended { ticket, lsn, dropped }
+            DiskRequest::DropCorrupt { slot } => {
+                let (lsn, dropped) = self.drop_corrupt(slot)?;
+                DiskReply::CorruptDropped { ticket, lsn, dropped }
             }
         });
         Ok(())
@@ -278,14 +278,14 @@ impl<S: Store> Engine<S> {
         };
         let new_state = record.key_state();
         let state = (stored.map(Record::key_state) != Some(new_state)).then_some(new_state);
-        let mut value = std::mem::take(&mut self.sealed);
-        seal_into(&key, record, &mut value);
+        let mut value = std::mem::take(&mut self.encoded);
+        encode_into(&key, record, &mut value);
         let lsn = self.append(|group| group.push_put(slot, &key, current.hash, &value));
         self.history.push(lsn, slot, &key, stored, Some(&value));
         self.count_and_keep(slot, &key, Some(&value), state, Version { lsn, old: current.hash });
         value.clear();
         value.shrink_to(SEALED_KEPT_BYTES_MAX);
-        self.sealed = value;
+        self.encoded = value;
         Ok((lsn, applied))
     }
 
@@ -409,14 +409,14 @@ impl<S: Store> Engine<S> {
         assert_eq!(written, Some(through), "the synced group is not the one in flight");
         assert!(through > self.synced);
         self.synced = through;
-        self.count_others_as_fed();
+        self.count_others_as_flushed();
         replies.push(DiskReply::Durable { through });
     }
 
-    /// Advances `fed` past entries that have no key, since those are never written to the store.
-    fn count_others_as_fed(&mut self) {
+    /// Advances `flushed` past entries that have no key, since those are never written to the store.
+    fn count_others_as_flushed(&mut self) {
         if self.memtable.is_empty() {
-            self.fed = self.synced;
+            self.flushed = self.synced;
         }
     }
 
@@ -425,30 +425,30 @@ impl<S: Store> Engine<S> {
     ///
     /// A flush covers every key that had an entry when it started, even if a newer entry has arrived since.
     /// This is what allows the log before that point to be freed once the flush ends.
-    pub fn take_feed(&mut self, entries_max: usize) -> Option<Feed> {
-        if self.is_feeding {
+    pub fn take_flush_batch(&mut self, entries_max: usize) -> Option<FlushBatch> {
+        if self.is_batch_in_flight {
             return None;
         }
         self.memtable.begin_flush(self.last).filter(|end| *end <= self.synced)?;
-        self.is_feeding = true;
-        Some(self.memtable.next_feed(entries_max, self.fed))
+        self.is_batch_in_flight = true;
+        Some(self.memtable.next_flush_batch(entries_max, self.flushed))
     }
 
     /// Reports that the batch in flight has been written to the store.
-    pub fn fed(&mut self, feed: Feed) {
-        assert!(self.is_feeding, "a flush completed, but none was in flight");
-        self.is_feeding = false;
-        self.fed = feed.through;
-        self.memtable.remove_fed(&feed, |slot, records| self.cache.insert_all(slot, records));
+    pub fn flushed(&mut self, flush_batch: FlushBatch) {
+        assert!(self.is_batch_in_flight, "a flush completed, but none was in flight");
+        self.is_batch_in_flight = false;
+        self.flushed = flush_batch.through;
+        self.memtable.remove_flushed(&flush_batch, |slot, records| self.cache.insert_all(slot, records));
         self.cache.shrink_to(self.cache_bytes_max());
-        self.count_others_as_fed();
+        self.count_others_as_flushed();
     }
 
     /// Logs a checkpoint: the state that replay needs once everything up to `low_water` is durable in the
     /// store. Returns the entry's LSN. Once that is synced, segments that end at or before `low_water` can be
     /// freed.
     pub fn checkpoint(&mut self, low_water: Lsn) -> Lsn {
-        assert!(low_water <= self.fed, "the checkpoint is ahead of the last flush");
+        assert!(low_water <= self.flushed, "the checkpoint is ahead of the last flush");
         let checkpoint = Checkpoint {
             low_water,
             meta: self.meta.iter().map(|(key, value)| (key.clone(), value.clone())).collect(),
@@ -466,7 +466,7 @@ impl<S: Store> Engine<S> {
     /// Whether everything recovered from the log has been flushed to the store.
     #[must_use]
     pub fn is_replayed(&self) -> bool {
-        self.fed >= self.recovered
+        self.flushed >= self.recovered
     }
 
     /// The node's metadata: durable state other than records.
@@ -487,7 +487,7 @@ impl<S: Store> Engine<S> {
 
     /// Swaps in a store with the same contents and returns the old one.
     pub fn change_store(&mut self, store: S) -> S {
-        assert!(!self.is_feeding, "cannot swap the store during a flush");
+        assert!(!self.is_batch_in_flight, "cannot swap the store during a flush");
         std::mem::replace(&mut self.store, store)
     }
 
@@ -511,13 +511,13 @@ impl<S: Store> Engine<S> {
 
     /// Everything up to this LSN has been flushed to the store.
     #[must_use]
-    pub fn fed_through(&self) -> Lsn {
-        self.fed
+    pub fn flushed_through(&self) -> Lsn {
+        self.flushed
     }
 
     /// The approximate size of the memtable in bytes.
     #[must_use]
-    pub fn unfed_bytes(&self) -> u64 {
+    pub fn unflushed_bytes(&self) -> u64 {
         self.memtable.bytes()
     }
 

@@ -144,7 +144,7 @@ impl ChangeHistory {
         match entry {
             Entry::Put { slot, key, value, .. } => self.push(lsn, *slot, key, None, Some(value.as_bytes())),
             Entry::Removed { slot, key, .. } => self.push(lsn, *slot, key, None, None),
-            Entry::Meta(_) | Entry::Checkpoint(_) | Entry::Mended { .. } => {}
+            Entry::Meta(_) | Entry::Checkpoint(_) | Entry::CorruptDropped { .. } => {}
         }
     }
 
@@ -239,7 +239,7 @@ mod tests {
         let mut history = ChangeHistory::default();
         for (lsn, key) in (1..).zip(keys) {
             let key = Bytes::from(*key);
-            let new = StoredValue::seal(&key, &Record::default());
+            let new = StoredValue::encode(&key, &Record::default());
             history.push(Lsn(lsn), Slot::of_key(&key), &key, None, Some(new.as_bytes()));
         }
         history

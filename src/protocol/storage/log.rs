@@ -26,7 +26,7 @@
 //! | 16 | 8 | LSN of the first entry |
 //! | 24 | 8 | the last LSN known to be synced when the group was written |
 //! | 32 | 4 | body length |
-//! | 36 | 4 | number of entries; zero for an end marker ("seal"), which only records that the log reaches this far |
+//! | 36 | 4 | number of entries; zero for an end marker, which only records that the log reaches this far |
 //! | 40 | 8 | xxh3-64 of the body, seeded with the log id |
 //! | 48 | 8 | xxh3-64 of the 48 bytes above, with the same seed |
 //! | 56 | | the body: for each entry, a 4-byte length and the encoded [`Entry`] |
@@ -95,7 +95,7 @@ pub enum Entry {
     Checkpoint(Checkpoint),
     /// A slot's corrupt records were dropped, and its sum was reset to that of the rest. The sum is absolute
     /// rather than a delta, because the hashes of records that vanished are unknown.
-    Mended {
+    CorruptDropped {
         slot: Slot,
         /// The slot's count and sum as of this entry.
         sum: SlotSum,
@@ -131,11 +131,11 @@ impl Group {
         Group { first, count: 0, synced: Lsn(0), bytes }
     }
 
-    /// An end marker ("seal"): an empty group recording that the log is complete and synced up to `synced`.
+    /// An end marker: an empty group recording that the log is complete and synced up to `synced`.
     /// One is written on every start and clean shutdown, so that corruption just before it is not mistaken
     /// for a torn write.
     #[must_use]
-    pub fn seal_at(synced: Lsn) -> Group {
+    pub fn end_marker(synced: Lsn) -> Group {
         Group { synced, ..Group::new(Lsn(synced.0 + 1)) }
     }
 
@@ -190,7 +190,7 @@ impl Group {
 
     /// Finishes the group: fills in its header for `segment` and returns the bytes to write.
     #[must_use]
-    pub fn seal(mut self, segment: SegmentName) -> Vec<u8> {
+    pub fn finish(mut self, segment: SegmentName) -> Vec<u8> {
         let seed = segment.log.0;
         let length = self.bytes.len() - HEADER;
         let body = xxh3_64_with_seed(&self.bytes[HEADER..], seed);
@@ -242,21 +242,21 @@ pub enum Untrusted {
         offset: u64,
     },
     /// The store contains entries from beyond the end of the log.
-    #[error("the log ends at entry {end}, but the store has been flushed up to entry {fed}",
-        end = end.0, fed = fed.0)]
+    #[error("the log ends at entry {end}, but the store has been flushed up to entry {flushed}",
+        end = end.0, flushed = flushed.0)]
     LogBehindStore {
         /// The last entry of the log.
         end: Lsn,
         /// How far the store has been flushed.
-        fed: Lsn,
+        flushed: Lsn,
     },
     /// The store is missing entries that a checkpoint recorded as durable in it.
-    #[error("the store has been flushed only up to entry {fed}, but a checkpoint recorded a flush up to \
+    #[error("the store has been flushed only up to entry {flushed}, but a checkpoint recorded a flush up to \
              entry {low_water}",
-        fed = fed.0, low_water = low_water.0)]
+        flushed = flushed.0, low_water = low_water.0)]
     StoreBehindCheckpoint {
         /// How far the store has been flushed.
-        fed: Lsn,
+        flushed: Lsn,
         /// The checkpoint's low-water mark.
         low_water: Lsn,
     },

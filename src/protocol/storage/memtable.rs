@@ -1,7 +1,7 @@
 //! The memtable: the latest record of every key whose last change has not reached the store.
 //!
 //! A *flush* freezes the memtable at some LSN and writes the frozen records to the store in
-//! [batches](super::feed::Feed). A record that is overwritten between two flushes never reaches the store.
+//! [batches](super::flush_batch::FlushBatch). A record that is overwritten between two flushes never reaches the store.
 //! Records newer than the freeze wait for the next flush, because they may not be synced yet and the store
 //! must never be ahead of the log.
 
@@ -14,16 +14,16 @@ use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::claimed_hash;
 
-use super::feed::Feed;
+use super::flush_batch::FlushBatch;
 use super::record_map::{KeyValue, Location, RecordMap, first_by_key};
 use super::store::Replacement;
 use super::sums::Sums;
 
 /// A flush batch is closed once it reaches this size, so that a flush frees memory as it goes.
-const FEED_BYTES_MAX: usize = 2 << 20;
+const BATCH_BYTES_MAX: usize = 2 << 20;
 
 /// The maximum number of key index entries in one batch. Each may touch a different page of the store.
-pub(super) const FEED_STATES_MAX: usize = 4_096;
+pub(super) const BATCH_STATES_MAX: usize = 4_096;
 
 /// The approximate memory of a key index entry, excluding the key. Keys inserted in order leave the tree half
 /// empty.
@@ -178,9 +178,9 @@ impl Memtable {
         self.flush_end
     }
 
-    /// Builds the next batch of the flush, with at most `entries_max` records. `fed` is the store's LSN
+    /// Builds the next batch of the flush, with at most `entries_max` records. `flushed` is the store's LSN
     /// before the flush.
-    pub(super) fn next_feed(&self, entries_max: usize, fed: Lsn) -> Feed {
+    pub(super) fn next_flush_batch(&self, entries_max: usize, flushed: Lsn) -> FlushBatch {
         let Generation { records, unindexed, .. } = &self.frozen;
         let of_slot = |slot| {
             records.prefetch_slot(slot, entries_max);
@@ -190,7 +190,7 @@ impl Memtable {
         let mut rest = records.slots(..).flat_map(of_slot);
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while batch.len() < entries_max
-            && bytes < FEED_BYTES_MAX
+            && bytes < BATCH_BYTES_MAX
             && let Some(next @ (_, record)) = rest.next()
         {
             bytes += record.key().len() + record.value().len();
@@ -202,36 +202,41 @@ impl Memtable {
             Replacement { slot, key: copy_into(&mut buffer, record.key()), value }
         }));
         if rest.next().is_some() {
-            return Feed { batch, states: Vec::new(), through: fed };
+            return FlushBatch { records: batch, states: Vec::new(), through: flushed };
         }
         // Skip removed keys: their `Replacement` has already deleted them from the index.
-        let first = unindexed.iter().take(FEED_STATES_MAX);
+        let first = unindexed.iter().take(BATCH_STATES_MAX);
         buffer.reserve(first.clone().map(|(key, _)| key.len()).sum());
         let states =
             first.filter_map(|(key, (_, state))| state.map(|state| (copy_into(&mut buffer, key), state)));
-        let through = self.flush_end.filter(|_| unindexed.len() <= FEED_STATES_MAX).unwrap_or(fed);
-        Feed { batch, states: states.collect(), through }
+        let through = self.flush_end.filter(|_| unindexed.len() <= BATCH_STATES_MAX).unwrap_or(flushed);
+        FlushBatch { records: batch, states: states.collect(), through }
     }
 
     /// Drops a batch that has been written to the store. Calls `keep` for each slot with the records that
     /// have not been overwritten since.
-    pub(super) fn remove_fed(&mut self, feed: &Feed, mut keep: impl FnMut(Slot, &mut Vec<KeyValue>)) {
+    pub(super) fn remove_flushed(
+        &mut self,
+        flush_batch: &FlushBatch,
+        mut keep: impl FnMut(Slot, &mut Vec<KeyValue>),
+    ) {
         let Generation { records, unindexed, unindexed_bytes } = &mut self.frozen;
-        let mut fed = Vec::new();
-        for of_slot in feed.batch.chunk_by(|a, b| a.slot == b.slot) {
+        let mut flushed = Vec::new();
+        for of_slot in flush_batch.records.chunk_by(|a, b| a.slot == b.slot) {
             let slot = of_slot[0].slot;
             if of_slot.len() == records.len_of(slot) {
                 // Taking the whole slot avoids reading the keys, which have left the CPU cache by now.
-                fed.extend(records.take_slot(slot));
+                flushed.extend(records.take_slot(slot));
             } else {
-                fed.extend(of_slot.iter().filter_map(|new| Some(records.remove(slot, &new.key)?.0)));
+                flushed.extend(of_slot.iter().filter_map(|new| Some(records.remove(slot, &new.key)?.0)));
             }
-            fed.retain(|record| value_of(record).is_some() && !self.active.records.has_key_of(slot, record));
-            keep(slot, &mut fed);
-            fed.clear();
+            flushed
+                .retain(|record| value_of(record).is_some() && !self.active.records.has_key_of(slot, record));
+            keep(slot, &mut flushed);
+            flushed.clear();
         }
         if records.is_empty() {
-            for (key, _) in std::iter::from_fn(|| unindexed.pop_first()).take(FEED_STATES_MAX) {
+            for (key, _) in std::iter::from_fn(|| unindexed.pop_first()).take(BATCH_STATES_MAX) {
                 *unindexed_bytes -= key.len() as u64 + INDEX_ENTRY_OVERHEAD;
             }
             self.flush_end.take_if(|_| unindexed.is_empty());

@@ -3,14 +3,14 @@
 //!
 //! ```text
 //!            submit                    one group in flight             flush of synced entries
-//! DiskRequest ─────▶ Engine ──Group──▶ log: write, sync ──synced──▶ Engine ──Feed──▶ Store ──fed──▶ Engine
+//! DiskRequest ─────▶ Engine ──Group──▶ log: write, sync ──synced──▶ Engine ──FlushBatch──▶ Store ──flushed──▶ Engine
 //!                      │ applied, immediately             durable │                    │
 //!                      └──────▶ DiskReply ◀────────────────────────┘        checkpoint ┘ moves the low-water mark
 //! ```
 
 mod cache;
 pub mod engine;
-mod feed;
+mod flush_batch;
 pub mod history;
 mod key_filter;
 pub mod log;

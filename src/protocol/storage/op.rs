@@ -130,7 +130,7 @@ pub enum DiskRequest {
     /// Drops a slot's corrupt records and resets its count and sum to those of the rest. Sent for a slot
     /// reported as [corrupt](DiskReply::DamageFound), once the node has stopped counting towards its read
     /// quorums. Idempotent.
-    Mend { slot: Slot },
+    DropCorrupt { slot: Slot },
     /// Removes a key if its record still has the given hash.
     Remove {
         slot: Slot,
@@ -182,7 +182,7 @@ impl DiskRequest {
             DiskRequest::Compare { records } => (None, &[][..], &records[..]),
             DiskRequest::Sums { .. }
             | DiskRequest::Meta { .. }
-            | DiskRequest::Mend { .. }
+            | DiskRequest::DropCorrupt { .. }
             | DiskRequest::History(_)
             | DiskRequest::ListKeys { .. } => (None, &[][..], &[][..]),
         };
@@ -317,7 +317,7 @@ pub enum DiskReply {
     },
     /// A slot's corrupt records were dropped in memory, and the removals added to the next log group. All
     /// remaining records are readable.
-    Mended {
+    CorruptDropped {
         ticket: Ticket,
         /// The LSN that must be durable before the slot is rebuilt.
         lsn: Lsn,

@@ -83,7 +83,7 @@ impl SuspectSlots {
     }
 
     /// Clears a slot once its corrupt records have been dropped and its sum reset.
-    pub fn mended(&mut self, slot: Slot) {
+    pub fn corrupt_dropped(&mut self, slot: Slot) {
         self.slots.remove(&slot);
         self.unreported.retain(|(suspect, _)| *suspect != slot);
     }
@@ -201,7 +201,7 @@ mod tests {
             suspects.report_new(&mut replies);
             let expected = DiskReply::DamageFound { slots: vec![slot(5)], why: DamageKind::Mismatch };
             assert_eq!(std::mem::take(&mut replies), [expected]);
-            suspects.mended(slot(5));
+            suspects.corrupt_dropped(slot(5));
             assert!(suspects.slots().is_empty());
         }
     }
@@ -226,7 +226,7 @@ mod tests {
         assert_eq!(suspects.answer(TICKET, &compare), Some(unequal));
         let list = DiskRequest::List { slot: of_key, after: None, keys_max: 9 };
         assert_eq!(suspects.answer(TICKET, &list), Some(DiskReply::Listed { ticket: TICKET, page: None }));
-        assert_eq!(suspects.answer(TICKET, &DiskRequest::Mend { slot: of_key }), None);
+        assert_eq!(suspects.answer(TICKET, &DiskRequest::DropCorrupt { slot: of_key }), None);
 
         let (before, after) = (slot(of_key.get() - 1), slot(of_key.get() + 1));
         let whole = Some(SlotSum { count: 1, sum: 7 });

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use starling_core::planted::{self, Planted};
 use starling_core::rng::Rng;
 use starling_core::stored_value::StoredValue;
-use starling_protocol::storage::engine::{Engine, Feed};
+use starling_protocol::storage::engine::{Engine, FlushBatch};
 use starling_protocol::storage::log::{Scan, Scanner};
 use starling_protocol::storage::store::{MemoryStore, Replacement, Store};
 use starling_protocol::storage::sums;
@@ -50,21 +50,21 @@ pub(super) fn truncated_log(disk: &mut Disk) -> Option<Scan> {
 }
 
 /// Planted bug: a flush merges records with the stored versions instead of replacing them.
-pub(super) fn merged(mut feed: Feed, store: &MemoryStore) -> Feed {
-    for new in feed.batch.iter_mut().filter(|_| planted::is(Planted::FeedMerges)) {
+pub(super) fn merged(mut flush_batch: FlushBatch, store: &MemoryStore) -> FlushBatch {
+    for new in flush_batch.records.iter_mut().filter(|_| planted::is(Planted::FlushMerges)) {
         let open = |value: Option<&StoredValue>| value.and_then(|value| value.open(&new.key).ok());
         let held = store.get(new.slot, &new.key).ok().flatten();
         if let (Some(held), Some(mut record)) = (open(held.as_ref()), open(new.value.as_ref())) {
             record.merge(&held);
-            new.value = Some(StoredValue::seal(&new.key, &record));
+            new.value = Some(StoredValue::encode(&new.key, &record));
         }
     }
-    feed
+    flush_batch
 }
 
 /// Called after a flush. The cache holds the unmerged records, and would hide that bug until they are evicted.
 pub(super) fn flushed(engine: &mut Engine<MemoryStore>) {
-    if planted::is(Planted::FeedMerges) {
+    if planted::is(Planted::FlushMerges) {
         engine.clear_cache();
     }
 }

@@ -132,8 +132,8 @@ fn corruption_is_found_by_reads_or_scrub_and_can_be_repaired() {
         reasons.insert(why);
         let lost = DiskReply::Read { ticket: Ticket(3), lsn: Lsn(0), stored: Stored::Lost };
         assert_eq!(ask(&mut disk, read()), [lost]);
-        let replies = ask(&mut disk, DiskRequest::Mend { slot });
-        assert!(matches!(replies[..], [DiskReply::Mended { ticket: Ticket(3), .. }]), "{replies:?}");
+        let replies = ask(&mut disk, DiskRequest::DropCorrupt { slot });
+        assert!(matches!(replies[..], [DiskReply::CorruptDropped { ticket: Ticket(3), .. }]), "{replies:?}");
         assert!(matches!(ask(&mut disk, read())[..], [DiskReply::Read { stored: Stored::Absent, .. }]));
         // The scrub only starts once the store has caught up with the log.
         for number in 400..500 {

@@ -28,11 +28,11 @@ impl Observer {
         let lost =
             self.hosts[host].damaged_keys.iter().filter(|key| Slot::of_key(&self.key_names[**key]) == slot);
         let lost: Vec<usize> = lost.copied().collect();
-        let requested = lost.into_iter().map(|key| (ticket, key, DiskOperation::Mend));
+        let requested = lost.into_iter().map(|key| (ticket, key, DiskOperation::DropCorrupt));
         self.hosts[host].pending.extend(requested);
     }
 
-    pub(super) fn mended(&mut self, host: usize, ticket: Ticket, lsn: Lsn) {
+    pub(super) fn corrupt_dropped(&mut self, host: usize, ticket: Ticket, lsn: Lsn) {
         let ObservedHost { pending, replicas, unsynced, .. } = &mut self.hosts[host];
         while let Some((_, key, _)) = pending.pop_front_if(|(other, ..)| *other == ticket) {
             let replica = replicas.entry(key).or_default();
@@ -68,7 +68,10 @@ impl Observer {
             // The disk may have executed the request, and the result may have survived the crash.
             if matches!(
                 requested,
-                DiskOperation::Remove | DiskOperation::Reap | DiskOperation::Compact | DiskOperation::Mend
+                DiskOperation::Remove
+                    | DiskOperation::Reap
+                    | DiskOperation::Compact
+                    | DiskOperation::DropCorrupt
             ) && let Some(replica) = observed.replicas.get_mut(&key)
             {
                 replica.may_be_gone = true;

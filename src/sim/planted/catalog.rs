@@ -347,7 +347,7 @@ const CATALOG: &[Entry] = &[
         budget: 400,
     },
     Entry {
-        bug: Planted::FeedMerges,
+        bug: Planted::FlushMerges,
         number: "29",
         name: "log replay or a memtable flush merges records instead of replacing them",
         seen_in: OWN,
@@ -374,7 +374,7 @@ const CATALOG: &[Entry] = &[
         budget: 400,
     },
     Entry {
-        bug: Planted::VotelessAnswers,
+        bug: Planted::UnreadableAnswers,
         number: "32b",
         name: "a replica that is not readable reports lost keys as absent",
         seen_in: OWN,
@@ -383,7 +383,7 @@ const CATALOG: &[Entry] = &[
         budget: 200,
     },
     Entry {
-        bug: Planted::VoteBeforeTheRefill,
+        bug: Planted::ReadableBeforeRebuild,
         number: "own 7",
         name: "a replica becomes readable as soon as the others know of its data loss, before the rebuild",
         seen_in: OWN,
@@ -455,7 +455,7 @@ const CATALOG: &[Entry] = &[
         budget: 400,
     },
     Entry {
-        bug: Planted::RefillOfOnePage,
+        bug: Planted::RebuildOfOnePage,
         number: "own 15",
         name: "a rebuild stops after the first page of a slot",
         seen_in: OWN,
@@ -518,7 +518,7 @@ const CATALOG: &[Entry] = &[
         budget: 50,
     },
     Entry {
-        bug: Planted::VotelessCounted,
+        bug: Planted::UnreadableCounted,
         number: "own 22",
         name: "a slot is rebuilt from replicas that have also lost it",
         seen_in: OWN,

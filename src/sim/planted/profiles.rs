@@ -421,7 +421,7 @@ pub(super) const LAGGING_REAPS: Profile = Profile {
     seconds: 40,
     faults: |swarm| {
         *swarm = Swarm::calm();
-        swarm.feed_per_mille = 5;
+        swarm.flush_per_mille = 5;
     },
     clients: ECHOES.clients,
     ..SWARM
@@ -482,7 +482,7 @@ pub(super) const DAMAGED_LOGS: Profile = Profile {
     faults: |swarm| {
         *swarm = single_faults(&[FaultKind::Crash], 1_000, 1_500);
         swarm.kinds.insert(FaultKind::RotLog);
-        swarm.feed_per_mille = 1;
+        swarm.flush_per_mille = 1;
     },
     clients: |clients| {
         calm(clients);

@@ -62,7 +62,7 @@ pub(super) fn late_hint(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
 }
 
 /// A replica loses its disk. As soon as it has rebuilt, one of the replicas that it copied from crashes.
-pub(super) fn refilled_owner(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
+pub(super) fn rebuilt_owner(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     let mut steps = vec![
         Step::Request(0, Task::PutBlind(Level::All), vec![a]),
@@ -73,7 +73,7 @@ pub(super) fn refilled_owner(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
         steps.extend([Step::Request(0, Task::Put(MAJORITY), vec![b]), Step::Await(Trigger::Answered(0))]);
     }
     steps.extend([Step::LoseDisk(c), Step::Start(c)]);
-    steps.extend(after_refill(roles, c));
+    steps.extend(after_rebuild(roles, c));
     steps
 }
 
@@ -91,7 +91,7 @@ pub(super) fn acknowledged_and_lost(roles: &Roles, _: &mut Rng) -> Vec<Step> {
         Step::LoseDisk(b),
         Step::Cut(both_ways(&[a], &[b])),
         Step::Start(b),
-        Step::Await(Trigger::Refilled(b)),
+        Step::Await(Trigger::Rebuilt(b)),
         Step::Heal,
         Step::Lose(Content::Write, vec![b, d, e]),
         Step::Await(Trigger::Answered(0)),
@@ -114,15 +114,15 @@ pub(super) fn old_copy(roles: &Roles, _: &mut Rng) -> Vec<Step> {
         Step::RestoreCopy(c),
         Step::Start(c),
     ];
-    steps.extend(after_refill(roles, c));
+    steps.extend(after_rebuild(roles, c));
     steps
 }
 
 /// Checks that a replica can stand in for the others as soon as it has rebuilt.
-fn after_refill(roles: &Roles, host: usize) -> [Step; 8] {
+fn after_rebuild(roles: &Roles, host: usize) -> [Step; 8] {
     let [a, b, _] = roles.three();
     [
-        Step::Await(Trigger::Refilled(host)),
+        Step::Await(Trigger::Rebuilt(host)),
         Step::Crash(a),
         Step::Request(1, Task::Read(MAJORITY), vec![host, b]),
         Step::Await(Trigger::Answered(1)),

@@ -209,7 +209,7 @@ impl Cluster {
     pub(super) fn replace_disk(&mut self, index: usize) {
         let host = &mut self.hosts[index];
         let page_keys = host.disk.page_keys;
-        host.disk = Disk::new(self.swarm.feed_per_mille, &mut self.rng);
+        host.disk = Disk::new(self.swarm.flush_per_mille, &mut self.rng);
         host.disk.page_keys = page_keys;
         host.copied = CopyState::Original;
         self.checkers.observer.disk_lost(index);

@@ -186,7 +186,7 @@ impl Duplicates {
         let host = &mut cluster.hosts[index];
         let (Some(id), Some(process)) = (host.id, host.process.take()) else { return };
         let disk =
-            std::mem::replace(&mut host.disk, Disk::new(cluster.swarm.feed_per_mille, &mut cluster.rng));
+            std::mem::replace(&mut host.disk, Disk::new(cluster.swarm.flush_per_mille, &mut cluster.rng));
         let machine =
             (host.clock.clone(), disk, Process { wakes_at: Moment::NEVER, disk_is_busy: true, ..process });
         backups.discard(index);

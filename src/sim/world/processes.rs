@@ -100,12 +100,12 @@ pub(super) fn handle_notice(
             return Some(Trigger::Serves(index));
         }
         // The operator may now replace another disk, and too many lost votes cannot be restored.
-        Notice::Whole { .. } if host.node().is_some_and(Node::has_forgotten_votes) => {
+        Notice::Rebuilt { .. } if host.node().is_some_and(Node::has_forgotten_votes) => {
             cluster.report_malfunction(index, "reported its recovery before it could vote on the ring");
         }
-        Notice::Whole { .. } => {
+        Notice::Rebuilt { .. } => {
             host.needs_rebuild = false;
-            return Some(Trigger::Refilled(index));
+            return Some(Trigger::Rebuilt(index));
         }
         Notice::Fenced { .. } => {
             cluster.crash_for_a_while(index, "exits because its node was recovered elsewhere");
@@ -126,7 +126,7 @@ pub(super) fn handle_notice(
         Notice::Health { .. }
         | Notice::Trouble(_)
         | Notice::DamageFound { .. }
-        | Notice::Refilling { .. } => {}
+        | Notice::Rebuilding { .. } => {}
     }
     None
 }

@@ -141,11 +141,11 @@ impl SimTarget {
     }
 
     fn disk_is_well(&mut self, host: usize) -> Result<(), String> {
-        let feed_per_mille = self.world.cluster.swarm.feed_per_mille;
+        let flush_per_mille = self.world.cluster.swarm.flush_per_mille;
         let host = &mut self.world.cluster.hosts[host];
         host.slowness = 0;
-        if host.disk.feed_per_mille != feed_per_mille {
-            host.disk.feed_per_mille = feed_per_mille;
+        if host.disk.flush_per_mille != flush_per_mille {
+            host.disk.flush_per_mille = flush_per_mille;
             host.disk.catch_up()?;
         }
         Ok(())
@@ -287,7 +287,7 @@ impl ScenarioTarget for SimTarget {
                         DiskState::Lagging => {
                             let disk = &mut self.world.cluster.hosts[host].disk;
                             disk.catch_up()?;
-                            disk.feed_per_mille = 0;
+                            disk.flush_per_mille = 0;
                         }
                         DiskState::Well => self.disk_is_well(host)?,
                         DiskState::Damaged => {

@@ -149,7 +149,7 @@ impl ScheduleRunner {
     pub(super) fn wait_for(&mut self, cluster: &mut Cluster, trigger: Trigger) {
         self.trigger = Some(trigger);
         let timeout = match trigger {
-            Trigger::Reaped(_) | Trigger::Refilled(_) => LONG_TRIGGER_TIMEOUT,
+            Trigger::Reaped(_) | Trigger::Rebuilt(_) => LONG_TRIGGER_TIMEOUT,
             Trigger::Prepares(_) | Trigger::Joint(_) | Trigger::Changed(_) => RING_TRIGGER_TIMEOUT,
             _ => TRIGGER_TIMEOUT,
         };
@@ -161,7 +161,7 @@ impl ScheduleRunner {
         match trigger {
             Trigger::Answered(by) => self.clients.get(by).is_none_or(|client| !workload.is_waiting(*client)),
             Trigger::Serves(host) => hosts.serves(host),
-            Trigger::Refilled(host) => !hosts[host].needs_rebuild && hosts.serves(host),
+            Trigger::Rebuilt(host) => !hosts[host].needs_rebuild && hosts.serves(host),
             Trigger::Prepares(host) | Trigger::Joint(host) | Trigger::Changed(host) => {
                 let ring = hosts[host].node().and_then(|node| node.ring());
                 ring.is_some_and(|ring| Trigger::of_stage(host, ring.stage()) == trigger)
@@ -255,7 +255,7 @@ impl ScheduleRunner {
             | DiskReply::ReadHash { .. }
             | DiskReply::ReadMany { .. }
             | DiskReply::Compared { .. }
-            | DiskReply::Mended { .. }
+            | DiskReply::CorruptDropped { .. }
             | DiskReply::DamageFound { .. } => None,
         }
     }

@@ -194,7 +194,7 @@ fn segments_without_proof_of_sync_are_rewritten_at_start() {
     let folder = tempfile::tempdir().unwrap();
     let (mut log, _) = open(folder.path()).unwrap();
     (1..=8).for_each(|lsn| append(&mut log, lsn, 300_000));
-    log.append(Group::seal_at(Lsn(8))).unwrap();
+    log.append(Group::end_marker(Lsn(8))).unwrap();
     append(&mut log, 9, 300_000);
     drop(log);
     let long_ago = std::time::SystemTime::UNIX_EPOCH;

@@ -142,7 +142,7 @@ fn unreadable_block_counts_as_corruption_and_is_skipped_by_salvage() {
 fn contents_and_position_survive_reopening_with_an_unfinished_snapshot() {
     let folder = tempfile::tempdir().unwrap();
     let slot = contract::slot(5);
-    let value = StoredValue::seal(b"k", &contract::record(1, b"v"));
+    let value = StoredValue::encode(b"k", &contract::record(1, b"v"));
     let key = Bytes::from_static(b"k");
     let mut store = SledStore::open(folder.path(), 8 << 20, 1).unwrap();
     store.replace(&[Replacement::new(slot, key, Some(value.clone()))], Lsn(3)).unwrap();
@@ -170,7 +170,7 @@ fn store_of_an_earlier_version_gets_a_key_index() {
             .unwrap()
     };
     let holds = |key: &'static [u8]| {
-        let value = StoredValue::seal(key, &contract::record(1, b"v"));
+        let value = StoredValue::encode(key, &contract::record(1, b"v"));
         Replacement::new(Slot::of_key(key), Bytes::from_static(key), Some(value))
     };
     let store = SledStore::open(folder.path(), 8 << 20, 1).unwrap();

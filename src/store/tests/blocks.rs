@@ -68,7 +68,7 @@ fn blocks_are_used_below_the_record_threshold_once_the_cache_is_full() {
         for number in 0..count {
             update(&mut disk, key(number), put(number + 1, Some(&[1; 16_000])));
         }
-        wait_until(&mut disk, |disk| disk.fed_through() == Lsn(count));
+        wait_until(&mut disk, |disk| disk.flushed_through() == Lsn(count));
         assert_eq!((disk.directory.format, has_block_file(folder.path())), (format, format == 8));
     }
 }

@@ -13,17 +13,17 @@ fn a_record_that_is_replaced_in_memory_never_reaches_the_store() {
     }
     let last = disk.engine.last();
     wait_until(&mut disk, |disk| disk.durable() == last);
-    assert_eq!((disk.fed_through(), disk.engine.store().through().unwrap()), (Lsn(0), Lsn(0)));
+    assert_eq!((disk.flushed_through(), disk.engine.store().through().unwrap()), (Lsn(0), Lsn(0)));
     assert!(
-        disk.engine.unfed_bytes() < 20 * 200,
+        disk.engine.unflushed_bytes() < 20 * 200,
         "only 2 of 20 records should be unflushed: {}",
-        disk.engine.unfed_bytes()
+        disk.engine.unflushed_bytes()
     );
     // A long log triggers a checkpoint, which flushes all records.
     disk.checkpoints.logged_bytes = disk.options.checkpoint_bytes;
     wait_until(&mut disk, |disk| disk.checkpoints.entry > last);
-    assert_eq!((disk.engine.unfed_bytes(), disk.is_dirty()), (0, false));
-    assert!(disk.fed_through() >= last);
+    assert_eq!((disk.engine.unflushed_bytes(), disk.is_dirty()), (0, false));
+    assert!(disk.flushed_through() >= last);
     disk.close().unwrap();
 }
 
@@ -34,7 +34,7 @@ fn idle_disk_makes_a_checkpoint() {
     let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
     update(&mut disk, key(1), put(1, Some(b"v")));
     let last = disk.engine.last();
-    wait_until(&mut disk, |disk| disk.durable() == last && disk.feeder_busy_since.is_none());
+    wait_until(&mut disk, |disk| disk.durable() == last && disk.store_busy_since.is_none());
     let is_put_off = |disk: &mut Disk| {
         disk.dispatch_jobs();
         disk.checkpoints.wanted.is_none() && !disk.engine.is_flushing()

@@ -92,7 +92,7 @@ fn oversized_store_is_compacted_automatically() {
             }
         }
         let last = disk.engine.last();
-        wait_until(&mut disk, |disk| disk.engine.fed_through() >= last);
+        wait_until(&mut disk, |disk| disk.engine.flushed_through() >= last);
     }
     disk.close().unwrap();
     let taken = |name: &str| disk_usage(&folder.path().join(name)).unwrap();
@@ -120,7 +120,7 @@ fn emptied_store_is_compacted_again_and_frees_its_space() {
         update(&mut disk, key(number), put(number + 1, Some(&vec![number as u8; 100_000])));
         wait_until(&mut disk, |disk| !disk.is_saturated());
     }
-    wait_until(&mut disk, |disk| disk.engine.fed_through() == disk.engine.last());
+    wait_until(&mut disk, |disk| disk.engine.flushed_through() == disk.engine.last());
     compact(&mut disk, |_| {});
     let full = disk_usage(&folder.path().join("store-2")).unwrap();
     assert!(full > 40_000_000, "{full} bytes for 400 records of 100,000");
@@ -132,7 +132,7 @@ fn emptied_store_is_compacted_again_and_frees_its_space() {
         assert!(disk.remove(Slot::of_key(&key(number)), key(number), certified).unwrap().is_some());
     }
     wait_until(&mut disk, |disk| {
-        disk.engine.fed_through() == disk.engine.last() && disk.feeder_busy_since.is_none()
+        disk.engine.flushed_through() == disk.engine.last() && disk.store_busy_since.is_none()
     });
     disk.begin_checkpoint();
     wait_until(&mut disk, |disk| disk.compaction.count == 2 && !disk.compaction.is_running());
@@ -147,12 +147,12 @@ fn wrong_copy_is_discarded_and_the_store_stays_in_use() {
     for number in 0..300 {
         update(&mut disk, key(number), put(number + 1, Some(&value(number))));
     }
-    wait_until(&mut disk, |disk| disk.engine.fed_through() == Lsn(300));
+    wait_until(&mut disk, |disk| disk.engine.flushed_through() == Lsn(300));
     disk.compaction.request();
     // Corrupts the copy before it is compared; the old store is still intact.
     wait_until(&mut disk, |disk| disk.compaction.is_comparing());
-    disk.feeder_busy_since = None;
-    disk.start_feeder_job(FeederJob::Compact(CompactionTask::CorruptCopy));
+    disk.store_busy_since = None;
+    disk.start_store_job(StoreJob::Compact(CompactionTask::CorruptCopy));
     wait_until(&mut disk, |disk| !disk.compaction.is_running());
     assert_eq!((disk.compaction.count, store_folders(folder.path())), (0, vec!["store".to_owned()]));
     assert!(matches!(read(&mut disk, key(7)), Stored::Present(_)));
@@ -176,7 +176,7 @@ fn compaction_is_aborted_on_close_and_when_space_is_short() {
         update(&mut disk, key(number), put(number + 1, Some(&value(number))));
     }
     // An empty store would be copied immediately.
-    wait_until(&mut disk, |disk| disk.engine.fed_through() == Lsn(300));
+    wait_until(&mut disk, |disk| disk.engine.flushed_through() == Lsn(300));
     disk.compaction.request();
     wait_until(&mut disk, waits_for_hours);
     assert_eq!(store_folders(folder.path()).len(), 2);

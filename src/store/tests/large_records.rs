@@ -14,7 +14,7 @@ fn files(data: &Path) -> Vec<PathBuf> {
 
 fn flush(disk: &mut Disk) {
     let last = disk.engine.last();
-    wait_until(disk, |disk| disk.fed_through() >= last);
+    wait_until(disk, |disk| disk.flushed_through() >= last);
     disk.engine.clear_cache();
 }
 

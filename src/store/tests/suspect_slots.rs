@@ -12,7 +12,7 @@ use super::*;
 /// Flips a bit in a stored record, or removes the record, without a log entry.
 fn corrupt(disk: &mut Disk, number: u64, is_lost: bool) -> Slot {
     let last = disk.engine.last();
-    wait_until(disk, |disk| disk.engine.fed_through() == last && disk.feeder_busy_since.is_none());
+    wait_until(disk, |disk| disk.engine.flushed_through() == last && disk.store_busy_since.is_none());
     let (key, slot) = (key(number), Slot::of_key(&key(number)));
     disk.engine.clear_cache();
     let store = disk.engine.store_mut();
@@ -30,13 +30,13 @@ fn reported_doubts(disk: &mut Disk) -> Vec<DiskReply> {
     replies
 }
 
-fn mend(disk: &mut Disk, slot: Slot) -> (Lsn, u64) {
+fn drop_corrupt(disk: &mut Disk, slot: Slot) -> (Lsn, u64) {
     let mut replies = Vec::new();
-    disk.submit(Ticket(77), DiskRequest::Mend { slot }, &mut replies).unwrap();
+    disk.submit(Ticket(77), DiskRequest::DropCorrupt { slot }, &mut replies).unwrap();
     let begun = Instant::now();
     loop {
         for reply in replies.drain(..) {
-            if let DiskReply::Mended { ticket: Ticket(77), lsn, dropped } = reply {
+            if let DiskReply::CorruptDropped { ticket: Ticket(77), lsn, dropped } = reply {
                 return (lsn, dropped);
             }
         }
@@ -70,7 +70,7 @@ fn reading_a_corrupt_record_makes_the_slot_suspect_until_it_is_dropped() {
     assert!(reported_doubts(&mut disk).is_empty());
     assert!(disk.untrusted_slots().iter().eq([&slot]));
 
-    let (lsn, dropped) = mend(&mut disk, slot);
+    let (lsn, dropped) = drop_corrupt(&mut disk, slot);
     assert_eq!((dropped, disk.untrusted_slots().len()), (1, 0));
     assert_eq!(read(&mut disk, key(7)), Stored::Absent);
     // Write the record again, as a rebuild would.
@@ -135,7 +135,7 @@ fn scrub_finds_corruption_that_no_read_hits() {
     assert_eq!(found, expected, "reported once, however often it is found");
     assert_eq!(disk.suspect_slots.damaged(), 1);
     for (slot, why) in expected {
-        let (_, dropped) = mend(&mut disk, slot);
+        let (_, dropped) = drop_corrupt(&mut disk, slot);
         assert_eq!(dropped, u64::from(why == DamageKind::Damaged));
     }
     let passes = disk.scrub.passes;
@@ -155,10 +155,10 @@ fn existing_corruption_is_reported_after_startup() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = disk_with_200_keys(folder.path(), 0);
     let last = disk.engine.last();
-    wait_until(&mut disk, |disk| disk.durable() == last && disk.engine.fed_through() == last);
+    wait_until(&mut disk, |disk| disk.durable() == last && disk.engine.flushed_through() == last);
     disk.begin_checkpoint();
     wait_until(&mut disk, |disk| {
-        disk.checkpoints.unconfirmed_low_water.is_none() && disk.feeder_busy_since.is_none()
+        disk.checkpoints.unconfirmed_low_water.is_none() && disk.store_busy_since.is_none()
     });
     let slot = corrupt(&mut disk, 7, false);
     disk.close().unwrap();
@@ -176,10 +176,10 @@ fn record_missing_at_open_is_reported_lost_by_the_first_read() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = disk_with_200_keys(folder.path(), 0);
     let last = disk.engine.last();
-    wait_until(&mut disk, |disk| disk.durable() == last && disk.engine.fed_through() == last);
+    wait_until(&mut disk, |disk| disk.durable() == last && disk.engine.flushed_through() == last);
     disk.begin_checkpoint();
     wait_until(&mut disk, |disk| {
-        disk.checkpoints.unconfirmed_low_water.is_none() && disk.feeder_busy_since.is_none()
+        disk.checkpoints.unconfirmed_low_water.is_none() && disk.store_busy_since.is_none()
     });
     corrupt(&mut disk, 8, true);
     disk.close().unwrap();
@@ -226,11 +226,11 @@ fn verification_skips_slots_found_intact_at_startup() {
     // A record that was never logged, in a slot that should be empty.
     let is_free = |key: &Bytes| disk.sums().get(Slot::of_key(key)).count == 0;
     let stray = (200..).map(key).find(is_free).unwrap();
-    let (slot, sealed) = (Slot::of_key(&stray), StoredValue::seal(&stray, &record(1, b"v")));
-    let stray_bytes = (stray.len() + sealed.as_bytes().len()) as u64;
+    let (slot, encoded) = (Slot::of_key(&stray), StoredValue::encode(&stray, &record(1, b"v")));
+    let stray_bytes = (stray.len() + encoded.as_bytes().len()) as u64;
     let last = disk.engine.last();
-    wait_until(&mut disk, |disk| disk.fed_through() == last && disk.feeder_busy_since.is_none());
-    disk.engine.store_mut().replace(&[Replacement::new(slot, stray, Some(sealed))], last).unwrap();
+    wait_until(&mut disk, |disk| disk.flushed_through() == last && disk.store_busy_since.is_none());
+    disk.engine.store_mut().replace(&[Replacement::new(slot, stray, Some(encoded))], last).unwrap();
     disk.close().unwrap();
 
     let options = DiskOptions { warm_up_max: TIMEOUT, scrub_bytes_per_second: 0, ..small_options() };
@@ -285,9 +285,9 @@ fn corrupt_store_can_be_compacted_and_then_repaired() {
     wait_until(&mut disk, |disk| !disk.compaction.is_running());
     assert_eq!(disk.compaction.count, 1);
     assert_eq!(read_lost(&mut disk, 7), Stored::Lost);
-    assert_eq!(mend(&mut disk, slot).1, 1);
+    assert_eq!(drop_corrupt(&mut disk, slot).1, 1);
     let last = disk.engine.last();
-    wait_until(&mut disk, |disk| disk.engine.fed_through() == last);
+    wait_until(&mut disk, |disk| disk.engine.flushed_through() == last);
     disk.close().unwrap();
     let mut disk = open(folder.path());
     wait_until(&mut disk, Disk::is_verified);
@@ -316,7 +316,7 @@ fn corrupt_block_affects_only_its_slots() {
             suspects.contains(&Slot::of_key(&key(7))) && suspects.len() < 20,
             "round {round}: {suspects:?}"
         );
-        suspects.iter().for_each(|slot| _ = mend(&mut disk, *slot));
+        suspects.iter().for_each(|slot| _ = drop_corrupt(&mut disk, *slot));
         let is_lost = |number: &u64| read(&mut disk, key(*number)) == Stored::Absent;
         let lost: Vec<u64> = (0..200).filter(is_lost).collect();
         assert!(lost.contains(&7) && lost.len() <= 4, "round {round}: {lost:?}");
@@ -343,7 +343,7 @@ fn disk_with_a_corrupt_block(bytes: &[u8]) -> (tempfile::TempDir, Disk) {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = disk_with_200_keys(folder.path(), 0);
     // Compaction packs all records into blocks.
-    wait_until(&mut disk, |disk| disk.fed_through() >= Lsn(200));
+    wait_until(&mut disk, |disk| disk.flushed_through() >= Lsn(200));
     compact(&mut disk, |_| {});
     disk.engine.clear_cache();
     let file = fs::File::options().write(true).open(folder.path().join("store-2/blocks")).unwrap();
@@ -383,7 +383,7 @@ fn flipped_log_byte_is_detected_or_truncates_only_the_last_group() {
         let mut segments = FoundLog::read(&log, identity, 0).unwrap().0.resume(1 << 20).unwrap();
         for number in 10 * run + 1..=10 * run + 10 {
             let (key, record) = (key(number), record(number, b"a value"));
-            let (slot, value) = (Slot::of_key(&key), StoredValue::seal(&key, &record));
+            let (slot, value) = (Slot::of_key(&key), StoredValue::encode(&key, &record));
             let mut group = Group::new(Lsn(number));
             group.push(&Entry::Put { slot, key, old: RecordHash(0), value });
             segments.append(group).unwrap();

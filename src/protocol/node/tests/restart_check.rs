@@ -156,7 +156,7 @@ fn slots_open_when_all_members_have_confirmed_the_directory() {
     harness.answer(PEER, None);
     assert_eq!(harness.status(), SlotStatus::Closed, "the other peer may have a newer boot record");
     harness.answer(THIRD, None);
-    assert_eq!(harness.status(), SlotStatus::Votes);
+    assert_eq!(harness.status(), SlotStatus::Readable);
     assert!(matches!(harness.refusal_of_hint(), Some(PeerRefusal::OtherRing(_))));
     assert_eq!(harness.pass_time(Duration::from_secs(10)), [], "it stops asking");
 
@@ -175,7 +175,7 @@ fn slots_open_with_a_majority_of_replicas_after_silence_max() {
     harness.pass_time(silence_max() - Duration::from_millis(200));
     assert_eq!(harness.status(), SlotStatus::Closed);
     harness.pass_time(Duration::from_millis(200));
-    assert_eq!(harness.status(), SlotStatus::Votes);
+    assert_eq!(harness.status(), SlotStatus::Readable);
 }
 
 #[test]
@@ -194,7 +194,7 @@ fn check_waits_for_members_that_are_not_replicas_of_the_slot() {
         "one member has not replied, and is not known to be down"
     );
     harness.answer(strangers[1], None);
-    assert_eq!(harness.node.slots().status(slot), SlotStatus::Votes);
+    assert_eq!(harness.node.slots().status(slot), SlotStatus::Readable);
     assert!(harness.node.slots().unconfirmed().is_empty());
 }
 
@@ -215,7 +215,7 @@ fn check_waits_for_a_down_member_until_the_request_is_resent() {
     owners.iter().chain(&strangers[1..]).for_each(|member| drop(harness.answer(*member, None)));
     assert_eq!(harness.node.slots().status(slot), SlotStatus::Closed, "the stored health may be stale");
     harness.pass_time(Duration::from_millis(500));
-    assert_eq!(harness.node.slots().status(slot), SlotStatus::Votes);
+    assert_eq!(harness.node.slots().status(slot), SlotStatus::Readable);
 }
 
 /// A stale copy has forgotten which ring versions the node promised or accepted.
@@ -347,7 +347,7 @@ fn start_without_any_reply_opens_no_slot_and_stays_unconfirmed() {
     assert_ne!(claim.now.nonce, before.now.nonce);
 
     harness.answer(PEER, None);
-    assert_eq!(harness.status(), SlotStatus::Votes, "it has waited long enough");
+    assert_eq!(harness.status(), SlotStatus::Readable, "it has waited long enough");
 }
 
 #[test]

@@ -85,7 +85,7 @@ impl Harness {
                 }
                 DiskReply::Removed { ticket, lsn: self.position(&key), is_gone: is_certified }
             }
-            DiskRequest::Mend { .. } => panic!("the harness does not handle {request:?}"),
+            DiskRequest::DropCorrupt { .. } => panic!("the harness does not handle {request:?}"),
             DiskRequest::Meta { entries } => {
                 self.log_end.0 += 1;
                 self.meta.extend(entries);
@@ -212,13 +212,13 @@ impl Harness {
                 Vec::new()
             }
             DiskReply::Compared { ticket, lsn, is_equal } => match self.take_purpose(ticket) {
-                DiskPurpose::Offer { from, request, can_say } => self.with_env(|_, env| {
-                    replica::on_compared((from, request), &can_say, &is_equal, lsn, env);
+                DiskPurpose::Offer { from, request, is_authoritative } => self.with_env(|_, env| {
+                    replica::on_compared((from, request), &is_authoritative, &is_equal, lsn, env);
                 }),
-                DiskPurpose::Probe { from, request, votes } => {
+                DiskPurpose::Probe { from, request, is_readable } => {
                     ready.extend(
                         self.disk_tracker
-                            .wait(lsn, insert::replica::probed(from, request, &votes, &is_equal)),
+                            .wait(lsn, insert::replica::probed(from, request, &is_readable, &is_equal)),
                     );
                     Vec::new()
                 }
@@ -236,7 +236,7 @@ impl Harness {
                 ready.extend(waiter.ok().and_then(|waiter| self.disk_tracker.wait(lsn, waiter)));
                 Vec::new()
             }
-            DiskReply::Mended { .. } | DiskReply::History { .. } | DiskReply::DamageFound { .. } => {
+            DiskReply::CorruptDropped { .. } | DiskReply::History { .. } | DiskReply::DamageFound { .. } => {
                 Vec::new()
             }
             DiskReply::Sums { ticket, .. }

@@ -68,18 +68,19 @@ pub fn on_probe(
     keys: Vec<(SlotDigest, Bytes)>,
     env: &mut ReplicationEnv<'_>,
 ) {
-    let votes = |(digest, key): &(SlotDigest, Bytes)| {
-        env.node.slots.votes_for(key) && check_request(*digest, key, &env.node).is_ok()
+    let is_readable = |(digest, key): &(SlotDigest, Bytes)| {
+        env.node.slots.is_readable(key) && check_request(*digest, key, &env.node).is_ok()
     };
-    let votes = keys.iter().map(votes).collect();
+    let is_readable = keys.iter().map(is_readable).collect();
     let records = keys.into_iter().map(|(_, key)| (key, RecordHash::ABSENT)).collect();
-    env.node.ask_disk(DiskPurpose::Probe { from, request, votes }, DiskRequest::Compare { records });
+    env.node.ask_disk(DiskPurpose::Probe { from, request, is_readable }, DiskRequest::Compare { records });
 }
 
 /// Builds the reply to a probe from the disk's result.
 #[must_use]
-pub fn probed(to: NodeId, request: RequestId, votes: &[bool], is_absent: &[bool]) -> SyncWaiter {
-    let is_absent = votes.iter().zip(is_absent).map(|(votes, is_absent)| *votes && *is_absent);
+pub fn probed(to: NodeId, request: RequestId, is_readable: &[bool], is_absent: &[bool]) -> SyncWaiter {
+    let is_absent =
+        is_readable.iter().zip(is_absent).map(|(is_readable, is_absent)| *is_readable && *is_absent);
     SyncWaiter::Insert { to, request, reply: InsertReply::Absent(is_absent.collect()) }
 }
 

@@ -36,7 +36,7 @@ impl Put {
             let is_only_value = others == Some(0) && !self.write.mutation.is_increment();
             planted!(ContextOfSiblings => let is_only_value = true);
             written.context = if is_only_value {
-                Some(env.keyring.seal(record.context(), &self.write.key))
+                Some(env.keyring.sign(record.context(), &self.write.key))
             } else {
                 self.write.mutation.context().cloned()
             };

@@ -1,11 +1,11 @@
 use super::*;
 
 const STAGES: [RecoveryStage; 5] = [
-    RecoveryStage::Whole,
+    RecoveryStage::Intact,
     RecoveryStage::Damaged,
     RecoveryStage::Announced,
-    RecoveryStage::Mended,
-    RecoveryStage::Refilling,
+    RecoveryStage::CorruptDropped,
+    RecoveryStage::Rebuilding,
 ];
 
 fn slot(index: u16) -> Slot {
@@ -30,7 +30,7 @@ fn states() -> impl Iterator<Item = SlotState> {
     let states = STAGES.into_iter().flat_map(move |stage| {
         conditions.map(|(is_unfenced, is_unconfirmed)| SlotState { stage, is_unfenced, is_unconfirmed })
     });
-    states.filter(|state| !(state.stage == RecoveryStage::Whole && state.is_unfenced))
+    states.filter(|state| !(state.stage == RecoveryStage::Intact && state.is_unfenced))
 }
 
 /// A table with slot 5 in the given state and no unsaved changes.
@@ -38,11 +38,11 @@ fn table_with(state: SlotState) -> SlotTable {
     let mut table = SlotTable::default();
     let slots = || [slot(5)].into_iter().collect();
     match state.stage {
-        RecoveryStage::Whole => {}
+        RecoveryStage::Intact => {}
         RecoveryStage::Damaged => table.damaged = slots(),
         RecoveryStage::Announced => table.announced = slots(),
-        RecoveryStage::Mended => table.mended = slots(),
-        RecoveryStage::Refilling => table.refilling = slots(),
+        RecoveryStage::CorruptDropped => table.corrupt_dropped = slots(),
+        RecoveryStage::Rebuilding => table.rebuilding = slots(),
     }
     if state.is_unfenced {
         table.unfenced = slots();
@@ -55,15 +55,15 @@ fn table_with(state: SlotState) -> SlotTable {
 
 #[test]
 fn transitions_match_the_state_table() {
-    use RecoveryStage::{Announced, Damaged, Mended, Refilling, Whole};
+    use RecoveryStage::{Announced, CorruptDropped, Damaged, Intact, Rebuilding};
     // The stage after each event, for each starting stage in `STAGES`.
     let table = [
         (SlotEvent::DamageFound, [Damaged, Damaged, Announced, Damaged, Damaged]),
-        (SlotEvent::GenerationDurable, [Whole, Announced, Announced, Mended, Refilling]),
-        (SlotEvent::MendLogged, [Whole, Damaged, Mended, Mended, Refilling]),
-        (SlotEvent::MendDurable, [Whole, Damaged, Announced, Refilling, Refilling]),
-        (SlotEvent::Refilled, [Whole, Damaged, Announced, Mended, Whole]),
-        (SlotEvent::NotOwned, [Whole, Damaged, Announced, Mended, Whole]),
+        (SlotEvent::GenerationDurable, [Intact, Announced, Announced, CorruptDropped, Rebuilding]),
+        (SlotEvent::DropLogged, [Intact, Damaged, CorruptDropped, CorruptDropped, Rebuilding]),
+        (SlotEvent::DropDurable, [Intact, Damaged, Announced, Rebuilding, Rebuilding]),
+        (SlotEvent::Rebuilt, [Intact, Damaged, Announced, CorruptDropped, Intact]),
+        (SlotEvent::NotOwned, [Intact, Damaged, Announced, CorruptDropped, Intact]),
         (SlotEvent::Fenced, STAGES),
         (SlotEvent::Confirmed, STAGES),
     ];
@@ -71,10 +71,10 @@ fn transitions_match_the_state_table() {
         for before in states() {
             let at = STAGES.iter().position(|stage| *stage == before.stage).unwrap();
             let is_closed = before.is_unfenced || before.is_unconfirmed;
-            let stage = if event == SlotEvent::Refilled && is_closed { before.stage } else { stages[at] };
+            let stage = if event == SlotEvent::Rebuilt && is_closed { before.stage } else { stages[at] };
             let expected = SlotState {
                 stage,
-                is_unfenced: before.is_unfenced && event != SlotEvent::Fenced && stage != Whole,
+                is_unfenced: before.is_unfenced && event != SlotEvent::Fenced && stage != Intact,
                 is_unconfirmed: before.is_unconfirmed
                     && ![SlotEvent::Confirmed, SlotEvent::NotOwned].contains(&event),
             };
@@ -102,8 +102,8 @@ fn every_state_has_one_status() {
             SlotState { is_unfenced: true, .. } | SlotState { is_unconfirmed: true, .. } => {
                 SlotStatus::Closed
             }
-            SlotState { stage: RecoveryStage::Whole, .. } => SlotStatus::Votes,
-            SlotState { stage: RecoveryStage::Refilling, .. } => SlotStatus::Refilling,
+            SlotState { stage: RecoveryStage::Intact, .. } => SlotStatus::Readable,
+            SlotState { stage: RecoveryStage::Rebuilding, .. } => SlotStatus::Rebuilding,
             _ => SlotStatus::Closed,
         };
         assert_eq!((state.status(), table_with(state).status(slot(5))), (expected, expected), "{state:?}");
@@ -114,30 +114,30 @@ fn every_state_has_one_status() {
 fn slot_sets_are_derived_from_the_states() {
     for state in states() {
         let table = table_with(state);
-        let has_lost = state.stage != RecoveryStage::Whole;
+        let has_lost = state.stage != RecoveryStage::Intact;
         assert_eq!(table.incomplete().contains(slot(5)), has_lost);
-        assert_eq!(table.without_vote().contains(slot(5)), has_lost || state.is_unconfirmed);
-        let is_refillable = state.stage == RecoveryStage::Refilling && !state.is_unconfirmed;
-        assert_eq!(table.refillable().contains(slot(5)), is_refillable);
+        assert_eq!(table.unreadable().contains(slot(5)), has_lost || state.is_unconfirmed);
+        let is_rebuildable = state.stage == RecoveryStage::Rebuilding && !state.is_unconfirmed;
+        assert_eq!(table.rebuildable().contains(slot(5)), is_rebuildable);
     }
 }
 
 #[test]
 fn corruption_is_announced_again_after_a_crash_unless_durably_dropped() {
-    for mended in [&[][..], &[SlotEvent::MendLogged][..]] {
+    for corrupt_dropped in [&[][..], &[SlotEvent::DropLogged][..]] {
         let mut table = SlotTable::default();
         apply_all(&mut table, slot(1), &[SlotEvent::DamageFound, SlotEvent::GenerationDurable]);
-        apply_all(&mut table, slot(1), mended);
+        apply_all(&mut table, slot(1), corrupt_dropped);
         assert!(table.damaged().is_empty());
         assert!(restarted(&mut table).damaged().contains(slot(1)));
     }
     let mut table = SlotTable::default();
     let events =
-        [SlotEvent::DamageFound, SlotEvent::GenerationDurable, SlotEvent::MendLogged, SlotEvent::MendDurable];
+        [SlotEvent::DamageFound, SlotEvent::GenerationDurable, SlotEvent::DropLogged, SlotEvent::DropDurable];
     apply_all(&mut table, slot(1), &events);
     let mut again = restarted(&mut table);
-    assert_eq!(again.status(slot(1)), SlotStatus::Refilling);
-    assert!(again.apply(slot(1), SlotEvent::Refilled));
+    assert_eq!(again.status(slot(1)), SlotStatus::Rebuilding);
+    assert!(again.apply(slot(1), SlotEvent::Rebuilt));
     assert_eq!(restarted(&mut again), SlotTable::default());
     assert_eq!(again.save(), None);
 }
@@ -149,19 +149,19 @@ fn after_a_lost_disk_owned_slots_are_closed_until_they_are_fenced() {
     table.release_unowned(|slot| slot.get() < 2);
     assert_eq!((table.incomplete().len(), table.unfenced().len()), (2, 2));
     assert_eq!(table.status(slot(0)), SlotStatus::Closed);
-    assert_eq!(table.refillable(), [slot(0), slot(1)].into_iter().collect());
+    assert_eq!(table.rebuildable(), [slot(0), slot(1)].into_iter().collect());
     table.apply(slot(0), SlotEvent::Fenced);
     let mut again = restarted(&mut table);
-    assert_eq!(again.status(slot(0)), SlotStatus::Refilling);
+    assert_eq!(again.status(slot(0)), SlotStatus::Rebuilding);
     assert_eq!(again.status(slot(1)), SlotStatus::Closed);
-    assert!(again.apply(slot(0), SlotEvent::Refilled) && !again.apply(slot(1), SlotEvent::Refilled));
+    assert!(again.apply(slot(0), SlotEvent::Rebuilt) && !again.apply(slot(1), SlotEvent::Rebuilt));
 }
 
 #[test]
 fn all_slots_are_closed_until_the_directory_is_confirmed() {
     let mut table = SlotTable::default();
     table.close_until_confirmed();
-    assert_eq!((table.status(slot(3)), table.without_vote()), (SlotStatus::Closed, SlotSet::all()));
+    assert_eq!((table.status(slot(3)), table.unreadable()), (SlotStatus::Closed, SlotSet::all()));
     for slot in Slot::all() {
         assert!(table.apply(slot, SlotEvent::Confirmed));
     }

@@ -1,4 +1,4 @@
-//! Verifies a slot's records against its expected sum, and drops corrupt records ("mending").
+//! Verifies a slot's records against its expected sum, and drops corrupt records.
 
 use std::collections::BTreeMap;
 
@@ -106,8 +106,8 @@ impl<S: Store> Engine<S> {
     ///
     /// A crash may keep the removals but lose the entry with the new sum. The old sum still counts the
     /// dropped records, so the slot fails verification again: a half-repaired slot never looks intact.
-    pub(super) fn mend(&mut self, slot: Slot) -> Result<(Lsn, u64), StoreError> {
-        assert!(!self.is_feeding, "cannot drop corrupt records during a flush");
+    pub(super) fn drop_corrupt(&mut self, slot: Slot) -> Result<(Lsn, u64), StoreError> {
+        assert!(!self.is_batch_in_flight, "cannot drop corrupt records during a flush");
         // The new sum counts what is in the store, and the cache may hold records that the store has lost.
         self.clear_cache();
         self.key_filter.forget_slot(slot);
@@ -126,7 +126,7 @@ impl<S: Store> Engine<S> {
         }
         if dropped > 0 || sum != self.sums.get(slot) {
             self.sums.set(slot, sum);
-            self.log(&Entry::Mended { slot, sum });
+            self.log(&Entry::CorruptDropped { slot, sum });
         }
         Ok((self.last, dropped))
     }

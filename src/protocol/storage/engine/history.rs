@@ -48,7 +48,7 @@ impl<S: Store> Engine<S> {
                     Stored::Lost => continue,
                 },
             };
-            let value = StoredValue::seal(&key, &record);
+            let value = StoredValue::encode(&key, &record);
             found.push((key, value));
             bytes += record.encoded_len();
             if bytes >= SNAPSHOT_BYTES_MAX {

@@ -49,10 +49,10 @@ fn sync(engine: &mut Engine<MemoryStore>) -> Vec<DiskReply> {
     replies
 }
 
-fn feed(engine: &mut Engine<MemoryStore>) {
-    while let Some(feed) = engine.take_feed(100) {
-        feed.write_to(engine.store_mut()).unwrap();
-        engine.fed(feed);
+fn flush_batch(engine: &mut Engine<MemoryStore>) {
+    while let Some(flush_batch) = engine.take_flush_batch(100) {
+        flush_batch.write_to(engine.store_mut()).unwrap();
+        engine.flushed(flush_batch);
     }
 }
 
@@ -84,7 +84,7 @@ fn read_returns_the_lsn_of_the_records_newest_entry() {
     update(&mut engine, b"another", put(2, Some(b"v")));
     assert_eq!(read(&mut engine, b"k"), (Lsn(1), Stored::Present(record(1, b"v"))));
     sync(&mut engine);
-    feed(&mut engine);
+    flush_batch(&mut engine);
     assert_eq!(read(&mut engine, b"k"), (Lsn(0), Stored::Present(record(1, b"v"))));
 }
 
@@ -103,7 +103,7 @@ fn comparison_confirms_only_the_newest_readable_record_wherever_it_is_stored() {
     assert_eq!(compare(&mut engine, &held), (Lsn(1), vec![true]), "the answer has to wait for the log");
     assert_eq!(compare(&mut engine, &other), unequal);
     sync(&mut engine);
-    feed(&mut engine);
+    flush_batch(&mut engine);
     engine.clear_cache();
     for place in ["store", "cache"] {
         assert_eq!(compare(&mut engine, &held), (Lsn(0), vec![true]), "{place}");
@@ -133,21 +133,21 @@ fn key_that_the_filter_excludes_is_absent_only_once_its_removal_is_durable() {
 
 #[test]
 fn flush_waits_for_the_key_index_and_listings_stay_complete_meanwhile() {
-    let (mut engine, count) = (fresh(), 2 * super::super::memtable::FEED_STATES_MAX + 1);
+    let (mut engine, count) = (fresh(), 2 * super::super::memtable::BATCH_STATES_MAX + 1);
     for number in 0..count {
         let key = Bytes::from(number.to_string());
         engine.update(Slot::of_key(&key), key, &merge(record(1, b"v"))).unwrap();
     }
     sync(&mut engine);
-    let mut feeds = 0;
-    while let Some(feed) = engine.take_feed(count) {
-        assert_eq!(engine.fed_through(), Lsn(0));
-        feed.write_to(engine.store_mut()).unwrap();
-        engine.fed(feed);
-        feeds += 1;
+    let mut flush_batches = 0;
+    while let Some(flush_batch) = engine.take_flush_batch(count) {
+        assert_eq!(engine.flushed_through(), Lsn(0));
+        flush_batch.write_to(engine.store_mut()).unwrap();
+        engine.flushed(flush_batch);
+        flush_batches += 1;
         assert_eq!(engine.key_page(&Default::default(), usize::MAX).unwrap().1.keys.len(), count);
     }
-    assert_eq!((feeds, engine.fed_through(), engine.unfed_bytes()), (3, engine.last(), 0));
+    assert_eq!((flush_batches, engine.flushed_through(), engine.unflushed_bytes()), (3, engine.last(), 0));
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn update_without_effect_is_not_logged() {
     assert!(matches!(applied, Applied::Adopted { changed: false, .. }));
     assert_eq!(engine.last(), Lsn(1));
     sync(&mut engine);
-    feed(&mut engine);
+    flush_batch(&mut engine);
     assert_eq!(update(&mut engine, b"k", merge(record(1, b"v"))).0, Lsn(0));
 }
 
@@ -169,17 +169,17 @@ fn update_without_effect_is_not_logged() {
 fn flush_contains_only_synced_entries() {
     let mut engine = fresh();
     update(&mut engine, b"k", put(1, Some(b"v")));
-    assert!(engine.take_feed(100).is_none(), "nothing is synced");
+    assert!(engine.take_flush_batch(100).is_none(), "nothing is synced");
     let group = engine.take_group().unwrap();
     update(&mut engine, b"k", put(2, Some(b"w")));
     engine.synced(group.through(), &mut Vec::new());
-    let fed = engine.take_feed(100).unwrap();
+    let flushed = engine.take_flush_batch(100).unwrap();
     // The log may discard entry 1 once the store is flushed that far, so its record must be written even
     // though a newer one is pending.
-    assert_eq!((fed.through, fed.batch.len()), (Lsn(1), 1));
-    assert_eq!(fed.batch[0].value, Some(StoredValue::seal(b"k", &record(1, b"v"))));
-    fed.write_to(engine.store_mut()).unwrap();
-    engine.fed(fed);
+    assert_eq!((flushed.through, flushed.records.len()), (Lsn(1), 1));
+    assert_eq!(flushed.records[0].value, Some(StoredValue::encode(b"k", &record(1, b"v"))));
+    flushed.write_to(engine.store_mut()).unwrap();
+    engine.flushed(flushed);
     assert_eq!(read(&mut engine, b"k").0, Lsn(2));
 }
 
@@ -202,7 +202,7 @@ fn corrupt_record_is_reported_lost_and_not_overwritten() {
     let mut engine = fresh();
     update(&mut engine, b"k", put(1, Some(b"v")));
     sync(&mut engine);
-    feed(&mut engine);
+    flush_batch(&mut engine);
     assert!(engine.store_mut().damage(slot(1), b"k"));
     assert_eq!(read(&mut engine, b"k"), (Lsn(0), Stored::Lost));
     assert_eq!(update(&mut engine, b"k", put(2, Some(b"w"))).1, Applied::Refused(Refusal::Lost));
@@ -241,11 +241,11 @@ fn remove_requires_the_certified_hash() {
     assert_eq!(engine.sums().iter().count(), 0);
 }
 
-fn mend(engine: &mut Engine<MemoryStore>) -> (Lsn, u64) {
+fn drop_corrupt(engine: &mut Engine<MemoryStore>) -> (Lsn, u64) {
     let mut replies = Vec::new();
-    engine.submit(TICKET, DiskRequest::Mend { slot: slot(1) }, &mut replies).unwrap();
+    engine.submit(TICKET, DiskRequest::DropCorrupt { slot: slot(1) }, &mut replies).unwrap();
     match replies.pop() {
-        Some(DiskReply::Mended { lsn, dropped, .. }) => (lsn, dropped),
+        Some(DiskReply::CorruptDropped { lsn, dropped, .. }) => (lsn, dropped),
         other => panic!("{other:?}"),
     }
 }
@@ -262,20 +262,20 @@ fn repair_drops_only_unreadable_records() {
     let Applied::Changed { record: whole, .. } = applied else { panic!("{applied:?}") };
     update(&mut engine, b"b", put(2, Some(b"w")));
     sync(&mut engine);
-    feed(&mut engine);
+    flush_batch(&mut engine);
     assert!(is_right(&engine));
     assert!(engine.store_mut().damage(slot(1), b"b"));
     assert_eq!(read(&mut engine, b"b").1, Stored::Lost);
     assert!(!is_right(&engine));
-    assert_eq!(mend(&mut engine), (Lsn(4), 1));
+    assert_eq!(drop_corrupt(&mut engine), (Lsn(4), 1));
     assert!(is_right(&engine), "the sum is correct immediately, without waiting for a flush");
     assert_eq!(read(&mut engine, b"b").1, Stored::Absent);
     assert_eq!(read(&mut engine, b"a").1, Stored::Present(whole.clone()));
     let left = SlotSum::default().with(whole.hash(b"a"));
     assert_eq!(engine.sums().get(slot(1)), left);
-    assert_eq!(mend(&mut engine), (Lsn(4), 0), "doing it again changes nothing");
+    assert_eq!(drop_corrupt(&mut engine), (Lsn(4), 0), "doing it again changes nothing");
     sync(&mut engine);
-    feed(&mut engine);
+    flush_batch(&mut engine);
     assert!(is_right(&engine));
     assert_eq!(sums_of(engine.store(), slot(1), slot(1)).unwrap().get(slot(1)), left);
 }
@@ -286,18 +286,18 @@ fn repair_corrects_the_checksum_of_a_slot_with_a_missing_record() {
     update(&mut engine, b"a", put(1, Some(b"v")));
     update(&mut engine, b"b", put(2, Some(b"w")));
     sync(&mut engine);
-    feed(&mut engine);
-    let (first, through) = (Bytes::from_static(b"a"), engine.fed_through());
+    flush_batch(&mut engine);
+    let (first, through) = (Bytes::from_static(b"a"), engine.flushed_through());
     let gone = Replacement::new(slot(1), first, None);
     engine.store_mut().replace(&[gone], through).unwrap();
     // Unflushed entries for the same key build on a record that the store has lost.
     update(&mut engine, b"a", put(3, Some(b"x")));
     update(&mut engine, b"a", put(4, Some(b"y")));
     assert!(!is_right(&engine));
-    mend(&mut engine);
+    drop_corrupt(&mut engine);
     assert!(is_right(&engine));
     sync(&mut engine);
-    feed(&mut engine);
+    flush_batch(&mut engine);
     assert!(is_right(&engine));
     assert!(matches!(read(&mut engine, b"a").1, Stored::Present(_)));
 }
@@ -311,7 +311,7 @@ fn crash_during_repair_leaves_a_checksum_mismatch() {
     let write = |engine: &mut Engine<MemoryStore>, entries: &mut Vec<Vec<u8>>| {
         while let Some(group) = engine.take_group() {
             let through = group.through();
-            entries.push(group.seal(SegmentName { log: LOG, generation: 1 }));
+            entries.push(group.finish(SegmentName { log: LOG, generation: 1 }));
             engine.synced(through, &mut Vec::new());
         }
     };
@@ -319,16 +319,16 @@ fn crash_during_repair_leaves_a_checksum_mismatch() {
         update(&mut engine, key, put(number as u64 + 1, Some(b"v")));
         write(&mut engine, &mut entries);
     }
-    feed(&mut engine);
+    flush_batch(&mut engine);
     // Checkpoint, so that replay cannot repair the store.
-    engine.checkpoint(engine.fed_through());
+    engine.checkpoint(engine.flushed_through());
     write(&mut engine, &mut entries);
     for key in [b"b", b"c"] {
         engine.store_mut().damage(slot(1), key);
     }
     let damaged = engine.store().clone();
     let before = entries.len();
-    assert_eq!(mend(&mut engine).1, 2);
+    assert_eq!(drop_corrupt(&mut engine).1, 2);
     update(&mut engine, b"a", put(9, Some(b"w")));
     // Truncate the scan entry by entry, as if each entry were in its own group.
     let mut scanner = Scanner::new(LOG);
@@ -346,14 +346,14 @@ fn crash_during_repair_leaves_a_checksum_mismatch() {
             tail: scan.tail,
         };
         let mut again = Engine::recover(damaged.clone(), cut).unwrap();
-        feed(&mut again);
+        flush_batch(&mut again);
         if is_right(&again) {
             whole += 1;
         } else {
             doubtful += 1;
-            mend(&mut again);
+            drop_corrupt(&mut again);
             sync(&mut again);
-            feed(&mut again);
+            flush_batch(&mut again);
             assert!(is_right(&again));
         }
         if kept == scan.entries.len() {
@@ -370,11 +370,11 @@ fn cache_serves_reads_until_corrupt_records_are_dropped() {
     engine.set_memory(1 << 20);
     update(&mut engine, b"k", put(1, Some(b"v")));
     sync(&mut engine);
-    feed(&mut engine);
+    flush_batch(&mut engine);
     let lost = Replacement::new(slot(1), Bytes::from_static(b"k"), None);
     engine.store_mut().replace(&[lost], Lsn(1)).unwrap();
     assert!(matches!(read(&mut engine, b"k").1, Stored::Present(_)));
-    engine.mend(slot(1)).unwrap();
+    engine.drop_corrupt(slot(1)).unwrap();
     assert_eq!(read(&mut engine, b"k").1, Stored::Absent, "a rebuild must find the record missing");
 }
 
@@ -382,10 +382,10 @@ fn cache_serves_reads_until_corrupt_records_are_dropped() {
 fn absent_key_in_a_verified_slot_needs_no_store_lookup() {
     let mut engine = fresh();
     assert_eq!(engine.verify(slot(1)).unwrap().damage, None);
-    let value = StoredValue::seal(b"k", &record(1, b"v"));
+    let value = StoredValue::encode(b"k", &record(1, b"v"));
     let unlogged = Replacement::new(slot(1), Bytes::from_static(b"k"), Some(value));
     engine.store_mut().replace(&[unlogged], Lsn(0)).unwrap();
     assert_eq!(read(&mut engine, b"k").1, Stored::Absent);
-    engine.mend(slot(1)).unwrap();
+    engine.drop_corrupt(slot(1)).unwrap();
     assert!(matches!(read(&mut engine, b"k").1, Stored::Present(_)));
 }

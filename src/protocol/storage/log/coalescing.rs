@@ -30,7 +30,7 @@ impl Scanner {
                     *index = kept.len();
                 }
                 // These entries hold absolute sums, so changes must not be coalesced across them.
-                Entry::Checkpoint(_) | Entry::Mended { .. } => newest.clear(),
+                Entry::Checkpoint(_) | Entry::CorruptDropped { .. } => newest.clear(),
                 Entry::Meta(_) => {}
             }
             kept.push((lsn, entry));

@@ -13,7 +13,7 @@ fn segment(generation: u64) -> SegmentName {
 
 fn entries() -> Vec<Entry> {
     let key = Bytes::from_static(b"user:1");
-    let value = StoredValue::seal(&key, &record(65_536_007, b"hello"));
+    let value = StoredValue::encode(&key, &record(65_536_007, b"hello"));
     let old = value.hash();
     let seed = SocketAddr::from((Ipv4Addr::LOCALHOST, 7_000));
     let sums = vec![(slot(258), SlotSum { count: 1, sum: old.0 })];
@@ -27,7 +27,7 @@ fn entries() -> Vec<Entry> {
         ]),
         Entry::Checkpoint(Checkpoint { low_water: Lsn(1), meta, sums }),
         Entry::Removed { slot: slot(258), key, old },
-        Entry::Mended { slot: slot(258), sum: SlotSum { count: 3, sum: old.0 } },
+        Entry::CorruptDropped { slot: slot(258), sum: SlotSum { count: 3, sum: old.0 } },
     ]
 }
 
@@ -41,7 +41,7 @@ fn written(generation: u64, mut first: u64, sizes: &[usize]) -> Vec<u8> {
             group.push(&entries()[at % 4]);
         }
         first = group.through().0 + 1;
-        bytes.extend(group.seal(segment(generation)));
+        bytes.extend(group.finish(segment(generation)));
     }
     bytes
 }
@@ -63,7 +63,7 @@ fn the_bytes_of_a_group_match_the_pinned_format() {
         group.push(entry);
     });
     let length = group.len();
-    let bytes = group.seal(segment(3));
+    let bytes = group.finish(segment(3));
     assert_eq!(bytes.len(), length);
     let dump: String = bytes
         .chunks(16)
@@ -188,9 +188,9 @@ fn arbitrary_bytes_never_panic() {
 #[test]
 fn borrowed_put_encodes_like_the_owned_entry() {
     let (key, value, old) =
-        (Bytes::from_static(b"k"), StoredValue::seal(b"k", &record(1, b"v")), RecordHash(7));
+        (Bytes::from_static(b"k"), StoredValue::encode(b"k", &record(1, b"v")), RecordHash(7));
     let (mut borrowed, mut owned) = (Group::new(Lsn(1)), Group::new(Lsn(1)));
     borrowed.push_put(slot(258), &key, old, value.as_bytes());
     owned.push(&Entry::Put { slot: slot(258), key, old, value });
-    assert_eq!(borrowed.seal(segment(1)), owned.seal(segment(1)));
+    assert_eq!(borrowed.finish(segment(1)), owned.finish(segment(1)));
 }

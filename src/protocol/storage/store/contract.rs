@@ -36,8 +36,8 @@ pub fn slot(number: u16) -> Slot {
 }
 
 fn holds(number: u16, key: &'static [u8], value: u64) -> Replacement {
-    let sealed = StoredValue::seal(key, &record(value, &value.to_le_bytes()));
-    Replacement::new(slot(number), Bytes::from_static(key), Some(sealed))
+    let encoded = StoredValue::encode(key, &record(value, &value.to_le_bytes()));
+    Replacement::new(slot(number), Bytes::from_static(key), Some(encoded))
 }
 
 fn lacks(number: u16, key: &'static [u8]) -> Replacement {
@@ -156,7 +156,7 @@ fn through_only_rises(mut store: impl Store) {
 
 fn large_values_and_strange_keys_are_kept(mut store: impl Store) {
     let key = Bytes::from(vec![0xff; 4_096]);
-    let large = StoredValue::seal(&key, &record(1, &vec![7; 3 << 20]));
+    let large = StoredValue::encode(&key, &record(1, &vec![7; 3 << 20]));
     let new = Replacement::new(slot(16_383), key.clone(), Some(large.clone()));
     store.replace(&[new, holds(16_383, b"", 2)], Lsn(2)).unwrap();
     store.checkpoint().unwrap();
@@ -165,7 +165,7 @@ fn large_values_and_strange_keys_are_kept(mut store: impl Store) {
 }
 
 fn damage_is_told_from_absence(mut store: impl Store) {
-    let good = StoredValue::seal(b"k", &record(1, b"v"));
+    let good = StoredValue::encode(b"k", &record(1, b"v"));
     assert_eq!(good.open(b"k"), Ok(record(1, b"v")));
     assert_eq!(good.open(b"another key"), Err(Damaged));
     for at in 0..good.as_bytes().len() {

@@ -271,7 +271,7 @@ pub(super) const FEATURES: &[Entry] = &[
         budget: 20,
     },
     Entry {
-        bug: Planted::VotelessReadDirectly,
+        bug: Planted::UnreadableReadDirectly,
         number: "own 61",
         name: "a replica that is not readable serves a direct read",
         seen_in: OWN,

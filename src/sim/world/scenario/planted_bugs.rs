@@ -10,7 +10,7 @@ use crate::planted::{PlantMode, Planted, number_of};
 const RULES: &[(&str, Planted)] = &[
     ("unseen_siblings", Planted::ContextOfSiblings),
     ("rotten_record", Planted::ActorKept),
-    ("rotten_record", Planted::VotelessAnswers),
+    ("rotten_record", Planted::UnreadableAnswers),
     ("clean_backup", Planted::ActorInTheBackup),
     ("clock_jump", Planted::FutureRefused),
     ("owner_away_for_long", Planted::ReapWithoutAll),
@@ -20,7 +20,7 @@ const RULES: &[(&str, Planted)] = &[
     ("late_attempt", Planted::PutCoordinatedTwice),
     ("attempt_after_the_reap", Planted::AttemptsAfterTheReap),
     ("whole_records", Planted::BareWrite),
-    ("lagging_store", Planted::FeedMerges),
+    ("lagging_store", Planted::FlushMerges),
     ("tree_after_a_crash", Planted::SumsOutliveACrash),
     ("lost_record", Planted::LostAsAbsent),
     ("many_restarts", Planted::ContextsKept),

@@ -60,7 +60,7 @@ struct World {
     segments: Vec<(u64, Vec<u8>, Lsn)>,
     /// The last LSN of the group being written, and its offset in the last segment.
     writing: Option<(Lsn, usize)>,
-    feeding: Option<Feed>,
+    batch_in_flight: Option<FlushBatch>,
     /// The LSN and low-water mark of a checkpoint entry that is not synced yet.
     checkpoint: Option<(Lsn, Lsn)>,
     rng: Rng,
@@ -76,7 +76,7 @@ impl World {
             keys,
             segments: Vec::new(),
             writing: None,
-            feeding: None,
+            batch_in_flight: None,
             checkpoint: None,
             rng: Rng::from_number(seed),
             number: 100,
@@ -185,7 +185,7 @@ impl World {
             let through = group.through();
             let (generation, bytes, _) = self.segments.last_mut().unwrap();
             self.writing = Some((through, bytes.len()));
-            bytes.extend(group.seal(SegmentName { log: LOG, generation: *generation }));
+            bytes.extend(group.finish(SegmentName { log: LOG, generation: *generation }));
         }
     }
 
@@ -204,34 +204,34 @@ impl World {
         }
     }
 
-    fn feed(&mut self, entries: usize) {
-        if self.feeding.is_none() {
-            self.feeding = self.engine.take_feed(entries);
+    fn flush_batch(&mut self, entries: usize) {
+        if self.batch_in_flight.is_none() {
+            self.batch_in_flight = self.engine.take_flush_batch(entries);
         }
-        if let Some(feed) = self.feeding.take() {
-            feed.write_to(self.engine.store_mut()).unwrap();
-            self.engine.fed(feed);
+        if let Some(flush_batch) = self.batch_in_flight.take() {
+            flush_batch.write_to(self.engine.store_mut()).unwrap();
+            self.engine.flushed(flush_batch);
         }
     }
 
     /// Writes only part of a flush batch, so that other steps run while it is in flight.
-    fn feed_partly(&mut self) {
-        if self.feeding.is_none() {
-            self.feeding = self.engine.take_feed(5);
+    fn flush_partly(&mut self) {
+        if self.batch_in_flight.is_none() {
+            self.batch_in_flight = self.engine.take_flush_batch(5);
         }
-        if let Some(feed) = &self.feeding {
-            let part = self.rng.index(feed.batch.len());
+        if let Some(flush_batch) = &self.batch_in_flight {
+            let part = self.rng.index(flush_batch.records.len());
             let through = self.engine.store().through().unwrap();
-            let batch = feed.batch[..part].to_vec();
+            let batch = flush_batch.records[..part].to_vec();
             self.engine.store_mut().replace(&batch, through).unwrap();
         }
     }
 
     fn checkpoint(&mut self) {
-        if self.feeding.is_some() || self.checkpoint.is_some() {
+        if self.batch_in_flight.is_some() || self.checkpoint.is_some() {
             return;
         }
-        let through = self.engine.fed_through();
+        let through = self.engine.flushed_through();
         self.engine.store_mut().replace(&[], through).unwrap();
         self.engine.store_mut().checkpoint().unwrap();
         if self.rng.chance(800) {
@@ -260,7 +260,7 @@ impl World {
             }
             bytes.extend([0; 200]);
         }
-        self.feeding = None;
+        self.batch_in_flight = None;
         self.checkpoint = None;
         let scan = self.scan();
         let end = scan.end;
@@ -329,11 +329,11 @@ impl World {
 
     fn drain(&mut self) {
         self.sync(usize::MAX);
-        while self.feeding.is_some() || self.engine.fed_through() < self.engine.synced_through() {
-            self.feed(4);
+        while self.batch_in_flight.is_some() || self.engine.flushed_through() < self.engine.synced_through() {
+            self.flush_batch(4);
         }
         assert!(self.engine.is_replayed());
-        assert_eq!(self.engine.unfed_bytes(), 0);
+        assert_eq!(self.engine.unflushed_bytes(), 0);
         let (first, last) = (slot(ALL.0), slot(ALL.1));
         assert_eq!(
             sums_of(self.engine.store(), first, last).unwrap(),
@@ -356,11 +356,11 @@ impl World {
             62..74 => self.sync(1),
             74..84 => {
                 let entries = 1 + self.rng.index(8);
-                self.feed(entries);
+                self.flush_batch(entries);
             }
-            84..88 => self.feed_partly(),
+            84..88 => self.flush_partly(),
             88..93 => self.checkpoint(),
-            93..95 if self.feeding.is_none() && self.engine.is_replayed() => {
+            93..95 if self.batch_in_flight.is_none() && self.engine.is_replayed() => {
                 let (first, last) = (slot(1), slot(2));
                 let found = sums_of(self.engine.store(), first, last).unwrap();
                 assert_eq!(found, self.engine.sums_in_store(first, last));
@@ -413,14 +413,14 @@ fn store_behind_checkpoint_or_ahead_of_log_is_untrusted() {
     let mut world = World::new(1);
     world.submit(put(1, Some(b"v")), 0);
     world.sync(usize::MAX);
-    world.feed(usize::MAX);
+    world.flush_batch(usize::MAX);
     let store = world.engine.store().clone();
     world.checkpoint();
     world.sync(usize::MAX);
-    let behind = Untrusted::StoreBehindCheckpoint { fed: Lsn(0), low_water: Lsn(1) };
+    let behind = Untrusted::StoreBehindCheckpoint { flushed: Lsn(0), low_water: Lsn(1) };
     let scan = world.scan();
     assert_eq!(Engine::recover(MemoryStore::default(), scan).unwrap_err(), behind.into());
-    let ahead = Untrusted::LogBehindStore { end: Lsn(0), fed: Lsn(1) };
+    let ahead = Untrusted::LogBehindStore { end: Lsn(0), flushed: Lsn(1) };
     assert_eq!(Engine::recover(store, Scanner::new(LOG).finish()).unwrap_err(), ahead.into());
     world.submit(put(2, Some(b"v")), 1);
     world.sync(usize::MAX);

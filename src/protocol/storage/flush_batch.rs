@@ -6,22 +6,22 @@ use starling_core::id::Lsn;
 
 use super::store::{Replacement, Store, StoreError};
 
-/// One batch ("feed") of a memtable flush, built from synced log entries only. A flush first writes the
+/// One batch of a memtable flush, built from synced log entries only. A flush first writes the
 /// records, ordered by slot and key. It then writes the key index entries in key order, so that neighbours
 /// share pages.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Feed {
+pub struct FlushBatch {
     /// The records to replace in the store.
-    pub batch: Vec<Replacement>,
+    pub records: Vec<Replacement>,
     /// The entries to write to the key index.
     pub states: Vec<(Bytes, KeyState)>,
     /// Once this batch is written, the store has everything up to this LSN.
     pub through: Lsn,
 }
 
-impl Feed {
+impl FlushBatch {
     pub fn write_to(&self, store: &mut impl Store) -> Result<(), StoreError> {
         store.index(&self.states)?;
-        store.replace(&self.batch, self.through)
+        store.replace(&self.records, self.through)
     }
 }

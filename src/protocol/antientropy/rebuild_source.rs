@@ -40,7 +40,7 @@ const RETRY_TAKEN_SLOT_AFTER: Duration = Duration::from_millis(20);
 
 /// The progress of copying from one source.
 #[derive(Debug)]
-pub(super) struct RefillSource {
+pub(super) struct RebuildSource {
     pub(super) shared: Arc<SharedSlots>,
     /// The shared slots that the source already stored before the current ring change.
     present: SlotSet,
@@ -53,11 +53,11 @@ pub(super) struct RefillSource {
     /// Slots copied from the source while they were readable there.
     pub(super) copied: SlotSet,
     /// Slots copied from the source while they were not readable there.
-    pub(super) copied_without_vote: SlotSet,
+    pub(super) copied_while_unreadable: SlotSet,
     /// Slots added to either set since the last completeness check.
     pub(super) newly_copied: Vec<Slot>,
     /// Slots that are not readable on the source, according to its last reply.
-    pub(super) voteless: SlotSet,
+    pub(super) unreadable: SlotSet,
     /// Slots that are still to be compared in this round.
     pub(super) to_compare: VecDeque<Slot>,
     /// Slots that differ and are still to be pulled in this round.
@@ -99,7 +99,7 @@ pub(super) struct Pulling {
 /// A source's reply to a comparison.
 pub(super) struct SlotComparison<'a> {
     pub(super) differing: &'a [Slot],
-    pub(super) voteless: &'a [Slot],
+    pub(super) unreadable: &'a [Slot],
     pub(super) closed: &'a [Slot],
 }
 
@@ -129,29 +129,29 @@ pub(super) struct Context<'a> {
     pub(super) wanted: &'a SlotSet,
     /// The subset that this node has lost. The rest are part of a ring change, and are copied only from their
     /// old replicas.
-    pub(super) refillable: &'a SlotSet,
+    pub(super) rebuildable: &'a SlotSet,
     /// Slots that are being pulled from other sources.
     pub(super) taken: Vec<Slot>,
 }
 
-impl RefillSource {
+impl RebuildSource {
     /// `copied` holds the slots that were already copied from this source.
     pub(super) fn new(
         shared: Arc<SharedSlots>,
         present: SlotSet,
         copied: SlotSet,
         now: Moment,
-    ) -> RefillSource {
-        RefillSource {
+    ) -> RebuildSource {
+        RebuildSource {
             shared,
             present,
             is_fenced: false,
             compared: SlotSet::new(),
             newly_compared: Vec::new(),
             copied,
-            copied_without_vote: SlotSet::new(),
+            copied_while_unreadable: SlotSet::new(),
             newly_copied: Vec::new(),
-            voteless: SlotSet::new(),
+            unreadable: SlotSet::new(),
             to_compare: VecDeque::new(),
             differing: VecDeque::new(),
             step: Step::Idle { until: now },
@@ -250,7 +250,7 @@ impl RefillSource {
         self.differing.retain(is_open);
         self.to_compare.retain(is_open);
         // After a lost disk, a slot refuses writes until it has been compared, so that comes before any pull.
-        let is_urgent = |slot: &Slot| context.refillable.contains(*slot) && !self.compared.contains(*slot);
+        let is_urgent = |slot: &Slot| context.rebuildable.contains(*slot) && !self.compared.contains(*slot);
         if !self.differing.is_empty() && !self.to_compare.iter().any(is_urgent) {
             let free = self.differing.iter().position(|slot| !context.taken.contains(slot));
             self.step = match free.and_then(|at| self.differing.remove(at)) {
@@ -276,7 +276,7 @@ impl RefillSource {
     /// Starts a new round over the slots not yet copied from this source. Returns whether there are any.
     fn start_round(&mut self, context: &Context<'_>) -> bool {
         let is_left = |slot: &Slot| {
-            let is_source = self.present.contains(*slot) || context.refillable.contains(*slot);
+            let is_source = self.present.contains(*slot) || context.rebuildable.contains(*slot);
             is_source && self.shared.has(*slot) && !self.copied.contains(*slot)
         };
         self.to_compare = context.wanted.iter().filter(is_left).collect();
@@ -319,16 +319,16 @@ impl RefillSource {
         };
         self.is_fenced = true;
         let set = |slots: &[Slot]| slots.iter().copied().collect::<SlotSet>();
-        let (differing, voteless, closed) =
-            (set(comparison.differing), set(comparison.voteless), set(comparison.closed));
+        let (differing, unreadable, closed) =
+            (set(comparison.differing), set(comparison.unreadable), set(comparison.closed));
         let mut has_got_on = false;
         for slot in slots.into_iter().filter(|slot| !closed.contains(*slot)) {
             self.compared.insert(slot);
             self.newly_compared.push(slot);
-            if voteless.contains(slot) {
-                self.voteless.insert(slot);
+            if unreadable.contains(slot) {
+                self.unreadable.insert(slot);
             } else {
-                self.voteless.remove(slot);
+                self.unreadable.remove(slot);
             }
             if differing.contains(slot) {
                 self.differing.push_back(slot);
@@ -344,9 +344,9 @@ impl RefillSource {
     /// Records that all of the source's records in the slot have been merged. Returns false if that was
     /// already known.
     fn mark_copied(&mut self, slot: Slot) -> bool {
-        let is_voteless = self.voteless.contains(slot);
-        planted!(VotelessCounted => let is_voteless = false);
-        let copied = if is_voteless { &mut self.copied_without_vote } else { &mut self.copied };
+        let is_unreadable = self.unreadable.contains(slot);
+        planted!(UnreadableCounted => let is_unreadable = false);
+        let copied = if is_unreadable { &mut self.copied_while_unreadable } else { &mut self.copied };
         let is_news = copied.insert(slot);
         if is_news {
             self.newly_copied.push(slot);
@@ -355,7 +355,7 @@ impl RefillSource {
     }
 
     pub(super) fn is_copied(&self, slot: Slot) -> bool {
-        self.copied.contains(slot) || self.copied_without_vote.contains(slot)
+        self.copied.contains(slot) || self.copied_while_unreadable.contains(slot)
     }
 
     pub(super) fn on_page(
@@ -437,7 +437,7 @@ impl RefillSource {
 
     fn page_is_done(&mut self, context: &Context<'_>, env: &mut ExchangeEnv<'_>) {
         let Step::Pulling(pulling) = &mut self.step else { return };
-        planted!(RefillOfOnePage => pulling.next = None);
+        planted!(RebuildOfOnePage => pulling.next = None);
         if pulling.has_failed {
             self.step = Step::Idle { until: env.now + ROUND_PAUSE };
         } else if pulling.next.is_some() {

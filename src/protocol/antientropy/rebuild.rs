@@ -1,4 +1,4 @@
-//! Rebuilds ("refills") lost slots from the other replicas, and copies the slots that a ring change affects.
+//! Rebuilds lost slots from the other replicas, and copies the slots that a ring change affects.
 //!
 //! Unlike a regular session, this has to know when it is finished, because only then may the slot count
 //! towards read quorums. The rule is to copy from enough replicas to intersect every quorum that may have
@@ -48,23 +48,23 @@ use starling_core::time::Moment;
 use starling_core::wire::exchange::{Item, QuestionId, Salt};
 
 use super::env::{Effect, ExchangeEnv, Token};
-use super::refill_source::{Context, RefillSource, SlotComparison, Step};
+use super::rebuild_source::{Context, RebuildSource, SlotComparison, Step};
 use super::tree::SlotSums;
 use crate::slots::table::SlotStatus;
 use crate::storage::op::Page;
 
 /// The slots that are being copied from other replicas, and their progress.
 #[derive(Debug, Default)]
-pub(super) struct Refill {
+pub(super) struct Rebuild {
     /// All slots that are not readable, including those that cannot be rebuilt yet.
-    voteless: SlotSet,
+    unreadable: SlotSet,
     /// The subset to rebuild.
-    refillable: SlotSet,
+    rebuildable: SlotSet,
     /// The slots to synchronise for a ring change.
     unsynchronised: SlotSet,
-    /// All slots to copy: the union of `refillable` and `unsynchronised`.
+    /// All slots to copy: the union of `rebuildable` and `unsynchronised`.
     wanted: SlotSet,
-    sources: BTreeMap<NodeId, RefillSource>,
+    sources: BTreeMap<NodeId, RebuildSource>,
     /// This node's id and the ring; `None` until there is a ring.
     ring: Option<(NodeId, RingView)>,
     /// Whether the ring has changed since completeness was last checked, in which case any slot may now be
@@ -74,12 +74,12 @@ pub(super) struct Refill {
     pub(super) records: u64,
 }
 
-impl Refill {
+impl Rebuild {
     /// The status of a local slot, for replying to another replica that is rebuilding it.
     pub(super) fn slot_status(&self, slot: Slot) -> SlotStatus {
-        match (self.voteless.contains(slot), self.refillable.contains(slot)) {
-            (false, _) => SlotStatus::Votes,
-            (true, true) => SlotStatus::Refilling,
+        match (self.unreadable.contains(slot), self.rebuildable.contains(slot)) {
+            (false, _) => SlotStatus::Readable,
+            (true, true) => SlotStatus::Rebuilding,
             (true, false) => SlotStatus::Closed,
         }
     }
@@ -101,9 +101,9 @@ impl Refill {
 
     /// Sets the unreadable slots, and the subset to rebuild. A slot that loses data again during its rebuild
     /// starts over.
-    pub(super) fn set_slots(&mut self, now: Moment, voteless: SlotSet, refillable: SlotSet) {
-        self.voteless = voteless;
-        self.refillable = refillable;
+    pub(super) fn set_slots(&mut self, now: Moment, unreadable: SlotSet, rebuildable: SlotSet) {
+        self.unreadable = unreadable;
+        self.rebuildable = rebuildable;
         self.update_wanted(now);
     }
 
@@ -119,12 +119,12 @@ impl Refill {
         synchronised.into_iter().for_each(|slot| {
             self.unsynchronised.remove(slot);
         });
-        let mut wanted = self.refillable.clone();
+        let mut wanted = self.rebuildable.clone();
         wanted.unite(&self.unsynchronised);
         let has_more = wanted.iter().any(|slot| !self.wanted.contains(slot));
         for source in self.sources.values_mut() {
             source.copied.intersect(&wanted);
-            source.copied_without_vote.intersect(&wanted);
+            source.copied_while_unreadable.intersect(&wanted);
             if matches!(source.step, Step::Idle { .. }) && has_more {
                 source.step = Step::Idle { until: now };
             }
@@ -167,7 +167,7 @@ impl Refill {
                     if view.is_changing() {
                         present.retain(|slot| view.ring().owns(node, slot));
                     }
-                    RefillSource::new(Arc::clone(shared), present, copied.unwrap_or_default(), now)
+                    RebuildSource::new(Arc::clone(shared), present, copied.unwrap_or_default(), now)
                 }
             };
             self.sources.insert(node, source);
@@ -175,12 +175,12 @@ impl Refill {
         self.ring = Some((own, view.clone()));
     }
 
-    /// When to call [`tick`](Refill::tick).
+    /// When to call [`tick`](Rebuild::tick).
     pub(super) fn due(&self, can_ask: impl Fn(NodeId) -> bool) -> Moment {
         if self.wanted.is_empty() {
             return Moment::NEVER;
         }
-        let due = |(node, source): (&NodeId, &RefillSource)| {
+        let due = |(node, source): (&NodeId, &RebuildSource)| {
             if can_ask(*node) { source.due() } else { Moment::NEVER }
         };
         self.sources.iter().map(due).min().unwrap_or(Moment::NEVER)
@@ -206,11 +206,11 @@ impl Refill {
         &mut self,
         node: NodeId,
         env: &mut ExchangeEnv<'_>,
-        act: impl FnOnce(&mut RefillSource, &Context<'_>, &mut ExchangeEnv<'_>),
+        act: impl FnOnce(&mut RebuildSource, &Context<'_>, &mut ExchangeEnv<'_>),
     ) {
         let Some(mut source) = self.sources.remove(&node) else { return };
-        let taken = self.sources.values().filter_map(RefillSource::pulling).collect();
-        let context = Context { node, wanted: &self.wanted, refillable: &self.refillable, taken };
+        let taken = self.sources.values().filter_map(RebuildSource::pulling).collect();
+        let context = Context { node, wanted: &self.wanted, rebuildable: &self.rebuildable, taken };
         let was_fenced = source.is_fenced;
         act(&mut source, &context, env);
         let newly_copied = std::mem::take(&mut source.newly_copied);
@@ -226,9 +226,9 @@ impl Refill {
         } else {
             newly_copied
         };
-        let refilled: Vec<Slot> = to_check.iter().copied().filter(|slot| self.is_refilled(*slot)).collect();
-        for slot in &refilled {
-            self.refillable.remove(*slot);
+        let rebuilt: Vec<Slot> = to_check.iter().copied().filter(|slot| self.is_rebuilt(*slot)).collect();
+        for slot in &rebuilt {
+            self.rebuildable.remove(*slot);
         }
         let wanted_before = self.wanted.len();
         for slot in to_check {
@@ -236,35 +236,35 @@ impl Refill {
                 self.unsynchronised.remove(slot);
             }
             if self.wanted.contains(slot)
-                && !self.refillable.contains(slot)
+                && !self.rebuildable.contains(slot)
                 && !self.unsynchronised.contains(slot)
             {
                 self.wanted.remove(slot);
                 self.sources.values_mut().for_each(|source| {
                     source.copied.remove(slot);
-                    source.copied_without_vote.remove(slot);
+                    source.copied_while_unreadable.remove(slot);
                 });
             }
         }
         if self.wanted.len() < wanted_before {
             self.stop_unwanted_pulls(env.now);
         }
-        if !fenced.is_empty() || !refilled.is_empty() {
-            env.out.push(Effect::Refilled { fenced, refilled });
+        if !fenced.is_empty() || !rebuilt.is_empty() {
+            env.out.push(Effect::Rebuilt { fenced, rebuilt });
         }
     }
 
     /// Whether enough sources have confirmed the new amnesia generation, and this node has the GC epochs of a
     /// lost slot.
     fn is_fenced(&self, slot: Slot) -> bool {
-        let Some((own, view)) = self.ring.as_ref().filter(|_| self.refillable.contains(slot)) else {
+        let Some((own, view)) = self.ring.as_ref().filter(|_| self.rebuildable.contains(slot)) else {
             return false;
         };
         let slot_view = view.slot(slot);
         let source = |node: NodeId| self.sources.get(&node).filter(|source| source.has_compared(slot));
         let others = || slot_view.read_set().iter().filter(|owner| *owner != own).map(|node| source(*node));
         // A source that is rebuilding the slot may have lost the epochs too.
-        let has_epochs = others().flatten().any(|source| !source.voteless.contains(slot))
+        let has_epochs = others().flatten().any(|source| !source.unreadable.contains(slot))
             || others().all(|source| source.is_some());
         let mut sets = slot_view.quorum_sets();
         has_epochs && sets.all(|owners| has_enough(view, owners, |node| source(node).is_some()))
@@ -272,8 +272,8 @@ impl Refill {
 
     /// Whether a lost slot again holds everything that this node may have acknowledged and any replica still
     /// has.
-    fn is_refilled(&self, slot: Slot) -> bool {
-        let Some((own, view)) = self.ring.as_ref().filter(|_| self.refillable.contains(slot)) else {
+    fn is_rebuilt(&self, slot: Slot) -> bool {
+        let Some((own, view)) = self.ring.as_ref().filter(|_| self.rebuildable.contains(slot)) else {
             return false;
         };
         let slot_view = view.slot(slot);
@@ -289,7 +289,7 @@ impl Refill {
     fn is_synchronised(&self, slot: Slot) -> bool {
         let Some((own, view)) = &self.ring else { return false };
         let holds_all = |node: NodeId| {
-            if node == *own { !self.voteless.contains(slot) } else { self.is_copied(node, slot) }
+            if node == *own { !self.unreadable.contains(slot) } else { self.is_copied(node, slot) }
         };
         planted!(CopiedFromOneReplica => return view.ring().owners(slot).iter().copied().any(holds_all));
         view.slot(slot).quorum_sets().next().is_some_and(|owners| has_enough(view, owners, holds_all))
@@ -302,8 +302,7 @@ impl Refill {
 
     /// Handles the local sums for a comparison with a source.
     pub(super) fn on_sums(&mut self, token: Token, sums: &SlotSums, salt: Salt, env: &mut ExchangeEnv<'_>) {
-        let awaits =
-            |source: &RefillSource| matches!(&source.step, Step::ReadingSums { token: t, .. } if *t == token);
+        let awaits = |source: &RebuildSource| matches!(&source.step, Step::ReadingSums { token: t, .. } if *t == token);
         if let Some(node) = self.source_where(awaits) {
             self.with(node, env, |source, context, env| source.compare_slots(context, sums, salt, env));
         }
@@ -358,7 +357,7 @@ impl Refill {
 
     /// Handles the result of merging a record.
     pub(super) fn on_merged(&mut self, token: Token, applied: &Applied, env: &mut ExchangeEnv<'_>) {
-        let awaits = |source: &RefillSource| matches!(&source.step, Step::Pulling(pull) if pull.merges.contains(&token));
+        let awaits = |source: &RebuildSource| matches!(&source.step, Step::Pulling(pull) if pull.merges.contains(&token));
         if let Some(node) = self.source_where(awaits) {
             self.with(node, env, |source, context, env| source.on_merged(context, token, applied, env));
         }
@@ -374,7 +373,7 @@ impl Refill {
         }
     }
 
-    fn source_where(&self, is_it: impl Fn(&RefillSource) -> bool) -> Option<NodeId> {
+    fn source_where(&self, is_it: impl Fn(&RebuildSource) -> bool) -> Option<NodeId> {
         self.sources.iter().find(|(_, source)| is_it(source)).map(|(node, _)| *node)
     }
 }

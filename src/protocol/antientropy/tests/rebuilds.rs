@@ -15,22 +15,22 @@ impl World {
         for believer in believers.iter().chain([&host]) {
             self.hosts[*believer].exchanges.on_ring_change(now, &view);
         }
-        self.refill(host, &SlotSet::all());
+        self.rebuild(host, &SlotSet::all());
     }
 
-    fn refill(&mut self, host: usize, slots: &SlotSet) {
+    fn rebuild(&mut self, host: usize, slots: &SlotSet) {
         let id = self.hosts[host].id;
         let (view, now) = (self.view(1), self.now);
         let owned: SlotSet = slots.iter().filter(|slot| view.slot(*slot).is_owner(id)).collect();
         self.hosts[host].lost = owned.clone();
-        self.hosts[host].exchanges.refill(now, owned.clone(), owned);
+        self.hosts[host].exchanges.rebuild(now, owned.clone(), owned);
     }
 
     #[track_caller]
-    fn run_until_refilled(&mut self, host: usize, limit: Duration) -> Duration {
+    fn run_until_rebuilt(&mut self, host: usize, limit: Duration) -> Duration {
         let begun = self.now;
-        while self.hosts[host].exchanges.refilling().0 > 0 {
-            let left = self.hosts[host].exchanges.refilling();
+        while self.hosts[host].exchanges.rebuilding().0 > 0 {
+            let left = self.hosts[host].exchanges.rebuilding();
             assert!(self.now.since(begun) < limit, "not rebuilt after {limit:?}: {left:?}");
             self.run(Duration::from_millis(20));
         }
@@ -64,12 +64,12 @@ fn rebuild_restores_every_acknowledged_write_despite_network_faults() {
         world.loss = if seed % 2 == 0 { 0 } else { 200 };
         let others: Vec<usize> = (1..nodes as usize).collect();
         world.lose_disk(0, &others);
-        world.run_until_refilled(0, Duration::from_secs(300));
+        world.run_until_rebuilt(0, Duration::from_secs(300));
         for (key, record) in committed {
             assert_eq!(world.hosts[0].holds(&key), Stored::Present(record), "seed {seed}");
         }
         let owned = view.ring().slots_of(NodeId(1)).count();
-        assert_eq!((world.hosts[0].refilled.len(), world.hosts[0].fenced.len()), (owned, owned));
+        assert_eq!((world.hosts[0].rebuilt.len(), world.hosts[0].fenced.len()), (owned, owned));
     }
 }
 
@@ -82,15 +82,15 @@ fn rebuild_needs_both_other_replicas_and_ignores_an_unfenced_one() {
     world.lose_disk(0, &[1]);
     world.run(Duration::from_secs(30));
     let host = &world.hosts[0];
-    assert_eq!((host.refilled.len(), host.fenced.len()), (0, 0));
+    assert_eq!((host.rebuilt.len(), host.fenced.len()), (0, 0));
     assert_eq!(
         world.hosts[0].holds(&key(1)),
         Stored::Present(record(1, 1, 20)),
         "the available records were copied"
     );
     world.change_ring(1);
-    let took = world.run_until_refilled(0, Duration::from_secs(10));
-    assert_eq!(world.hosts[0].refilled.len(), usize::from(SLOTS));
+    let took = world.run_until_rebuilt(0, Duration::from_secs(10));
+    assert_eq!(world.hosts[0].rebuilt.len(), usize::from(SLOTS));
     assert!(took > Duration::ZERO);
 }
 
@@ -108,7 +108,7 @@ fn all_slots_are_compared_and_fenced_before_any_is_pulled() {
         world.run(Duration::from_millis(1));
     }
     assert!(counts.len() > 2, "a reply fences only the slots that it compares");
-    assert!(world.hosts[0].exchanges.refilling().1 < 25, "only the faster source has started pulling");
+    assert!(world.hosts[0].exchanges.rebuilding().1 < 25, "only the faster source has started pulling");
 }
 
 #[test]
@@ -119,13 +119,13 @@ fn rebuild_completes_when_the_missing_source_leaves_the_ring() {
     }
     world.lose_disk(0, &[1]);
     world.run(Duration::from_secs(30));
-    assert!(world.hosts[0].refilled.is_empty());
+    assert!(world.hosts[0].rebuilt.is_empty());
     let entries = [entry(NodeId(1), 1), entry(NodeId(2), 1)];
     let pair = RingView::build(ClusterId(7), Replicas::default(), &entries).unwrap();
     let now = world.now;
     world.hosts[..2].iter_mut().for_each(|host| host.exchanges.on_ring_change(now, &pair));
-    world.run_until_refilled(0, Duration::from_secs(10));
-    assert_eq!(world.hosts[0].refilled.len(), usize::from(SLOTS));
+    world.run_until_rebuilt(0, Duration::from_secs(10));
+    assert_eq!(world.hosts[0].rebuilt.len(), usize::from(SLOTS));
 }
 
 #[test]
@@ -139,13 +139,13 @@ fn unreadable_source_does_not_complete_a_rebuild() {
     let now = world.now;
     let lost: SlotSet = [slot].into_iter().collect();
     // The source's copy may still contain corrupt records.
-    world.hosts[2].exchanges.refill(now, lost, SlotSet::new());
+    world.hosts[2].exchanges.rebuild(now, lost, SlotSet::new());
     world.run(Duration::from_secs(30));
-    assert_eq!(world.hosts[0].exchanges.refilling().0, 1);
-    assert!(!world.hosts[0].refilled.contains(&slot));
+    assert_eq!(world.hosts[0].exchanges.rebuilding().0, 1);
+    assert!(!world.hosts[0].rebuilt.contains(&slot));
     // The slot becomes readable on the source again.
-    world.hosts[2].exchanges.refill(now, SlotSet::new(), SlotSet::new());
-    world.run_until_refilled(0, Duration::from_secs(5));
+    world.hosts[2].exchanges.rebuild(now, SlotSet::new(), SlotSet::new());
+    world.run_until_rebuilt(0, Duration::from_secs(5));
 }
 
 #[test]
@@ -163,12 +163,12 @@ fn rebuild_pulls_a_large_slot_in_pages_and_skips_existing_records() {
         world.put(&[0], key, &record(1, number as u64, 200));
     }
     world.change_ring(1);
-    world.refill(0, &[slot].into_iter().collect());
-    world.run_until_refilled(0, Duration::from_secs(20));
+    world.rebuild(0, &[slot].into_iter().collect());
+    world.run_until_rebuilt(0, Duration::from_secs(20));
     for (number, key) in keys.iter().enumerate() {
         assert_eq!(world.hosts[0].holds(key), Stored::Present(record(1, number as u64, 200)));
     }
-    let (_, records) = world.hosts[0].exchanges.refilling();
+    let (_, records) = world.hosts[0].exchanges.rebuilding();
     assert_eq!(records, 350, "each missing record was copied once");
 }
 
@@ -182,8 +182,8 @@ fn rebuild_completes_after_copying_all_other_replicas_even_if_one_is_rebuilding(
     world.put(&[1], &key(60), &record(1, 60, 20));
     world.lose_disk(0, &[1, 2]);
     world.lose_disk(2, &[0, 1]);
-    world.run_until_refilled(0, Duration::from_secs(20));
-    world.run_until_refilled(2, Duration::from_secs(20));
+    world.run_until_rebuilt(0, Duration::from_secs(20));
+    world.run_until_rebuilt(2, Duration::from_secs(20));
     for host in [0, 2] {
         assert_eq!(world.hosts[host].holds(&key(60)), Stored::Present(record(1, 60, 20)));
     }
@@ -210,14 +210,14 @@ fn rebuild_stops_pulling_once_enough_replicas_are_copied() {
         world.loss = 300;
         world.alive.remove(&NodeId(1));
         world.run(Duration::from_secs(10));
-        assert!(world.hosts[3].exchanges.refill.is_pulling());
+        assert!(world.hosts[3].exchanges.rebuild.is_pulling());
         world.alive.insert(NodeId(1), 2);
-        world.run_until_refilled(3, Duration::from_secs(300));
+        world.run_until_rebuilt(3, Duration::from_secs(300));
         for number in (0..100).filter(|number| to_gain.contains(Slot::of_key(&key(*number)))) {
             assert_eq!(world.hosts[3].holds(&key(number)), world.hosts[0].holds(&key(number)), "seed {seed}");
         }
         assert!(
-            !world.hosts[3].exchanges.refill.is_pulling(),
+            !world.hosts[3].exchanges.rebuild.is_pulling(),
             "seed {seed}: the pull would block anti-entropy sessions"
         );
     }

@@ -1,4 +1,4 @@
-//! The store thread ("feeder"). It flushes the memtable in batches ("feeds"), makes checkpoints, verifies the
+//! The store thread. It flushes the memtable in batches, makes checkpoints, verifies the
 //! store against the log's sums, and compacts it. No other thread writes to the store while it has a job.
 
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use starling_core::causality::RecordHash;
 use starling_core::id::Lsn;
 use starling_core::ring::slot::{SLOTS, Slot};
 use starling_core::ring::slot_set::SlotSet;
-use starling_protocol::storage::engine::Feed;
+use starling_protocol::storage::engine::FlushBatch;
 use starling_protocol::storage::store::{Replacement, Store, StoreError};
 use starling_protocol::storage::sums::Sums;
 
@@ -27,9 +27,9 @@ use super::worker::{Event, Reporter, Worker};
 const COPY_SYNC_BYTES: u64 = 32 << 20;
 
 /// A job for the store thread.
-pub(super) enum FeederJob {
+pub(super) enum StoreJob {
     /// Write a flush batch to the store.
-    Feed(Feed),
+    FlushBatch(FlushBatch),
     /// Sync the store, which has all entries up to `through`. If the disk is full, also return free space to
     /// the file system.
     Checkpoint { through: Lsn, is_disk_full: bool },
@@ -96,7 +96,7 @@ impl SlotSizes {
     }
 }
 
-struct Feeder {
+struct StoreThread {
     stores: Stores,
     /// The number of the store in use, which determines its directory.
     number: StoreNumber,
@@ -123,7 +123,7 @@ struct StoreCopy {
 }
 
 /// Starts the thread. It reports [`Event::Idle`] when it has been idle for long enough that a checkpoint may
-/// be due, or for the time given by [`FeederJob::Sleep`].
+/// be due, or for the time given by [`StoreJob::Sleep`].
 pub(super) fn start(
     stores: Stores,
     number: StoreNumber,
@@ -132,11 +132,11 @@ pub(super) fn start(
     options: &DiskOptions,
     store_size: Arc<StoreSize>,
     reporter: Reporter,
-) -> io::Result<Worker<FeederJob>> {
+) -> io::Result<Worker<StoreJob>> {
     let (page_cache_bytes, idle) = (options.page_cache_bytes(), options.checkpoint_interval.min(QUIET_SPAN));
     Worker::spawn("starling-store", reporter, move |jobs, reporter| {
         let slot_sizes = SlotSizes { slots: vec![0; usize::from(SLOTS)], total: 0 };
-        let mut feeder = Feeder {
+        let mut store_thread = StoreThread {
             stores,
             number,
             store,
@@ -148,20 +148,20 @@ pub(super) fn start(
             store_size,
             page_cache_bytes,
         };
-        feeder.publish_size();
-        let outcome = feeder.run(jobs, idle, reporter).map_err(|error| error.to_string());
+        store_thread.publish_size();
+        let outcome = store_thread.run(jobs, idle, reporter).map_err(|error| error.to_string());
         if outcome.is_err() {
             // All handles share the failure state, so this keeps any of them from flushing on drop.
-            feeder.store.abandon("the store thread has exited");
+            store_thread.store.abandon("the store thread has exited");
         }
         outcome
     })
 }
 
-impl Feeder {
+impl StoreThread {
     fn run(
         &mut self,
-        jobs: &Receiver<FeederJob>,
+        jobs: &Receiver<StoreJob>,
         idle: Duration,
         reporter: &Reporter,
     ) -> Result<(), StoreError> {
@@ -178,11 +178,11 @@ impl Feeder {
             };
             timeout = idle;
             let event = match job {
-                FeederJob::Feed(feed) => {
-                    self.feed(&feed)?;
-                    Event::Fed(feed)
+                StoreJob::FlushBatch(flush_batch) => {
+                    self.flush_batch(&flush_batch)?;
+                    Event::Flushed(flush_batch)
                 }
-                FeederJob::Checkpoint { through, is_disk_full } => {
+                StoreJob::Checkpoint { through, is_disk_full } => {
                     self.store.replace(&[], through)?;
                     self.store.checkpoint()?;
                     if is_disk_full {
@@ -191,15 +191,15 @@ impl Feeder {
                     self.publish_size();
                     Event::Checkpointed(through)
                 }
-                FeederJob::Verify { which, first, last, expected } => {
+                StoreJob::Verify { which, first, last, expected } => {
                     Event::Verified(self.verify(which, first, last, &expected)?)
                 }
-                FeederJob::SkipInVerification(sizes) => {
+                StoreJob::SkipInVerification(sizes) => {
                     self.skip_in_verification(&sizes);
                     continue;
                 }
-                FeederJob::Compact(task) => Event::Compacted(self.compact(task)?),
-                FeederJob::Sleep(duration) => {
+                StoreJob::Compact(task) => Event::Compacted(self.compact(task)?),
+                StoreJob::Sleep(duration) => {
                     timeout = duration;
                     continue;
                 }
@@ -208,19 +208,24 @@ impl Feeder {
         }
     }
 
-    fn feed(&mut self, feed: &Feed) -> Result<(), StoreError> {
-        let mut batch = feed.batch.clone();
-        self.store.index(&feed.states)?;
+    fn flush_batch(&mut self, flush_batch: &FlushBatch) -> Result<(), StoreError> {
+        let mut batch = flush_batch.records.clone();
+        self.store.index(&flush_batch.states)?;
         self.large_records.write(&mut batch).map_err(large_record_failed)?;
         let mut replaced_stubs = Vec::new();
-        self.store.replace_reporting(&batch, feed.through, |Replacement { slot, key, value, .. }, old| {
-            let new = value.as_ref().map(|value| &value.as_bytes()[..]);
-            let size =
-                |bytes: Option<&[u8]>| bytes.map_or(0, |bytes| key.len() as u64 + record_length(bytes));
-            self.slot_sizes.change(*slot, size(old), size(new));
-            // A replay may write the same stub again.
-            replaced_stubs.extend(old.and_then(Stub::parse).filter(|_| old != new).map(|stub| (*slot, stub)));
-        })?;
+        self.store.replace_reporting(
+            &batch,
+            flush_batch.through,
+            |Replacement { slot, key, value, .. }, old| {
+                let new = value.as_ref().map(|value| &value.as_bytes()[..]);
+                let size =
+                    |bytes: Option<&[u8]>| bytes.map_or(0, |bytes| key.len() as u64 + record_length(bytes));
+                self.slot_sizes.change(*slot, size(old), size(new));
+                // A replay may write the same stub again.
+                replaced_stubs
+                    .extend(old.and_then(Stub::parse).filter(|_| old != new).map(|stub| (*slot, stub)));
+            },
+        )?;
         for (slot, stub) in replaced_stubs {
             self.large_records.remove(slot, stub).map_err(large_record_failed)?;
         }
@@ -229,8 +234,8 @@ impl Feeder {
             // Keys that have not been copied yet will be copied with their new contents. Their key index
             // entries may already be in the copy, so it gets every removal.
             batch.retain(|new| new.value.is_none() || copy.includes(new));
-            copy.store.index(&feed.states)?;
-            copy.store.replace(&batch, feed.through)?;
+            copy.store.index(&flush_batch.states)?;
+            copy.store.replace(&batch, flush_batch.through)?;
         }
         Ok(())
     }

@@ -38,7 +38,7 @@ pub fn slots_to_rebuild(slots: &SlotTable, unconfirmed_view: Option<&RingView>, 
 
 /// A recovery, from the first loss until all slots are readable and the node can vote on ring changes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct RefillProgress {
+pub(super) struct RebuildProgress {
     begun_at: Moment,
     next_report: Moment,
     /// The peak number of slots waiting to be rebuilt.
@@ -47,10 +47,10 @@ pub(super) struct RefillProgress {
     records_before: u64,
 }
 
-impl RefillProgress {
-    pub(super) fn begin(now: Moment, slots: usize, records: u64) -> RefillProgress {
+impl RebuildProgress {
+    pub(super) fn begin(now: Moment, slots: usize, records: u64) -> RebuildProgress {
         let next_report = now + REPORT_EVERY;
-        RefillProgress { begun_at: now, next_report, slots_max: slots, records_before: records }
+        RebuildProgress { begun_at: now, next_report, slots_max: slots, records_before: records }
     }
 
     pub(super) fn next_report(&self) -> Moment {
@@ -71,7 +71,7 @@ impl RefillProgress {
         // Extrapolate from the number of slots, which are all about the same size.
         let left_ms = elapsed_ms.saturating_mul(slots_left as u64).checked_div(slots_done);
         let per_second = records * 1_000 / elapsed_ms.max(1);
-        Some(Notice::Refilling {
+        Some(Notice::Rebuilding {
             slots_left,
             records,
             per_second,
@@ -79,7 +79,7 @@ impl RefillProgress {
         })
     }
 
-    /// Returns a warning if one is due. Replaces [`report`](RefillProgress::report) while the ring vote is
+    /// Returns a warning if one is due. Replaces [`report`](RebuildProgress::report) while the ring vote is
     /// all that is missing.
     pub(super) fn warn_of_lost_vote(&mut self, now: Moment) -> Option<Notice> {
         (now >= self.next_report).then(|| {
@@ -90,6 +90,6 @@ impl RefillProgress {
 
     /// The final report.
     pub(super) fn end(self, now: Moment, records: u64) -> Notice {
-        Notice::Whole { records: records - self.records_before, took: now.since(self.begun_at) }
+        Notice::Rebuilt { records: records - self.records_before, took: now.since(self.begun_at) }
     }
 }

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use super::checkpoint_schedule::QUIET_SPAN;
 use super::compaction::NextStep;
-use super::feeder::{FeederJob, StoreSize, WhichStore};
 use super::large_records::{self, is_large};
+use super::store_thread::{StoreJob, StoreSize, WhichStore};
 use super::{Disk, block_file};
 
 /// The maximum number of records per flush batch. It is small enough not to delay a checkpoint or
 /// verification for long, and large enough to amortise a sync of the block file. Tests use fewer, so that a
 /// flush takes several batches.
-const FEED_RECORDS: usize = if cfg!(test) { 100 } else { 2_048 };
+const FLUSH_BATCH_RECORDS: usize = if cfg!(test) { 100 } else { 2_048 };
 
 /// Flushing a full memtable ends with a checkpoint if at least this many bytes were logged since the last
 /// one. This keeps the records that a restart must replay within memory.
@@ -25,13 +25,13 @@ const FULL_DISK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } els
 impl Disk {
     /// Picks a job for the idle store thread. Flushing alternates with maintenance, and a due checkpoint runs
     /// as soon as the store has everything it must cover.
-    pub(super) fn next_feeder_job(&mut self) -> Option<FeederJob> {
+    pub(super) fn next_store_job(&mut self) -> Option<StoreJob> {
         if std::mem::take(&mut self.checkpoints.is_used) {
             self.checkpoints.used_at = Instant::now();
         }
         if self.is_checkpoint_due() {
             let last = self.engine.last();
-            if self.engine.fed_through() >= *self.checkpoints.wanted.get_or_insert(last) {
+            if self.engine.flushed_through() >= *self.checkpoints.wanted.get_or_insert(last) {
                 return Some(self.checkpoint_job());
             }
         }
@@ -43,20 +43,20 @@ impl Disk {
         }
         let is_full = self.is_memtable_full();
         let engine = &mut self.engine;
-        let is_feeding = self.checkpoints.wanted.is_some()
+        let should_flush = self.checkpoints.wanted.is_some()
             || self.is_closing
             || engine.is_flushing()
             || !engine.is_replayed()
             || is_full;
-        if is_feeding && let Some(feed) = engine.take_feed(FEED_RECORDS) {
-            self.checkpoints.is_fed_since = true;
-            return Some(FeederJob::Feed(feed));
+        if should_flush && let Some(flush_batch) = engine.take_flush_batch(FLUSH_BATCH_RECORDS) {
+            self.checkpoints.is_flushed_since = true;
+            return Some(StoreJob::FlushBatch(flush_batch));
         }
         self.maintenance_job()
     }
 
     fn is_memtable_full(&self) -> bool {
-        self.engine.unfed_bytes()
+        self.engine.unflushed_bytes()
             > self.options.flush_bytes().min(self.space.deferred_bytes_max(&self.options))
     }
 
@@ -77,18 +77,20 @@ impl Disk {
     /// Whether a checkpoint would save the next start some work.
     pub(super) fn is_dirty(&self) -> bool {
         let checkpoints = &self.checkpoints;
-        self.engine.last() > checkpoints.entry || checkpoints.is_fed_since || self.engine.unfed_bytes() > 0
+        self.engine.last() > checkpoints.entry
+            || checkpoints.is_flushed_since
+            || self.engine.unflushed_bytes() > 0
     }
 
     /// The next maintenance job: verification or scrubbing and, after the first full pass, compaction.
-    pub(super) fn maintenance_job(&mut self) -> Option<FeederJob> {
+    pub(super) fn maintenance_job(&mut self) -> Option<StoreJob> {
         if !self.engine.is_replayed() {
             return None;
         }
         let now = Instant::now();
         let compare = |which, first, last| {
             let expected = self.engine.sums_in_store(first, last);
-            Some(FeederJob::Verify { which, first, last, expected })
+            Some(StoreJob::Verify { which, first, last, expected })
         };
         let StoreSize { disk_bytes, large_bytes, live_bytes } = &*self.store_size;
         let [disk, large, live] =
@@ -96,8 +98,8 @@ impl Disk {
         if self.scrub.is_verified() {
             // Large records are verified but not copied.
             let live = if self.compaction.is_comparing() { live } else { live.saturating_sub(large) };
-            match self.compaction.next(self.engine.fed_through(), live, now, &self.options) {
-                Some(NextStep::Run(task)) => return Some(FeederJob::Compact(task)),
+            match self.compaction.next(self.engine.flushed_through(), live, now, &self.options) {
+                Some(NextStep::Run(task)) => return Some(StoreJob::Compact(task)),
                 Some(NextStep::Compare(first, last)) => return compare(WhichStore::Copy, first, last),
                 None => {}
             }
@@ -112,21 +114,21 @@ impl Disk {
         compare(WhichStore::Current, first, last)
     }
 
-    pub(super) fn start_feeder_job(&mut self, job: FeederJob) {
+    pub(super) fn start_store_job(&mut self, job: StoreJob) {
         if let Err(error) = self.raise_format_for(&job) {
             // The next call to the disk returns the failure.
             self.poison(error.to_string());
             return;
         }
-        self.feeder_busy_since = Some(Instant::now());
-        self.feeder_sleeps_until = None;
-        self.feeder.send(job);
+        self.store_busy_since = Some(Instant::now());
+        self.store_sleeps_until = None;
+        self.store_thread.send(job);
     }
 
     /// Upgrades the directory format before the store gets its first large record or block.
-    fn raise_format_for(&mut self, job: &FeederJob) -> io::Result<()> {
-        let FeederJob::Feed(feed) = job else { return Ok(()) };
-        if feed.batch.iter().any(|new| is_large(new, self.options.large_record_bytes)) {
+    fn raise_format_for(&mut self, job: &StoreJob) -> io::Result<()> {
+        let StoreJob::FlushBatch(flush_batch) = job else { return Ok(()) };
+        if flush_batch.records.iter().any(|new| is_large(new, self.options.large_record_bytes)) {
             self.directory.raise_format(large_records::FORMAT)?;
         }
         if self.directory.format < block_file::FORMAT && self.needs_blocks() {
@@ -143,36 +145,36 @@ impl Disk {
     /// Whether the node has reached `blocks_from_records`, or has more records than fit in memory.
     fn needs_blocks(&self) -> bool {
         let threshold = self.options.blocks_from_records;
-        let bytes = self.store_size.live_bytes.load(Ordering::Relaxed) + self.engine.unfed_bytes();
+        let bytes = self.store_size.live_bytes.load(Ordering::Relaxed) + self.engine.unflushed_bytes();
         threshold > 0
             && (self.engine.sums().records() >= threshold || bytes >= self.options.record_memory_bytes())
     }
 
     /// Lets the idle store thread sleep until the next maintenance job is due.
-    pub(super) fn let_feeder_sleep(&mut self) {
+    pub(super) fn let_store_thread_sleep(&mut self) {
         let due = [self.scrub.due(), self.compaction.due()].into_iter().flatten().min();
-        if !self.engine.is_replayed() || due.is_none() || due == self.feeder_sleeps_until {
+        if !self.engine.is_replayed() || due.is_none() || due == self.store_sleeps_until {
             return;
         }
-        self.feeder_sleeps_until = due;
+        self.store_sleeps_until = due;
         if let Some(due) = due {
             let now = Instant::now();
-            self.feeder.send(FeederJob::Sleep(due.saturating_duration_since(now)));
+            self.store_thread.send(StoreJob::Sleep(due.saturating_duration_since(now)));
         }
     }
 
     pub(super) fn begin_checkpoint(&mut self) {
         let job = self.checkpoint_job();
-        self.start_feeder_job(job);
+        self.start_store_job(job);
     }
 
-    pub(super) fn checkpoint_job(&mut self) -> FeederJob {
+    pub(super) fn checkpoint_job(&mut self) -> StoreJob {
         self.checkpoints.logged_bytes = 0;
         self.checkpoints.last = Instant::now();
         self.checkpoints.after_replay &= !self.engine.is_replayed();
-        (self.checkpoints.wanted, self.checkpoints.is_fed_since) = (None, false);
-        FeederJob::Checkpoint {
-            through: self.engine.fed_through(),
+        (self.checkpoints.wanted, self.checkpoints.is_flushed_since) = (None, false);
+        StoreJob::Checkpoint {
+            through: self.engine.flushed_through(),
             is_disk_full: self.space.is_below_floor(),
         }
     }

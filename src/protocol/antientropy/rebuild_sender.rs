@@ -23,10 +23,10 @@ use crate::storage::op::{DiskRequest, Page, Stored};
 
 /// The replies in progress, keyed by the disk request that each is waiting for.
 #[derive(Debug, Default)]
-pub(super) struct RefillSenders(BTreeMap<Token, RefillSender>);
+pub(super) struct RebuildSenders(BTreeMap<Token, RebuildSender>);
 
 #[derive(Debug)]
-struct RefillSender {
+struct RebuildSender {
     to: NodeId,
     id: QuestionId,
     work: Work,
@@ -39,7 +39,7 @@ enum Work {
     ReadingRecords { slot: Slot, keys: Vec<Bytes>, next: Option<Bytes> },
 }
 
-impl RefillSenders {
+impl RebuildSenders {
     /// Drops all replies in progress.
     pub(super) fn clear(&mut self) {
         self.0.clear();
@@ -51,7 +51,7 @@ impl RefillSenders {
     }
 
     /// Tracks one request per peer: a new request means that the previous one was abandoned.
-    fn put(&mut self, token: Token, sender: RefillSender) {
+    fn put(&mut self, token: Token, sender: RebuildSender) {
         self.0.retain(|_, other| other.to != sender.to);
         self.0.insert(token, sender);
     }
@@ -69,7 +69,7 @@ impl RefillSenders {
         let numbers = || slots.iter().map(|(slot, _)| *slot);
         let (Some(first), Some(last)) = (numbers().min(), numbers().max()) else { return };
         let token = env.ask(DiskRequest::Sums { first, last });
-        self.put(token, RefillSender { to, id, work: Work::ComparingSlots { salt, shared, slots } });
+        self.put(token, RebuildSender { to, id, work: Work::ComparingSlots { salt, shared, slots } });
     }
 
     /// Starts listing the records of a slot that the requester is missing.
@@ -89,7 +89,7 @@ impl RefillSenders {
     ) {
         let token = env.list(slot, after);
         let work = Work::Listing { salt, slot, held: held.into_iter().collect() };
-        self.put(token, RefillSender { to, id, work });
+        self.put(token, RebuildSender { to, id, work });
     }
 
     /// Replies that this node cannot supply the slot's contents.
@@ -105,12 +105,12 @@ impl RefillSenders {
         slot_status: impl Fn(Slot) -> SlotStatus,
         env: &mut ExchangeEnv<'_>,
     ) {
-        let Some(RefillSender { to, id, work: Work::ComparingSlots { salt, shared, slots } }) =
+        let Some(RebuildSender { to, id, work: Work::ComparingSlots { salt, shared, slots } }) =
             self.0.remove(&token)
         else {
             return;
         };
-        let (mut differing, mut voteless, mut closed) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut differing, mut unreadable, mut closed) = (Vec::new(), Vec::new(), Vec::new());
         let mut epochs = Vec::new();
         for (slot, theirs) in slots {
             let slot_status = slot_status(slot);
@@ -119,23 +119,23 @@ impl RefillSenders {
                 continue;
             }
             epochs.push((slot, Default::default()));
-            if slot_status == SlotStatus::Refilling {
-                voteless.push(slot);
+            if slot_status == SlotStatus::Rebuilding {
+                unreadable.push(slot);
             }
             if sums.hash(HashRange::of_slot(slot), &shared, salt) != theirs {
                 differing.push(slot);
             }
         }
-        env.send(to, Exchange::SlotsCompared { id, differing, voteless, closed, epochs });
+        env.send(to, Exchange::SlotsCompared { id, differing, voteless: unreadable, closed, epochs });
     }
 
     /// Handles a page of the slot's keys.
     pub(super) fn on_page(&mut self, token: Token, page: Option<Page>, env: &mut ExchangeEnv<'_>) {
-        let Some(RefillSender { to, id, work: Work::Listing { salt, slot, held } }) = self.0.remove(&token)
+        let Some(RebuildSender { to, id, work: Work::Listing { salt, slot, held } }) = self.0.remove(&token)
         else {
             return;
         };
-        let Some(Page { entries, mut next }) = page else { return RefillSenders::decline(to, id, env) };
+        let Some(Page { entries, mut next }) = page else { return RebuildSenders::decline(to, id, env) };
         env.budget.charge_listing(env.now, entries.len() as u64 + 1);
         let lacks = |hash| !held.contains(&full_record_hash(hash, salt));
         let mut keys: Vec<Bytes> =
@@ -149,7 +149,7 @@ impl RefillSenders {
             return;
         }
         let token = env.read(&keys);
-        self.put(token, RefillSender { to, id, work: Work::ReadingRecords { slot, keys, next } });
+        self.put(token, RebuildSender { to, id, work: Work::ReadingRecords { slot, keys, next } });
     }
 
     /// Sends the records that the requester is missing, now that they have been read.
@@ -160,14 +160,14 @@ impl RefillSenders {
         slot_status: impl Fn(Slot) -> SlotStatus,
         env: &mut ExchangeEnv<'_>,
     ) {
-        let Some(RefillSender { to, id, work: Work::ReadingRecords { slot, keys, mut next } }) =
+        let Some(RebuildSender { to, id, work: Work::ReadingRecords { slot, keys, mut next } }) =
             self.0.remove(&token)
         else {
             return;
         };
         if slot_status(slot) == SlotStatus::Closed || found.iter().any(|(_, stored)| *stored == Stored::Lost)
         {
-            return RefillSenders::decline(to, id, env);
+            return RebuildSenders::decline(to, id, env);
         }
         if found.len() < keys.len() {
             next = found.last().map(|(key, _)| key.clone());
