@@ -1,5 +1,7 @@
 //! The contract of [`Store`] as a test suite, run for every implementation.
 
+#![allow(clippy::unwrap_used, reason = "test code, which other crates compile outside `cfg(test)`")]
+
 use starling_core::causality::{Change, Dot, OperationId, Put, Record, RecordAge};
 use starling_core::config::Limits;
 use starling_core::id::Actor;
