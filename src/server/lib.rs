@@ -89,13 +89,13 @@ pub struct ServerOptions {
     pub credentials: Credentials,
     /// Whether faults may be injected into the node's socket.
     pub faults: bool,
-    /// What to do if the data is missing or cannot be trusted.
+    /// The action to take if the data is missing or cannot be trusted.
     pub recovery: Recovery,
     /// Receives incoming HTTP/3 connections; `None` if the node does not serve HTTP/3.
     pub http3: Option<Sender<Http3Connection>>,
 }
 
-/// What a node does if its data directory is empty or cannot be trusted.
+/// How a node starts if its data directory is empty or cannot be trusted.
 #[derive(Clone, Debug, Default)]
 pub enum Recovery {
     /// An empty directory means a new node. An untrusted directory is an error.

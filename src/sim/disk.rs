@@ -87,7 +87,7 @@ struct Writing {
     boot_records: Option<BTreeMap<MetaKey, Bytes>>,
 }
 
-/// What a crash did to the log group that was being written.
+/// The effect of a crash on the log group that was being written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CrashOutcome {
     /// No group was being written.

@@ -20,14 +20,14 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 async fn add(address: &str, item: &str) -> Result<(), Box<dyn Error>> {
-    // On one's own machine the development authority makes the certificate. A real cluster hands them out, see
-    // `Credentials::load`.
+    // For local development, the development CA issues the client certificate. For a real cluster, load the
+    // one that its CA issued with `Credentials::load`.
     let authority = Authority::load_or_create_development()?;
     let credentials = authority.issue_client("example", Role::Writer)?.credentials()?;
     let client = Client::connect(ConnectOptions::new([address.parse()?], credentials)).await?;
 
-    // The closure gets every concurrent version of the cart. Their union is right for a cart: nothing that anybody put
-    // in is lost, and merging the same cart twice does no harm.
+    // The closure gets every concurrent version of the cart. Merge them by set union, which is idempotent
+    // (merging twice does no harm) and loses no added item.
     let updated = client
         .update("cart", |carts: &[Bytes]| {
             let mut items: BTreeSet<&[u8]> = carts.iter().flat_map(items_of).collect();
@@ -38,7 +38,8 @@ async fn add(address: &str, item: &str) -> Result<(), Box<dyn Error>> {
     match updated {
         Ok(Updated::Written(receipt)) => println!("written to {} nodes", receipt.acks.len()),
         Ok(Updated::Kept(_)) => println!("nothing to change"),
-        // Written as well, beside carts that others wrote at the same time. Do not repeat it: the next update merges them.
+        // The write committed, but concurrent carts remain as siblings. Do not retry: the next update merges
+        // them.
         Err(CommittedWithConflict(left)) => println!("written, but not merged: {}", left.reason),
         Err(error) => return Err(error.into()),
     }

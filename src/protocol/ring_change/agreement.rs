@@ -81,7 +81,7 @@ pub struct Agreement {
     voter: Voter<VersionedRing>,
     proposer: Option<Proposer<VersionedRing>>,
     ballots: BallotIssuer,
-    /// What to do when each pending write becomes durable.
+    /// The action to take when each pending write becomes durable.
     writes: BTreeMap<PersistToken, AfterWrite>,
     last_write: u64,
     next_gossip: Moment,

@@ -35,7 +35,7 @@ pub enum MetaKey {
     Cluster,
     /// The node's promises during bootstrap.
     Founding,
-    /// What the node knows about one member.
+    /// The stored entry of one member.
     Member(NodeId),
     /// The address of a seed.
     Seed(SocketAddr),

@@ -316,7 +316,8 @@ fn atomic_get_responds_after_a_majority_has_the_merged_record() {
     assert_eq!(out, [harness.replicate_of_another(B, &newer), harness.replicate_of_another(C, &newer)]);
     let again = [harness.replicate_of_another(B, &newer), harness.replicate_of_another(C, &newer)];
     assert_eq!(harness.wait_for(Duration::from_millis(250)), again);
-    // An entry below the newest dot does not prove that the record was merged.
+    // An acknowledgement does not count if the replica's version-vector entry is below the record's newest
+    // dot.
     assert_eq!(harness.stored_by(C, Timestamp(4)), []);
     let out = harness.stored_by(C, Timestamp(5));
     assert_eq!(out, [harness.respond(shown(&harness, &newer, &[OWN, B]))]);

@@ -250,7 +250,7 @@ fn drop_corrupt(engine: &mut Engine<MemoryStore>) -> (Lsn, u64) {
     }
 }
 
-/// Whether the slot's records in the store match its sum.
+/// Whether the slot's stored records match the slot checksum.
 fn is_right(engine: &Engine<MemoryStore>) -> bool {
     sums_of(engine.store(), slot(1), slot(1)).unwrap() == engine.sums_in_store(slot(1), slot(1))
 }
@@ -360,7 +360,8 @@ fn crash_during_repair_leaves_a_checksum_mismatch() {
             assert_eq!(again.sums().get(slot(1)), sums);
         }
     }
-    // Corrupt with zero, one or both removals; intact with the new sum, and with the write after it.
+    // The slot is corrupt at three truncation points (after 0, 1 or 2 removals), and intact at two (after the
+    // new checksum, and after the next write).
     assert_eq!((doubtful, whole), (3, 2));
 }
 

@@ -9,7 +9,8 @@ use starling_core::planted::{self, Planted};
 
 use super::*;
 
-/// Enough for all records of a run. Each restart gets a random fraction of it.
+/// A memory budget that fits all records of a run. After each restart, the engine gets a random fraction of
+/// it.
 const MEMORY_BYTES_MAX: u64 = 8_000;
 
 /// The model: every state that was ever logged.
@@ -380,8 +381,8 @@ fn run(seed: u64) {
     world.drain();
 }
 
-/// Synced entries survive with the right state and sums, an unsynced group survives entirely or not at all,
-/// and collected records stay gone.
+/// After a crash, synced entries and slot checksums are intact, an unsynced log group survives entirely or
+/// not at all, and garbage-collected records do not reappear.
 #[test]
 fn synced_entries_survive_every_crash() {
     (0..400).for_each(run);
