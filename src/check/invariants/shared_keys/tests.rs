@@ -56,7 +56,7 @@ fn expect(actions: &[SharedAction], results: &[&[&[usize]]], expected: Option<&s
 }
 
 #[test]
-fn increments_and_decrements_count_once_on_top_of_a_put() {
+fn increments_and_decrements_are_added_exactly_once_to_a_put_value() {
     assert!(Counter::number(1) > 0 && Counter::number(2) < 0);
     let actions = [BLIND, INCREMENT, INCREMENT, READ];
     expect(&actions, &[&[&[0, 1, 2]]], None);

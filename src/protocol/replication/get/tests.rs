@@ -44,7 +44,7 @@ fn get_merges_a_quorum_and_repairs_stale_replicas_after_responding() {
 }
 
 #[test]
-fn hash_reply_counts_only_if_it_matches_the_hash_that_was_sent() {
+fn same_hash_reply_counts_towards_the_quorum_only_for_the_requested_hash() {
     let mut harness = Harness::new();
     let (mine, other) = (written(5, Some("v1")), written(6, Some("v2")));
     harness.records.insert(key(), mine.clone());
@@ -129,7 +129,7 @@ fn get_repairs_a_missing_tombstone() {
 }
 
 #[test]
-fn reply_older_than_a_completed_gc_round_is_requested_once_more() {
+fn replica_that_replies_with_a_stale_gc_epoch_is_asked_once_more() {
     let mut harness = Harness::new();
     let (old, new) = (written(5, Some("reaped long ago")), written(9, Some("v2")));
     harness.records.insert(key(), new.clone());
@@ -279,7 +279,7 @@ fn get_fails_250_ms_after_its_quorum_became_unreachable() {
     harness.records.insert(key(), written(5, Some("v1")));
     harness.send_request(atomic());
     harness.run_disk();
-    assert_eq!(harness.fetched_from(B, None).len(), 2, "it is written back");
+    assert_eq!(harness.fetched_from(B, None).len(), 2, "the record is written back to B and C");
     harness.wait_for(first_repeats);
     assert_eq!(harness.lose_connections_to(&[B, C]), []);
     unavailable(&harness.wait_for(soon));
@@ -350,7 +350,7 @@ fn atomic_get_fails_when_too_few_replicas_can_store_the_merged_record() {
 }
 
 #[test]
-fn get_restarts_when_the_digest_changes_and_fails_when_the_coordinator_loses_the_key() {
+fn get_restarts_on_a_ring_change_and_fails_if_the_coordinator_is_no_longer_a_replica() {
     let mut harness = Harness::new();
     harness.send_request(Request::Read(get()));
     let before = harness.last_request();
@@ -413,7 +413,7 @@ fn write_back_of_an_atomic_get_ignores_the_repair_budget() {
 }
 
 #[test]
-fn atomic_get_restarts_its_write_back_when_the_digest_changes() {
+fn atomic_get_restarts_its_write_back_on_a_ring_change() {
     let mut harness = Harness::new();
     let newer = written(5, Some("v1"));
     harness.send_request(atomic());
@@ -430,7 +430,7 @@ fn atomic_get_restarts_its_write_back_when_the_digest_changes() {
 }
 
 #[test]
-fn get_on_an_unreadable_replica_needs_a_quorum_of_the_others() {
+fn coordinator_that_cannot_serve_reads_needs_a_quorum_of_the_other_replicas() {
     let mut harness = Harness::new();
     harness.lose_vote(false);
     let out = harness.send_request(Request::Read(get()));

@@ -123,7 +123,7 @@ fn slot_sets_are_derived_from_the_states() {
 }
 
 #[test]
-fn corruption_is_announced_again_after_a_crash_unless_durably_dropped() {
+fn slot_is_corrupt_again_after_a_crash_unless_dropping_its_records_was_durable() {
     for corrupt_dropped in [&[][..], &[SlotEvent::DropLogged][..]] {
         let mut table = SlotTable::default();
         apply_all(&mut table, slot(1), &[SlotEvent::DamageFound, SlotEvent::GenerationDurable]);
@@ -143,9 +143,9 @@ fn corruption_is_announced_again_after_a_crash_unless_durably_dropped() {
 }
 
 #[test]
-fn after_a_lost_disk_owned_slots_are_closed_until_they_are_fenced() {
+fn after_a_disk_loss_slots_refuse_requests_until_the_old_process_is_fenced() {
     let mut table = SlotTable::lost();
-    assert!(table.damaged().is_empty(), "the node comes back under a raised generation");
+    assert!(table.damaged().is_empty(), "the node already restarts with a new amnesia generation");
     table.release_unowned(|slot| slot.get() < 2);
     assert_eq!((table.incomplete().len(), table.unfenced().len()), (2, 2));
     assert_eq!(table.status(slot(0)), SlotStatus::Closed);
@@ -158,7 +158,7 @@ fn after_a_lost_disk_owned_slots_are_closed_until_they_are_fenced() {
 }
 
 #[test]
-fn all_slots_are_closed_until_the_directory_is_confirmed() {
+fn slots_refuse_requests_until_peers_confirm_the_data_directory_is_not_stale() {
     let mut table = SlotTable::default();
     table.close_until_confirmed();
     assert_eq!((table.status(slot(3)), table.unreadable()), (SlotStatus::Closed, SlotSet::all()));

@@ -89,7 +89,7 @@ fn read_returns_the_lsn_of_the_records_newest_entry() {
 }
 
 #[test]
-fn comparison_confirms_only_the_newest_readable_record_wherever_it_is_stored() {
+fn compare_matches_only_the_current_intact_record_in_memtable_cache_or_store() {
     let (mut engine, key) = (fresh(), Bytes::from_static(b"k"));
     let slot = Slot::of_key(&key);
     let compare = |engine: &mut Engine<MemoryStore>, record: &Record| {
@@ -116,7 +116,7 @@ fn comparison_confirms_only_the_newest_readable_record_wherever_it_is_stored() {
 }
 
 #[test]
-fn key_that_the_filter_excludes_is_absent_only_once_its_removal_is_durable() {
+fn read_of_a_removed_key_returns_the_removal_lsn_despite_the_key_filter() {
     let (mut engine, key) = (fresh(), Bytes::from_static(b"k"));
     engine.verify(slot(1)).unwrap();
     update(&mut engine, b"k", merge(record(1, b"v")));
@@ -132,7 +132,7 @@ fn key_that_the_filter_excludes_is_absent_only_once_its_removal_is_durable() {
 }
 
 #[test]
-fn flush_waits_for_the_key_index_and_listings_stay_complete_meanwhile() {
+fn listings_stay_complete_while_a_flush_writes_the_key_index() {
     let (mut engine, count) = (fresh(), 2 * super::super::memtable::BATCH_STATES_MAX + 1);
     for number in 0..count {
         let key = Bytes::from(number.to_string());
@@ -256,7 +256,7 @@ fn is_right(engine: &Engine<MemoryStore>) -> bool {
 }
 
 #[test]
-fn repair_drops_only_unreadable_records() {
+fn mend_drops_only_corrupt_records() {
     let mut engine = fresh();
     let (_, applied) = update(&mut engine, b"a", put(1, Some(b"v")));
     let Applied::Changed { record: whole, .. } = applied else { panic!("{applied:?}") };

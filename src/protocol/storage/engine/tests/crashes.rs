@@ -389,19 +389,19 @@ fn synced_entries_survive_every_crash() {
 }
 
 #[test]
-fn flush_that_skips_superseded_entries_loses_synced_writes() {
+fn detects_planted_flush_that_skips_superseded_entries() {
     let _planted = planted::plant(Some(Planted::FlushForgetsReplaced));
     assert!((0..400).any(|seed| catch_unwind(|| run(seed)).is_err()));
 }
 
 #[test]
-fn cache_that_keeps_removed_records_brings_them_back() {
+fn detects_planted_cache_that_keeps_removed_records() {
     let _planted = planted::plant(Some(Planted::CacheKeepsRemoved));
     assert!((0..400).any(|seed| catch_unwind(|| run(seed)).is_err()));
 }
 
 #[test]
-fn replay_keeps_only_the_last_entry_of_a_hot_key() {
+fn log_scan_coalesces_a_hot_key_to_its_first_and_last_entries() {
     let mut world = World::new(1);
     (1..=9).for_each(|number| world.submit(put(number, Some(b"v")), 0));
     world.sync(usize::MAX);
