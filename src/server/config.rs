@@ -92,7 +92,7 @@ pub struct CredentialFiles {
 pub struct LogConfig {
     /// Default: text.
     pub format: LogFormat,
-    /// The filter: a level, or directives such as `info,starling::server=debug`. Default: `info`.
+    /// The filter: a level, or directives such as `info,starling_server=debug`. Default: `info`.
     pub level: String,
 }
 

@@ -123,7 +123,7 @@ pub(crate) struct NodeArgs {
     /// Format of the log, which goes to stderr: text or json
     #[arg(long, value_name = "FORM", value_parser = parse_log_format)]
     log_format: Option<LogFormat>,
-    /// Log level, or filter directives such as info,starling::server=debug [default: info]
+    /// Log level, or filter directives such as info,starling_server=debug [default: info]
     #[arg(long = "log", value_name = "LEVEL")]
     log_level: Option<String>,
     /// Exit when stdin is closed; the lab uses this so that no node outlives it
